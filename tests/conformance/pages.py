@@ -171,7 +171,8 @@ async def _ask(node: Node, line: Mapping[str, Any]) -> Page:
                     answered = {name.decode(): value.decode() for name, value in event.headers}
                 elif isinstance(event, h11.Data):
                     content += event.data
-    return Page(status, answered, content)
+    # A node without sockets has a host that does not exist.
+    return Page(status, answered, content.replace(node.host.encode(), b"127.0.0.1"))
 
 
 def page_differences(line: Mapping[str, Any], page: Page) -> Iterator[str]:
