@@ -49,9 +49,8 @@ class GroupConnection:
         self._correlation = correlation
         self._credentials = credentials
         self._max_events = max_events
-        #  The events that were decoded, and neither acked nor nacked since. Each delivery of an event has a bytes
-        # object
-        #: of its own for its id; the values are those of the latest deliveries.
+        #: The events that were decoded, and neither acked nor nacked since. Each delivery of an event has a bytes
+        #: object of its own for its id; the values are those of the latest deliveries.
         self.held: dict[bytes, bytes] = {}
         #: The deliveries that were nacked, in the same form.
         self.nacked: dict[bytes, bytes] = {}
