@@ -1,41 +1,183 @@
-"""What a client over gRPC does that one over TCP does not. tests/behaviours tests what both do."""
+"""The cases that exist only over gRPC. tests/behaviours has those that both protocols share."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING
+from contextlib import AsyncExitStack
 
 import pytest
+import trio
+from trio.testing import wait_all_tasks_blocked
 
-from trio_extreme import InvalidArgument, NewEvent, open_connection
-from trio_extreme.embedded import open_node
+from tests.support.helpers import new_events
+from trio_extreme import (
+    ANY,
+    START,
+    BadRequest,
+    ConnectionLost,
+    Credentials,
+    InvalidArgument,
+    NewEvent,
+    OutcomeUnknown,
+    PersistentSettings,
+    open_connection,
+)
+from trio_extreme.embedded import User, open_node
+from trio_extreme.embedded.grpc.calls import CallFailed, Status
+from trio_extreme.grpc.messages import streams
 
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator
-
-    from trio.testing import MockClock
-
-    from trio_extreme import Connection
+MIB = 1024 * 1024
 
 
 @pytest.fixture
-async def conn(autojump_clock: MockClock) -> AsyncIterator[Connection]:
-    """A connection to a server without TCP."""
-    async with (
-        open_node(version="26.1", port=None) as node,
-        open_connection(node.settings, connect=node.connect) as conn,
-    ):
-        yield conn
+def version():
+    return "26.1"
 
 
-async def test_transactions_are_refused_before_anything_is_sent(conn: Connection) -> None:
+@pytest.fixture
+def methods(node):
+    """The node's handlers of the service Streams, for tests that replace one."""
+    return node._grpc._services["event_store.client.streams.Streams"]
+
+
+async def open_calls(conn):
+    await wait_all_tasks_blocked()
+    return conn._engine.current.session._stream._http.h2.open_outbound_streams
+
+
+async def numbers(reader):
+    return [event.number async for event in reader]
+
+
+async def test_transactions_are_refused_before_anything_is_sent(conn):
     for begin in (lambda: conn.transaction("s", expected=-1), lambda: conn.continue_transaction(7)):
         with pytest.raises(InvalidArgument, match="no explicit transactions over gRPC"):
             begin()
 
 
-async def test_a_long_read_is_one_call(conn: Connection) -> None:
-    for _ in range(5):
-        await conn.append("s", [NewEvent("x", b"y" * 1000) for _ in range(500)])
-    assert [event.number async for event in conn.read_stream("s")] == list(range(2500))
-    assert [event.number async for event in conn.read_stream("s", backwards=True)] == list(range(2499, -1, -1))
-    assert [event.number async for event in conn.read_all() if event.stream == "s"] == list(range(2500))
+@pytest.mark.parametrize("backwards", [False, True])
+async def test_twenty_pages_take_few_calls(conn, methods, backwards):
+    calls, read = [], methods["Read"]
+    methods["Read"] = lambda call: calls.append(call) or read(call)
+    await conn.append("s", new_events(101))
+    expected = sorted(range(101), reverse=backwards)
+    assert await numbers(conn.read_stream("s", page_size=5, backwards=backwards)) == expected
+    assert len(calls) <= 3
+    log = conn.read_all(page_size=5, backwards=backwards)
+    assert [event.number async for event in log if event.stream == "s"] == expected
+    assert len(calls) <= 8
+
+
+@pytest.mark.parametrize("is_deleted", [False, True])
+async def test_a_call_that_has_read_ahead_hides_no_later_change(conn, is_deleted):
+    await conn.append("s", new_events(7))
+    assert await numbers(conn.read_stream("s", page_size=2, count=4)) == [0, 1, 2, 3]
+    if is_deleted:
+        await conn.delete_stream("s", expected=ANY)
+    await conn.append("s", new_events(1))
+    assert await numbers(conn.read_stream("s", start=4)) == ([7] if is_deleted else [4, 5, 6, 7])
+
+
+async def test_more_requests_than_the_server_allows_calls(conn):
+    await conn.append("s", new_events(1))
+    async with trio.open_nursery() as nursery:
+        for _ in range(150):
+            nursery.start_soon(conn.read_event, "s", 0)
+    assert (conn.statistics().reconnects, trio.current_time()) == (0, 0)
+
+
+async def test_subscriptions_leave_calls_for_other_requests(conn):
+    async with AsyncExitStack() as stack:
+        for _ in range(80):
+            events = await stack.enter_async_context(conn.subscribe_live("s"))
+        with pytest.raises(BadRequest, match=r"has 80 subscriptions.*open another connection"):
+            await stack.enter_async_context(conn.subscribe_live("s"))
+        await conn.append("s", new_events(1))
+        assert (await anext(events)).number == 0
+    assert await open_calls(conn) == 1
+
+
+async def test_few_users_keep_a_call_for_their_appends(autojump_clock):
+    users = {f"user{number}": User("secret") for number in range(8)}
+    async with (
+        open_node(port=None, version="26.1", users=users) as node,
+        open_connection(node.settings, connect=node.connect) as conn,
+    ):
+
+        async def append(name):
+            await conn.append("s", new_events(1), credentials=Credentials(name, "secret"))
+
+        async with trio.open_nursery() as nursery:
+            for name in users:
+                nursery.start_soon(append, name)
+        assert await conn.last_number("s") == 7
+        assert await open_calls(conn) == 4
+
+
+async def test_a_call_without_an_answer_is_cancelled(node, conn):
+    node.faults.drop_reply()
+    assert await conn.last_number("s") is None
+    await trio.sleep(30)
+    assert await open_calls(conn) == 0
+
+
+@pytest.mark.parametrize("status", [Status.UNAVAILABLE, Status.ABORTED, Status.UNKNOWN])
+async def test_a_write_whose_call_fails_may_have_happened(conn, methods, status):
+    async def fail(call):
+        raise CallFailed(status, "upstream connection lost")
+
+    methods["Delete"] = methods["BatchAppend"] = fail
+    with pytest.raises(OutcomeUnknown):
+        await conn.delete_stream("s", expected=ANY)
+    with pytest.raises(OutcomeUnknown):
+        await conn.append("s", new_events(1), expected=3)
+
+
+async def test_an_append_is_retried_at_once_if_its_call_ends(conn, methods):
+    usual = methods["BatchAppend"]
+
+    async def end(call):
+        methods["BatchAppend"] = usual
+        await call.receive(streams.BatchAppendReq)
+
+    methods["BatchAppend"] = end
+    assert (await conn.append("s", new_events(1))).last == 0
+    assert trio.current_time() < 1
+
+
+async def test_an_answer_that_cannot_be_decoded_ends_the_session(conn, methods):
+    methods["Read"] = lambda call: call.send_encoded([b"\xff"])
+    with pytest.raises(ConnectionLost, match="cannot be decoded"):
+        await conn.last_number("s")
+    await conn.ping()
+
+
+async def test_the_limit_of_an_append_is_named(autojump_clock):
+    async with (
+        open_node(port=None, version="23.10") as node,
+        open_connection(node.connection_string, connect=node.connect) as conn,
+    ):
+        with pytest.raises(BadRequest, match="limit for an append is 1,048,576 bytes"):
+            await conn.append("s", NewEvent("t", bytes(MIB + 1)))
+
+
+@pytest.mark.long
+async def test_an_append_that_is_larger_than_a_message(conn):
+    assert (await conn.append("s", [NewEvent("t", bytes(size * MIB)) for size in (3, 15)])).last == 1
+
+
+async def test_the_last_ack_of_a_cancelled_program_arrives(node, conn):
+    await conn.append("s", new_events(2))
+    await conn.create_persistent("s", "g", PersistentSettings(start_from=START))
+    with trio.CancelScope() as scope:
+        async with (
+            open_connection(node.settings, connect=node.connect) as other,
+            other.subscribe_persistent("s", "g") as events,
+        ):
+            await events.ack(await anext(events))
+            scope.cancel()
+    async with conn.subscribe_persistent("s", "g") as events:
+        assert (await anext(events)).number == 1
+
+
+async def test_a_starting_server_is_waited_for(node):
+    node.faults.starting()
+    async with open_connection(node.settings, connect=node.connect):
+        assert trio.current_time() > 0.9

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+from functools import lru_cache
 from typing import TYPE_CHECKING, Any
 
+import trio
+
 from trio_extreme.gateway.calls import CallFailed, Status
-from trio_extreme.gateway.events import decode_id, encode_id
-from trio_extreme.gateway.refusals import refuse
+from trio_extreme.gateway.events import decode_id, set_id
+from trio_extreme.gateway.refusals import in_doubt, refuse
 from trio_extreme.grpc.messages import shared, streams
 from trio_extreme.model.events import JSON_CONTENT
 from trio_extreme.model.values import ANY, NO_STREAM, STREAM_EXISTS
@@ -16,7 +19,8 @@ from trio_extreme.wire.commands import Command
 if TYPE_CHECKING:
     from google.protobuf.message import Message
 
-    from trio_extreme.gateway.exchange import Exchange, Request
+    from trio_extreme.gateway.calls import Call
+    from trio_extreme.gateway.exchange import Exchange
 
 _Result = schema.OperationResult
 _EXPECTED: dict[int, str] = {ANY: "any", NO_STREAM: "no_stream", STREAM_EXISTS: "stream_exists"}
@@ -29,16 +33,23 @@ _MAX_PIECE = 4 * 1024 * 1024
 class Appends:
     """The open call for the appends of one user."""
 
-    def __init__(self, exchange: Exchange, request: Request, *, requires_leader: bool) -> None:
+    def __init__(self, exchange: Exchange, call: Call) -> None:
         self._exchange = exchange
-        self._call = exchange.call("streams.Streams/BatchAppend", request, requires_leader=requires_leader)
+        self._call = call
         # The number of events of each append without an answer.
         self._pending: dict[bytes, int] = {}
+        self._has_answered = self._is_ending = False
+        self._scope = trio.CancelScope()
+
+    def end_when_idle(self, seconds: float) -> None:
+        """Let `run` return after the last answer, or after this many seconds."""
+        self._is_ending = True
+        self._scope.deadline = trio.current_time() + (seconds if self._pending else 0)
 
     async def send(self, correlation: bytes, message: schema.WriteEvents) -> None:
-        """Send an append. Raises `RequestReset`."""
-        self._pending[correlation] = len(message.events)
-        batch = streams.BatchAppendReq(correlation_id=encode_id(correlation))
+        """Send an append."""
+        batch = streams.BatchAppendReq()
+        set_id(batch.correlation_id, correlation)
         options = batch.options
         options.stream_identifier.stream_name = message.event_stream_id.encode()
         expected = message.expected_version
@@ -46,37 +57,53 @@ class Appends:
             options.stream_position = expected
         else:
             getattr(options, _EXPECTED[expected]).SetInParent()
-        size = 0
+        pieces, size = [batch], 0
         add = batch.proposed_messages.add
         for event in message.events:
-            new = add(id=encode_id(event.event_id), data=event.data, custom_metadata=event.metadata)
-            new.metadata["type"] = event.event_type
-            new.metadata["content-type"] = _TYPES.get(event.data_content_type, _BINARY)
-            size += len(event.data) + len(event.metadata)
-            if size > _MAX_PIECE:
-                await self._call.send(batch)
-                batch = streams.BatchAppendReq(correlation_id=batch.correlation_id)
-                add = batch.proposed_messages.add
-                size = 0
-        batch.is_final = True
-        await self._call.send(batch)
+            data, metadata = event.data, event.metadata
+            own = len(data) + len(metadata)
+            size += own
+            if size > _MAX_PIECE and size > own:
+                pieces.append(streams.BatchAppendReq(correlation_id=batch.correlation_id))
+                add, size = pieces[-1].proposed_messages.add, own
+            new = add(data=data, custom_metadata=metadata)
+            new.MergeFromString(_describe(event.event_type, event.data_content_type))
+            set_id(new.id, event.event_id)
+        pieces[-1].is_final = True
+        self._pending[correlation] = len(message.events)
+        for piece in pieces:
+            await self._call.send(piece)
 
     async def run(self) -> None:
         """Pass the answers on until the call ends. Raises `RequestReset`."""
-        answer = Command.WRITE_EVENTS_COMPLETED
+        answer: tuple[int, Message | bytes] = in_doubt(Command.WRITE_EVENTS, "the call ended without an answer")
         try:
-            while messages := await self._call.receive():
-                for body in messages:
-                    response = streams.BatchAppendResp.FromString(body)
-                    correlation = decode_id(response.correlation_id)
-                    count = self._pending.pop(correlation, 0)
-                    if response.HasField("success"):
-                        self._exchange.reply(correlation, answer, _success(response.success, count))
-                    else:
-                        self._exchange.reply(correlation, *_refusal(response.error))
+            with self._scope:
+                while (self._pending or not self._is_ending) and (bodies := await self._call.receive()):
+                    for body in bodies:
+                        self._pass_on(streams.BatchAppendResp.FromString(body))
         except CallFailed as failure:
-            for correlation in list(self._pending):
-                self._exchange.reply(correlation, *refuse(Command.WRITE_EVENTS, failure))
+            # If a call that has worked fails, the error may be about only one of the appends.
+            if len(self._pending) == 1 or not self._has_answered:
+                answer = refuse(Command.WRITE_EVENTS, failure)
+        for correlation in self._pending:
+            self._exchange.reply(correlation, *answer)
+
+    def _pass_on(self, response: Any) -> None:
+        self._has_answered = True
+        correlation = decode_id(response.correlation_id)
+        count = self._pending.pop(correlation, 0)
+        if response.HasField("success"):
+            self._exchange.reply(correlation, Command.WRITE_EVENTS_COMPLETED, _success(response.success, count))
+        else:
+            self._exchange.reply(correlation, *_refusal(response.error))
+
+
+@lru_cache(256)
+def _describe(type: str, content_type: int) -> bytes:
+    """Encode the metadata of an event. Filling a protobuf map for each event takes longer."""
+    metadata = {"type": type, "content-type": _TYPES.get(content_type, _BINARY)}
+    return bytes(streams.BatchAppendReq.ProposedMessage(metadata=metadata).SerializeToString())
 
 
 def _success(success: Any, count: int) -> Message:
@@ -105,8 +132,12 @@ def _refusal(error: Any) -> tuple[int, Message | bytes]:
         done.result = _Result.StreamDeleted
     elif kind == "AccessDenied":
         done.result = _Result.AccessDenied
-    elif kind == "Timeout":
-        done.result = _Result.CommitTimeout
+    elif kind == "MaximumAppendSizeExceeded":
+        limit = shared.MaximumAppendSizeExceeded.FromString(error.details.value).maxAppendSize
+        return (
+            Command.BAD_REQUEST,
+            f"the server's limit for an append is {limit:,} bytes: append less at a time".encode(),
+        )
     else:
         return refuse(Command.WRITE_EVENTS, CallFailed(error.code or Status.UNKNOWN, error.message, {}))
     return Command.WRITE_EVENTS_COMPLETED, done

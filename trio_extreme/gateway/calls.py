@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from enum import IntEnum
 from struct import Struct
 from typing import TYPE_CHECKING
@@ -25,15 +26,15 @@ class Status(IntEnum):
 
     OK = 0
     UNKNOWN = 2
-    DEADLINE_EXCEEDED = 4
-    NOT_FOUND = 5
+    INVALID_ARGUMENT = 3
     PERMISSION_DENIED = 7
-    ABORTED = 10
+    RESOURCE_EXHAUSTED = 8
     UNIMPLEMENTED = 12
     UNAVAILABLE = 14
     UNAUTHENTICATED = 16
 
 
+_REFUSALS = frozenset(Status) - {Status.OK, Status.UNKNOWN, Status.UNAVAILABLE}
 _HTTP_STATUS = {
     401: Status.UNAUTHENTICATED,
     403: Status.PERMISSION_DENIED,
@@ -59,29 +60,32 @@ class CallFailed(Exception):
         """The server's name for the error, such as `stream-deleted`."""
         return self.trailers.get("exception", "")
 
+    @property
+    def is_refusal(self) -> bool:
+        """True if the server has surely not carried out the request. A timeout or a proxy's error leaves that open."""
+        return bool(self.exception) or self.status in _REFUSALS or self.details.startswith("Server Is ")
+
 
 class Call:
     """One call. A task may send while another receives."""
 
     def __init__(self, http: Http2Connection, headers: Headers, method: str) -> None:
-        self._http = http
         path = f"/event_store.client.{method}".encode()
         self._request: Http2Request = http.open_request([*headers[:3], (b":path", path), *headers[3:]])
         self._rest = b""
-        self._is_cancelled = False
 
     async def send(self, message: Message, *, end: bool = False) -> None:
-        """Send a message. `end` says that it is the last. Raises `RequestReset`."""
+        """Send a message. `end` says that it is the last. If the call has ended, `receive` reports why."""
         body = message.SerializeToString()
-        await self._request.send(_PREFIX.pack(0, len(body)) + body, end=end)
+        with suppress(RequestReset):
+            await self._request.send(_PREFIX.pack(0, len(body)) + body, end=end)
 
     async def receive(self) -> list[bytes]:
         """Return the messages that have arrived, at least one, or none once the server has ended the call.
 
-        None come after `cancel` either. Raises `CallFailed` if the server ended the call with an error, and
-        `RequestReset` if it or the network cut it off.
+        Raises `CallFailed` if the server ended the call with an error, and `RequestReset` if it was cut off.
         """
-        while data := await self._receive():
+        while data := await self._request.receive():
             data = self._rest + data
             messages = []
             start, size = 0, len(data)
@@ -94,17 +98,8 @@ class Call:
             self._rest = data[start:]
             if messages:
                 return messages
-        if not self._is_cancelled:
-            self._check_status()
+        self._check_status()
         return []
-
-    async def _receive(self) -> bytes:
-        try:
-            return await self._request.receive()
-        except RequestReset:
-            if not self._is_cancelled:
-                raise
-            return b""
 
     async def receive_only(self) -> bytes:
         """Return the answer of a call that has a single one. Raises as `receive` does."""
@@ -126,5 +121,4 @@ class Call:
 
     def cancel(self) -> None:
         """End the call without waiting for the rest. Harmless after its end."""
-        self._is_cancelled = True
         self._request.reset()

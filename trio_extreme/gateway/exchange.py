@@ -1,8 +1,10 @@
-"""What every request of a session needs: calls to the server, and answers to the engine."""
+"""The two sides of a session: calls to the server, and answers to the engine."""
 
 from __future__ import annotations
 
+from string import punctuation
 from typing import TYPE_CHECKING, Any, NamedTuple
+from urllib.parse import quote
 
 import trio
 
@@ -24,6 +26,13 @@ class Request(NamedTuple):
     correlation: bytes
     body: bytes
     authorization: bytes
+    #: The calls that end with this request.
+    calls: list[Call]
+
+    def cancel_calls(self) -> None:
+        """End the calls that are still open. Servers allow only a limited number."""
+        for call in self.calls:
+            call.cancel()
 
 
 class Exchange:
@@ -45,7 +54,7 @@ class Exchange:
 
     def name(self, connection_name: str) -> None:
         """Send this name with every call from now on."""
-        self._headers.append((b"connection-name", connection_name.encode("ascii", "replace")))
+        self._headers.append((b"connection-name", quote(connection_name.strip(), safe=f" {punctuation}").encode()))
 
     def begin(self, function: Callable[..., Awaitable[None]], *args: Any) -> None:
         """Start a task that ends with the session."""
@@ -53,20 +62,23 @@ class Exchange:
 
     # --- to the server
 
-    def call(self, method: str, request: Request, *, requires_leader: bool = False) -> Call:
-        """Begin a call with the credentials of this request."""
+    async def call(self, method: str, request: Request, *, requires_leader: bool = False) -> Call:
+        """Begin a call with the credentials of this request, once the server allows another."""
+        await self._http.wait_for_turn()
         headers = self._headers
         if request.authorization:
             headers = [*headers, (b"authorization", request.authorization)]
         if requires_leader:
             headers = [*headers, (b"requires-leader", b"true")]
-        return Call(self._http, headers, method)
+        call = Call(self._http, headers, method)
+        request.calls.append(call)
+        return call
 
     async def ask(
         self, method: str, message: Message, kind: Any, request: Request, *, requires_leader: bool = False
     ) -> Any:
         """Return the answer of a call with one message each way. Raises `CallFailed` and `RequestReset`."""
-        call = self.call(method, request, requires_leader=requires_leader)
+        call = await self.call(method, request, requires_leader=requires_leader)
         await call.send(message, end=True)
         return kind.FromString(await call.receive_only())
 

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 import trio
 
 from trio_extreme.gateway.calls import CallFailed
-from trio_extreme.gateway.events import encode_id, fill_resolved
+from trio_extreme.gateway.events import fill_resolved, set_id
 from trio_extreme.gateway.refusals import drop
 from trio_extreme.grpc.messages import persistent_subscriptions as messages
 from trio_extreme.model.values import ALL
@@ -45,11 +45,9 @@ class Consumer:
         self._pages = pages
         self._last_number = -1
         self._request = request
-        self._call: Call = exchange.call(f"{_SERVICE}/Read", request)
-
-    def cancel(self) -> None:
-        """Leave the group."""
-        self._call.cancel()
+        self._call: Call
+        #: True once an ack or nak was sent.
+        self.has_settled = False
 
     async def run(self) -> None:
         """Connect, then pass the events on. Raises `CallFailed` if the server refuses, and `RequestReset`."""
@@ -64,6 +62,7 @@ class Consumer:
         patience = trio.current_time() + _LEAVING
         bodies: list[bytes] = []
         while not bodies:
+            self._call = await self._exchange.call(f"{_SERVICE}/Read", self._request)
             await self._call.send(wanted)
             try:
                 bodies = await self._call.receive()
@@ -73,7 +72,6 @@ class Consumer:
                 if failure.exception != "maximum-subscribers-reached" or trio.current_time() > patience:
                     raise
                 await trio.sleep(_LEAVING / 10)
-                self._call = self._exchange.call(f"{_SERVICE}/Read", self._request)
         ended = None
         try:
             while bodies:
@@ -104,16 +102,19 @@ class Consumer:
         self._exchange.reply_frames(frames)
 
     async def settle(self, request: Request) -> None:
-        """Send acks or naks. Raises `RequestReset`."""
+        """Send acks or naks."""
+        self.has_settled = True
         wanted = messages.ReadReq()
         if request.command == Command.PERSISTENT_SUBSCRIPTION_ACK_EVENTS:
             acks = schema.PersistentSubscriptionAckEvents.FromString(request.body)
             wanted.ack.id = acks.subscription_id.encode()
-            wanted.ack.ids.extend(map(encode_id, acks.processed_event_ids))
+            for event_id in acks.processed_event_ids:
+                set_id(wanted.ack.ids.add(), event_id)
         else:
             naks = schema.PersistentSubscriptionNakEvents.FromString(request.body)
             wanted.nack.id = naks.subscription_id.encode()
-            wanted.nack.ids.extend(map(encode_id, naks.processed_event_ids))
+            for event_id in naks.processed_event_ids:
+                set_id(wanted.nack.ids.add(), event_id)
             wanted.nack.action = naks.action
             wanted.nack.reason = naks.message
         await self._call.send(wanted)

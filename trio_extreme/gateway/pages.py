@@ -75,7 +75,7 @@ class Reading:
     """A call that returns events: at most `limit`, and none up to `after`, if it is given."""
 
     def __init__(self, call: Call, limit: int, after: Place | None = None) -> None:
-        self._call = call
+        self.call = call
         self._after = after
         self.limit = limit
         self.events: deque[Any] = deque()
@@ -86,13 +86,14 @@ class Reading:
         self.last_number: int | None = None
         #: Where the log ended when a search began.
         self.end = Place(0, 0)
-        self.used_at = 0.0
+        #: When the last page was taken, if the call has waited for another.
+        self.used_at: float | None = None
 
     async def fill(self, count: int) -> None:
         """Wait for this many events, or for the end. If that is the limit, wait for what the server says after them."""
         wanted = count + (count == self.limit)
         while len(self.events) < wanted and not self.has_ended:
-            bodies = await self._call.receive()
+            bodies = await self.call.receive()
             self.has_ended = not bodies
             for body in bodies:
                 response = streams.ReadResp.FromString(body)
@@ -114,12 +115,16 @@ class Reading:
         return [self.events.popleft() for _ in range(min(count, len(self.events)))]
 
     def is_complete(self, taken: int) -> bool:
-        """Whether nothing is left after a page of this many events."""
-        return self.has_ended and not self.events and taken < self.limit
+        """Return whether nothing is left after a page of this many events.
+
+        A call that has waited does not know: more may have been written since the server ended it.
+        """
+        is_current = self.used_at is None or not taken
+        return self.has_ended and not self.events and taken < self.limit and is_current
 
     def cancel(self) -> None:
         """Read no further."""
-        self._call.cancel()
+        self.call.cancel()
 
 
 class Pages:
@@ -130,6 +135,7 @@ class Pages:
         # Calls that wait for the next page, by what it will ask for; and where readers may go on that have no call.
         self._open: dict[tuple[Query, int | Place], Reading] = {}
         self._stopped: deque[tuple[Query, int | Place]] = deque(maxlen=64)
+        self._is_expiring = False
 
     async def answer(self, request: Request) -> None:
         """Answer a request. Raises `CallFailed` and `RequestReset`."""
@@ -159,7 +165,7 @@ class Pages:
         backwards = request.command == Command.READ_STREAM_EVENTS_BACKWARD
         query = _stream_query(message, request, backwards=backwards)
         start, count = message.from_event_number, message.max_count
-        reading = self._resume(query, start) or await self._begin(
+        reading = await self._resume(request, query, start) or await self._begin(
             request, query, start, self._limit(query, start, count)
         )
         await reading.fill(count)
@@ -178,9 +184,11 @@ class Pages:
             done.is_end_of_stream = done.next_event_number < 0
         else:
             done.next_event_number = last + 1 if events else max(start, known + 1)
-            done.is_end_of_stream = reading.is_complete(len(events)) or (bool(events) and last == known)
+            done.is_end_of_stream = reading.is_complete(len(events)) or (
+                bool(events) and last == known and reading.used_at is None
+            )
         if not done.is_end_of_stream:
-            self._keep(reading, query, done.next_event_number)
+            self._keep(request, reading, query, done.next_event_number)
         return done
 
     async def _read_log(self, request: Request) -> Message:
@@ -202,7 +210,7 @@ class Pages:
             # Nothing follows the end. The question is where it is.
             start = following = await self.find_end(request, requires_leader=query.requires_leader)
         else:
-            reading = self._resume(query, start)
+            reading = await self._resume(request, query, start)
             if reading is None:
                 # What is written from here on may be missed by the search.
                 end = await self.find_end(request) if is_filtered and not backwards else start
@@ -220,7 +228,7 @@ class Pages:
                 last = place_of(events[-1])
                 following = last if backwards else after(last)
             if not is_end:
-                self._keep(reading, query, following)
+                self._keep(request, reading, query, following)
             elif is_filtered and not backwards:
                 following = max(following, reading.end)
         if is_filtered:
@@ -272,16 +280,32 @@ class Pages:
         """Return how many events a call should read: all if a reader goes on, else those of one page."""
         return _NO_LIMIT if (query, start) in self._stopped else count
 
-    def _resume(self, query: Query, start: int | Place) -> Reading | None:
-        """Return the call that has waited for this page."""
-        return self._open.pop((query, start), None)
+    async def _resume(self, request: Request, query: Query, start: int | Place) -> Reading | None:
+        """Return the call that has waited for this page, unless it has nothing more."""
+        reading = self._open.pop((query, start), None)
+        if reading is None:
+            return None
+        request.calls.append(reading.call)
+        with trio.move_on_after(_SEARCH if query.filter else inf):
+            await reading.fill(1)
+        return reading if reading.events or not reading.has_ended else None
 
-    def _keep(self, reading: Reading, query: Query, following: int | Place) -> None:
+    def discard(self, stream: str) -> None:
+        """Drop the events that were read ahead in a stream, because they may have been deleted."""
+        for key in [key for key in self._open if key[0].stream == stream]:
+            self._open.pop(key).cancel()
+
+    def _keep(self, request: Request, reading: Reading, query: Query, following: int | Place) -> None:
         """Expect that the reader asks for the next page."""
         if reading.has_ended and not reading.events:
             self._stopped.append((query, following))
             return
-        if not self._open:
+        if (query, following) in self._open:
+            # Another reader is at the same event.
+            return
+        request.calls.remove(reading.call)
+        if not self._is_expiring:
+            self._is_expiring = True
             self._exchange.begin(self._expire)
         reading.used_at = trio.current_time()
         self._open[query, following] = reading
@@ -293,9 +317,10 @@ class Pages:
         while self._open:
             await trio.sleep(_IDLE)
             for key, reading in list(self._open.items()):
-                if trio.current_time() - reading.used_at >= _IDLE:
+                if reading.used_at is not None and trio.current_time() - reading.used_at >= _IDLE:
                     reading.cancel()
                     del self._open[key]
+        self._is_expiring = False
 
     async def _begin(self, request: Request, query: Query, start: int | Place, limit: int) -> Reading:
         after_place = None
@@ -324,7 +349,7 @@ class Pages:
             set_filter(options.filter, schema.Filter.FromString(query.filter), _WINDOW)
         else:
             options.no_filter.SetInParent()
-        call = self._exchange.call("streams.Streams/Read", request, requires_leader=query.requires_leader)
+        call = await self._exchange.call("streams.Streams/Read", request, requires_leader=query.requires_leader)
         await call.send(wanted, end=True)
         return Reading(call, limit, after_place)
 

@@ -1,4 +1,4 @@
-"""The answers of the TCP protocol for what a gRPC server refuses."""
+"""The answers of the TCP protocol for the errors of a gRPC server."""
 
 from __future__ import annotations
 
@@ -50,14 +50,16 @@ def completed(command: int) -> int:
     return _COMPLETED.get(Command(command), command + 1)
 
 
-def refuse(command: int, failure: CallFailed) -> tuple[int, Message | bytes]:
+def refuse(command: int, failure: CallFailed) -> tuple[int, Message | bytes]:  # noqa: PLR0911 - one for each kind
     """Return the command and the content of the answer."""
     details = failure.details.encode()
+    if command in (Command.WRITE_EVENTS, Command.DELETE_STREAM) and not failure.is_refusal:
+        return in_doubt(command, failure.details)
     if failure.status == Status.UNAUTHENTICATED:
         return Command.NOT_AUTHENTICATED, details
     if failure.exception == "not-leader":
         return Command.NOT_HANDLED, _name_leader(failure)
-    if failure.status == Status.UNAVAILABLE:
+    if failure.status == Status.UNAVAILABLE or failure.details.startswith("Server Is "):
         return Command.NOT_HANDLED, schema.NotHandled(reason=_NotHandled.NotReady)
     if failure.status == Status.UNIMPLEMENTED:
         # The words by which the engine recognises that a server lacks a feature.
@@ -69,6 +71,12 @@ def refuse(command: int, failure: CallFailed) -> tuple[int, Message | bytes]:
     has_no_result = command in SUBSCRIBING or is_unreadable
     answer = None if has_no_result else _refusal(MESSAGES.get(completed(command)), failure)
     return (Command.BAD_REQUEST, details) if answer is None else (completed(command), answer)
+
+
+def in_doubt(command: int, reason: str) -> tuple[int, Message]:
+    """Return the answer to a write that may or may not have been carried out."""
+    kind: Any = MESSAGES[completed(command)]
+    return completed(command), kind(result=schema.OperationResult.CommitTimeout, message=reason)
 
 
 def drop(failure: CallFailed | None = None) -> Message:

@@ -24,21 +24,13 @@ class Subscription:
     """One subscription. `run` serves it until the server ends it or it is cancelled.
 
     The engine wants to know the last event before the subscription. So that is read first, and the subscription begins
-    behind it: nothing can be missing, and nothing comes twice.
+    after it: nothing can be missing, and nothing comes twice.
     """
 
     def __init__(self, exchange: Exchange, pages: Pages, request: Request) -> None:
         self._exchange = exchange
         self._pages = pages
         self._request = request
-        self._call: Call | None = None
-        self._is_cancelled = False
-
-    def cancel(self) -> None:
-        """Unsubscribe."""
-        self._is_cancelled = True
-        if self._call is not None:
-            self._call.cancel()
 
     async def run(self) -> None:
         """Confirm, then pass the events on. Raises `CallFailed` if the server refuses, and `RequestReset`."""
@@ -66,14 +58,12 @@ class Subscription:
             end = await self._pages.find_end(self._request)
             set_log_place(options.all, end)
             confirmation.last_commit_position = end.commit
-        if self._is_cancelled:
-            return
-        self._call = self._exchange.call("streams.Streams/Read", self._request)
-        await self._call.send(wanted, end=True)
-        await self._pass_on(self._call, confirmation)
+        call = await self._exchange.call("streams.Streams/Read", self._request)
+        await call.send(wanted, end=True)
+        await self._pass_on(call, confirmation)
 
     async def _set_start(self, options: Any, stream: str) -> int:
-        """Begin behind the last event of the stream, and return its number: -1 if there is none."""
+        """Begin after the last event of the stream, and return its number: -1 if there is none."""
         options.stream_identifier.stream_name = stream.encode()
         last = await self._pages.last_number(self._request, stream)
         if last < 0:

@@ -28,7 +28,9 @@ READ_SIZE = 262_144
 WINDOW = 4 * 1024 * 1024
 """How many bytes of one request may be unread here before its peer has to wait."""
 MAX_UNSENT = 262_144
-"""Senders wait while this many bytes lie in the outbox."""
+"""Senders wait while this many bytes are in the outbox."""
+MAX_REQUESTS = 100
+"""How many requests a client may have open on one connection. The recorded servers have the same limit."""
 
 
 class RequestReset(Exception):
@@ -99,22 +101,22 @@ class Http2Request:
         if end:
             self._connection.end(self)
         self._connection.flush()
-        await trio.lowlevel.checkpoint()
+        await self._connection.wait_for_room()
 
     async def send(self, data: bytes, *, end: bool = False) -> None:
         """Send data, as fast as the peer and the network take it. Raises `RequestReset`."""
-        connection, rest = self._connection, memoryview(data)
         try:
-            await self._send(connection, rest, end=end)
+            await self._send(memoryview(data), end=end)
         except h2.exceptions.StreamClosedError:
             msg = "the request has ended"
             raise RequestReset(msg) from None
 
-    async def _send(self, connection: Http2Connection, rest: memoryview, *, end: bool) -> None:
+    async def _send(self, rest: memoryview, *, end: bool) -> None:
+        connection = self._connection
         while True:
             self._check()
             room = min(connection.h2.local_flow_control_window(self.id), connection.h2.max_outbound_frame_size)
-            if not rest or room:
+            if not rest or room > 0:
                 piece, rest = rest[:room], rest[room:]
                 connection.h2.send_data(self.id, bytes(piece), end_stream=end and not rest)
                 if not rest:
@@ -145,6 +147,8 @@ class Http2Request:
     def _check(self) -> None:
         if self.error is not None:
             raise self.error
+        if self._connection.error is not None:
+            raise self._connection.error
 
     async def _wait(self) -> None:
         self._check()
@@ -160,6 +164,8 @@ class Http2Connection:
         #: Tasks whose data does not fit into the peer's window.
         self.window_grew = trio.lowlevel.ParkingLot()
         self.error: RequestReset | None = None
+        #: Tasks that wait until the peer allows another request.
+        self._request_ended = trio.lowlevel.ParkingLot()
         self._stream = stream
         self._on_request = on_request
         self._requests: dict[int, Http2Request] = {}
@@ -174,15 +180,17 @@ class Http2Connection:
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Serve until the connection ends or this is cancelled. Every open request then raises `RequestReset`."""
+        codes = h2.settings.SettingCodes
         self.h2.local_settings = h2.settings.Settings(
-            client=self._on_request is None, initial_values={h2.settings.SettingCodes.INITIAL_WINDOW_SIZE: WINDOW}
+            client=self._on_request is None,
+            initial_values={codes.INITIAL_WINDOW_SIZE: WINDOW, codes.MAX_CONCURRENT_STREAMS: MAX_REQUESTS},
         )
         self.h2.initiate_connection()
         self.h2.increment_flow_control_window(WINDOW)
         self.flush()
         try:
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(self._write, nursery.cancel_scope)
+                nursery.start_soon(self._write, nursery.cancel_scope, name=f"{type(self).__module__}.writer")
                 task_status.started()
                 await self._read()
                 nursery.cancel_scope.cancel()
@@ -190,6 +198,16 @@ class Http2Connection:
             self._end("the connection has ended")
             with trio.CancelScope(shield=True):
                 await trio.aclose_forcefully(self._stream)
+
+    @property
+    def max_requests(self) -> int:
+        """How many requests the peer allows at a time."""
+        return self.h2.remote_settings.max_concurrent_streams
+
+    async def wait_for_turn(self) -> None:
+        """Wait until the peer allows another request."""
+        while len(self._requests) >= self.max_requests and self.error is None:
+            await self._request_ended.park()
 
     def open_request(self, headers: Iterable[tuple[bytes, bytes]], *, end: bool = False) -> Http2Request:
         """Begin a request. Raises `RequestReset` if the connection has ended."""
@@ -204,6 +222,8 @@ class Http2Connection:
 
     async def ping(self) -> None:
         """Wait until the peer answers a ping. Raises `RequestReset` if the connection ends first."""
+        if self.error is not None:
+            raise self.error
         self.h2.ping(self._pings.to_bytes(8, "big"))
         self._pings += 1
         answered = self._pings
@@ -234,14 +254,13 @@ class Http2Connection:
             request.reset()
 
     async def wait_for_room(self) -> None:
-        """Wait while too much lies in the outbox."""
+        """Wait while the outbox is full. Otherwise no other task runs, so that small messages leave together."""
         while len(self._outbox) > MAX_UNSENT and self.error is None:
             await self._sent.park()
-        await trio.lowlevel.checkpoint()
 
     def open_window(self, request: Http2Request) -> None:
         """Let the peer send as much of this request as was taken, once that is worth a frame."""
-        if request.taken >= WINDOW // 2 and not request.ended and self.error is None:
+        if request.taken >= WINDOW // 2 and not request.ended and request.error is None:
             self.h2.increment_flow_control_window(request.taken, request.id)
             request.taken = 0
             self.flush()
@@ -250,11 +269,20 @@ class Http2Connection:
         """Note that everything of this request was sent."""
         request.sent_end = True
         if request.ended:
-            self._requests.pop(request.id, None)
+            self._remove(request.id)
+
+    def _remove(self, id: int) -> bool:
+        """Make room for another request. Return whether this one was still open."""
+        was_open = self._requests.pop(id, None) is not None
+        if was_open:
+            self._request_ended.unpark()
+            # Its sender may be among those that wait for a window.
+            self.window_grew.unpark_all()
+        return was_open
 
     def forget(self, request: Http2Request, code: h2.errors.ErrorCodes) -> None:
         """Reset a request that has not ended on both sides, and drop what comes for it."""
-        if self._requests.pop(request.id, None) is not None and self.error is None:
+        if self._remove(request.id) and self.error is None:
             with suppress(h2.exceptions.ProtocolError):
                 self.h2.reset_stream(request.id, code)
             self.flush()
@@ -266,10 +294,13 @@ class Http2Connection:
             while data := await self._stream.receive_some(READ_SIZE):
                 for event in self.h2.receive_data(bytes(data)):
                     self._handle(event)
+                if self.error is not None:
+                    # After a GOAWAY, `h2` takes no more frames.
+                    break
                 self.flush()
         except h2.exceptions.ProtocolError as error:
             self._end(f"the peer broke the rules of HTTP/2: {error}")
-            with trio.move_on_after(1):
+            with trio.move_on_after(1), suppress(trio.BusyResourceError, trio.BrokenResourceError):
                 await self._stream.send_all(self.h2.data_to_send())
         except (trio.BrokenResourceError, trio.ClosedResourceError) as error:
             self._end(f"the connection broke: {error.__cause__ or error}")
@@ -307,12 +338,11 @@ class Http2Connection:
             case h2.events.StreamEnded():
                 self._change(event.stream_id, ended=True)
                 if event.stream_id in self._requests and self._requests[event.stream_id].sent_end:
-                    del self._requests[event.stream_id]
+                    self._remove(event.stream_id)
             case h2.events.StreamReset():
                 error = RequestReset("the peer reset the request", event.error_code)
                 self._change(event.stream_id, error=error)
-                self._requests.pop(event.stream_id, None)
-                self.window_grew.unpark_all()
+                self._remove(event.stream_id)
             case h2.events.WindowUpdated() | h2.events.RemoteSettingsChanged():
                 self.window_grew.unpark_all()
             case h2.events.PingAckReceived():
@@ -336,6 +366,7 @@ class Http2Connection:
                     request.error = self.error
                 request.wake()
             self._requests.clear()
+            self._request_ended.unpark_all()
             self.window_grew.unpark_all()
             self._ponged.unpark_all()
             self._sent.unpark_all()

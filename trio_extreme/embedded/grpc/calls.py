@@ -97,7 +97,7 @@ class Call:
         self.cut_connection = cut_connection
         self._compresses = compresses and "gzip" in headers.get("grpc-accept-encoding", "")
         self._request = request
-        self._buffer = b""
+        self._buffer = bytearray()
         self._has_answered = False
 
     async def receive(self, kind: Callable[[], Any]) -> Any:
@@ -167,25 +167,24 @@ class Call:
 
     async def _take(self, size: int) -> bytes | None:
         """Return this many bytes, or None if the client has ended its side before them."""
-        parts, have = [self._buffer], len(self._buffer)
-        while have < size:
+        buffer = self._buffer
+        while len(buffer) < size:
             data = await self._request.receive()
             if not data:
-                if have:
+                if buffer:
                     raise CallFailed(Status.INTERNAL, "Incomplete message.")
-                return None if size else b""
-            parts.append(data)
-            have += len(data)
-        whole = b"".join(parts)
-        self._buffer = whole[size:]
-        return whole[:size]
+                return None
+            buffer += data
+        taken = bytes(buffer[:size])
+        del buffer[:size]
+        return taken
 
 
 async def serve_call(
     request: Http2Request,
     services: Mapping[str, Methods],
     version: ServerVersion,
-    identify: Callable[[Mapping[str, str]], Identity | None],
+    identify: Callable[[Mapping[str, str]], Awaitable[Identity | None]],
     cut_connection: Callable[[], None],
 ) -> None:
     """Answer one HTTP/2 request. Raises `StorageError`.
@@ -226,7 +225,7 @@ async def _run(
     call: Call,
     handler: Callable[[Call], Awaitable[None]] | None,
     version: ServerVersion,
-    identify: Callable[[Mapping[str, str]], Identity | None],
+    identify: Callable[[Mapping[str, str]], Awaitable[Identity | None]],
 ) -> CallFailed | None:
     """Run the handler and return its failure."""
     if handler is None:
@@ -238,7 +237,7 @@ async def _run(
         return CallFailed(Status.UNIMPLEMENTED, text, grpc_accept_encoding=",".join(encodings))
     with trio.move_on_after(_timeout(call.headers.get("grpc-timeout", ""))):
         try:
-            call.identity = identify(call.headers)
+            call.identity = await identify(call.headers)
             await handler(call)
         except CallFailed as failure:
             return failure

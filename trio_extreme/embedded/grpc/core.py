@@ -63,7 +63,7 @@ class Core:
         self._written = trio.lowlevel.ParkingLot()
         service.hub.on_publish.append(self._wake)
 
-    def identify(self, headers: Mapping[str, str]) -> Identity | None:
+    async def identify(self, headers: Mapping[str, str]) -> Identity | None:
         """Return who calls, or None for nobody in particular. Raises `CallFailed` for a wrong name or password."""
         if self._insecure:
             return SYSTEM
@@ -78,6 +78,11 @@ class Core:
         if scheme != "Basic" or not colon:
             return None
         identity = authenticate(self.service.accounts, Credentials(login, password))
+        startup = self.service.startup
+        if startup is not None and startup.clock() < startup.refusing:
+            # A server that starts is slow to answer, and has not created its users yet.
+            await trio.sleep_until(startup.silent)
+            identity = None
         if identity is None:
             raise CallFailed(Status.UNAUTHENTICATED, "Unauthenticated")
         return identity

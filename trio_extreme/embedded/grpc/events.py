@@ -10,7 +10,7 @@ from uuid import UUID
 from trio_extreme.embedded.requests.acl import is_allowed
 from trio_extreme.embedded.storage.metadata import Right
 from trio_extreme.embedded.storage.reading import resolve
-from trio_extreme.embedded.storage.records import TICKS_OF_1970, Resolved, encode_field, encode_varint
+from trio_extreme.embedded.storage.records import LINK_TYPE, TICKS_OF_1970, encode_field, encode_varint
 from trio_extreme.grpc.messages import shared, streams
 
 if TYPE_CHECKING:
@@ -24,23 +24,31 @@ BINARY = "application/octet-stream"
 
 _PARKED = "$persistentsubscription-"
 _RecordedEvent = streams.ReadResp.ReadEvent.RecordedEvent
+# In stored ids, the first three parts are little-endian. gRPC has text, or two big-endian numbers.
+_STORED_ID = Struct("<IHH8s")
+_PLAIN_ID = Struct(">IHH8s")
 _HALVES = Struct(">qq")
 
 
-def encode_uuid(id: UUID, *, structured: bool) -> Any:
-    """Write an id as text, or as the two signed numbers that some clients ask for."""
-    if not structured:
-        return shared.UUID(string=str(id))
-    high, low = _HALVES.unpack(id.bytes)
-    return shared.UUID(structured=shared.UUID.Structured(most_significant_bits=high, least_significant_bits=low))
+def set_uuid(target: Any, stored: bytes, *, structured: bool) -> None:
+    """Write a stored id into a `UUID` message: as text, or as the two numbers that some clients ask for."""
+    plain = _PLAIN_ID.pack(*_STORED_ID.unpack(stored))
+    if structured:
+        bits = target.structured
+        bits.most_significant_bits, bits.least_significant_bits = _HALVES.unpack(plain)
+    else:
+        text = plain.hex()
+        target.string = f"{text[:8]}-{text[8:12]}-{text[12:16]}-{text[16:20]}-{text[20:]}"
 
 
-def decode_uuid(id: Any) -> UUID:
-    """Read an id in either form. Raises `ValueError` for one that is none."""
-    if id.WhichOneof("value") == "structured":
+def decode_uuid(id: Any) -> bytes:
+    """Return an id in either form as it is stored. Raises `ValueError` if it is invalid."""
+    if id.HasField("structured"):
         bits = id.structured
-        return UUID(bytes=_HALVES.pack(bits.most_significant_bits, bits.least_significant_bits))
-    return UUID(id.string)
+        plain = _HALVES.pack(bits.most_significant_bits, bits.least_significant_bits)
+    else:
+        plain = UUID(id.string).bytes
+    return _STORED_ID.pack(*_PLAIN_ID.unpack(plain))
 
 
 class EventWriter:
@@ -58,11 +66,10 @@ class EventWriter:
 
     def write(self, record: Record) -> bytes:
         """Return the answer, with the event that a link leads to if links are resolved."""
-        found = resolve(self._store, record) if self._resolves else Resolved(record)
         stored = self._encode(record.event, record.position, record.commit)
-        target = found.target
-        if not found.is_followed:
+        if not self._resolves or record.type != LINK_TYPE or not (found := resolve(self._store, record)).is_followed:
             return _answer(encode_field(1, stored), record.commit)
+        target = found.target
         link = encode_field(2, stored)
         if target is None or not is_allowed(self._store, self._identity, Right.READ, target.stream):
             return _answer(link, record.commit)
@@ -89,14 +96,13 @@ class EventWriter:
 
     def _encode(self, event: EventRecord, position: int, commit: int) -> bytes:
         """Return a `RecordedEvent`."""
-        own = _RecordedEvent(
-            id=encode_uuid(UUID(bytes_le=event.event_id), structured=self._structured),
-            stream_revision=event.event_number,
-            prepare_position=position,
-            commit_position=commit,
-            custom_metadata=event.metadata,
-            data=event.data,
-        )
+        own = _RecordedEvent()
+        set_uuid(own.id, event.event_id, structured=self._structured)
+        own.stream_revision = event.event_number
+        own.prepare_position = position
+        own.commit_position = commit
+        own.custom_metadata = event.metadata
+        own.data = event.data
         created = event.created - TICKS_OF_1970
         described = _describe(event.event_stream_id, event.event_type, event.data_content_type, created)
         return b"".join((own.SerializeToString(), described))

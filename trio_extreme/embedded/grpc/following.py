@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import TYPE_CHECKING, Any
 
 from trio_extreme.embedded.grpc.calls import CallFailed, Status
 from trio_extreme.embedded.grpc.core import deleted
@@ -57,18 +57,6 @@ def log_pages(
         yield records
 
 
-class Follower(Protocol):
-    """The events after some place, as they are written."""
-
-    def new(self) -> Iterator[Sequence[Record]]:
-        """Return pages of the events since the last call."""
-        ...
-
-    def say_place(self, caught_up: Any) -> None:
-        """Put the place that was reached into a `CaughtUp` message."""
-        ...
-
-
 class StreamFollower:
     """The events of one stream from `number` on."""
 
@@ -82,6 +70,10 @@ class StreamFollower:
         """Put the last event's number into a message, if there is one."""
         if self._next:
             caught_up.stream_revision = self._next - 1
+
+    def take_checkpoint(self) -> dict[str, Any]:
+        """Return no fields: only subscriptions to the log have checkpoints."""
+        return {}
 
     def new(self) -> Iterator[Sequence[Record]]:
         """Return new events. A hard delete is the last of them, and fails the call."""
@@ -115,12 +107,19 @@ class StreamFollower:
 class LogFollower:
     """The chosen events of the log from `place` on, without the one at `after`.
 
-    Raises `LogReadError` if no record begins at `place`.
+    A checkpoint is due after `interval` events. Raises `LogReadError` if no record begins at `place`.
     """
 
     def __init__(
-        self, store: Store, place: LogPosition, after: LogPosition | None, chooses: Callable[[Record], bool]
+        self,
+        store: Store,
+        place: LogPosition,
+        after: LogPosition | None,
+        chooses: Callable[[Record], bool],
+        interval: float,
     ) -> None:
+        self._interval = interval
+        self._examined = 0
         self._store = store
         self._after = after or LogPosition(-1, -1)
         self._place = place
@@ -133,9 +132,21 @@ class LogFollower:
         while (page := self._store.log.forward(self._place, PAGE)).records:
             self._place = page.next
             self._reached = LogPosition(page.records[-1].commit, page.records[-1].position)
+            self._examined += len(page.records)
             after = self._after
             yield [one for one in page.records if (one.commit, one.position) > after and self._chooses(one)]
 
     def say_place(self, caught_up: Any) -> None:
         """Put the last event's position into a message."""
         caught_up.position.commit_position, caught_up.position.prepare_position = self._reached
+
+    def take_checkpoint(self) -> dict[str, Any]:
+        """Return the fields of a `Checkpoint` message if one is due, otherwise none."""
+        if self._examined < self._interval:
+            return {}
+        self._examined = 0
+        fields: dict[str, Any] = {"commit_position": self._reached.commit, "prepare_position": self._reached.prepare}
+        if self._store.version.has_new_subscriptions:
+            seconds, microseconds = divmod(self._store.now(), 1_000_000)
+            fields["timestamp"] = {"seconds": seconds, "nanos": microseconds * 1000}
+        return fields

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 import trio
 
-from trio_extreme.embedded.grpc.events import encode_uuid
+from trio_extreme.embedded.grpc.events import set_uuid
 from trio_extreme.embedded.web.node_pages import statistics_of
 from trio_extreme.grpc.messages import gossip, monitoring, server_features, shared
 
@@ -42,13 +42,14 @@ class Gossip:
         await call.send(gossip.ClusterInfo(members=members))
 
     def _describe(self, member: Member) -> Any:
-        return gossip.MemberInfo(
-            instance_id=encode_uuid(member.instance, structured=True),
+        info = gossip.MemberInfo(
             time_stamp=member.heard * _TICKS,
             state=gossip.MemberInfo.VNodeState.Value(member.state.name_at(self._core.store.version)),
             is_alive=member.is_alive,
             http_end_point=gossip.EndPoint(address=member.endpoints.host, port=member.endpoints.http),
         )
+        set_uuid(info.instance_id, member.instance.bytes_le, structured=True)
+        return info
 
 
 class Monitoring:

@@ -231,7 +231,7 @@ class _Consumer:
                 return
             said = getattr(request, content)
             try:
-                ids = [decode_uuid(one).bytes_le for one in said.ids]
+                ids = [decode_uuid(one) for one in said.ids]
             except ValueError:
                 return
             if content == "ack":

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from math import inf
 from typing import TYPE_CHECKING, Any
 
 import trio
@@ -50,6 +51,8 @@ _COMMANDS = {
 """What a read is over TCP, by whether it is of one stream, and whether it ends."""
 _SUCCESS = schema.OperationResult.Success
 _REQUIRED = ("type", "content-type")
+_WINDOW = 32
+"""Events that a filter examines at a time, unless the client gives a number."""
 _PATIENCE = 1.0
 """Seconds that a live event waits for a slow consumer."""
 _TOO_SLOW = "Operation timed out: Consumer too slow to handle event while live. Client resubscription required."
@@ -109,6 +112,7 @@ class Streams:
             for records in pages:
                 await call.send_encoded(map(writer.write, records))
                 sent += len(records)
+                await trio.lowlevel.checkpoint()
         except StreamNotFound:
             missing = streams.ReadResp.StreamNotFound(stream_identifier=options.stream.stream_identifier)
             await call.send(streams.ReadResp(stream_not_found=missing))
@@ -132,6 +136,9 @@ class Streams:
             for records in follower.new():
                 began = trio.current_time()
                 await call.send_encoded(map(writer.write, records))
+                if checkpoint := follower.take_checkpoint():
+                    await call.send(streams.ReadResp(checkpoint=checkpoint))
+                await trio.lowlevel.checkpoint()
                 if trio.current_time() - began > _PATIENCE:
                     if is_live and not version.has_new_subscriptions:
                         raise CallFailed(Status.ABORTED, _TOO_SLOW)
@@ -159,7 +166,7 @@ class Streams:
             place = self._place(options)
             after = place if options.all.WhichOneof("all_option") == "position" else None
             try:
-                follower = LogFollower(self._store, place, after, chooses)
+                follower = LogFollower(self._store, place, after, chooses, _checkpoint_interval(options))
             except LogReadError as error:
                 if not is_new:
                     raise thrown() from error
@@ -296,6 +303,10 @@ class Streams:
 
 def _batch_error(failure: CallFailed, options: Any) -> Any:
     """Return what a batch is answered if the node refuses it. The call stays open."""
+    if failure.status == Status.ABORTED:
+        return _batch_status(Status.DEADLINE_EXCEEDED, shared.Timeout())
+    if failure.status == Status.UNKNOWN:
+        return _batch_status(Status.INVALID_ARGUMENT, shared.BadRequest(message=failure.details))
     kind = {
         "access-denied": shared.AccessDenied(),
         "stream-deleted": shared.StreamDeleted(stream_identifier=options.stream_identifier),
@@ -326,6 +337,13 @@ def _batch_status(code: Status, details: Any) -> Any:
     return status.Status(code=int(code), message=name, details=packed)
 
 
+def _checkpoint_interval(options: Any) -> float:
+    """Return how many events a subscription examines between checkpoints. It sends none without a filter."""
+    if not options.HasField("filter"):
+        return inf
+    return int((options.filter.max or _WINDOW) * (options.filter.checkpointIntervalMultiplier or 1))
+
+
 def _is_once(options: Any) -> bool:
     return bool(options.WhichOneof("count_option") == "count")
 
@@ -341,9 +359,7 @@ def _check_combination(options: Any) -> None:
     """Refuse what servers refuse, in their words."""
     source = options.WhichOneof("stream_option")
     if source is None:
-        text = f"'None' is not a valid {_TYPES.format('ReadReq')}+StreamOptionOneofCase".replace(
-            "Options+Stream", "Options+Stream"
-        )
+        text = f"'None' is not a valid {_TYPES.format('ReadReq')}+StreamOptionOneofCase"
         raise CallFailed(Status.INVALID_ARGUMENT, text)
     count, filtered = options.WhichOneof("count_option"), options.WhichOneof("filter_option")
     backward = options.read_direction == 1
@@ -384,8 +400,9 @@ def _expected(options: Any, request: str) -> int:
 
 
 def _new_event(message: Any) -> schema.NewEvent:
-    missing = next((name for name in _REQUIRED if name not in message.metadata), None)
-    if missing is not None:
+    metadata = message.metadata
+    if "type" not in metadata or "content-type" not in metadata:
+        missing = next(name for name in _REQUIRED if name not in metadata)
         raise CallFailed(
             Status.INVALID_ARGUMENT,
             f"Required Metadata Property '{missing}' is missing",
@@ -396,11 +413,12 @@ def _new_event(message: Any) -> schema.NewEvent:
         event_id = decode_uuid(message.id)
     except ValueError as error:
         raise thrown() from error
+    content_type = int(metadata["content-type"] == JSON)
     return schema.NewEvent(
-        event_id=event_id.bytes_le,
-        event_type=message.metadata["type"],
-        data_content_type=int(message.metadata["content-type"] == JSON),
-        metadata_content_type=int(message.metadata["content-type"] == JSON),
+        event_id=event_id,
+        event_type=metadata["type"],
+        data_content_type=content_type,
+        metadata_content_type=content_type,
         data=message.data,
         metadata=message.custom_metadata,
     )
