@@ -1,4 +1,4 @@
-"""The pytest fixtures `event_store` and `event_store_connection` (docs/testing.md).
+"""The pytest fixtures `event_store`, `event_store_connection` and `event_store_server` (docs/testing.md).
 
 pytest loads this module in every run. It is not part of the package, because importing a module of the package imports
 all of it: tests that use no node would wait for Trio and protobuf.
@@ -11,21 +11,23 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator
+    from collections.abc import AsyncIterator, Iterator
 
     from trio_extreme import Connection
     from trio_extreme.embedded import Node
+    from trio_extreme.testing.threaded import EventStoreServer
 
 _NO_PLUGIN = "the fixture event_store needs pytest-trio, which runs tests under Trio: pip install pytest-trio"
 _NO_TRIO_TEST = (
     "the fixture event_store is for tests that run under Trio, and this one does not: write `async def`, and "
-    "`@pytest.mark.trio` above it, or `trio_mode = true` in pytest's configuration"
+    "`@pytest.mark.trio` above it, or `trio_mode = true` in pytest's configuration. Without Trio, use "
+    "event_store_server"
 )
 
 
 @pytest.fixture
 def event_store_options() -> dict[str, Any]:
-    """Return the arguments of `open_node` for the node of `event_store`. Override it to change them."""
+    """Return the arguments of `open_node` for `event_store` and `event_store_server`. Override it to change them."""
     return {}
 
 
@@ -54,3 +56,12 @@ async def event_store_connection(event_store: Node) -> AsyncIterator[Connection]
 
     async with connect_to_event_store(event_store) as connection:
         yield connection
+
+
+@pytest.fixture
+def event_store_server(event_store_options: dict[str, Any]) -> Iterator[EventStoreServer]:
+    """An empty embedded node in a thread, for tests without Trio. Give its `connection_string` to any gRPC client."""
+    from trio_extreme.testing.threaded import serve_event_store  # noqa: PLC0415 - as above
+
+    with serve_event_store(**event_store_options) as server:
+        yield server

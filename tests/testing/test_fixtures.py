@@ -10,8 +10,9 @@ from typing import TYPE_CHECKING, Any
 import pytest
 import trio
 
-from trio_extreme import Connection, NewEvent, open_connection
+from trio_extreme import Connection, InvalidArgument, NewEvent, open_connection
 from trio_extreme.embedded import Node, User
+from trio_extreme.testing.threaded import serve_event_store
 
 if TYPE_CHECKING:
     from trio.testing import MockClock
@@ -92,3 +93,18 @@ def test_a_test_that_does_not_run_under_trio_is_told_how_to(
     with pytest.raises(pytest.fail.Exception, match=r"write `async def`, and `@pytest.mark.trio` above it"):
         request.getfixturevalue("event_store")
     assert event_store_options == {}
+
+
+def test_a_node_in_a_thread_closes_its_file_when_the_block_fails(tmp_path):
+    async def append(server):
+        async with open_connection(server.connection_string) as conn:
+            return (await conn.append("people", NewEvent("PersonCreated"))).last
+
+    for number in "01":
+        with pytest.raises(KeyError, match=number), serve_event_store(path=tmp_path / "shop.db") as server:
+            raise KeyError(trio.run(append, server))
+
+
+def test_a_node_in_a_thread_raises_its_error_in_the_test():
+    with pytest.raises(InvalidArgument, match="version"), serve_event_store(version="1.0"):
+        pass
