@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from contextlib import suppress
+from itertools import islice
 from typing import TYPE_CHECKING, Any, Generic, Protocol, TypeVar
 
 import trio
@@ -57,12 +58,14 @@ class ListIterator(ABC, Generic[T]):
     fetched, and after `TURN` seconds of a loop whose body never waits.
     """
 
-    __slots__ = ("_at", "_busy", "_items", "_list", "_turn_ends")
+    __slots__ = ("_at", "_busy", "_items", "_list", "_rest", "_turn_ends")
 
     def __init__(self) -> None:
         self._list: Sequence[T] = ()
+        # What is left of the list; the part of it until the next look at the clock; and where that part ends.
+        self._rest: Iterator[T] = iter(())
+        self._items: Iterator[T] = self._rest
         self._at = 0
-        self._items: Iterator[T] = iter(())
         self._busy = False
         self._turn_ends = 0.0
 
@@ -75,22 +78,23 @@ class ListIterator(ABC, Generic[T]):
             return item
         if self._at >= len(self._list):
             await self._wait(fetch=True)
+            self._rest = iter(self._list)
         elif trio.current_time() > self._turn_ends:
             await self._wait(fetch=False)
-        self._items = iter(self._list[self._at : self._at + ITEMS_PER_TURN])
+        self._items = islice(self._rest, ITEMS_PER_TURN)
         self._at += ITEMS_PER_TURN
         return next(self._items)
 
     async def next_list(self) -> Sequence[T]:
         """Return the rest of the current list, or the next list if nothing is left of it."""
         self._refuse_second_task()
-        rest: Sequence[T] = [*self._items, *self._list[self._at :]]
+        rest: Sequence[T] = list(self._rest)
         if rest:
             # Put back before waiting, so that a cancelled call loses nothing.
-            self._items = iter(rest)
+            self._items = self._rest = iter(rest)
             self._at = len(self._list)
             await self._wait(fetch=False)
-            rest = list(self._items)
+            rest = list(self._rest)
         if not rest:
             await self._wait(fetch=True)
             rest = self._list
