@@ -1,12 +1,9 @@
 """Stores of checkpoints: what the kit asks of all, what they refuse, and what is left where they are stopped."""
 
-from __future__ import annotations
-
 import json
 import sqlite3
 from contextlib import closing
 from functools import partial
-from typing import TYPE_CHECKING, Any
 
 import pytest
 import trio
@@ -14,7 +11,6 @@ import trio
 from tests.sessions.steps import cancelled_at
 from trio_extreme import (
     CheckpointError,
-    Checkpoints,
     FileCheckpoints,
     InvalidArgument,
     MemoryCheckpoints,
@@ -24,48 +20,40 @@ from trio_extreme import (
 from trio_extreme.listeners.checkpoints import BEFORE_FIRST, from_text, run_inline, to_text
 from trio_extreme.testing import check_checkpoints
 
-if TYPE_CHECKING:
-    from collections.abc import Callable
-    from pathlib import Path
-
-    from trio.testing import MockClock
-
-    from trio_extreme import SqliteTransaction
-
 ALL = "$all"
 SETUP = "CREATE TABLE IF NOT EXISTS counts (what TEXT PRIMARY KEY, many INTEGER NOT NULL)"
 
 
 @pytest.fixture
-def path(tmp_path: Path) -> Path:
+def path(tmp_path):
     return tmp_path / "čekpoint.db"
 
 
-def in_file(path: Path) -> FileCheckpoints:
+def in_file(path):
     return FileCheckpoints(path, run_sync=run_inline)
 
 
-def in_sqlite(path: Path) -> SqliteCheckpoints:
+def in_sqlite(path):
     return SqliteCheckpoints(path, setup=SETUP, run_sync=run_inline)
 
 
-def content_of(path: Path) -> bytes:
+def content_of(path):
     return path.read_bytes()
 
 
-def fill(path: Path, content: bytes) -> None:
+def fill(path, content):
     path.write_bytes(content)
 
 
-def make_private(path: Path) -> None:
+def make_private(path):
     path.chmod(0o600)
 
 
-def is_private(path: Path) -> bool:
+def is_private(path):
     return path.stat().st_mode & 0o777 == 0o600
 
 
-def number_of(path: Path) -> int:
+def number_of(path):
     """What tells a file from another that has taken its place."""
     return path.stat().st_ino
 
@@ -74,26 +62,26 @@ def number_of(path: Path) -> int:
 
 
 @pytest.mark.parametrize("make", [FileCheckpoints, SqliteCheckpoints])
-async def test_the_kit_finds_nothing(make: Callable[[Path], Checkpoints], path: Path) -> None:
+async def test_the_kit_finds_nothing(make, path):
     await check_checkpoints(partial(make, path))
 
 
-async def test_the_kit_finds_nothing_in_memory() -> None:
+async def test_the_kit_finds_nothing_in_memory():
     await check_checkpoints(MemoryCheckpoints, lasting=False)
 
 
 class Odd(MemoryCheckpoints):
     """A store with one fault."""
 
-    def __init__(self, fault: str) -> None:
+    def __init__(self, fault):
         super().__init__()
         self.fault = fault
 
-    async def load(self, name: str) -> str | None:
+    async def load(self, name):
         found = await super().load(self._known(name))
         return "" if found is None and self.fault == "has something" else found
 
-    async def store(self, name: str, checkpoint: str) -> None:
+    async def store(self, name, checkpoint):
         if self.fault == "first stays" and await self.load(name):
             return
         if self.fault == "torn":
@@ -101,17 +89,17 @@ class Odd(MemoryCheckpoints):
             await trio.sleep(0.0015)
         await super().store(self._known(name), checkpoint)
 
-    def _known(self, name: str) -> str:
+    def _known(self, name):
         return name.strip() if self.fault == "strips" else name.lower() if self.fault == "no case" else name
 
-    def hold(self, name: str) -> Any:
+    def hold(self, name):
         return trio.CancelScope() if self.fault == "not held" else super().hold(name)
 
 
 class Shared(MemoryCheckpoints):
     """Reads all, waits, and writes all."""
 
-    async def store(self, name: str, checkpoint: str) -> None:
+    async def store(self, name, checkpoint):
         texts = {**self._texts, name: checkpoint}
         await trio.lowlevel.cancel_shielded_checkpoint()
         self._texts = texts
@@ -127,12 +115,12 @@ class Shared(MemoryCheckpoints):
         ("torn", "neither the old nor the new"),
     ],
 )
-async def test_the_kit_finds(fault: str, complaint: str, autojump_clock: object) -> None:
+async def test_the_kit_finds(fault, complaint, autojump_clock):
     with pytest.raises(AssertionError, match=complaint):
         await check_checkpoints(partial(Odd, fault), lasting=False)
 
 
-async def test_the_kit_finds_what_is_shared_or_forgotten() -> None:
+async def test_the_kit_finds_what_is_shared_or_forgotten():
     with pytest.raises(AssertionError, match="overwrite each other"):
         await check_checkpoints(Shared, lasting=False)
     with pytest.raises(AssertionError, match="a new store has the checkpoint None"):
@@ -151,7 +139,7 @@ async def test_the_kit_finds_what_is_shared_or_forgotten() -> None:
         (Position(12, 10, inclusive=True), ALL, "C:12/P:10+@$all"),
     ],
 )
-def test_a_place_is_a_text_and_comes_back(place: int | Position, stream: str, text: str) -> None:
+def test_a_place_is_a_text_and_comes_back(place, stream, text):
     assert to_text(place, stream) == text
     assert from_text(text, stream, "it") == place
 
@@ -169,12 +157,12 @@ def test_a_place_is_a_text_and_comes_back(place: int | Position, stream: str, te
         "C:1/P:1@people",
     ],
 )
-def test_a_text_that_is_no_place_is_told(text: str) -> None:
+def test_a_text_that_is_no_place_is_told(text):
     with pytest.raises(CheckpointError, match=r"checkpoint 'x' is damaged"):
         from_text(text, "people", "checkpoint 'x'")
 
 
-def test_the_checkpoint_of_another_stream_is_told() -> None:
+def test_the_checkpoint_of_another_stream_is_told():
     with pytest.raises(CheckpointError, match=r"'x' belongs to a listener to 'orders', not to 'people'"):
         from_text("41@orders", "people", "'x'")
     with pytest.raises(CheckpointError, match="damaged"):
@@ -185,7 +173,7 @@ def test_the_checkpoint_of_another_stream_is_told() -> None:
 
 
 @pytest.mark.parametrize("make", [in_file, in_sqlite])
-async def test_a_name_of_one_file_is_held_once_whoever_asks(make: Callable[[Path], Checkpoints], path: Path) -> None:
+async def test_a_name_of_one_file_is_held_once_whoever_asks(make, path):
     (path.parent / "link").symlink_to(path)
     async with make(path).hold("people"):
         for other in (make(path), make(path.parent / "link")):
@@ -200,7 +188,7 @@ async def test_a_name_of_one_file_is_held_once_whoever_asks(make: Callable[[Path
 
 
 @pytest.mark.parametrize("content", [b"", b"{", b"[]", b'{"people": 41}', b"\xff", b"[" * 100_000])
-async def test_a_file_that_is_none_of_checkpoints_is_told_and_not_touched(content: bytes, path: Path) -> None:
+async def test_a_file_that_is_none_of_checkpoints_is_told_and_not_touched(content, path):
     fill(path, content)
     for action in (in_file(path).load, hold):
         with pytest.raises(CheckpointError, match=r"čekpoint.db is damaged, or not a file of checkpoints"):
@@ -209,7 +197,7 @@ async def test_a_file_that_is_none_of_checkpoints_is_told_and_not_touched(conten
 
 
 @pytest.mark.parametrize("content", [b"no database at all" * 100, b"SQLite format 3\0" + b"\xff" * 5000])
-async def test_a_file_that_is_no_database_is_told_and_not_touched(content: bytes, path: Path) -> None:
+async def test_a_file_that_is_no_database_is_told_and_not_touched(content, path):
     fill(path, content)
     for action in (in_sqlite(path).load, hold):
         with pytest.raises(CheckpointError, match=r"čekpoint.db (is damaged, or no SQLite database|cannot be used)"):
@@ -217,7 +205,7 @@ async def test_a_file_that_is_no_database_is_told_and_not_touched(content: bytes
     assert content_of(path) == content
 
 
-async def test_a_place_that_cannot_be_used_is_told(tmp_path: Path) -> None:
+async def test_a_place_that_cannot_be_used_is_told(tmp_path):
     for store in (in_file(tmp_path), in_sqlite(tmp_path)):
         with pytest.raises(CheckpointError, match=f"{tmp_path.name} cannot be"):
             await store.load("people")
@@ -236,7 +224,7 @@ async def test_a_place_that_cannot_be_used_is_told(tmp_path: Path) -> None:
 # --- files
 
 
-async def test_a_file_is_readable_and_replaced_as_a_whole(path: Path) -> None:
+async def test_a_file_is_readable_and_replaced_as_a_whole(path):
     store = in_file(path)
     async with store.hold("people"), store.hold("osobe"):
         await store.store("people", "1@people")
@@ -247,7 +235,7 @@ async def test_a_file_is_readable_and_replaced_as_a_whole(path: Path) -> None:
     assert list(path.parent.iterdir()) == [path]
 
 
-async def test_a_file_that_somebody_else_changes_is_told(path: Path) -> None:
+async def test_a_file_that_somebody_else_changes_is_told(path):
     ours, theirs = in_file(path), in_file(path)
     async with ours.hold("people"), theirs.hold("orders"):
         await ours.store("people", "1@people")
@@ -256,7 +244,7 @@ async def test_a_file_that_somebody_else_changes_is_told(path: Path) -> None:
     assert await ours.load("people") == "1@people"
 
 
-async def test_a_link_stays_one_and_the_file_keeps_its_permissions(path: Path) -> None:
+async def test_a_link_stays_one_and_the_file_keeps_its_permissions(path):
     link = path.with_name("link")
     link.symlink_to(path.name)
     store = FileCheckpoints(link)
@@ -270,13 +258,11 @@ async def test_a_link_stays_one_and_the_file_keeps_its_permissions(path: Path) -
 
 
 @pytest.mark.parametrize("method", ["replace", "read_bytes"])
-async def test_a_file_that_another_program_has_open(
-    method: str, path: Path, monkeypatch: pytest.MonkeyPatch, autojump_clock: object
-) -> None:
+async def test_a_file_that_another_program_has_open(method, path, monkeypatch, autojump_clock):
     """Windows refuses to replace it, and sometimes to read it, until that program is done."""
     store, real, refusals = FileCheckpoints(path), getattr(type(path), method), 0
 
-    def refuse(*args: Any) -> Any:
+    def refuse(*args):
         nonlocal refusals
         if refusals:
             refusals -= 1
@@ -295,9 +281,7 @@ async def test_a_file_that_another_program_has_open(
 
 
 @pytest.mark.parametrize("make", [FileCheckpoints, SqliteCheckpoints])
-async def test_a_mock_clock_does_not_jump_while_a_store_works(
-    make: Callable[[Path], Checkpoints], path: Path, autojump_clock: MockClock
-) -> None:
+async def test_a_mock_clock_does_not_jump_while_a_store_works(make, path, autojump_clock):
     """It takes waiting for a thread for idleness."""
     store = make(path)
     with trio.fail_after(1):
@@ -307,7 +291,7 @@ async def test_a_mock_clock_does_not_jump_while_a_store_works(
     assert autojump_clock.current_time() == 0
 
 
-async def test_what_the_first_release_has_stored(path: Path) -> None:
+async def test_what_the_first_release_has_stored(path):
     fill(path, b'{\n "osobe": "41@osobe",\n "$all": "C:1250/P:1250+@$all"\n}\n')
     assert [await FileCheckpoints(path).load(name) for name in ("osobe", "$all")] == ["41@osobe", "C:1250/P:1250+@$all"]
     other = path.with_name("other")
@@ -323,7 +307,7 @@ async def test_what_the_first_release_has_stored(path: Path) -> None:
         await store.store("osobe", "42@osobe")
 
 
-async def test_a_file_at_each_step_of_cancelling(path: Path) -> None:
+async def test_a_file_at_each_step_of_cancelling(path):
     store = in_file(path)
     for step in range(1, 20):
         with cancelled_at(step, of_all=False) as cancelled:
@@ -343,11 +327,11 @@ async def test_a_file_at_each_step_of_cancelling(path: Path) -> None:
 class Count:
     """Work that counts, and then does something else."""
 
-    def __init__(self, *, then: Callable[[SqliteTransaction], Any] | None = None, done: bool = True) -> None:
+    def __init__(self, *, then=None, done=True):
         self._then = then
         self._done = done
 
-    async def __call__(self, db: SqliteTransaction) -> bool:
+    async def __call__(self, db):
         self.db = db
         sql = "INSERT INTO counts VALUES (?, 1) ON CONFLICT DO UPDATE SET many = many + 1"
         assert await db.execute(sql, ["all"]) == 1
@@ -357,14 +341,14 @@ class Count:
         return self._done
 
 
-def counted(path: Path) -> int:
+def counted(path):
     with closing(sqlite3.connect(path)) as db:
         ((total,),) = db.execute("SELECT ifnull(sum(many), 0) FROM counts")
     assert isinstance(total, int)
     return total
 
 
-async def test_work_and_checkpoint_are_there_together(path: Path) -> None:
+async def test_work_and_checkpoint_are_there_together(path):
     store = in_sqlite(path)
     async with store.hold("people"):
         work = Count()
@@ -380,22 +364,22 @@ async def test_work_and_checkpoint_are_there_together(path: Path) -> None:
         await store.store("people", "9@people")
 
 
-async def fail(db: SqliteTransaction) -> None:
+async def fail(db):
     raise KeyError
 
 
-async def roll_back(db: SqliteTransaction) -> None:
+async def roll_back(db):
     """As a careless handler may."""
     with pytest.raises(sqlite3.IntegrityError):
         await db.execute("INSERT OR ROLLBACK INTO counts VALUES ('all', 1)")
 
 
-async def roll_back_and_go_on(db: SqliteTransaction) -> None:
+async def roll_back_and_go_on(db):
     await roll_back(db)
     await db.fetchall("SELECT * FROM counts")
 
 
-async def say(sql: str, db: SqliteTransaction) -> None:
+async def say(sql, db):
     await db.execute(sql)
 
 
@@ -410,7 +394,7 @@ async def say(sql: str, db: SqliteTransaction) -> None:
     ],
     ids=range(8),
 )
-async def test_what_fails_leaves_nothing(then: Any, error: type[Exception], path: Path) -> None:
+async def test_what_fails_leaves_nothing(then, error, path):
     store = in_sqlite(path)
     async with store.hold("people"):
         await store.store("people", "1@people")
@@ -421,8 +405,8 @@ async def test_what_fails_leaves_nothing(then: Any, error: type[Exception], path
         assert counted(path) == 3
 
 
-async def test_a_handler_sees_what_it_has_changed_and_may_have_tasks(path: Path) -> None:
-    async def look(db: SqliteTransaction) -> None:
+async def test_a_handler_sees_what_it_has_changed_and_may_have_tasks(path):
+    async def look(db):
         assert await db.fetchall("SELECT what, many FROM counts WHERE what = :what", {"what": "a"}) == [("a", 1)]
         async with trio.open_nursery() as nursery:
             for _ in range(5):
@@ -434,7 +418,7 @@ async def test_a_handler_sees_what_it_has_changed_and_may_have_tasks(path: Path)
     assert counted(path) == 3 + 5 * 3 * 10
 
 
-async def test_at_each_step_of_cancelling_both_are_there_or_neither(path: Path) -> None:
+async def test_at_each_step_of_cancelling_both_are_there_or_neither(path):
     store = in_sqlite(path)
     done = 0
     for step in range(1, 40):
@@ -451,7 +435,7 @@ async def test_at_each_step_of_cancelling_both_are_there_or_neither(path: Path) 
     pytest.fail("it never ends")
 
 
-async def test_two_listeners_of_two_processes_do_not_both_count(path: Path) -> None:
+async def test_two_listeners_of_two_processes_do_not_both_count(path):
     """As another process would do it: with the same name, and no claim that we could see."""
     ours, theirs = in_sqlite(path), in_sqlite(path)
     async with ours.hold("people"), theirs._opened("people") as session:
@@ -462,7 +446,7 @@ async def test_two_listeners_of_two_processes_do_not_both_count(path: Path) -> N
         assert (await ours.load("people"), counted(path)) == ("0@people", 3)
 
 
-async def test_who_writes_is_waited_for_but_not_for_ever(path: Path, autojump_clock: object) -> None:
+async def test_who_writes_is_waited_for_but_not_for_ever(path, autojump_clock):
     store = in_sqlite(path)
     async with store.hold("people"):
         with closing(sqlite3.connect(path, isolation_level=None)) as other:
@@ -479,7 +463,7 @@ async def test_who_writes_is_waited_for_but_not_for_ever(path: Path, autojump_cl
         assert await store.load("people") == "2@people"
 
 
-async def test_who_writes_is_waited_for_when_the_file_is_opened(path: Path, autojump_clock: object) -> None:
+async def test_who_writes_is_waited_for_when_the_file_is_opened(path, autojump_clock):
     store = SqliteCheckpoints(path, setup="CREATE TABLE IF NOT EXISTS more (number INTEGER)", run_sync=run_inline)
     async with in_sqlite(path).hold("other"):
         with closing(sqlite3.connect(path, isolation_level=None)) as other:
@@ -496,6 +480,6 @@ async def test_who_writes_is_waited_for_when_the_file_is_opened(path: Path, auto
         assert await store.load("people") == "1@people"
 
 
-async def hold(store: Checkpoints) -> None:
+async def hold(store):
     async with store.hold("people"):
         await store.store("people", "1@people")

@@ -1,9 +1,7 @@
 """A listener that is told what is new, and remembers nothing."""
 
-from __future__ import annotations
-
 from itertools import count
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import pytest
 import trio
@@ -23,20 +21,14 @@ from trio_extreme import (
 )
 from trio_extreme.embedded import open_node
 
-if TYPE_CHECKING:
-    from trio.testing import MockClock
-
-    from trio_extreme import Connection, Event
-    from trio_extreme.embedded import Node
-
 
 @pytest.fixture
-def version() -> str:
+def version():
     """No server differs from another here."""
     return "4.1.1"
 
 
-async def test_fanout_at_each_step(autojump_clock: MockClock) -> None:
+async def test_fanout_at_each_step(autojump_clock):
     async with open_node(port=None) as node, open_connection(node.settings, connect=node.connect) as conn:
         tasks = client_tasks()
         for step in count(1):
@@ -54,10 +46,10 @@ async def test_fanout_at_each_step(autojump_clock: MockClock) -> None:
         assert step > 10
 
 
-async def test_fanout_that_was_too_slow_comes_back_and_says_so(node: Node, caplog: pytest.LogCaptureFixture) -> None:
+async def test_fanout_that_was_too_slow_comes_back_and_says_so(node, caplog):
     seen, gaps = Seen(seconds=lambda event: 1), list[int]()
 
-    async def gap() -> None:
+    async def gap():
         gaps.append(len(seen.places))
 
     settings = node.settings.replace(live_buffer_events=5)
@@ -74,7 +66,7 @@ async def test_fanout_that_was_too_slow_comes_back_and_says_so(node: Node, caplo
         assert "was too slow, and was dropped: events may be missing" in caplog.text
 
 
-async def test_fanout_raises_what_does_not_pass(conn: Connection) -> None:
+async def test_fanout_raises_what_does_not_pass(conn):
     seen = Seen()
     seen.errors = {0: [SubscriptionDropped("of the handler", Any)]}
     with pytest.RaisesGroup(pytest.RaisesExc(SubscriptionDropped, match="of the handler")):
@@ -88,7 +80,7 @@ async def test_fanout_raises_what_does_not_pass(conn: Connection) -> None:
     assert repr(stop) == "<FanoutListener to '$all': stopped, 0 events handled>"
     assert stop.handled == 0
 
-    async def first(event: Event) -> object:
+    async def first(event):
         await log(event)
         return STOP
 

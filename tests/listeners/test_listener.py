@@ -1,7 +1,5 @@
 """Listeners: what is stored when, what becomes of errors, and what can be told of one that runs."""
 
-from __future__ import annotations
-
 import json
 import logging
 import sqlite3
@@ -10,7 +8,6 @@ from contextlib import closing
 from functools import partial
 from itertools import count
 from math import inf
-from typing import TYPE_CHECKING, Any
 
 import pytest
 import trio
@@ -27,8 +24,6 @@ from trio_extreme import (
     STOP,
     AccessDenied,
     CheckpointError,
-    Checkpoints,
-    Event,
     FanoutListener,
     Filter,
     Handlers,
@@ -49,17 +44,9 @@ from trio_extreme.embedded import open_node
 from trio_extreme.listeners.checkpoints import run_inline
 from trio_extreme.listeners.progress import Progress
 
-if TYPE_CHECKING:
-    from pathlib import Path
-
-    from trio.testing import MockClock
-
-    from trio_extreme import Connection, Listener, SqliteTransaction
-    from trio_extreme.embedded import Node
-
 
 @pytest.fixture
-def version() -> str:
+def version():
     """No server differs from another here."""
     return "4.1.1"
 
@@ -67,13 +54,13 @@ def version() -> str:
 class Store(MemoryCheckpoints):
     """One that remembers each checkpoint, and may fail."""
 
-    def __init__(self) -> None:
+    def __init__(self):
         super().__init__()
-        self.stored: list[str] = []
-        self.times: list[float] = []
+        self.stored = []
+        self.times = []
         self.broken = False
 
-    async def store(self, name: str, checkpoint: str) -> None:
+    async def store(self, name, checkpoint):
         if self.broken:
             msg = "the disk is full"
             raise OSError(msg)
@@ -82,7 +69,7 @@ class Store(MemoryCheckpoints):
         self.times.append(trio.current_time())
 
 
-async def run_to_end(listener: Listener, seconds: float = 10) -> None:
+async def run_to_end(listener, seconds=10):
     """For so long."""
     with trio.move_on_after(seconds):
         await listener.run()
@@ -91,7 +78,7 @@ async def run_to_end(listener: Listener, seconds: float = 10) -> None:
 # --- what is stored when
 
 
-async def test_after_some_events_and_on_leaving(conn: Connection) -> None:
+async def test_after_some_events_and_on_leaving(conn):
     store, seen = Store(), Seen()
     await conn.append("people", new_events(7))
     listener = listen(conn, seen, checkpoints=store, checkpoint_events=3)
@@ -111,9 +98,9 @@ async def test_after_some_events_and_on_leaving(conn: Connection) -> None:
         assert store.stored[4:] == ["8"]
 
 
-async def test_some_time_after_the_first_event_whether_more_come_or_not(conn: Connection) -> None:
+async def test_some_time_after_the_first_event_whether_more_come_or_not(conn):
     store, seen = Store(), Seen(seconds=lambda event: 0.3)
-    options: dict[str, Any] = {"checkpoints": store, "checkpoint_events": 1000, "checkpoint_seconds": 1}
+    options = {"checkpoints": store, "checkpoint_events": 1000, "checkpoint_seconds": 1}
     await conn.append("people", new_events(5))
     async with running(listen(conn, seen, **options)):
         await seen.come_to(5)
@@ -127,9 +114,7 @@ async def test_some_time_after_the_first_event_whether_more_come_or_not(conn: Co
 
 
 @pytest.mark.parametrize("while_handling", [False, True])
-async def test_a_store_that_fails_ends_it(
-    conn: Connection, caplog: pytest.LogCaptureFixture, *, while_handling: bool
-) -> None:
+async def test_a_store_that_fails_ends_it(conn, caplog, *, while_handling):
     store, seen = Store(), Seen()
     await conn.append("people", new_events(3))
     listener = listen(conn, seen, checkpoints=store, checkpoint_events=1 if while_handling else 100)
@@ -148,7 +133,7 @@ async def test_a_store_that_fails_ends_it(
     assert seen.places[-3:] == [0, 1, 2]
 
 
-async def test_checkpoints_that_cannot_be_used(conn: Connection) -> None:
+async def test_checkpoints_that_cannot_be_used(conn):
     store = MemoryCheckpoints()
     await store.store("people", "3@orders")
     await store.store("damaged", "three")
@@ -170,7 +155,7 @@ async def test_checkpoints_that_cannot_be_used(conn: Connection) -> None:
 # --- errors
 
 
-async def test_an_error_ends_it_bare_and_its_event_comes_again(conn: Connection) -> None:
+async def test_an_error_ends_it_bare_and_its_event_comes_again(conn):
     store, seen = Store(), Seen()
     await conn.append("people", new_events(3))
     error = KeyError("why")
@@ -184,7 +169,7 @@ async def test_an_error_ends_it_bare_and_its_event_comes_again(conn: Connection)
     assert (seen.places, store.stored) == ([0, 1, 2], ["0", "1", "2"])
 
 
-async def test_retried(conn: Connection) -> None:
+async def test_retried(conn):
     seen = Seen()
     await conn.append("people", new_events(3))
     seen.errors = {1: [KeyError(), ValueError()], 2: [KeyError(), KeyError(), ValueError("the last")]}
@@ -196,7 +181,7 @@ async def test_retried(conn: Connection) -> None:
 
 
 @pytest.mark.parametrize("on_error", [Skip(), Retry(1, backoff=0.1, then=Skip())], ids=["skip", "retry"])
-async def test_skipped(conn: Connection, on_error: Any, caplog: pytest.LogCaptureFixture) -> None:
+async def test_skipped(conn, on_error, caplog):
     store, seen = Store(), Seen()
     await conn.append("people", new_events(3))
     seen.errors = {1: [KeyError("secret"), KeyError("secret")]}
@@ -208,7 +193,7 @@ async def test_skipped(conn: Connection, on_error: Any, caplog: pytest.LogCaptur
     assert isinstance(listener.status.last_error, KeyError)
 
 
-async def test_parked(conn: Connection) -> None:
+async def test_parked(conn):
     store, seen = Store(), Seen()
     await conn.append("people", new_events(3))
     seen.errors = {1: [KeyError("the reason")]}
@@ -226,7 +211,7 @@ async def test_parked(conn: Connection) -> None:
     assert await conn.last_number("parked") == 0
 
 
-async def test_two_events_with_one_id_are_both_parked(conn: Connection) -> None:
+async def test_two_events_with_one_id_are_both_parked(conn):
     event = NewEvent("happened")
     for stream in ("order-1", "order-2"):
         await conn.append(stream, event)
@@ -236,16 +221,16 @@ async def test_two_events_with_one_id_are_both_parked(conn: Connection) -> None:
     assert links == [b"0@order-1", b"0@order-2"]
 
 
-async def raise_key_error(event: Event) -> None:
+async def raise_key_error(event):
     await trio.lowlevel.checkpoint()
     raise KeyError(event)
 
 
 @pytest.mark.parametrize("concurrency", [1, 2])
-async def test_parked_when_it_is_online_again(conn: Connection, node: Node, concurrency: int) -> None:
+async def test_parked_when_it_is_online_again(conn, node, concurrency):
     store, calls = Store(), list[int]()
 
-    async def handle(event: Event) -> None:
+    async def handle(event):
         calls.append(event.number)
         if calls == [0]:
             node.faults.kill()
@@ -272,7 +257,7 @@ async def test_parked_when_it_is_online_again(conn: Connection, node: Node, conc
     assert await conn.last_number("parked") == 0
 
 
-async def test_what_the_server_refuses_is_raised_where_it_is_started(node: Node) -> None:
+async def test_what_the_server_refuses_is_raised_where_it_is_started(node):
     async with open_connection(node.settings.replace(username="", password=""), connect=node.connect) as conn:
         for listener in (listen(conn, Seen(), ALL), FanoutListener(conn, ALL, Seen())):
             with pytest.raises(AccessDenied):
@@ -280,7 +265,7 @@ async def test_what_the_server_refuses_is_raised_where_it_is_started(node: Node)
 
 
 class Never(trio.TaskStatus[None]):
-    def started(self, value: None = None) -> None:
+    def started(self, value=None):
         pytest.fail("it has started")
 
 
@@ -293,11 +278,11 @@ never = Never()
 class Lists:
     """A handler that keeps the lists it was given, and fails where a list has one of these."""
 
-    def __init__(self, *bad: int) -> None:
-        self.lists: list[list[int]] = []
+    def __init__(self, *bad):
+        self.lists = []
         self.bad = bad
 
-    async def __call__(self, events: list[Event]) -> object:
+    async def __call__(self, events):
         await trio.lowlevel.checkpoint()
         numbers = [event.number for event in events]
         if found := set(numbers) & set(self.bad):
@@ -306,7 +291,7 @@ class Lists:
         return STOP if 9 in numbers else None
 
 
-async def test_in_batches(conn: Connection) -> None:
+async def test_in_batches(conn):
     store, lists = Store(), Lists()
     await conn.append("people", new_events(9))
     listener = listen(conn, lists, checkpoints=store, batch=3, page_size=4)
@@ -319,7 +304,7 @@ async def test_in_batches(conn: Connection) -> None:
     assert store.stored[5:] == []
 
 
-async def test_of_a_batch_only_those_are_skipped_that_fail(conn: Connection) -> None:
+async def test_of_a_batch_only_those_are_skipped_that_fail(conn):
     store, lists = Store(), Lists(1, 4)
     await conn.append("people", new_events(6))
     await run_to_end(listen(conn, lists, checkpoints=store, batch=3, on_error=Retry(1, backoff=0.1, then=Skip())))
@@ -335,12 +320,12 @@ async def test_of_a_batch_only_those_are_skipped_that_fail(conn: Connection) -> 
 # --- several at a time
 
 
-async def test_several_at_a_time_in_order_by_key(conn: Connection) -> None:
+async def test_several_at_a_time_in_order_by_key(conn):
     store = Store()
-    places: defaultdict[str, list[int]] = defaultdict(list)
+    places = defaultdict(list)
     now = most = 0
 
-    async def handle(event: Event) -> None:
+    async def handle(event):
         nonlocal now, most
         now += 1
         most = max(most, now)
@@ -359,7 +344,7 @@ async def test_several_at_a_time_in_order_by_key(conn: Connection) -> None:
     assert listener.status.handled == 100
 
 
-async def test_what_is_stored_has_all_before_it_finished(conn: Connection) -> None:
+async def test_what_is_stored_has_all_before_it_finished(conn):
     store, seen = Store(), Seen(seconds=lambda event: 100 if event.number == 2 else 1)
     await conn.append("people", new_events(8))
     listener = listen(conn, seen, checkpoints=store, concurrency=3)
@@ -372,12 +357,12 @@ async def test_what_is_stored_has_all_before_it_finished(conn: Connection) -> No
     assert store.stored[-1] == "7"
 
 
-async def test_one_stores_at_a_time_whoever_is_cancelled_or_fails(autojump_clock: MockClock) -> None:
+async def test_one_stores_at_a_time_whoever_is_cancelled_or_fails(autojump_clock):
     store = SlowStore()
     progress = Progress(store, "people", "people", 1, inf)
     async with trio.open_nursery() as nursery:
 
-        async def keep(place: int, scope: trio.CancelScope) -> None:
+        async def keep(place, scope):
             with scope:
                 progress.advance(place)
                 if place == 2:
@@ -403,7 +388,7 @@ async def test_one_stores_at_a_time_whoever_is_cancelled_or_fails(autojump_clock
     assert store.stored[-1] == "5@people"
 
 
-async def test_what_is_handled_while_it_stores_has_its_time_too(autojump_clock: MockClock) -> None:
+async def test_what_is_handled_while_it_stores_has_its_time_too(autojump_clock):
     progress = Progress(SlowStore(), "people", "people", 1000, 60)
     progress.advance(0)
     began = autojump_clock.current_time()
@@ -419,12 +404,12 @@ async def test_what_is_handled_while_it_stores_has_its_time_too(autojump_clock: 
 class SlowStore(MemoryCheckpoints):
     """One that takes ten seconds, and counts how many store at a time."""
 
-    def __init__(self) -> None:
+    def __init__(self):
         super().__init__()
-        self.stored: list[str] = []
+        self.stored = []
         self.now = self.most = self.broken = 0
 
-    async def store(self, name: str, checkpoint: str) -> None:
+    async def store(self, name, checkpoint):
         self.now += 1
         self.most = max(self.most, self.now)
         try:
@@ -439,7 +424,7 @@ class SlowStore(MemoryCheckpoints):
             self.now -= 1
 
 
-async def test_several_at_a_time_and_one_stops(conn: Connection) -> None:
+async def test_several_at_a_time_and_one_stops(conn):
     """What was begun is finished, what was not is not, and all behind the one that stopped comes again."""
     store, seen = Store(), Seen(seconds=lambda event: 9 - event.number, stop_at=1)
     await conn.append("people", new_events(9))
@@ -452,7 +437,7 @@ async def test_several_at_a_time_and_one_stops(conn: Connection) -> None:
     assert set(seen.places) == set(range(9))
 
 
-async def test_several_at_a_time_paused_while_one_waits_for_its_retry(conn: Connection) -> None:
+async def test_several_at_a_time_paused_while_one_waits_for_its_retry(conn):
     store, seen = Store(), Seen()
     await conn.append("people", new_events(6))
     seen.errors = {2: [KeyError()]}
@@ -472,18 +457,18 @@ async def test_several_at_a_time_paused_while_one_waits_for_its_retry(conn: Conn
 # --- in SQLite
 
 
-def in_sqlite(path: Path) -> SqliteCheckpoints:
+def in_sqlite(path):
     return SqliteCheckpoints(path, setup="CREATE TABLE IF NOT EXISTS seen (number INTEGER)", run_sync=run_inline)
 
 
 class Insert:
     """A handler that writes down what it was given, and then may fail."""
 
-    def __init__(self) -> None:
-        self.errors: dict[int, list[Exception]] = {}
-        self.stop_at: int | None = None
+    def __init__(self):
+        self.errors = {}
+        self.stop_at = None
 
-    async def __call__(self, given: Any, db: SqliteTransaction) -> object:
+    async def __call__(self, given, db):
         events = given if isinstance(given, list) else [given]
         await db.executemany("INSERT INTO seen VALUES (?)", [[event.number] for event in events])
         for event in events:
@@ -494,13 +479,13 @@ class Insert:
         return None
 
 
-def rows(path: Path) -> list[int]:
+def rows(path):
     with closing(sqlite3.connect(path)) as db:
         return [number for (number,) in db.execute("SELECT number FROM seen ORDER BY rowid")]
 
 
 @pytest.mark.parametrize("batch", [None, 2])
-async def test_in_sqlite_each_event_counts_once(conn: Connection, tmp_path: Path, batch: int | None) -> None:
+async def test_in_sqlite_each_event_counts_once(conn, tmp_path, batch):
     path = tmp_path / "model.db"
     store, insert = in_sqlite(path), Insert()
     await conn.append("people", new_events(6))
@@ -519,16 +504,14 @@ async def test_in_sqlite_each_event_counts_once(conn: Connection, tmp_path: Path
 
 
 @pytest.mark.parametrize("on_error", [Skip(), Retry(2, backoff=1, then=Park("parked"))], ids=["at once", "retried"])
-async def test_in_sqlite_a_file_that_is_locked_is_no_error_of_the_handler(
-    conn: Connection, tmp_path: Path, on_error: Any
-) -> None:
+async def test_in_sqlite_a_file_that_is_locked_is_no_error_of_the_handler(conn, tmp_path, on_error):
     path = tmp_path / "model.db"
     store, insert = in_sqlite(path), Insert()
     await conn.append("people", new_events(2))
     async with store.hold("other"):
         with closing(sqlite3.connect(path, isolation_level=None)) as other:
 
-            async def handle(event: Event, db: SqliteTransaction) -> None:
+            async def handle(event, db):
                 if not other.in_transaction:
                     other.execute("BEGIN IMMEDIATE")
                     if isinstance(on_error, Retry):
@@ -543,7 +526,7 @@ async def test_in_sqlite_a_file_that_is_locked_is_no_error_of_the_handler(
     assert rows(path) == [0, 1]
 
 
-async def test_in_sqlite_a_patch_moves_no_checkpoint(conn: Connection, tmp_path: Path) -> None:
+async def test_in_sqlite_a_patch_moves_no_checkpoint(conn, tmp_path):
     path = tmp_path / "model.db"
     store, insert, again = in_sqlite(path), Insert(), Insert()
     await conn.append("people", new_events(3))
@@ -560,16 +543,16 @@ async def test_in_sqlite_a_patch_moves_no_checkpoint(conn: Connection, tmp_path:
     assert rows(path)[6:] == [3]
 
 
-async def test_in_sqlite_a_listener_that_ends_waits_for_its_patch(conn: Connection, tmp_path: Path) -> None:
+async def test_in_sqlite_a_listener_that_ends_waits_for_its_patch(conn, tmp_path):
     path = tmp_path / "model.db"
     listener = listen(conn, Insert(), checkpoints=in_sqlite(path))
-    outcome: list[object] = []
+    outcome = []
 
-    async def slow(event: Event, db: SqliteTransaction) -> None:
+    async def slow(event, db):
         await db.execute("INSERT INTO seen VALUES (99)")
         await trio.sleep(1000)
 
-    async def patch() -> None:
+    async def patch():
         with pytest.raises(SubscriptionDropped, match="'people' ended before its patch was done"):
             await listener.patch(slow)
         outcome.append(rows(path))
@@ -583,7 +566,7 @@ async def test_in_sqlite_a_listener_that_ends_waits_for_its_patch(conn: Connecti
     assert outcome == [[0, 1]]
 
 
-async def test_in_sqlite_cancelled_at_each_step(autojump_clock: MockClock, tmp_path: Path) -> None:
+async def test_in_sqlite_cancelled_at_each_step(autojump_clock, tmp_path):
     """Whatever is cancelled when: each event is there once, in order."""
     path = tmp_path / "model.db"
     async with open_node(port=None) as node, open_connection(node.settings, connect=node.connect) as conn:
@@ -609,8 +592,8 @@ async def test_in_sqlite_cancelled_at_each_step(autojump_clock: MockClock, tmp_p
 # --- cancelled
 
 
-async def handle_all(conn: Connection, store: Checkpoints, places: list[Any], **options: Any) -> None:
-    async def handle(event: Event) -> None:
+async def handle_all(conn, store, places, **options):
+    async def handle(event):
         await trio.lowlevel.checkpoint()
         places.append(event.checkpoint)
 
@@ -629,11 +612,11 @@ async def handle_all(conn: Connection, store: Checkpoints, places: list[Any], **
 
 @pytest.mark.parametrize("options", [{}, {"concurrency": 3}], ids=["one", "several"])
 @pytest.mark.parametrize("of_all", [False, True])
-async def test_at_each_step(options: dict[str, Any], autojump_clock: MockClock, *, of_all: bool) -> None:
+async def test_at_each_step(options, autojump_clock, *, of_all):
     """Of the task that talks to it, and of any: nothing is lost, nothing is left, and it goes on where it was."""
     async with open_node(port=None) as node, open_connection(node.settings, connect=node.connect) as conn:
         tasks = client_tasks()
-        store, places = MemoryCheckpoints(), list[Any]()
+        store, places = MemoryCheckpoints(), []
         await conn.append("people", new_events(3))
         for step in count(1):
             with cancelled_at(step, of_all=of_all) as cancelled:
@@ -655,7 +638,7 @@ async def test_at_each_step(options: dict[str, Any], autojump_clock: MockClock, 
 # --- the log, links, handlers by type
 
 
-async def test_of_the_log_what_a_filter_leaves_and_its_checkpoints(conn: Connection) -> None:
+async def test_of_the_log_what_a_filter_leaves_and_its_checkpoints(conn):
     store, seen = Store(), Seen()
     for number in range(3):
         await conn.append(f"order-{number}", new_events(1))
@@ -685,11 +668,11 @@ async def test_of_the_log_what_a_filter_leaves_and_its_checkpoints(conn: Connect
 
 
 @pytest.mark.parametrize("concurrency", [1, 3])
-async def test_of_the_log_where_nothing_matches_for_long(conn: Connection, concurrency: int) -> None:
+async def test_of_the_log_where_nothing_matches_for_long(conn, concurrency):
     store, seen = Store(), Seen()
     await conn.append("order-1", new_events(1))
     noise = await conn.append("noise", new_events(1000))
-    options: dict[str, Any] = {"checkpoint_events": 100, "concurrency": concurrency}
+    options = {"checkpoint_events": 100, "concurrency": concurrency}
     async with running(listen(conn, seen, ALL, checkpoints=store, filter=Filter.by_stream("order-"), **options)):
         await trio.sleep(100)
         # Whoever goes on there does not read all of it again.
@@ -698,7 +681,7 @@ async def test_of_the_log_where_nothing_matches_for_long(conn: Connection, concu
 
 
 @pytest.mark.parametrize("filter", [None, Filter.by_stream("order-")])
-async def test_of_the_log_what_is_no_event_for_it_can_be_waited_for(conn: Connection, filter: Filter | None) -> None:
+async def test_of_the_log_what_is_no_event_for_it_can_be_waited_for(conn, filter):
     """The end of the log, and an event that the filter leaves out, in a log to which nothing more is written."""
     seen = Seen(seconds=lambda event: 1)
     await conn.append("order-1", new_events(3))
@@ -718,7 +701,7 @@ async def test_of_the_log_what_is_no_event_for_it_can_be_waited_for(conn: Connec
         assert scope.cancelled_caught
 
 
-async def test_events_that_are_gone_can_be_waited_for(conn: Connection) -> None:
+async def test_events_that_are_gone_can_be_waited_for(conn):
     """They were deleted, or hidden, before the listener came to them; or there were none."""
     for stream, hide in (
         ("deleted", partial(conn.delete_stream, expected=ANY)),
@@ -736,7 +719,7 @@ async def test_events_that_are_gone_can_be_waited_for(conn: Connection) -> None:
             assert scope.cancelled_caught
 
 
-async def test_of_the_log_how_far_it_is_behind(conn: Connection) -> None:
+async def test_of_the_log_how_far_it_is_behind(conn):
     seen = Seen(seconds=lambda event: 1)
     listener = listen(conn, seen, ALL, start=await conn.head())
     async with running(listener):
@@ -748,7 +731,7 @@ async def test_of_the_log_how_far_it_is_behind(conn: Connection) -> None:
         assert (listener.status.end, listener.status.lag_events) == (written.position, 0)
 
 
-async def test_a_stream_of_links(autojump_clock: MockClock) -> None:
+async def test_a_stream_of_links(autojump_clock):
     """The number of the link is the place, not that of the event."""
     store, seen = Store(), Seen()
     async with (
@@ -767,15 +750,15 @@ async def test_a_stream_of_links(autojump_clock: MockClock) -> None:
         assert store.stored == ["0", "1", "2", "3"]
 
 
-async def test_a_handler_for_each_type(conn: Connection) -> None:
+async def test_a_handler_for_each_type(conn):
     handlers, called = Handlers(), list[str]()
 
     @handlers.on("Created", "Renamed")
-    async def change(event: Event) -> None:
+    async def change(event):
         called.append(f"change {event.type}")
 
     @handlers.on("Closed")
-    async def close(event: Event) -> object:
+    async def close(event):
         called.append("close")
         return STOP
 
@@ -789,7 +772,7 @@ async def test_a_handler_for_each_type(conn: Connection) -> None:
     assert called == ["change Created", "change Renamed", "close"]
 
     @handlers.otherwise
-    async def rest(event: Event) -> None:
+    async def rest(event):
         called.append(f"rest {event.type}")
 
     called.clear()
@@ -800,11 +783,11 @@ async def test_a_handler_for_each_type(conn: Connection) -> None:
 # --- what can be told
 
 
-async def test_caught_up(conn: Connection, node: Node) -> None:
+async def test_caught_up(conn, node):
     for concurrency in (1, 3):
-        seen, heard = Seen(seconds=lambda event: 1), list[Any]()
+        seen, heard = Seen(seconds=lambda event: 1), []
 
-        async def caught_up(seen: Seen, heard: list[Any]) -> None:
+        async def caught_up(seen, heard):
             await trio.lowlevel.checkpoint()
             heard.append(sorted(seen.places))
 
@@ -822,7 +805,7 @@ async def test_caught_up(conn: Connection, node: Node) -> None:
             assert heard == [[0, 1], [0, 1, 2]]
 
 
-async def test_its_status(conn: Connection) -> None:
+async def test_its_status(conn):
     seen = Seen(seconds=lambda event: 1)
     listener = listen(conn, seen)
     status = listener.status
@@ -852,7 +835,7 @@ async def test_its_status(conn: Connection) -> None:
 
 
 @pytest.mark.parametrize("stream", ["people", ALL])
-async def test_the_end_is_asked_for_when_it_is_online_again(conn: Connection, node: Node, stream: str) -> None:
+async def test_the_end_is_asked_for_when_it_is_online_again(conn, node, stream):
     seen = Seen()
     await conn.append("people", new_events(1))
     node.faults.kill()
@@ -868,7 +851,7 @@ async def test_the_end_is_asked_for_when_it_is_online_again(conn: Connection, no
     assert seen.places == [written.position if stream == ALL else 1]
 
 
-async def test_what_was_written_can_be_waited_for(conn: Connection) -> None:
+async def test_what_was_written_can_be_waited_for(conn):
     seen = Seen(seconds=lambda event: 1)
     listener = listen(conn, seen)
     async with trio.open_nursery() as nursery:
@@ -891,7 +874,7 @@ async def test_what_was_written_can_be_waited_for(conn: Connection) -> None:
 
 
 @pytest.mark.parametrize("start", [0, 3])
-async def test_what_counts_as_handled_when_it_begins_need_not_be_waited_for(conn: Connection, start: int) -> None:
+async def test_what_counts_as_handled_when_it_begins_need_not_be_waited_for(conn, start):
     store = MemoryCheckpoints()
     written = await conn.append("people", new_events(3))
     if not start:
@@ -904,14 +887,14 @@ async def test_what_counts_as_handled_when_it_begins_need_not_be_waited_for(conn
             await listener.reached(written)
 
 
-async def wait_in_vain(listener: Listener) -> None:
+async def wait_in_vain(listener):
     with pytest.raises(SubscriptionDropped):
         await listener.reached(WriteResult(3, 3, None))
 
 
 @pytest.mark.parametrize("concurrency", [1, 2])
-async def test_a_handler_cannot_wait_for_itself(conn: Connection, concurrency: int) -> None:
-    async def handle(event: Event) -> None:
+async def test_a_handler_cannot_wait_for_itself(conn, concurrency):
+    async def handle(event):
         with pytest.raises(RuntimeError, match=r"pause\(\) waits until the handler has returned"):
             await listener.pause()
         with pytest.raises(RuntimeError, match=r"patch\(\) waits"):
@@ -925,7 +908,7 @@ async def test_a_handler_cannot_wait_for_itself(conn: Connection, concurrency: i
         await listener.run()
 
 
-async def test_a_patch_that_cannot_be(conn: Connection) -> None:
+async def test_a_patch_that_cannot_be(conn):
     listener = listen(conn, Seen())
     with pytest.raises(trio.BusyResourceError, match="does not run; start it first"):
         await listener.patch(Seen())
@@ -943,7 +926,7 @@ async def test_a_patch_that_cannot_be(conn: Connection) -> None:
         assert listener.status.state is ListenerState.PAUSED
 
 
-async def test_a_patch_goes_no_further_than_the_listener_was(conn: Connection) -> None:
+async def test_a_patch_goes_no_further_than_the_listener_was(conn):
     """Where the event there is gone, and others are behind it."""
     seen, again = Seen(), Seen()
     await conn.append("people", new_events(3))
@@ -987,13 +970,13 @@ async def test_a_patch_goes_no_further_than_the_listener_was(conn: Connection) -
     ],
     ids=range(18),
 )
-async def test_what_cannot_be_meant(conn: Connection, stream: str, options: dict[str, Any], complaint: str) -> None:
+async def test_what_cannot_be_meant(conn, stream, options, complaint):
     with pytest.raises(InvalidArgument) as caught:
         listen(conn, Seen(), stream, **options)
     assert str(caught.value).startswith(complaint) or complaint in str(caught.value)
 
 
-async def test_what_else_cannot_be_meant(conn: Connection) -> None:
+async def test_what_else_cannot_be_meant(conn):
     for call, complaint in (
         (partial(listen, conn, Handlers(), batch=5), "batch= gives the handler lists"),
         (partial(FanoutListener, conn, "", Seen()), "stream must be a non-empty string"),
@@ -1006,26 +989,26 @@ async def test_what_else_cannot_be_meant(conn: Connection) -> None:
         assert str(caught.value).startswith(complaint)
     for stream, written in (("people", "x"), ("people", Position(1, 1)), (ALL, 1), (ALL, WriteResult(1, 1, None))):
         with pytest.raises(InvalidArgument, match="written"):
-            await listen(conn, Seen(), stream).reached(written)  # type: ignore[arg-type]
+            await listen(conn, Seen(), stream).reached(written)
 
 
-def handle_plainly(event: Any) -> None:
+def handle_plainly(event):
     raise KeyError(event)
 
 
-def generate(event: Any) -> Any:
+def generate(event):
     yield event
 
 
-async def generate_later(event: Any) -> Any:
+async def generate_later(event):
     yield event
 
 
 @pytest.mark.parametrize(
     "handler", [handle_plainly, partial(handle_plainly, 1), generate, generate_later, None, "handle"]
 )
-async def test_a_handler_that_is_no_coroutine_function(conn: Connection, handler: Any) -> None:
-    calls: list[Any] = [
+async def test_a_handler_that_is_no_coroutine_function(conn, handler):
+    calls = [
         partial(listen, conn, handler),
         partial(FanoutListener, conn, "people", handler),
         partial(Handlers().on("Created"), handler),
@@ -1041,10 +1024,10 @@ async def test_a_handler_that_is_no_coroutine_function(conn: Connection, handler
             call()
 
 
-async def test_a_function_may_return_an_awaitable(conn: Connection) -> None:
+async def test_a_function_may_return_an_awaitable(conn):
     seen = Seen()
 
-    def handle(event: Event) -> Any:
+    def handle(event):
         return seen(event)
 
     await conn.append("people", new_events(1))
@@ -1054,6 +1037,6 @@ async def test_a_function_may_return_an_awaitable(conn: Connection) -> None:
 
 
 @pytest.mark.parametrize("checkpoints", ["cp.json", {}])
-async def test_a_store_that_is_none(conn: Connection, checkpoints: Any) -> None:
+async def test_a_store_that_is_none(conn, checkpoints):
     with pytest.raises(InvalidArgument, match="checkpoints must be a store, such as FileCheckpoints"):
         listen(conn, Seen(), checkpoints=checkpoints)

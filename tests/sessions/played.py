@@ -1,66 +1,55 @@
 """Servers that the tests play."""
 
-from __future__ import annotations
-
-from collections.abc import Callable
 from contextlib import asynccontextmanager
-from typing import TYPE_CHECKING, TypeAlias
 
 from trio.testing import wait_all_tasks_blocked
 
 from tests.support.answers import event_read
 from tests.support.helpers import assert_nothing_left
-from tests.support.peer import Network, Peer, Request, encode
+from tests.support.peer import Network, Peer, encode
 from trio_extreme import (
-    Connection,
     Settings,
     open_connection,
 )
 from trio_extreme.wire import schema
 from trio_extreme.wire.commands import Command
 
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator
-
-
 PLAYED = Settings(
     host="played", username="admin", password="changeit", first_attempts=1, reconnect_delay=0, max_reconnect_delay=1
 )
 NOBODY = b"nobody's id here"
 
-Reply: TypeAlias = Callable[[Peer, Request], None]
 
-
-def raw(data: bytes) -> Reply:
+def raw(data):
     """Bytes, whatever was asked."""
     return lambda peer, request: peer.send_bytes(data)
 
 
-def answered(command: int, payload: bytes = b"") -> Reply:
+def answered(command, payload=b""):
     """A frame under the request's own id."""
     return lambda peer, request: peer.send(command, request.correlation, payload)
 
 
-def garbage(peer: Peer, request: Request) -> None:
+def garbage(peer, request):
     peer.send(request.command + 1, request.correlation, b"\xff")
 
 
-def cut(peer: Peer, request: Request) -> None:
+def cut(peer, request):
     peer.send_bytes(encode(request.command + 1, request.correlation, b"12345678")[:-1])
     peer.hang_up()
 
 
-def stop_talking(peer: Peer, request: Request) -> None:
+def stop_talking(peer, request):
     peer.handlers.clear()
 
 
-def read_what_was_asked(peer: Peer, request: Request) -> None:
+def read_what_was_asked(peer, request):
     number = schema.ReadEvent.FromString(request.payload).event_number
     peer.send(Command.READ_EVENT_COMPLETED, request.correlation, event_read(number))
 
 
 @asynccontextmanager
-async def open_played(settings: Settings = PLAYED) -> AsyncIterator[tuple[Connection, Peer]]:
+async def open_played(settings=PLAYED):
     """A connection, and its server for the test to play. There is no other after it."""
     peer = Peer()
     async with open_connection(settings, connect=Network(peer, OSError("no other")).connect) as conn:
@@ -69,7 +58,7 @@ async def open_played(settings: Settings = PLAYED) -> AsyncIterator[tuple[Connec
 
 
 @asynccontextmanager
-async def play_in_turn(*peers: Peer, settings: Settings = PLAYED) -> AsyncIterator[Connection]:
+async def play_in_turn(*peers, settings=PLAYED):
     """A connection to one server after another, all of which it needs."""
     async with open_connection(settings, connect=Network(*peers).connect) as conn:
         yield conn
@@ -78,10 +67,10 @@ async def play_in_turn(*peers: Peer, settings: Settings = PLAYED) -> AsyncIterat
         assert conn.statistics().reconnects == len(peers) - 1
 
 
-def reply_to(peer: Peer, command: int, reply: Reply) -> None:
+def reply_to(peer, command, reply):
     peer.handlers[command] = lambda request: reply(peer, request)
 
 
-async def check_alive(conn: Connection, peer: Peer) -> None:
+async def check_alive(conn, peer):
     reply_to(peer, Command.READ_EVENT, read_what_was_asked)
     assert (await conn.read_event("s", 3)).number == 3

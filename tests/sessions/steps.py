@@ -1,14 +1,8 @@
 """Cancelling at each step: of one task, or of everything that runs."""
 
-from __future__ import annotations
-
 from contextlib import contextmanager
-from typing import TYPE_CHECKING
 
 import trio
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
 
 
 class CancelAtStep(trio.abc.Instrument):
@@ -18,17 +12,17 @@ class CancelAtStep(trio.abc.Instrument):
     of them where some other task moves.
     """
 
-    def __init__(self, step: int, scope: trio.CancelScope, task: trio.lowlevel.Task | None) -> None:
+    def __init__(self, step, scope, task):
         self._left = step
         self._scope = scope
         self._task = task
 
     @property
-    def reached(self) -> bool:
+    def reached(self):
         """Whether there were so many steps."""
         return self._left <= 0
 
-    def after_task_step(self, task: trio.lowlevel.Task) -> None:
+    def after_task_step(self, task):
         if self._task is None or self._task is task:
             self._left -= 1
             if self._left == 0:
@@ -36,7 +30,7 @@ class CancelAtStep(trio.abc.Instrument):
 
 
 @contextmanager
-def cancelled_at(step: int, *, of_all: bool) -> Iterator[CancelAtStep]:
+def cancelled_at(step, *, of_all):
     """Cancel the body at a step of its own task, or of any task."""
     with trio.CancelScope() as scope:
         instrument = CancelAtStep(step, scope, None if of_all else trio.lowlevel.current_task())

@@ -1,9 +1,5 @@
 """One session as programs have them, told to its end or to its error, and what must be true of it in any case."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING
-
 import trio
 
 from tests.support.leaks import tasks_below
@@ -18,11 +14,6 @@ from trio_extreme import (
     open_connection,
 )
 
-if TYPE_CHECKING:
-    from trio_extreme import Connection, Settings
-    from trio_extreme.embedded import Node
-    from trio_extreme.net.transport import Connect
-
 #: What a broken network may lead to.
 BROKEN_NETWORK = (ConnectionLost, OutcomeUnknown, ConnectFailed, ProtocolError)
 PUSHED = ("pushed", [3, 4])
@@ -30,22 +21,22 @@ PUSHED = ("pushed", [3, 4])
 LONG_ENOUGH = 300.0
 
 
-def make_events(first: int, count: int) -> list[NewEvent]:
+def make_events(first, count):
     return [NewEvent("told", b"%d" % number * 5) for number in range(first, first + count)]
 
 
 class Story:
     """What was told so far, of a stream of one's own."""
 
-    def __init__(self, stream: str) -> None:
+    def __init__(self, stream):
         self.stream = stream
         self.first = make_events(0, 3)
         self.second = make_events(3, 2)
         #: What was answered, in order.
-        self.told: list[object] = []
-        self.error: TrioExtremeError | None = None
+        self.told = []
+        self.error = None
 
-    async def tell(self, conn: Connection) -> None:
+    async def tell(self, conn):
         """Append, read, subscribe to what comes, append, receive, follow from the start, ping."""
         written = await conn.append(self.stream, self.first, expected=NO_STREAM)
         self.told.append(("appended", written.first, written.last))
@@ -65,24 +56,24 @@ class Story:
         self.told.append("pinged")
 
     @property
-    def appended(self) -> int:
+    def appended(self):
         """How many appends were acknowledged."""
         return sum(isinstance(entry, tuple) and entry[0] == "appended" for entry in self.told)
 
     @property
-    def whole(self) -> list[object]:
+    def whole(self):
         """All that is told where nothing goes wrong."""
         read = [(number, event.data) for number, event in enumerate(self.first)]
-        after_reading: list[object] = [("appended", 3, 4), PUSHED, ("followed", [0, 1, 2, 3, 4]), "pinged"]
+        after_reading = [("appended", 3, 4), PUSHED, ("followed", [0, 1, 2, 3, 4]), "pinged"]
         return [("appended", 0, 2), ("read", read), *after_reading]
 
     @property
-    def is_complete(self) -> bool:
+    def is_complete(self):
         """Whether all was told. A lost session may cost what is pushed, and nothing else."""
         return self.told in (self.whole, [entry for entry in self.whole if entry != PUSHED])
 
 
-async def tell_story(stream: str, settings: Settings, connect: Connect) -> Story:
+async def tell_story(stream, settings, connect):
     """A whole session. Whatever happens, it ends, with an error of ours or none, and leaves no task."""
     before = client_tasks()
     story = Story(stream)
@@ -96,7 +87,7 @@ async def tell_story(stream: str, settings: Settings, connect: Connect) -> Story
     return story
 
 
-async def check_against_store(story: Story, node: Node) -> None:
+async def check_against_store(story, node):
     """What was said to be written is there, once; what was said not to be is not; what is unknown may be either."""
     async with open_connection(node.settings, connect=node.connect) as conn:
         stored = [event.id async for event in conn.read_stream(story.stream, missing_ok=True)]
@@ -108,7 +99,7 @@ async def check_against_store(story: Story, node: Node) -> None:
     assert stored in possible
 
 
-def client_tasks() -> list[str]:
+def client_tasks():
     """The client's tasks that live. The embedded node's are its own."""
     root = trio.lowlevel.current_root_task()
     assert root is not None

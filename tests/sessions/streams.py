@@ -1,15 +1,10 @@
 """Networks that misbehave: streams which wrap a good one."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Literal
+from typing import Literal
 
 import trio
 
 from trio_extreme.wire.framing import FrameBuffer
-
-if TYPE_CHECKING:
-    from random import Random
 
 HEAD = 22
 LAST_BYTE = -1
@@ -18,35 +13,35 @@ LAST_BYTE = -1
 class Wrapped(trio.abc.Stream):
     """A stream that is another one, until a subclass says otherwise."""
 
-    def __init__(self, inner: trio.abc.Stream) -> None:
+    def __init__(self, inner):
         self.inner = inner
 
-    async def send_all(self, data: bytes | bytearray | memoryview) -> None:
+    async def send_all(self, data):
         await self.inner.send_all(data)
 
-    async def wait_send_all_might_not_block(self) -> None:
+    async def wait_send_all_might_not_block(self):
         await self.inner.wait_send_all_might_not_block()
 
-    async def receive_some(self, max_bytes: int | None = None) -> bytes | bytearray:
+    async def receive_some(self, max_bytes=None):
         return await self.inner.receive_some(max_bytes)
 
-    async def aclose(self) -> None:
+    async def aclose(self):
         await self.inner.aclose()
 
 
 class Recorder(Wrapped):
     """Keeps what passes."""
 
-    def __init__(self, inner: trio.abc.Stream) -> None:
+    def __init__(self, inner):
         super().__init__(inner)
         self.sent = b""
         self.received = b""
 
-    async def send_all(self, data: bytes | bytearray | memoryview) -> None:
+    async def send_all(self, data):
         await self.inner.send_all(data)
         self.sent += data
 
-    async def receive_some(self, max_bytes: int | None = None) -> bytes | bytearray:
+    async def receive_some(self, max_bytes=None):
         chunk = await self.inner.receive_some(max_bytes)
         self.received += chunk
         return chunk
@@ -55,14 +50,14 @@ class Recorder(Wrapped):
 class ByteByByte(Wrapped):
     """Bytes come and go one at a time, and both sides get to look at each."""
 
-    async def send_all(self, data: bytes | bytearray | memoryview) -> None:
+    async def send_all(self, data):
         for byte in bytes(data):
             await self.inner.send_all(bytes([byte]))
             # Once for the peer's reader, once for what it wakes.
             await trio.lowlevel.checkpoint()
             await trio.lowlevel.checkpoint()
 
-    async def receive_some(self, max_bytes: int | None = None) -> bytes | bytearray:
+    async def receive_some(self, max_bytes=None):
         return await self.inner.receive_some(1)
 
 
@@ -72,16 +67,16 @@ Then = Literal["close", "reset", "silence"]
 class CutPoint:
     """A place in a stream of frames: after so many bytes of one frame (`LAST_BYTE`: before its last), or of all."""
 
-    def __init__(self, offset: int, frame: int | None = None) -> None:
+    def __init__(self, offset, frame=None):
         self._offset = offset
         self._frame = frame
         self._passed = b""
         self.reached = False
 
-    def __repr__(self) -> str:
+    def __repr__(self):
         return f"CutPoint({self._offset}, frame={self._frame})"
 
-    def part_before(self, chunk: bytes) -> bytes:
+    def part_before(self, chunk):
         """How much of the next chunk comes before it."""
         if self.reached:
             return b""
@@ -92,7 +87,7 @@ class CutPoint:
         self._passed = data
         return before
 
-    def _find(self, data: bytes) -> int | None:
+    def _find(self, data):
         """Where it is; None where the frames up to it are not there yet."""
         if self._frame is None:
             return self._offset
@@ -106,23 +101,23 @@ class CutPoint:
         return start + frame_size(data, start) - 1 if len(data) >= start + 4 else None
 
 
-def frame_size(data: bytes, start: int) -> int:
+def frame_size(data, start):
     return 4 + int.from_bytes(data[start : start + 4], "little")
 
 
-def frame_count(data: bytes) -> int:
+def frame_count(data):
     return len(FrameBuffer().feed(data))
 
 
 class CutReceiving(Wrapped):
     """What the peer sends ends at a point: it closes, the network resets, or nothing comes any more."""
 
-    def __init__(self, inner: trio.abc.Stream, point: CutPoint, then: Then) -> None:
+    def __init__(self, inner, point, then):
         super().__init__(inner)
         self._point = point
         self._then = then
 
-    async def receive_some(self, max_bytes: int | None = None) -> bytes | bytearray:
+    async def receive_some(self, max_bytes=None):
         while not self._point.reached:
             chunk = bytes(await self.inner.receive_some(max_bytes))
             if not chunk:
@@ -141,12 +136,12 @@ class CutReceiving(Wrapped):
 class CutSending(Wrapped):
     """What we send ends at a point: the peer resets, or the rest goes nowhere."""
 
-    def __init__(self, inner: trio.abc.Stream, point: CutPoint, then: Then) -> None:
+    def __init__(self, inner, point, then):
         super().__init__(inner)
         self._point = point
         self._then = then
 
-    async def send_all(self, data: bytes | bytearray | memoryview) -> None:
+    async def send_all(self, data):
         if part := self._point.part_before(bytes(data)):
             await self.inner.send_all(part)
         await trio.lowlevel.checkpoint()
@@ -158,18 +153,18 @@ class CutSending(Wrapped):
 class Mutating(Wrapped):
     """Now and then, what the peer sent arrives damaged, or what we send."""
 
-    def __init__(self, inner: trio.abc.Stream, random: Random, *, received: float = 0.0, sent: float = 0.0) -> None:
+    def __init__(self, inner, random, *, received=0.0, sent=0.0):
         super().__init__(inner)
         self._random = random
         self._received = received
         self._sent = sent
 
-    async def send_all(self, data: bytes | bytearray | memoryview) -> None:
+    async def send_all(self, data):
         chunk = bytes(data)
         damage = chunk and self._random.random() < self._sent
         await self.inner.send_all(self._damage(chunk) if damage else chunk)
 
-    async def receive_some(self, max_bytes: int | None = None) -> bytes | bytearray:
+    async def receive_some(self, max_bytes=None):
         while chunk := bytes(await self.inner.receive_some(max_bytes)):
             if self._random.random() >= self._received:
                 return chunk
@@ -177,7 +172,7 @@ class Mutating(Wrapped):
                 return damaged
         return b""
 
-    def _damage(self, chunk: bytes) -> bytes:
+    def _damage(self, chunk):
         random = self._random
         at = random.randrange(len(chunk))
         end = min(len(chunk), at + random.randint(1, 8))

@@ -3,12 +3,8 @@
 Afterwards the next request gets its own answer, no correlation id is in use, and the server keeps nothing for us.
 """
 
-from __future__ import annotations
-
-from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from itertools import count
-from typing import TYPE_CHECKING, TypeAlias
 
 import pytest
 import trio
@@ -22,7 +18,6 @@ from trio_extreme import (
     START,
     AheadOfServer,
     CaughtUp,
-    Connection,
     DefaultAcl,
     Filter,
     GroupExists,
@@ -34,12 +29,7 @@ from trio_extreme import (
     messages,
     open_connection,
 )
-from trio_extreme.embedded import Node, open_node
-
-if TYPE_CHECKING:
-    from trio.testing import MockClock
-
-Action: TypeAlias = Callable[[Connection], Awaitable[object]]
+from trio_extreme.embedded import open_node
 
 PEOPLE = "people"
 SIZE = 5
@@ -48,29 +38,29 @@ OTHERS = 16
 TOO_MANY = 2000
 
 
-async def ping(conn: Connection) -> None:
+async def ping(conn):
     await conn.ping()
 
 
-async def execute(conn: Connection) -> None:
+async def execute(conn):
     await conn.execute(messages.ReadEvent(event_stream_id=PEOPLE, event_number=0))
 
 
-async def append(conn: Connection) -> None:
+async def append(conn):
     await conn.append("appended", [NewEvent("t"), NewEvent("t")])
 
 
-async def append_much(conn: Connection) -> None:
+async def append_much(conn):
     """More than the streams between hold: the writer is in the middle of it."""
     await conn.append("appended", NewEvent("t", bytes(1_000_000)))
 
 
-async def delete_stream(conn: Connection) -> None:
+async def delete_stream(conn):
     await conn.append("deleted", NewEvent("t"))
     await conn.delete_stream("deleted", expected=ANY)
 
 
-async def transaction(conn: Connection) -> None:
+async def transaction(conn):
     async with conn.transaction("committed", expected=ANY) as tx:
         await tx.write(NewEvent("t"))
         await tx.write([NewEvent("t"), NewEvent("t")])
@@ -78,7 +68,7 @@ async def transaction(conn: Connection) -> None:
     assert tx.result.last - tx.result.first == 2
 
 
-async def continue_transaction(conn: Connection) -> None:
+async def continue_transaction(conn):
     """Left without a commit, and gone on with."""
     begun = await conn.transaction("committed", expected=ANY).__aenter__()
     async with conn.continue_transaction(begun.id) as tx:
@@ -86,107 +76,107 @@ async def continue_transaction(conn: Connection) -> None:
     assert tx.result is not None
 
 
-async def set_metadata(conn: Connection) -> None:
+async def set_metadata(conn):
     await conn.set_metadata("limited", StreamMetadata(max_count=3))
 
 
-async def update_metadata(conn: Connection) -> None:
+async def update_metadata(conn):
     """Both ways, so that there is something to change each time."""
     for most in (1, None):
         assert (await conn.update_metadata("limited", max_count=most)).max_count == most
 
 
-async def get_metadata(conn: Connection) -> None:
+async def get_metadata(conn):
     assert (await conn.get_metadata(PEOPLE)).max_count == 1000
 
 
-async def default_acl(conn: Connection) -> None:
+async def default_acl(conn):
     acl = await conn.get_default_acl()
     await conn.set_default_acl(DefaultAcl(), expected=acl.version)
 
 
-async def read_event(conn: Connection) -> None:
+async def read_event(conn):
     assert (await conn.read_event(PEOPLE, 2)).data == b"2"
 
 
-async def last_number(conn: Connection) -> None:
+async def last_number(conn):
     assert await conn.last_number(PEOPLE) == SIZE - 1
 
 
-async def head(conn: Connection) -> None:
+async def head(conn):
     await conn.head()
 
 
-async def read_stream(conn: Connection) -> None:
+async def read_stream(conn):
     assert [event.number async for event in conn.read_stream(PEOPLE, page_size=2)] == [0, 1, 2, 3, 4]
 
 
-async def read_pages(conn: Connection) -> None:
+async def read_pages(conn):
     reader = conn.read_stream(PEOPLE, backwards=True, page_size=2)
     assert [[event.number for event in page] async for page in reader.pages()] == [[4, 3], [2, 1], [0]]
 
 
-async def read_ahead(conn: Connection) -> None:
+async def read_ahead(conn):
     async with conn.read_stream(PEOPLE, page_size=2) as reader:
         async for event in reader:
             assert event.data == b"%d" % event.number
             await trio.lowlevel.checkpoint()
 
 
-async def read_ahead_and_break(conn: Connection) -> None:
+async def read_ahead_and_break(conn):
     async with conn.read_stream(PEOPLE, page_size=2) as reader:
         async for _ in reader:
             break
 
 
-async def read_all(conn: Connection) -> None:
+async def read_all(conn):
     assert len([event async for event in conn.read_all(count=5, page_size=2)]) == 5
 
 
-async def read_filtered(conn: Connection) -> None:
+async def read_filtered(conn):
     """Whether the server filters is asked first, and again in the next session."""
     reader = conn.read_all(filter=Filter.by_stream(PEOPLE), count=SIZE)
     assert [event.number async for event in reader] == [0, 1, 2, 3, 4]
 
 
-async def read_filtered_ahead(conn: Connection) -> None:
+async def read_filtered_ahead(conn):
     async with conn.read_all(filter=Filter.by_stream(PEOPLE), count=2, page_size=2) as reader:
         assert [event.number async for event in reader] == [0, 1]
 
 
-async def subscribe_live(conn: Connection) -> None:
+async def subscribe_live(conn):
     async with conn.subscribe_live("live") as events:
         written = await conn.append("live", [NewEvent("t"), NewEvent("t")])
         assert (await anext(events)).number == written.first
         assert (await anext(events)).number == written.last
 
 
-async def subscribe_live_batches(conn: Connection) -> None:
+async def subscribe_live_batches(conn):
     async with conn.subscribe_live("live") as events:
         await conn.append("live", NewEvent("t"))
         async for _ in events.batches():
             break
 
 
-async def subscribe_live_notices(conn: Connection) -> None:
+async def subscribe_live_notices(conn):
     async with conn.subscribe_live("live") as events:
         await conn.append("live", NewEvent("t"))
         await anext(events.with_notices())
 
 
-async def subscribe_all_live(conn: Connection) -> None:
+async def subscribe_all_live(conn):
     async with conn.subscribe_all_live() as events:
         await conn.append("live", NewEvent("t"))
         await anext(events)
 
 
-async def subscribe(conn: Connection) -> None:
+async def subscribe(conn):
     async with conn.subscribe(PEOPLE, page_size=2) as events:
         items = events.with_notices()
         assert [getattr(await anext(items), "number", None) for _ in range(SIZE + 1)] == [0, 1, 2, 3, 4, None]
 
 
-async def subscribe_and_break(conn: Connection) -> None:
+async def subscribe_and_break(conn):
     """The next page is under way then."""
     async with conn.subscribe(PEOPLE, page_size=2) as events:
         async for event in events:
@@ -194,13 +184,13 @@ async def subscribe_and_break(conn: Connection) -> None:
             break
 
 
-async def subscribe_batches(conn: Connection) -> None:
+async def subscribe_batches(conn):
     async with conn.subscribe(PEOPLE, after=0, page_size=2) as events:
         batches = events.batches()
         assert [[event.number for event in await anext(batches)] for _ in range(2)] == [[1, 2], [3, 4]]
 
 
-async def subscribe_from_end(conn: Connection) -> None:
+async def subscribe_from_end(conn):
     """Left with more to come."""
     async with conn.subscribe("live", start=END) as events:
         assert await anext(events.with_notices()) in (CaughtUp(), StreamMissing("live"))
@@ -208,13 +198,13 @@ async def subscribe_from_end(conn: Connection) -> None:
         assert (await anext(events)).number == written.first
 
 
-async def subscribe_beyond_end(conn: Connection) -> None:
+async def subscribe_beyond_end(conn):
     """The master is asked."""
     async with conn.subscribe(PEOPLE, after=100) as events:
         assert await anext(events.with_notices()) == AheadOfServer(100, SIZE - 1)
 
 
-async def subscribe_all(conn: Connection) -> None:
+async def subscribe_all(conn):
     async with conn.subscribe_all(start=END, page_size=2) as events:
         written = await conn.append("live", NewEvent("t"))
         # Others may write too.
@@ -222,7 +212,7 @@ async def subscribe_all(conn: Connection) -> None:
             pass
 
 
-async def subscribe_filtered(conn: Connection) -> None:
+async def subscribe_filtered(conn):
     """What was looked through may be told on the way."""
     async with conn.subscribe_all(filter=Filter.by_stream("live"), start=END) as events:
         items = events.with_notices()
@@ -234,7 +224,7 @@ async def subscribe_filtered(conn: Connection) -> None:
 GROUP = PersistentSettings(start_from=START, message_timeout=3600.0, max_retry_count=10_000)
 
 
-async def change_groups(conn: Connection) -> None:
+async def change_groups(conn):
     with suppress(GroupExists):
         await conn.create_persistent(PEOPLE, "changed", GROUP)
     await conn.ensure_persistent(PEOPLE, "changed", GROUP, update=True)
@@ -242,7 +232,7 @@ async def change_groups(conn: Connection) -> None:
     await conn.delete_persistent(PEOPLE, "changed")
 
 
-async def consume(conn: Connection) -> None:
+async def consume(conn):
     """What an earlier attempt did not come to ack is there too."""
     async with conn.subscribe_persistent("live", "group", in_flight=1) as events:
         await conn.append("live", NewEvent("t"))
@@ -250,13 +240,13 @@ async def consume(conn: Connection) -> None:
         await events.ack(await anext(events))
 
 
-async def consume_batches(conn: Connection) -> None:
+async def consume_batches(conn):
     async with conn.subscribe_persistent(PEOPLE, "group") as events:
         batch = await anext(events.batches())
         await events.nak(*batch, message="again")
 
 
-async def consume_notices(conn: Connection) -> None:
+async def consume_notices(conn):
     async with conn.subscribe_persistent("live", "group", auto_ack=True) as events:
         items = events.with_notices()
         await conn.append("live", NewEvent("t"))
@@ -264,7 +254,7 @@ async def consume_notices(conn: Connection) -> None:
             pass
 
 
-ACTIONS: list[Action] = [
+ACTIONS = [
     ping,
     execute,
     append,
@@ -305,7 +295,7 @@ ACTIONS: list[Action] = [
 each_action = pytest.mark.parametrize("action", ACTIONS, ids=lambda action: action.__name__)
 
 
-async def fill(conn: Connection) -> None:
+async def fill(conn):
     await conn.append(PEOPLE, [NewEvent("t", b"%d" % number) for number in range(SIZE)])
     await conn.set_metadata(PEOPLE, StreamMetadata(max_count=1000))
     await conn.append("marker", NewEvent("t", b"marker"))
@@ -313,16 +303,16 @@ async def fill(conn: Connection) -> None:
         await conn.create_persistent(stream, "group", GROUP)
 
 
-async def nothing_before() -> None:
+async def nothing_before():
     await trio.lowlevel.checkpoint()
 
 
 async def cancel_at_each_step(
-    conn: Connection,
-    action: Action,
-    check: Callable[[Connection], Awaitable[None]],
-    before: Callable[[], Awaitable[None]] = nothing_before,
-) -> int:
+    conn,
+    action,
+    check,
+    before=nothing_before,
+):
     """Do it again and again, cancelled one step later each time, until it comes to its end; how many steps it has."""
     of_all = check is check_all_quiet
     for step in count(1):
@@ -340,13 +330,13 @@ async def cancel_at_each_step(
     raise AssertionError
 
 
-async def check_own_answer(conn: Connection) -> None:
+async def check_own_answer(conn):
     with trio.fail_after(1):
         await conn.ping()
         assert (await conn.read_event("marker", 0)).data == b"marker"
 
 
-async def check_all_quiet(conn: Connection) -> None:
+async def check_all_quiet(conn):
     await check_own_answer(conn)
     statistics = conn.statistics()
     assert (statistics.in_flight, statistics.waiting, statistics.queued_bytes) == (0, 0, 0)
@@ -358,7 +348,7 @@ async def check_all_quiet(conn: Connection) -> None:
 
 
 @each_action
-async def test_alone_at_each_step_of_anything(action: Action, autojump_clock: MockClock) -> None:
+async def test_alone_at_each_step_of_anything(action, autojump_clock):
     async with open_node(port=None) as node, open_connection(node.settings, connect=node.connect) as conn:
         await fill(conn)
         tasks = client_tasks()
@@ -367,11 +357,11 @@ async def test_alone_at_each_step_of_anything(action: Action, autojump_clock: Mo
 
 
 @each_action
-async def test_begun_while_offline_at_each_step_of_anything(action: Action, autojump_clock: MockClock) -> None:
+async def test_begun_while_offline_at_each_step_of_anything(action, autojump_clock):
     """It waits for the next session, to which nothing is sent for a caller that has gone."""
     async with open_node(port=None) as node, open_connection(node.settings, connect=node.connect) as conn:
 
-        async def lose_connection() -> None:
+        async def lose_connection():
             node.faults.kill_connections()
             await wait_all_tasks_blocked()
 
@@ -383,7 +373,7 @@ async def test_begun_while_offline_at_each_step_of_anything(action: Action, auto
 
 @each_action
 @pytest.mark.parametrize("max_in_flight", [5000, 4])
-async def test_beside_others_at_each_own_step(action: Action, max_in_flight: int, autojump_clock: MockClock) -> None:
+async def test_beside_others_at_each_own_step(action, max_in_flight, autojump_clock):
     """Room for all, and so little that most wait at the door."""
     async with open_node(port=None) as node:
         settings = node.settings.replace(max_in_flight=max_in_flight)
@@ -391,7 +381,7 @@ async def test_beside_others_at_each_own_step(action: Action, max_in_flight: int
             await cancel_beside_others(conn, action)
 
 
-async def cancel_beside_others(conn: Connection, action: Action) -> None:
+async def cancel_beside_others(conn, action):
     await fill(conn)
     tasks = client_tasks()
     async with trio.open_nursery() as nursery:
@@ -411,13 +401,13 @@ async def cancel_beside_others(conn: Connection, action: Action) -> None:
 class Other:
     """A task that appends and reads back, and looks whether it gets its own answers."""
 
-    def __init__(self, conn: Connection, number: int) -> None:
+    def __init__(self, conn, number):
         self._conn = conn
         self._stream = f"other-{number}"
         self.done = 0
         self.stopping = False
 
-    async def run(self) -> None:
+    async def run(self):
         while not self.stopping:
             data = f"{self._stream} {self.done}".encode()
             written = await self._conn.append(self._stream, NewEvent("t", data))
@@ -427,14 +417,14 @@ class Other:
             self.done += 1
 
 
-async def whole_session(node: Node) -> None:
+async def whole_session(node):
     async with open_connection(node.settings, connect=node.connect) as conn, conn.subscribe_live("live") as events:
         await conn.append("live", NewEvent("t"))
         await anext(events)
 
 
 @pytest.mark.parametrize("of_all", [False, True])
-async def test_open_connection_at_each_step(*, of_all: bool, autojump_clock: MockClock) -> None:
+async def test_open_connection_at_each_step(*, of_all, autojump_clock):
     """Connecting, identifying, the body, the last words: nothing is left, within a second."""
     async with open_node(port=None) as node:
         for step in count(1):
@@ -454,7 +444,7 @@ async def test_open_connection_at_each_step(*, of_all: bool, autojump_clock: Moc
 
 
 @pytest.mark.parametrize("of_all", [False, True])
-async def test_open_node_at_each_step(*, of_all: bool, autojump_clock: MockClock) -> None:
+async def test_open_node_at_each_step(*, of_all, autojump_clock):
     """The node is part of users' tests, which are cancelled too."""
     for step in count(1):
         assert step < TOO_MANY
@@ -466,7 +456,7 @@ async def test_open_node_at_each_step(*, of_all: bool, autojump_clock: MockClock
             break
 
 
-async def test_what_was_not_sent_when_its_caller_went_is_never_sent(autojump_clock: MockClock) -> None:
+async def test_what_was_not_sent_when_its_caller_went_is_never_sent(autojump_clock):
     async with open_node(port=None) as node, open_connection(node.settings, connect=node.connect) as conn:
         # Trio draws lots for who runs first, the caller or the writer.
         for _ in range(20):

@@ -1,11 +1,7 @@
 """Iterators cancelled at each step, again and again: whoever goes on with the same one has lost nothing."""
 
-from __future__ import annotations
-
-from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from itertools import pairwise
-from typing import TYPE_CHECKING, Any, TypeAlias
 
 import pytest
 import trio
@@ -18,7 +14,6 @@ from trio_extreme import (
     Checkpoint,
     Closed,
     Connected,
-    Connection,
     FellBehind,
     Filter,
     Lost,
@@ -28,15 +23,9 @@ from trio_extreme import (
     StreamMissing,
     open_connection,
 )
-from trio_extreme.embedded import Node, open_node
-
-if TYPE_CHECKING:
-    from trio_extreme.reading.subscription import Subscription
+from trio_extreme.embedded import open_node
 
 pytestmark = pytest.mark.usefixtures("autojump_clock")
-
-Items: TypeAlias = AsyncIterator[Any]
-Way: TypeAlias = Callable[[Any], Items]
 
 STORED, SIZE = 6, 12
 BACK = Reconnected(gap_possible=False)
@@ -56,7 +45,7 @@ each_step = pytest.mark.parametrize(
 
 
 @asynccontextmanager
-async def opened(**settings: Any) -> AsyncIterator[tuple[Node, Connection]]:
+async def opened(**settings):
     """A node with events in its stream, and a connection of which nothing may be left."""
     async with (
         open_node(port=None) as node,
@@ -68,18 +57,18 @@ async def opened(**settings: Any) -> AsyncIterator[tuple[Node, Connection]]:
         assert_nothing_left(conn)
 
 
-async def write(conn: Connection, numbers: range, pause: float = 0.0) -> None:
+async def write(conn, numbers, pause=0.0):
     for number in numbers:
         await conn.append("s", new_events(1, number), expected=number - 1)
         await trio.sleep(pause)
 
 
-async def collect(items: Items, step: int, *, of_all: bool, last: int = SIZE - 1) -> list[Any]:
+async def collect(items, step, *, of_all, last=SIZE - 1):
     """Everything up to the last event, each attempt to get it cancelled at a step, as far as it has so many.
 
     A cancelled one is tried again; at the first steps it would be cancelled for ever.
     """
-    seen: list[Any] = []
+    seen = []
     while last not in seen:
         with cancelled_at(step, of_all=of_all):
             seen += unpack(await anext(items))
@@ -88,17 +77,17 @@ async def collect(items: Items, step: int, *, of_all: bool, last: int = SIZE - 1
     return seen
 
 
-def unpack(item: Any) -> list[Any]:
+def unpack(item):
     """An event or a notice, or the events of a list, by their places."""
     single = isinstance(item, Notice) or hasattr(item, "number")
     return [place_of(item)] if single else [event.number for event in item]
 
 
-def numbers_of(seen: list[Any]) -> list[int]:
+def numbers_of(seen):
     return [item for item in seen if not isinstance(item, Notice)]
 
 
-def notices_of(seen: list[Any]) -> list[Notice]:
+def notices_of(seen):
     return [item for item in seen if isinstance(item, Notice)]
 
 
@@ -106,7 +95,7 @@ def notices_of(seen: list[Any]) -> list[Notice]:
 
 
 @each_step
-async def test_readers(step: int, of_all: bool) -> None:
+async def test_readers(step, of_all):
     async with opened() as (_, conn):
         for make in (lambda: conn.read_stream("s", page_size=2), lambda: conn.read_stream("s", page_size=2).pages()):
             assert await collect(make(), step, of_all=of_all, last=STORED - 1) == list(range(STORED))
@@ -117,11 +106,9 @@ async def test_readers(step: int, of_all: bool) -> None:
 # --- subscriptions
 
 
-async def follow(
-    conn: Connection, events: Subscription[Any], way: Way, step: int, *, of_all: bool, meanwhile: Any = None
-) -> list[Any]:
+async def follow(conn, events, way, step, *, of_all, meanwhile=None):
     """What is seen of a stream that somebody else goes on writing, while this happens."""
-    seen: list[Any] = []
+    seen = []
     async with events, trio.open_nursery() as nursery:
         nursery.start_soon(write, conn, range(STORED, SIZE), 0.01)
         if meanwhile is not None:
@@ -132,7 +119,7 @@ async def follow(
 
 @each_way
 @each_step
-async def test_live(way: Way, step: int, of_all: bool) -> None:
+async def test_live(way, step, of_all):
     async with opened() as (_, conn):
         seen = await follow(conn, conn.subscribe_live("s"), way, step, of_all=of_all)
     assert seen == list(range(STORED, SIZE))
@@ -140,7 +127,7 @@ async def test_live(way: Way, step: int, of_all: bool) -> None:
 
 @each_way
 @each_step
-async def test_catching_up(way: Way, step: int, of_all: bool) -> None:
+async def test_catching_up(way, step, of_all):
     async with opened() as (_, conn):
         seen = await follow(conn, conn.subscribe("s", page_size=2), way, step, of_all=of_all)
     assert numbers_of(seen) == list(range(SIZE))
@@ -148,7 +135,7 @@ async def test_catching_up(way: Way, step: int, of_all: bool) -> None:
 
 
 @each_step
-async def test_catching_up_with_the_log(step: int, of_all: bool) -> None:
+async def test_catching_up_with_the_log(step, of_all):
     async with opened() as (_, conn), conn.subscribe_all(page_size=2) as events:
         stored = [event.position.commit async for event in conn.read_all()]
         items = events.with_notices()
@@ -156,7 +143,7 @@ async def test_catching_up_with_the_log(step: int, of_all: bool) -> None:
 
 
 @each_step
-async def test_reading_and_catching_up_with_a_filter(step: int, of_all: bool) -> None:
+async def test_reading_and_catching_up_with_a_filter(step, of_all):
     async with opened() as (_, conn):
         await conn.append("other", new_events(3))
         stored = [event.position.commit async for event in conn.read_all() if event.stream == "s"]
@@ -169,7 +156,7 @@ async def test_reading_and_catching_up_with_a_filter(step: int, of_all: bool) ->
 
 
 @each_step
-async def test_a_stream_that_is_missing(step: int, of_all: bool) -> None:
+async def test_a_stream_that_is_missing(step, of_all):
     async with opened() as (_, conn), conn.subscribe("missing") as events:
         seen = await collect(events.with_notices(), step, of_all=of_all, last=CaughtUp())
     assert seen == [StreamMissing("missing"), CaughtUp()]
@@ -177,10 +164,10 @@ async def test_a_stream_that_is_missing(step: int, of_all: bool) -> None:
 
 @each_way
 @each_step
-async def test_falling_behind(way: Way, step: int, of_all: bool) -> None:
+async def test_falling_behind(way, step, of_all):
     async with opened(buffer_events=1, max_in_flight=50) as (_, conn):
 
-        async def flood() -> None:
+        async def flood():
             for number in range(STORED, SIZE):
                 await conn.append("s", new_events(2, number))
                 await trio.sleep(0.05)
@@ -197,10 +184,10 @@ async def test_falling_behind(way: Way, step: int, of_all: bool) -> None:
 
 @each_way
 @each_step
-async def test_across_reconnects(way: Way, step: int, of_all: bool) -> None:
+async def test_across_reconnects(way, step, of_all):
     async with opened(reconnect_delay=0.01) as (node, conn):
 
-        async def break_it() -> None:
+        async def break_it():
             for _ in range(4):
                 await trio.sleep(0.017)
                 node.faults.kill_connections()
@@ -213,10 +200,10 @@ async def test_across_reconnects(way: Way, step: int, of_all: bool) -> None:
 
 
 @each_step
-async def test_a_gap_of_a_live_one_is_told(step: int, of_all: bool) -> None:
+async def test_a_gap_of_a_live_one_is_told(step, of_all):
     async with opened() as (node, conn), conn.subscribe_live("s") as events, trio.open_nursery() as nursery:
 
-        async def break_it() -> None:
+        async def break_it():
             await write(conn, range(STORED, STORED + 3), 0.01)
             node.faults.kill_connections()
             await trio.sleep(1)
@@ -231,11 +218,11 @@ async def test_a_gap_of_a_live_one_is_told(step: int, of_all: bool) -> None:
 
 
 @pytest.mark.parametrize("step", range(1, 5))
-async def test_changes(step: int) -> None:
+async def test_changes(step):
     async with opened() as (node, conn):
         changes = conn.changes()
 
-        async def break_it() -> None:
+        async def break_it():
             for _ in range(2):
                 await trio.sleep(1)
                 node.faults.kill_connections()
@@ -250,7 +237,7 @@ async def test_changes(step: int) -> None:
         await cancel_once(changes.__anext__, step)
 
 
-async def cancel_once(function: Callable[[], Awaitable[Any]], step: int) -> Any:
+async def cancel_once(function, step):
     """What it returns, at the second attempt where the first was cancelled."""
     with cancelled_at(step, of_all=False):
         return await function()

@@ -3,15 +3,12 @@
 Cut once, it is as if it had not been. Cut for ever, there are the same results or a documented error, and no hang.
 """
 
-from __future__ import annotations
-
 from random import Random
 from types import NoneType
-from typing import TYPE_CHECKING, Literal, TypeAlias
 
 import pytest
 
-from tests.sessions.story import BROKEN_NETWORK, Story, check_against_store, tell_story
+from tests.sessions.story import BROKEN_NETWORK, check_against_store, tell_story
 from tests.sessions.streams import (
     HEAD,
     LAST_BYTE,
@@ -20,21 +17,10 @@ from tests.sessions.streams import (
     CutReceiving,
     CutSending,
     Recorder,
-    Then,
     frame_count,
 )
 from trio_extreme import ConnectFailed, OutcomeUnknown
-from trio_extreme.embedded import Node, open_node
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable
-
-    import trio
-    from trio.testing import MockClock
-
-    from trio_extreme import Settings
-
-Direction: TypeAlias = Literal["received", "sent"]
+from trio_extreme.embedded import open_node
 
 each_fault = pytest.mark.parametrize(
     ("direction", "then"),
@@ -48,11 +34,11 @@ each_fault = pytest.mark.parametrize(
 )
 
 
-async def record(node: Node) -> Recorder:
+async def record(node):
     """A session in which nothing goes wrong."""
-    streams: list[Recorder] = []
+    streams = []
 
-    async def connect(host: str, port: int) -> trio.abc.Stream:
+    async def connect(host, port):
         streams.append(Recorder(await node.connect(host, port)))
         return streams[-1]
 
@@ -66,15 +52,15 @@ async def record(node: Node) -> Recorder:
 class Network:
     """Connections to a node of which the first is cut at a point, or each."""
 
-    def __init__(self, node: Node, direction: Direction, point: CutPoint, then: Then, *, once: bool) -> None:
+    def __init__(self, node, direction, point, then, *, once):
         self._node = node
         self._direction = direction
         self._point = point
-        self._then: Then = then
+        self._then = then
         self._once = once
         self._used = False
 
-    async def connect(self, host: str, port: int) -> trio.abc.Stream:
+    async def connect(self, host, port):
         inner = await self._node.connect(host, port)
         if self._used and self._once:
             return inner
@@ -84,7 +70,7 @@ class Network:
         return CutSending(inner, self._point, self._then)
 
 
-async def tell_over(node: Node, stream: str, network: Network, settings: Settings) -> Story:
+async def tell_over(node, stream, network, settings):
     """The session over such a network; what was told is true."""
     story = await tell_story(stream, settings, network.connect)
     if story.error is not None:
@@ -94,7 +80,7 @@ async def tell_over(node: Node, stream: str, network: Network, settings: Setting
     return story
 
 
-async def tell_with_cuts(direction: Direction, then: Then, points: Iterable[CutPoint], *, once: bool) -> list[Story]:
+async def tell_with_cuts(direction, then, points, *, once):
     async with open_node(port=None) as node:
         settings = node.settings if once else node.settings.replace(first_attempts=1, max_attempts=1)
         stories = []
@@ -112,7 +98,7 @@ async def tell_with_cuts(direction: Direction, then: Then, points: Iterable[CutP
 
 @each_fault
 @pytest.mark.parametrize("offset", [0, 1, 4, HEAD, LAST_BYTE])
-async def test_cut_in_each_frame(direction: Direction, then: Then, offset: int, autojump_clock: MockClock) -> None:
+async def test_cut_in_each_frame(direction, then, offset, autojump_clock):
     """The session goes on over the next connection, whatever was cut."""
     frames = await recorded_frames(direction)
     points = [CutPoint(offset, frame) for frame in range(frames)]
@@ -124,9 +110,7 @@ async def test_cut_in_each_frame(direction: Direction, then: Then, offset: int, 
 
 @each_fault
 @pytest.mark.parametrize("offset", [0, 1, 4, HEAD, LAST_BYTE])
-async def test_cut_for_ever_in_each_frame(
-    direction: Direction, then: Then, offset: int, autojump_clock: MockClock
-) -> None:
+async def test_cut_for_ever_in_each_frame(direction, then, offset, autojump_clock):
     """No connection follows: the same results or a documented error."""
     points = [CutPoint(offset, frame) for frame in range(await recorded_frames(direction))]
     stories = await tell_with_cuts(direction, then, points, once=False)
@@ -137,7 +121,7 @@ async def test_cut_for_ever_in_each_frame(
     assert OutcomeUnknown in ends
 
 
-async def recorded_frames(direction: Direction) -> int:
+async def recorded_frames(direction):
     async with open_node(port=None) as node:
         frames = frame_count(getattr(await record(node), direction))
     assert frames >= 10
@@ -146,7 +130,7 @@ async def recorded_frames(direction: Direction) -> int:
 
 @each_fault
 @pytest.mark.parametrize("once", [True, False])
-async def test_cut_anywhere(direction: Direction, then: Then, once: bool, autojump_clock: MockClock) -> None:
+async def test_cut_anywhere(direction, then, once, autojump_clock):
     size = await recorded_size(direction)
     random = Random(f"{direction}{then}")
     await tell_with_cuts(direction, then, [CutPoint(random.randrange(size)) for _ in range(20)], once=once)
@@ -155,20 +139,20 @@ async def test_cut_anywhere(direction: Direction, then: Then, once: bool, autoju
 @pytest.mark.long
 @each_fault
 @pytest.mark.parametrize("once", [True, False])
-async def test_cut_everywhere(direction: Direction, then: Then, once: bool, autojump_clock: MockClock) -> None:
+async def test_cut_everywhere(direction, then, once, autojump_clock):
     points = [CutPoint(offset) for offset in range(await recorded_size(direction))]
     await tell_with_cuts(direction, then, points, once=once)
 
 
-async def recorded_size(direction: Direction) -> int:
+async def recorded_size(direction):
     async with open_node(port=None) as node:
         return len(getattr(await record(node), direction))
 
 
-async def test_single_bytes_both_ways(autojump_clock: MockClock) -> None:
+async def test_single_bytes_both_ways(autojump_clock):
     async with open_node(port=None) as node:
 
-        async def connect(host: str, port: int) -> trio.abc.Stream:
+        async def connect(host, port):
             return ByteByByte(await node.connect(host, port))
 
         story = await tell_story("bytes", node.settings, connect)

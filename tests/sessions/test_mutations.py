@@ -1,34 +1,27 @@
 """Whole sessions in which bytes arrive damaged: errors of ours only, in bounded time and memory."""
 
-from __future__ import annotations
-
 import gc
 import tracemalloc
 from random import Random
-from typing import TYPE_CHECKING
 
 import pytest
 
-from tests.sessions.story import Story, tell_story
+from tests.sessions.story import tell_story
 from tests.sessions.streams import Mutating
 from trio_extreme import InvalidArgument, TrioExtremeError
-from trio_extreme.embedded import Node, open_node
-
-if TYPE_CHECKING:
-    import trio
-    from trio.testing import MockClock
+from trio_extreme.embedded import open_node
 
 #: Bytes. One frame of the session's limit, its message, and room for the interpreter.
 MEMORY = 4 * 1024 * 1024
 LIMIT = 64 * 1024
 
 
-async def tell_damaged(node: Node, seed: int, *, of_client: bool = False) -> Story:
+async def tell_damaged(node, seed, *, of_client=False):
     random = Random(seed)
     # From one damaged chunk in the session to nearly all of them.
     rate = random.choice([0.05, 0.2, 0.5, 0.9])
 
-    async def connect(host: str, port: int) -> trio.abc.Stream:
+    async def connect(host, port):
         stream = await node.connect(host, port)
         return Mutating(stream, random, sent=rate) if of_client else Mutating(stream, random, received=rate)
 
@@ -44,7 +37,7 @@ async def tell_damaged(node: Node, seed: int, *, of_client: bool = False) -> Sto
     return story
 
 
-async def tell_many(seeds: range, *, of_client: bool) -> list[Story]:
+async def tell_many(seeds, *, of_client):
     async with open_node(port=None) as node:
         stories = [await tell_damaged(node, seed, of_client=of_client) for seed in seeds]
         # The node served all of them, and is as well as it was.
@@ -57,7 +50,7 @@ each_side = pytest.mark.parametrize("of_client", [False, True], ids=["server's b
 
 
 @each_side
-async def test_damaged_sessions(*, of_client: bool, autojump_clock: MockClock) -> None:
+async def test_damaged_sessions(*, of_client, autojump_clock):
     stories = await tell_many(range(200), of_client=of_client)
     # The damage is neither so little that all is well nor so much that nothing is tried.
     assert {type(story.error).__name__ for story in stories} >= {"NoneType", "ConnectFailed", "OutcomeUnknown"}
@@ -67,11 +60,11 @@ async def test_damaged_sessions(*, of_client: bool, autojump_clock: MockClock) -
 
 @pytest.mark.long
 @each_side
-async def test_many_damaged_sessions(*, of_client: bool, autojump_clock: MockClock) -> None:
+async def test_many_damaged_sessions(*, of_client, autojump_clock):
     await tell_many(range(200, 5000), of_client=of_client)
 
 
-async def test_memory_of_damaged_sessions(autojump_clock: MockClock) -> None:
+async def test_memory_of_damaged_sessions(autojump_clock):
     """Lengths among the damage promise up to 2 GB."""
     async with open_node(port=None) as node:
         await tell_damaged(node, 0)

@@ -1,9 +1,6 @@
 """A server that breaks the rules in its answer to one request, played by the test."""
 
-from __future__ import annotations
-
 import struct
-from typing import TYPE_CHECKING
 
 import pytest
 import trio
@@ -19,10 +16,9 @@ from tests.sessions.played import (
     reply_to,
 )
 from tests.support.answers import event_read
-from tests.support.peer import Peer, Request, encode
+from tests.support.peer import encode
 from trio_extreme import (
     BadRequest,
-    Connection,
     DeleteResult,
     FrameTooLarge,
     NewEvent,
@@ -33,17 +29,14 @@ from trio_extreme.wire import schema
 from trio_extreme.wire.commands import Command
 from trio_extreme.wire.framing import NO_CORRELATION
 
-if TYPE_CHECKING:
-    from trio.testing import MockClock
-
 # What concerns one request.
 
 
-async def test_an_answer_of_nearly_2_gb_fails_its_request_alone(autojump_clock: MockClock) -> None:
+async def test_an_answer_of_nearly_2_gb_fails_its_request_alone(autojump_clock):
     """It is skipped as it comes, not stored; the next frame is read."""
     length = 2**31 - 1
 
-    async def flood(peer: Peer) -> None:
+    async def flood(peer):
         first = await peer.receive(Command.READ_EVENT)
         peer.send_bytes(struct.pack("<iBB16s", length, Command.READ_EVENT_COMPLETED, 0, first.correlation))
         second = await peer.receive(Command.READ_EVENT)
@@ -63,7 +56,7 @@ async def test_an_answer_of_nearly_2_gb_fails_its_request_alone(autojump_clock: 
         assert (await conn.read_event("s", 7)).number == 7
 
 
-async def test_a_bad_request_fails_its_request_alone(autojump_clock: MockClock) -> None:
+async def test_a_bad_request_fails_its_request_alone(autojump_clock):
     async with open_played() as (conn, peer):
         reply_to(peer, Command.READ_EVENT, answered(Command.BAD_REQUEST, b"Could not unwrap network package"))
         with pytest.raises(BadRequest, match="Could not unwrap"):
@@ -81,17 +74,17 @@ async def test_a_bad_request_fails_its_request_alone(autojump_clock: MockClock) 
         encode(Command.BAD_REQUEST, NOBODY, b"no"),
     ],
 )
-async def test_what_nobody_waits_for_is_counted_and_dropped(stray: bytes, autojump_clock: MockClock) -> None:
+async def test_what_nobody_waits_for_is_counted_and_dropped(stray, autojump_clock):
     async with open_played() as (conn, peer):
         peer.send_bytes(stray * 3)
         await check_alive(conn, peer)
         assert conn.statistics().stray_frames == 3
 
 
-async def test_an_answer_that_comes_twice(autojump_clock: MockClock) -> None:
+async def test_an_answer_that_comes_twice(autojump_clock):
     """The first counts: side by side, and apart in one chunk."""
 
-    def twice(peer: Peer, request: Request) -> None:
+    def twice(peer, request):
         first, second = (encode(Command.READ_EVENT_COMPLETED, request.correlation, event_read(n)) for n in (1, 2))
         peer.send_bytes(first + second + encode(Command.HEARTBEAT_RESPONSE, NOBODY) + second)
 
@@ -101,7 +94,7 @@ async def test_an_answer_that_comes_twice(autojump_clock: MockClock) -> None:
         await check_alive(conn, peer)
 
 
-async def test_an_answer_after_its_caller_has_gone(autojump_clock: MockClock) -> None:
+async def test_an_answer_after_its_caller_has_gone(autojump_clock):
     async with open_played() as (conn, peer):
         with trio.move_on_after(1) as scope:
             await conn.read_event("s", 1)
@@ -111,7 +104,7 @@ async def test_an_answer_after_its_caller_has_gone(autojump_clock: MockClock) ->
         assert conn.statistics().stray_frames == 1
 
 
-async def test_an_answer_too_large_whose_caller_has_gone_is_skipped(autojump_clock: MockClock) -> None:
+async def test_an_answer_too_large_whose_caller_has_gone_is_skipped(autojump_clock):
     """A page asked for by somebody who was cancelled must not cost the others their connection."""
     async with open_played() as (conn, peer):
         with trio.move_on_after(1):
@@ -124,10 +117,10 @@ async def test_an_answer_too_large_whose_caller_has_gone_is_skipped(autojump_clo
         assert conn.statistics().stray_frames == 1
 
 
-async def test_an_answer_too_large_after_the_answer(autojump_clock: MockClock) -> None:
+async def test_an_answer_too_large_after_the_answer(autojump_clock):
     """The first of two counts, in one chunk and apart."""
 
-    def twice(peer: Peer, request: Request) -> None:
+    def twice(peer, request):
         first = encode(Command.READ_EVENT_COMPLETED, request.correlation, event_read(1))
         peer.send_bytes(first + encode(Command.READ_EVENT_COMPLETED, request.correlation, bytes(10_000)))
 
@@ -137,7 +130,7 @@ async def test_an_answer_too_large_after_the_answer(autojump_clock: MockClock) -
         await check_alive(conn, peer)
 
 
-async def test_an_answer_too_large_to_a_write(autojump_clock: MockClock) -> None:
+async def test_an_answer_too_large_to_a_write(autojump_clock):
     """Something was answered, and nobody knows what."""
     async with open_played(PLAYED.replace(max_frame_size=4096)) as (conn, peer):
         reply_to(peer, Command.WRITE_EVENTS, answered(Command.WRITE_EVENTS_COMPLETED, bytes(10_000)))
@@ -147,11 +140,11 @@ async def test_an_answer_too_large_to_a_write(autojump_clock: MockClock) -> None
         await check_alive(conn, peer)
 
 
-async def test_a_scavenge_takes_its_time(autojump_clock: MockClock) -> None:
+async def test_a_scavenge_takes_its_time(autojump_clock):
     """Servers answer it when it is done. It is asked for once, whatever `attempt_timeout` says."""
     async with open_played() as (conn, peer), trio.open_nursery() as nursery:
 
-        async def scavenge() -> None:
+        async def scavenge():
             request = await peer.receive(Command.SCAVENGE_DATABASE)
             await trio.sleep(PLAYED.attempt_timeout * 2)
             done = messages.ScavengeDatabaseCompleted(result=0, total_time_ms=5, total_space_saved=5)
@@ -164,11 +157,11 @@ async def test_a_scavenge_takes_its_time(autojump_clock: MockClock) -> None:
         assert peer.commands() == [Command.SCAVENGE_DATABASE]
 
 
-async def test_a_hard_delete_finds_its_own_tombstone(autojump_clock: MockClock) -> None:
+async def test_a_hard_delete_finds_its_own_tombstone(autojump_clock):
     """The answer to the first attempt was lost."""
     async with open_played() as (conn, peer), trio.open_nursery() as nursery:
 
-        async def delete() -> None:
+        async def delete():
             await peer.receive(Command.DELETE_STREAM)
             request = await peer.receive(Command.DELETE_STREAM)
             refusal = schema.DeleteStreamCompleted(result=schema.OperationResult.StreamDeleted)
@@ -178,10 +171,10 @@ async def test_a_hard_delete_finds_its_own_tombstone(autojump_clock: MockClock) 
         assert await conn.delete_stream("s", expected=3, hard=True) == DeleteResult(None)
 
 
-async def test_the_late_answer_to_an_earlier_attempt_finds_nobody(autojump_clock: MockClock) -> None:
+async def test_the_late_answer_to_an_earlier_attempt_finds_nobody(autojump_clock):
     """Each attempt has its own id: pitfall 7."""
 
-    async def play(peer: Peer) -> None:
+    async def play(peer):
         first = await peer.receive(Command.READ_EVENT)
         second = await peer.receive(Command.READ_EVENT)
         assert second.correlation != first.correlation
@@ -196,11 +189,11 @@ async def test_the_late_answer_to_an_earlier_attempt_finds_nobody(autojump_clock
         assert conn.statistics().stray_frames == 1
 
 
-async def test_answers_in_another_order(autojump_clock: MockClock) -> None:
+async def test_answers_in_another_order(autojump_clock):
     """Pitfall 9."""
-    numbers: dict[int, int] = {}
+    numbers = {}
 
-    async def ask(conn: Connection, number: int) -> None:
+    async def ask(conn, number):
         numbers[number] = (await conn.read_event("s", number)).number
 
     async with open_played() as (conn, peer), trio.open_nursery() as nursery:
@@ -211,7 +204,7 @@ async def test_answers_in_another_order(autojump_clock: MockClock) -> None:
     assert numbers == {number: number for number in range(20)}
 
 
-async def test_heartbeats_are_answered_while_nobody_asks_anything(autojump_clock: MockClock) -> None:
+async def test_heartbeats_are_answered_while_nobody_asks_anything(autojump_clock):
     async with open_played() as (_, peer):
         for number in range(3):
             peer.send(Command.HEARTBEAT_REQUEST, bytes([number]) * 16)

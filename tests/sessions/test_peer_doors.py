@@ -1,9 +1,5 @@
 """A server that breaks the rules when it is met, and when it is left, played by the test."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING
-
 import pytest
 import trio
 from trio.testing import wait_all_tasks_blocked
@@ -11,7 +7,6 @@ from trio.testing import wait_all_tasks_blocked
 from tests.sessions.played import (
     NOBODY,
     PLAYED,
-    Reply,
     answered,
     check_alive,
     open_played,
@@ -22,7 +17,6 @@ from tests.support.peer import ANONYMOUS, ANSWERS, Network, Peer, encode
 from trio_extreme import (
     BadRequest,
     ConnectFailed,
-    Connection,
     ConnectionClosed,
     FrameTooLarge,
     NewEvent,
@@ -30,15 +24,10 @@ from trio_extreme import (
     OperationTimedOut,
     OutcomeUnknown,
     ProtocolError,
-    Settings,
-    TrioExtremeError,
     open_connection,
 )
 from trio_extreme.wire.commands import Command
 from trio_extreme.wire.framing import NO_CORRELATION
-
-if TYPE_CHECKING:
-    from trio.testing import MockClock
 
 # Opening.
 
@@ -46,7 +35,7 @@ if TYPE_CHECKING:
 as_whoever = pytest.mark.parametrize("settings", [PLAYED, ANONYMOUS.replace(first_attempts=1)], ids=["admin", "nobody"])
 
 
-async def open_in_vain(peer: Peer, settings: Settings = PLAYED) -> ConnectFailed:
+async def open_in_vain(peer, settings=PLAYED):
     with trio.fail_after(20), pytest.raises(ConnectFailed) as caught:
         async with open_connection(settings, connect=peer.connect):
             pytest.fail("that was no server")
@@ -65,7 +54,7 @@ async def open_in_vain(peer: Peer, settings: Settings = PLAYED) -> ConnectFailed
         (b"", "before it sent anything"),
     ],
 )
-async def test_a_peer_that_is_no_event_store(data: bytes, text: str, autojump_clock: MockClock) -> None:
+async def test_a_peer_that_is_no_event_store(data, text, autojump_clock):
     peer = Peer()
     peer.send_bytes(data)
     peer.hang_up()
@@ -73,13 +62,13 @@ async def test_a_peer_that_is_no_event_store(data: bytes, text: str, autojump_cl
 
 
 @as_whoever
-async def test_a_peer_that_says_nothing(settings: Settings, autojump_clock: MockClock) -> None:
+async def test_a_peer_that_says_nothing(settings, autojump_clock):
     await open_in_vain(Peer(mute=ANSWERS), settings)
 
 
 @as_whoever
 @pytest.mark.parametrize("mute", [[Command.PING], [Command.IDENTIFY_CLIENT, Command.PING]], ids=["ping", "both"])
-async def test_a_peer_that_only_lives(settings: Settings, mute: list[Command], autojump_clock: MockClock) -> None:
+async def test_a_peer_that_only_lives(settings, mute, autojump_clock):
     """It answers heartbeats and no ping: no server is that old."""
     error = await open_in_vain(Peer(mute=mute), settings)
     assert isinstance(error.attempts[0], OperationTimedOut)
@@ -93,9 +82,7 @@ async def test_a_peer_that_only_lives(settings: Settings, mute: list[Command], a
         (answered(Command.PONG + 100), ProtocolError),
     ],
 )
-async def test_a_peer_that_gives_no_answer_to_the_ping(
-    reply: Reply, kind: type[TrioExtremeError], autojump_clock: MockClock
-) -> None:
+async def test_a_peer_that_gives_no_answer_to_the_ping(reply, kind, autojump_clock):
     peer = Peer()
     reply_to(peer, Command.PING, reply)
     error = await open_in_vain(peer, PLAYED.replace(max_frame_size=4096))
@@ -103,7 +90,7 @@ async def test_a_peer_that_gives_no_answer_to_the_ping(
     assert str(error).isprintable()
 
 
-async def test_a_wrong_password_is_told_soon(autojump_clock: MockClock) -> None:
+async def test_a_wrong_password_is_told_soon(autojump_clock):
     peer = Peer()
     reply_to(peer, Command.PING, answered(Command.NOT_AUTHENTICATED, b"Not Authenticated"))
     network = Network(peer)
@@ -115,7 +102,7 @@ async def test_a_wrong_password_is_told_soon(autojump_clock: MockClock) -> None:
 
 
 @pytest.mark.parametrize("reply", [answered(Command.BAD_REQUEST), lambda peer, request: None], ids=["no", "silence"])
-async def test_servers_before_3_9_4_do_not_know_identify(reply: Reply, autojump_clock: MockClock) -> None:
+async def test_servers_before_3_9_4_do_not_know_identify(reply, autojump_clock):
     """Pitfall 6."""
     peer = Peer()
     reply_to(peer, Command.IDENTIFY_CLIENT, reply)
@@ -128,12 +115,10 @@ async def test_servers_before_3_9_4_do_not_know_identify(reply: Reply, autojump_
 
 @pytest.mark.parametrize("size", [0, 10_000_000])
 @pytest.mark.parametrize("hurry", [False, True])
-async def test_leaving_takes_less_than_a_second_though_the_peer_is_dead(
-    *, size: int, hurry: bool, autojump_clock: MockClock
-) -> None:
+async def test_leaving_takes_less_than_a_second_though_the_peer_is_dead(*, size, hurry, autojump_clock):
     """Guarantee 1: nothing is read, messages are unread, a request is in the middle of being sent."""
 
-    async def append(conn: Connection) -> None:
+    async def append(conn):
         with pytest.raises((OutcomeUnknown, ConnectionClosed)):
             await conn.append("s", NewEvent("t", bytes(size)))
 

@@ -1,15 +1,11 @@
 """A server that breaks the rules so that no session survives it, played by the test."""
 
-from __future__ import annotations
-
 import struct
-from typing import TYPE_CHECKING
 
 import pytest
 import trio
 
 from tests.sessions.played import (
-    Reply,
     answered,
     check_alive,
     cut,
@@ -23,20 +19,15 @@ from tests.sessions.played import (
 from tests.support.answers import log_page, written
 from tests.support.kinds import NO_STREAM_YET, READ_BACKWARD
 from tests.support.lost import answer_all
-from tests.support.peer import Peer, Request, encode
+from tests.support.peer import Peer, encode
 from trio_extreme import (
-    Connection,
     ConnectionLost,
     NewEvent,
     OutcomeUnknown,
     ProtocolError,
-    TrioExtremeError,
 )
 from trio_extreme.wire.commands import Command
 from trio_extreme.wire.framing import NO_CORRELATION
-
-if TYPE_CHECKING:
-    from trio.testing import MockClock
 
 # The answer itself is none: who asked is told, and is not asked for again.
 NO_ANSWERS = [
@@ -71,7 +62,7 @@ FATAL = [
 each_fatal = pytest.mark.parametrize(("reply", "error", "text"), FATAL)
 
 
-def playing(command: int, reply: Reply) -> Peer:
+def playing(command, reply):
     """A server that answers this command so, and finds nothing in any stream."""
     peer = Peer()
     answer_all(peer, READ_BACKWARD, NO_STREAM_YET)
@@ -80,7 +71,7 @@ def playing(command: int, reply: Reply) -> Peer:
 
 
 @each_no_answer
-async def test_no_answer_to_a_read(reply: Reply, text: str, autojump_clock: MockClock) -> None:
+async def test_no_answer_to_a_read(reply, text, autojump_clock):
     good = Peer()
     async with play_in_turn(playing(Command.READ_EVENT, reply), good) as conn:
         with trio.fail_after(1), pytest.raises(ProtocolError, match=text):
@@ -90,7 +81,7 @@ async def test_no_answer_to_a_read(reply: Reply, text: str, autojump_clock: Mock
 
 
 @each_no_answer
-async def test_no_answer_to_a_write(reply: Reply, text: str, autojump_clock: MockClock) -> None:
+async def test_no_answer_to_a_write(reply, text, autojump_clock):
     """It was done or refused, and the next server would not tell which."""
     good, event = Peer(), NewEvent("t")
     async with play_in_turn(playing(Command.WRITE_EVENTS, reply), good) as conn:
@@ -103,18 +94,14 @@ async def test_no_answer_to_a_write(reply: Reply, text: str, autojump_clock: Moc
 
 
 @each_fatal
-async def test_a_read_that_one_session_dies_of(
-    reply: Reply, error: type[TrioExtremeError], text: str, autojump_clock: MockClock
-) -> None:
+async def test_a_read_that_one_session_dies_of(reply, error, text, autojump_clock):
     good = playing(Command.READ_EVENT, read_what_was_asked)
     async with play_in_turn(playing(Command.READ_EVENT, reply), good) as conn:
         assert (await conn.read_event("s", 7)).number == 7
 
 
 @each_fatal
-async def test_a_read_that_two_sessions_die_of(
-    reply: Reply, error: type[TrioExtremeError], text: str, autojump_clock: MockClock
-) -> None:
+async def test_a_read_that_two_sessions_die_of(reply, error, text, autojump_clock):
     good = Peer()
     bad = [playing(Command.READ_EVENT, reply) for _ in range(2)]
     async with play_in_turn(*bad, good) as conn:
@@ -125,9 +112,7 @@ async def test_a_read_that_two_sessions_die_of(
 
 
 @each_fatal
-async def test_a_write_that_two_sessions_die_of(
-    reply: Reply, error: type[TrioExtremeError], text: str, autojump_clock: MockClock
-) -> None:
+async def test_a_write_that_two_sessions_die_of(reply, error, text, autojump_clock):
     """Whether it was written nobody knows, whatever is wrong."""
     good, event = Peer(), NewEvent("t")
     bad = [playing(Command.WRITE_EVENTS, reply) for _ in range(2)]
@@ -140,10 +125,10 @@ async def test_a_write_that_two_sessions_die_of(
     assert good.commands() == [Command.READ_EVENT]
 
 
-async def test_a_fatal_answer_reaches_everybody_who_waits(autojump_clock: MockClock) -> None:
-    errors: list[TrioExtremeError] = []
+async def test_a_fatal_answer_reaches_everybody_who_waits(autojump_clock):
+    errors = []
 
-    async def ask(conn: Connection) -> None:
+    async def ask(conn):
         with pytest.raises(ProtocolError) as caught:
             await conn.read_event("s", 0)
         errors.append(caught.value)
@@ -160,10 +145,10 @@ async def test_a_fatal_answer_reaches_everybody_who_waits(autojump_clock: MockCl
     assert len({id(error) for error in errors}) == 5
 
 
-async def test_an_answer_before_garbage_counts(autojump_clock: MockClock) -> None:
+async def test_an_answer_before_garbage_counts(autojump_clock):
     """In one chunk, as in two: what was written is known to be written."""
 
-    def answer_and_break(peer: Peer, request: Request) -> None:
+    def answer_and_break(peer, request):
         peer.send_bytes(encode(Command.WRITE_EVENTS_COMPLETED, request.correlation, written(7, 7)) + bytes(4))
 
     good = Peer()
@@ -173,10 +158,10 @@ async def test_an_answer_before_garbage_counts(autojump_clock: MockClock) -> Non
 
 
 @pytest.mark.parametrize("backwards", [False, True])
-async def test_a_log_that_goes_in_a_circle(*, backwards: bool, autojump_clock: MockClock) -> None:
+async def test_a_log_that_goes_in_a_circle(*, backwards, autojump_clock):
     """A reader would never end, and hand out the same events over and over."""
 
-    def same_page(peer: Peer, request: Request) -> None:
+    def same_page(peer, request):
         at, following = (51, 49) if backwards else (49, 51)
         peer.send(request.command + 1, request.correlation, log_page([50], at, following))
 
@@ -190,7 +175,7 @@ async def test_a_log_that_goes_in_a_circle(*, backwards: bool, autojump_clock: M
         await check_alive(conn, good)
 
 
-async def test_a_page_with_more_than_was_asked_for(autojump_clock: MockClock) -> None:
+async def test_a_page_with_more_than_was_asked_for(autojump_clock):
     """Events of two bytes, millions in one frame."""
     good = Peer()
     too_many = answered(0xB3, b"\x0a\x00" * 100_000)

@@ -1,9 +1,5 @@
 """A server that breaks the rules in what it pushes, played by the test."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING
-
 import pytest
 import trio
 from trio.testing import wait_all_tasks_blocked
@@ -19,7 +15,7 @@ from tests.sessions.played import (
 from tests.support.answers import Drop, appeared, dropped, pushed
 from tests.support.helpers import assert_nothing_left
 from tests.support.lost import asked
-from tests.support.peer import Peer, Request, encode
+from tests.support.peer import Peer, encode
 from trio_extreme import (
     AccessDenied,
     DropReason,
@@ -29,15 +25,12 @@ from trio_extreme import (
 )
 from trio_extreme.wire.commands import Command
 
-if TYPE_CHECKING:
-    from trio.testing import MockClock
 
-
-def confirm_each(peer: Peer) -> list[Request]:
+def confirm_each(peer):
     """Confirm every subscription from now on; they are added to the list."""
-    requests: list[Request] = []
+    requests = []
 
-    def confirm(request: Request) -> None:
+    def confirm(request):
         requests.append(request)
         peer.send(Command.SUBSCRIPTION_CONFIRMATION, request.correlation)
 
@@ -56,7 +49,7 @@ def confirm_each(peer: Peer) -> list[Request]:
         (Command.SUBSCRIPTION_DROPPED, b"\xff", "no SubscriptionDropped"),
     ],
 )
-async def test_odd_pushes(command: int, payload: bytes, text: str, autojump_clock: MockClock) -> None:
+async def test_odd_pushes(command, payload, text, autojump_clock):
     """They end the subscription, and the session with it; the next one does not open it again."""
     peer, good = Peer(), Peer()
     async with play_in_turn(peer, good) as conn:
@@ -77,7 +70,7 @@ async def test_odd_pushes(command: int, payload: bytes, text: str, autojump_cloc
     ("reason", "error"),
     [(Drop.AccessDenied, AccessDenied), (Drop.NotFound, SubscriptionDropped), (99, SubscriptionDropped)],
 )
-async def test_odd_ends(reason: int, error: type[Exception], autojump_clock: MockClock) -> None:
+async def test_odd_ends(reason, error, autojump_clock):
     """They end the subscription alone."""
     async with open_played() as (conn, peer):
         requests = confirm_each(peer)
@@ -90,10 +83,10 @@ async def test_odd_ends(reason: int, error: type[Exception], autojump_clock: Moc
             await check_alive(conn, peer)
 
 
-async def test_a_confirmation_that_comes_twice(autojump_clock: MockClock) -> None:
+async def test_a_confirmation_that_comes_twice(autojump_clock):
     """It means nothing the second time: in one chunk with the first, and apart."""
 
-    def confirm_twice(peer: Peer, request: Request) -> None:
+    def confirm_twice(peer, request):
         confirmation = encode(Command.SUBSCRIPTION_CONFIRMATION, request.correlation)
         peer.send_bytes(confirmation * 2 + pushed(request, 0))
 
@@ -113,7 +106,7 @@ async def test_a_confirmation_that_comes_twice(autojump_clock: MockClock) -> Non
     [b"\xff", b"", appeared(1).SerializeToString() * 2, appeared(1).SerializeToString()[:-1]],
     ids=["garbage", "none", "two", "cut"],
 )
-async def test_good_events_in_one_chunk_with_garbage(bad: bytes, autojump_clock: MockClock) -> None:
+async def test_good_events_in_one_chunk_with_garbage(bad, autojump_clock):
     """What came before it is handed out, as if it had come in a chunk of its own; what came after it is not."""
     peer, good = Peer(), Peer()
     async with play_in_turn(peer, good) as conn:
@@ -131,7 +124,7 @@ async def test_good_events_in_one_chunk_with_garbage(bad: bytes, autojump_clock:
 
 
 @pytest.mark.parametrize("pieces", [1, 2, 100])
-async def test_a_push_too_large_ends_its_subscription_alone(pieces: int, autojump_clock: MockClock) -> None:
+async def test_a_push_too_large_ends_its_subscription_alone(pieces, autojump_clock):
     """The events before it are handed out, and everybody else goes on."""
     async with open_played(PLAYED.replace(max_frame_size=4096)) as (conn, peer):
         requests = confirm_each(peer)
@@ -152,7 +145,7 @@ async def test_a_push_too_large_ends_its_subscription_alone(pieces: int, autojum
             await check_alive(conn, peer)
 
 
-async def test_a_confirmation_too_large(autojump_clock: MockClock) -> None:
+async def test_a_confirmation_too_large(autojump_clock):
     async with open_played(PLAYED.replace(max_frame_size=4096)) as (conn, peer):
         reply_to(peer, Command.SUBSCRIBE_TO_STREAM, answered(Command.SUBSCRIPTION_CONFIRMATION, bytes(10_000)))
         with pytest.raises(FrameTooLarge):
@@ -161,10 +154,10 @@ async def test_a_confirmation_too_large(autojump_clock: MockClock) -> None:
         assert_nothing_left(conn)
 
 
-async def test_events_in_one_chunk_with_the_confirmation(autojump_clock: MockClock) -> None:
+async def test_events_in_one_chunk_with_the_confirmation(autojump_clock):
     """Pitfall 10."""
 
-    def confirm_and_push(peer: Peer, request: Request) -> None:
+    def confirm_and_push(peer, request):
         peer.send(Command.SUBSCRIPTION_CONFIRMATION, request.correlation)
         for number in range(3):
             peer.send(Command.STREAM_EVENT_APPEARED, request.correlation, appeared(number))
@@ -179,7 +172,7 @@ async def test_events_in_one_chunk_with_the_confirmation(autojump_clock: MockClo
         assert caught.value.reason is DropReason.OTHER
 
 
-async def test_events_after_leaving_are_dropped(autojump_clock: MockClock) -> None:
+async def test_events_after_leaving_are_dropped(autojump_clock):
     """Pitfall 11."""
     async with open_played() as (conn, peer):
         requests = confirm_each(peer)
@@ -193,7 +186,7 @@ async def test_events_after_leaving_are_dropped(autojump_clock: MockClock) -> No
         assert conn.statistics().stray_frames == 2
 
 
-async def test_a_subscription_cancelled_before_its_confirmation_is_given_back(autojump_clock: MockClock) -> None:
+async def test_a_subscription_cancelled_before_its_confirmation_is_given_back(autojump_clock):
     async with open_played() as (conn, peer):
         with trio.move_on_after(1):
             async with conn.subscribe_live("s"):

@@ -1,7 +1,5 @@
 """What real servers and a client said to each other: cut into frames however it is split, read as it was recorded."""
 
-from __future__ import annotations
-
 import json
 import re
 from functools import cache
@@ -12,7 +10,6 @@ import pytest
 
 from trio_extreme.wire.framing import (
     AUTHENTICATED,
-    Frame,
     FrameBuffer,
     decode_credentials,
     encode_credentials,
@@ -31,14 +28,14 @@ class Spoken(NamedTuple):
 
 
 @cache
-def conversation(path: Path, direction: str) -> tuple[Spoken, ...]:
+def conversation(path, direction):
     """All that was said one way. Frames above 20,000 bytes were not recorded."""
     lines = [json.loads(line) for line in path.read_text().splitlines()]
     said = [line for line in lines if line.get("dir") == direction and "frame" in line]
     return tuple(Spoken(bytes.fromhex(line["frame"]), line) for line in said)
 
 
-def every_conversation() -> list[Any]:
+def every_conversation():
     return [
         pytest.param(path, direction, id=f"{path.parent.name}-{path.stem}-{'server' if direction == '<' else 'client'}")
         for path in sorted(RECORDINGS.glob("4.*/*.jsonl"))
@@ -50,17 +47,17 @@ def every_conversation() -> list[Any]:
 each_conversation = pytest.mark.parametrize(("path", "direction"), every_conversation())
 
 
-def feed(*chunks: bytes) -> list[Frame]:
+def feed(*chunks):
     buffer = FrameBuffer()
     return [frame for chunk in chunks for frame in buffer.feed(chunk)]
 
 
-def test_there_are_recordings() -> None:
+def test_there_are_recordings():
     assert len(every_conversation()) > 60
 
 
 @each_conversation
-def test_frames_are_read_as_they_were_recorded(path: Path, direction: str) -> None:
+def test_frames_are_read_as_they_were_recorded(path, direction):
     spoken = conversation(path, direction)
     frames = feed(b"".join(each.frame for each in spoken))
     assert len(frames) == len(spoken)
@@ -76,13 +73,13 @@ def test_frames_are_read_as_they_were_recorded(path: Path, direction: str) -> No
 
 
 @each_conversation
-def test_byte_by_byte(path: Path, direction: str) -> None:
+def test_byte_by_byte(path, direction):
     data = b"".join(spoken.frame for spoken in conversation(path, direction))
     assert feed(*(data[at : at + 1] for at in range(len(data)))) == feed(data)
 
 
 @each_conversation
-def test_split_and_cut_at_every_offset(path: Path, direction: str) -> None:
+def test_split_and_cut_at_every_offset(path, direction):
     spoken = conversation(path, direction)
     data = b"".join(each.frame for each in spoken)
     whole = feed(data)

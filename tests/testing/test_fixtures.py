@@ -1,28 +1,20 @@
-from __future__ import annotations
-
 import os
 import re
 import subprocess
 import sys
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
 
 import pytest
 import trio
 
-from trio_extreme import Connection, InvalidArgument, NewEvent, open_connection
-from trio_extreme.embedded import Node, User
+from trio_extreme import InvalidArgument, NewEvent, open_connection
+from trio_extreme.embedded import User
 from trio_extreme.testing.threaded import serve_event_store
-
-if TYPE_CHECKING:
-    from trio.testing import MockClock
 
 PAGE = (Path(__file__).parents[2] / "docs" / "testing.md").read_text()
 
 
-async def test_in_memory_no_time_passes(
-    event_store: Node, event_store_connection: Connection, autojump_clock: MockClock
-) -> None:
+async def test_in_memory_no_time_passes(event_store, event_store_connection, autojump_clock):
     event_store.faults.restart(down=20)
     await event_store_connection.append("people", NewEvent("PersonCreated"))
     assert trio.current_time() > 20
@@ -31,7 +23,7 @@ async def test_in_memory_no_time_passes(
     assert event_store.port == 1113
 
 
-async def test_over_sockets_others_connect_too(event_store: Node, event_store_connection: Connection) -> None:
+async def test_over_sockets_others_connect_too(event_store, event_store_connection):
     assert event_store.port not in (0, 1113)
     await event_store_connection.append("people", NewEvent("PersonCreated"))
     async with open_connection(event_store.settings) as other:
@@ -39,20 +31,16 @@ async def test_over_sockets_others_connect_too(event_store: Node, event_store_co
 
 
 @pytest.mark.parametrize("event_store_options", [{"version": "20.10"}, {"version": "3.9.4"}], ids=["20.10", "3.9.4"])
-async def test_a_parameter_is_another_server(
-    event_store: Node, event_store_options: dict[str, Any], autojump_clock: MockClock
-) -> None:
+async def test_a_parameter_is_another_server(event_store, event_store_options, autojump_clock):
     assert event_store.version.startswith(event_store_options["version"])
 
 
 class TestOverridden:
     @pytest.fixture
-    def event_store_options(self, tmp_path: Path) -> dict[str, Any]:
+    def event_store_options(self, tmp_path):
         return {"path": tmp_path / "shop.db", "projections": True, "users": {"jane": User("secret")}}
 
-    async def test_options_may_come_from_fixtures(
-        self, event_store: Node, event_store_connection: Connection, tmp_path: Path, autojump_clock: MockClock
-    ) -> None:
+    async def test_options_may_come_from_fixtures(self, event_store, event_store_connection, tmp_path, autojump_clock):
         settings = event_store.settings.replace(username="jane", password="secret")
         async with open_connection(settings, connect=event_store.connect) as jane:
             await jane.append("order-1", NewEvent("OrderPlaced"))
@@ -61,7 +49,7 @@ class TestOverridden:
         assert (tmp_path / "shop.db").exists()
 
 
-def run(source: str, folder: Path, *arguments: str) -> subprocess.CompletedProcess[str]:
+def run(source, folder, *arguments):
     """A pytest of its own with nothing of ours around it, and at its end what it had imported."""
     (folder / "test_orders.py").write_text(source)
     program = (
@@ -73,13 +61,13 @@ def run(source: str, folder: Path, *arguments: str) -> subprocess.CompletedProce
     return subprocess.run(command, cwd=folder, env=environment, capture_output=True, check=False, encoding="utf-8")
 
 
-def test_the_test_of_the_page_passes_where_it_is_pasted(tmp_path: Path) -> None:
+def test_the_test_of_the_page_passes_where_it_is_pasted(tmp_path):
     first, several, *_ = re.findall(r"```python\n(.+?)```", PAGE, re.DOTALL)
     done = run(first + "\n\n" + several, tmp_path, "-o", "trio_mode=true")
     assert "3 passed" in done.stdout, done.stdout + done.stderr
 
 
-def test_without_pytest_trio_it_says_what_to_install_and_costs_nothing(tmp_path: Path) -> None:
+def test_without_pytest_trio_it_says_what_to_install_and_costs_nothing(tmp_path):
     # Nor the plugins of others, which import Trio too.
     others = [argument for name in ("trio", "hypothesispytest", "anyio") for argument in ("-p", f"no:{name}")]
     done = run("def test_me(event_store_connection):\n    pass\n", tmp_path, *others)
@@ -87,9 +75,7 @@ def test_without_pytest_trio_it_says_what_to_install_and_costs_nothing(tmp_path:
     assert done.stdout.splitlines()[-1] == "imported"
 
 
-def test_a_test_that_does_not_run_under_trio_is_told_how_to(
-    request: pytest.FixtureRequest, event_store_options: dict[str, Any]
-) -> None:
+def test_a_test_that_does_not_run_under_trio_is_told_how_to(request, event_store_options):
     with pytest.raises(pytest.fail.Exception, match=r"write `async def`, and `@pytest.mark.trio` above it"):
         request.getfixturevalue("event_store")
     assert event_store_options == {}

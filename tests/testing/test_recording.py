@@ -1,21 +1,15 @@
-from __future__ import annotations
-
 from datetime import UTC, datetime
-from typing import TYPE_CHECKING, Any
 from uuid import UUID
 
 import pytest
 
-from trio_extreme import Event, InvalidArgument, LogEvent, NewEvent, PersistentEvent, Position
+from trio_extreme import InvalidArgument, LogEvent, NewEvent, PersistentEvent, Position
 from trio_extreme.testing import recorded
-
-if TYPE_CHECKING:
-    from trio_extreme import Connection
 
 ID = UUID(int=7)
 
 
-def seen(event: Event) -> list[object]:
+def seen(event):
     """All that a handler can ask of it, but when it was written."""
     link = event.link
     return [
@@ -25,14 +19,13 @@ def seen(event: Event) -> list[object]:
     ]
 
 
-def pera(**arguments: Any) -> Event:
-    event: Event = recorded(
+def pera(**arguments):
+    return recorded(
         "PersonCreated", {"name": "Pera Perić"}, stream="people", metadata={"by": "anna"}, id=ID, **arguments
     )
-    return event
 
 
-async def test_it_is_what_a_read_gives(event_store_connection: Connection, autojump_clock: object) -> None:
+async def test_it_is_what_a_read_gives(event_store_connection, autojump_clock):
     conn = event_store_connection
     await conn.append("people", NewEvent.json("PersonCreated", {"name": "Pera Perić"}, {"by": "anna"}, id=ID))
     stored = await conn.read_event("people", 0)
@@ -48,7 +41,7 @@ async def test_it_is_what_a_read_gives(event_store_connection: Connection, autoj
     assert type(in_log) is LogEvent
 
 
-def test_what_nobody_gives_is_made_up() -> None:
+def test_what_nobody_gives_is_made_up():
     before = datetime.now(UTC)
     event = recorded("PersonCreated")
     assert (event.stream, event.number, event.data, event.metadata, event.is_json) == ("test-1", 0, b"", b"", False)
@@ -56,17 +49,17 @@ def test_what_nobody_gives_is_made_up() -> None:
     assert event.id != recorded("PersonCreated").id
 
 
-def test_it_was_written_when_it_is_said() -> None:
+def test_it_was_written_when_it_is_said():
     when = datetime(2020, 2, 29, 12, 30, 15, 123456, tzinfo=UTC)
     assert recorded("PersonCreated", created=when).created == when
 
 
-def test_bytes_are_data_as_they_are() -> None:
+def test_bytes_are_data_as_they_are():
     event = recorded("PersonCreated", b"\x00\xff", metadata=b"\x01")
     assert (event.data, event.metadata, event.is_json) == (b"\x00\xff", b"\x01", False)
 
 
-def test_an_event_of_a_group_is_told_apart() -> None:
+def test_an_event_of_a_group_is_told_apart():
     event = recorded("PersonCreated", {"name": "Pera"}, number=3, retry_count=2, link=("$ce-person", 41))
     assert isinstance(event, PersistentEvent)
     assert (event.number, event.checkpoint, event.retry_count, event.position) == (3, 41, 2, None)
@@ -88,7 +81,7 @@ def test_an_event_of_a_group_is_told_apart() -> None:
     ],
     ids=["type", "number", "stream", "data", "metadata", "link", "created", "position"],
 )
-def test_what_no_server_would_send_is_refused(arguments: dict[str, Any], complaint: str) -> None:
+def test_what_no_server_would_send_is_refused(arguments, complaint):
     with pytest.raises(InvalidArgument) as caught:
         recorded(**{"type": "PersonCreated", **arguments})
     assert complaint in str(caught.value)
