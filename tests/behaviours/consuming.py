@@ -1,46 +1,37 @@
 """Short ways to write what a consumer receives."""
 
-from __future__ import annotations
-
 from contextlib import asynccontextmanager
-from typing import TYPE_CHECKING, Any
 
 import pytest
 import trio
 
 from tests.support.helpers import assert_nothing_left, new_events
-from trio_extreme import CaughtUp, Event, Lost, Notice, open_connection
-
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator
-
-    from trio_extreme import Connection, Subscription
-    from trio_extreme.embedded import Node
+from trio_extreme import CaughtUp, Event, Lost, open_connection
 
 LONG = 100
 """Seconds that are waited for the next event: without an end, a test of what never comes would go on for ever."""
 
 
 @asynccontextmanager
-async def connected(node: Node, **changes: Any) -> AsyncIterator[Connection]:
+async def connected(node, **changes):
     """A connection with other settings, of which nothing may be left."""
     async with open_connection(node.settings.replace(**changes), connect=node.connect) as conn:
         yield conn
         assert_nothing_left(conn)
 
 
-async def soon(items: AsyncIterator[Any]) -> Any:
+async def soon(items):
     """The next of them."""
     with trio.fail_after(LONG):
         return await anext(items)
 
 
-async def take(events: Subscription[Any], count: int) -> list[int]:
+async def take(events, count):
     """The numbers of the next events."""
     return [(await soon(events)).number for _ in range(count)]
 
 
-async def take_slowly(events: Subscription[Any], count: int, seconds: float) -> list[int]:
+async def take_slowly(events, count, seconds):
     """The numbers of the next events, by a consumer that takes its time over each."""
     numbers = []
     for _ in range(count):
@@ -49,47 +40,46 @@ async def take_slowly(events: Subscription[Any], count: int, seconds: float) -> 
     return numbers
 
 
-async def take_ours(events: Subscription[Any], count: int) -> list[str]:
+async def take_ours(events, count):
     """The streams of the next events of the log that are not the server's own."""
-    streams: list[str] = []
+    streams = []
     while len(streams) < count:
         stream = (await soon(events)).stream
         streams += [] if stream.startswith("$") else [stream]
     return streams
 
 
-async def next_of(events: Subscription[Any], stream: str) -> int:
+async def next_of(events, stream):
     """The number of the next event of this stream in the log."""
     while (event := await soon(events)).stream != stream:
         pass
-    number: int = event.number
-    return number
+    return event.number
 
 
-async def hear(events: Subscription[Any], count: int) -> list[int | Notice]:
+async def hear(events, count):
     """Return the next events, by number, and the notices between them: this many in all."""
     notices = events.with_notices()
     return [_short(await soon(notices)) for _ in range(count)]
 
 
-async def hear_until(events: Subscription[Any], last: object) -> list[int | Notice]:
+async def hear_until(events, last):
     """Return the same up to and including this one."""
-    heard: list[int | Notice] = []
+    heard = []
     while not heard or heard[-1] != last:
         heard += await hear(events, 1)
     return heard
 
 
-async def take_until_caught_up(events: Subscription[Any]) -> list[int]:
+async def take_until_caught_up(events):
     """The numbers of all events there are."""
     return [number for number in await hear_until(events, CaughtUp()) if isinstance(number, int)]
 
 
-def _short(item: Event | Notice) -> int | Notice:
+def _short(item):
     return item.number if isinstance(item, Event) else item
 
 
-async def assert_silent(events: Subscription[Any], seconds: float = 10) -> None:
+async def assert_silent(events, seconds=10):
     """Neither an event nor a notice comes."""
     with trio.move_on_after(seconds) as scope:
         item = await anext(events.with_notices())
@@ -97,7 +87,7 @@ async def assert_silent(events: Subscription[Any], seconds: float = 10) -> None:
     assert scope.cancelled_caught
 
 
-async def assert_no_event(events: Subscription[Any], seconds: float = 10) -> None:
+async def assert_no_event(events, seconds=10):
     """No event comes; notices may."""
     with trio.move_on_after(seconds) as scope:
         event = await anext(events)
@@ -105,21 +95,21 @@ async def assert_no_event(events: Subscription[Any], seconds: float = 10) -> Non
     assert scope.cancelled_caught
 
 
-async def write_singly(conn: Connection, count: int, *, pause: float = 0.0, stream: str = "people") -> None:
+async def write_singly(conn, count, *, pause=0.0, stream="people"):
     """Append this many events, one at a time."""
     for event in new_events(count):
         await conn.append(stream, event)
         await trio.sleep(pause)
 
 
-async def break_each(seconds: float, node: Node) -> None:
+async def break_each(seconds, node):
     """Cut all connections again and again."""
     while True:
         await trio.sleep(seconds)
         node.faults.kill_connections()
 
 
-async def lost(conn: Connection) -> object:
+async def lost(conn):
     """Wait for a lost connection, and return the reason."""
     changes = conn.changes()
     while not isinstance(change := await soon(changes), Lost):
@@ -127,7 +117,7 @@ async def lost(conn: Connection) -> object:
     return change.reason
 
 
-async def assert_server_pushes_nothing(conn: Connection, stream: str = "people") -> None:
+async def assert_server_pushes_nothing(conn, stream="people"):
     """Wait until the server has no subscriber to this stream."""
     # Data that it sent before comes first.
     await conn.ping()

@@ -1,9 +1,5 @@
 """Cancelled callers and consumers: unsent requests are never sent, and no other task notices."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING
-
 import pytest
 import trio
 import trio.testing
@@ -14,17 +10,10 @@ from tests.support.peer import ANONYMOUS, Call, Peer, open_to
 from trio_extreme import ANY, NewEvent, OperationTimedOut, open_connection
 from trio_extreme.wire.commands import Command
 
-if TYPE_CHECKING:
-    from trio.testing import MockClock
-
-    from trio_extreme import Connection
-    from trio_extreme.embedded import Node
-
-
 # --- unsent requests
 
 
-async def test_what_was_cancelled_while_offline_is_never_sent(conn: Connection, node: Node) -> None:
+async def test_what_was_cancelled_while_offline_is_never_sent(conn, node):
     with node.faults.refuse():
         node.faults.kill_connections()
         await lost(conn)
@@ -36,7 +25,7 @@ async def test_what_was_cancelled_while_offline_is_never_sent(conn: Connection, 
     assert await conn.last_number("people") == 1
 
 
-async def test_what_timed_out_while_offline_is_never_sent(conn: Connection, node: Node) -> None:
+async def test_what_timed_out_while_offline_is_never_sent(conn, node):
     with node.faults.refuse():
         node.faults.kill_connections()
         await lost(conn)
@@ -47,7 +36,7 @@ async def test_what_timed_out_while_offline_is_never_sent(conn: Connection, node
     assert await conn.last_number("people") == 1
 
 
-async def test_what_was_cancelled_in_the_queue_is_never_sent(autojump_clock: MockClock, nursery: trio.Nursery) -> None:
+async def test_what_was_cancelled_in_the_queue_is_never_sent(autojump_clock, nursery):
     peer = Peer()
     async with open_to(peer) as conn:
         peer.hold()
@@ -63,7 +52,7 @@ async def test_what_was_cancelled_in_the_queue_is_never_sent(autojump_clock: Moc
     assert peer.commands() == [Command.READ_EVENT]
 
 
-async def test_what_was_cancelled_at_the_door_is_never_sent(node: Node, nursery: trio.Nursery) -> None:
+async def test_what_was_cancelled_at_the_door_is_never_sent(node, nursery):
     async with connected(node, max_in_flight=1) as conn:
         with node.faults.pause():
             inside = Call(nursery, conn.append, "people", new_events(1))
@@ -80,7 +69,7 @@ async def test_what_was_cancelled_at_the_door_is_never_sent(node: Node, nursery:
 # --- sent requests
 
 
-async def test_cancelled_at_any_moment_of_an_append(conn: Connection, node: Node, nursery: trio.Nursery) -> None:
+async def test_cancelled_at_any_moment_of_an_append(conn, node, nursery):
     """While it is sent, looked for and looked for again; and the next caller gets its own answer."""
     for tenths in range(1, 40):
         with node.faults.delay(0.5):
@@ -96,7 +85,7 @@ async def test_cancelled_at_any_moment_of_an_append(conn: Connection, node: Node
         assert_nothing_left(conn)
 
 
-async def break_twice(node: Node) -> None:
+async def break_twice(node):
     """Before the first answer, and before that to the look which follows once the connection is back."""
     await trio.sleep(0.3)
     node.faults.kill_connections()
@@ -104,7 +93,7 @@ async def break_twice(node: Node) -> None:
     node.faults.kill_connections()
 
 
-async def test_cancelled_while_offline_and_asked_again(conn: Connection, node: Node) -> None:
+async def test_cancelled_while_offline_and_asked_again(conn, node):
     event = NewEvent("happened")
     with node.faults.refuse():
         node.faults.kill_connections()
@@ -120,7 +109,7 @@ async def test_cancelled_while_offline_and_asked_again(conn: Connection, node: N
 
 
 @pytest.mark.parametrize("fault", ["refuse", "pause"])
-async def test_cancelled_while_it_reconnects(fault: str, node: Node) -> None:
+async def test_cancelled_while_it_reconnects(fault, node):
     """The connection is refused, or never answers."""
     with trio.move_on_after(10) as scope:
         async with open_connection(node.settings, connect=node.connect) as conn:
@@ -135,9 +124,9 @@ async def test_cancelled_while_it_reconnects(fault: str, node: Node) -> None:
 # --- consumers
 
 
-async def test_a_consumer_that_is_cancelled_all_the_time_loses_nothing(conn: Connection, node: Node) -> None:
+async def test_a_consumer_that_is_cancelled_all_the_time_loses_nothing(conn, node):
     await conn.append("people", new_events(50))
-    numbers: list[int] = []
+    numbers = []
     async with trio.open_nursery() as nursery, conn.subscribe("people", page_size=5) as events:
         nursery.start_soon(write_singly, conn, 50)
         with node.faults.delay(0.01):

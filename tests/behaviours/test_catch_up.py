@@ -1,9 +1,6 @@
 """Catch-up subscriptions: stored events, then new ones, on every kind of stream."""
 
-from __future__ import annotations
-
 from functools import partial
-from typing import TYPE_CHECKING
 
 import pytest
 import trio
@@ -39,15 +36,10 @@ from trio_extreme import (
     open_connection,
 )
 
-if TYPE_CHECKING:
-    from trio_extreme import Connection
-    from trio_extreme.embedded import Node
-
-
 # --- on every kind of stream
 
 
-async def test_an_existing_stream(conn: Connection) -> None:
+async def test_an_existing_stream(conn):
     await conn.append("people", new_events(3))
     async with conn.subscribe("people", page_size=2) as events:
         assert await hear(events, 4) == [0, 1, 2, CaughtUp()]
@@ -57,7 +49,7 @@ async def test_an_existing_stream(conn: Connection) -> None:
         await assert_silent(events)
 
 
-async def test_a_missing_stream(conn: Connection) -> None:
+async def test_a_missing_stream(conn):
     async with conn.subscribe("people", page_size=20) as events:
         with trio.fail_after(0.01):
             assert await hear(events, 2) == [StreamMissing("people"), CaughtUp()]
@@ -66,7 +58,7 @@ async def test_a_missing_stream(conn: Connection) -> None:
         await assert_silent(events)
 
 
-async def test_a_soft_deleted_stream(conn: Connection) -> None:
+async def test_a_soft_deleted_stream(conn):
     await conn.append("people", new_events(3))
     await conn.delete_stream("people", expected=ANY)
     async with conn.subscribe("people", page_size=2) as events:
@@ -77,7 +69,7 @@ async def test_a_soft_deleted_stream(conn: Connection) -> None:
         await assert_silent(events)
 
 
-async def test_a_recreated_stream(conn: Connection) -> None:
+async def test_a_recreated_stream(conn):
     await conn.append("people", new_events(3))
     await conn.delete_stream("people", expected=ANY)
     await conn.append("people", new_events(3))
@@ -87,7 +79,7 @@ async def test_a_recreated_stream(conn: Connection) -> None:
         assert await hear(events, 100) == list(range(6, 106))
 
 
-async def test_a_hard_deleted_stream(conn: Connection) -> None:
+async def test_a_hard_deleted_stream(conn):
     await conn.append("people", new_events(3))
     await conn.delete_stream("people", expected=ANY, hard=True)
     async with conn.subscribe("people") as events:
@@ -97,7 +89,7 @@ async def test_a_hard_deleted_stream(conn: Connection) -> None:
     assert_nothing_left(conn)
 
 
-async def test_two_connections(conn: Connection, node: Node) -> None:
+async def test_two_connections(conn, node):
     await conn.append("people", new_events(3))
     async with connected(node) as other, conn.subscribe("people", page_size=2) as events:
         assert await hear(events, 4) == [0, 1, 2, CaughtUp()]
@@ -107,7 +99,7 @@ async def test_two_connections(conn: Connection, node: Node) -> None:
 
 
 @pytest.mark.parametrize("deleted", [False, True])
-async def test_two_events_after_nothing(deleted: bool, conn: Connection) -> None:
+async def test_two_events_after_nothing(deleted, conn):
     first = 0
     if deleted:
         first = (await conn.append("people", new_events(3))).last + 1
@@ -118,7 +110,7 @@ async def test_two_events_after_nothing(deleted: bool, conn: Connection) -> None
         assert await hear(events, 2) == [first, first + 1]
 
 
-async def test_access_denied(node: Node) -> None:
+async def test_access_denied(node):
     async with open_connection(node.settings.replace(username="", password=""), connect=node.connect) as conn:
         async with conn.subscribe_all() as events:
             with pytest.raises(AccessDenied):
@@ -131,7 +123,7 @@ async def test_access_denied(node: Node) -> None:
 
 @pytest.mark.parametrize("pause", [0, 0.001])
 @pytest.mark.parametrize("head_start", [0, 0.1])
-async def test_while_events_are_written_one_by_one(pause: float, head_start: float, conn: Connection) -> None:
+async def test_while_events_are_written_one_by_one(pause, head_start, conn):
     await conn.append("people", new_events(200))
     async with trio.open_nursery() as nursery:
         nursery.start_soon(partial(write_singly, conn, 200, pause=pause))
@@ -142,7 +134,7 @@ async def test_while_events_are_written_one_by_one(pause: float, head_start: flo
             await assert_silent(events)
 
 
-async def test_what_is_written_while_it_goes_live(conn: Connection, node: Node) -> None:
+async def test_what_is_written_while_it_goes_live(conn, node):
     """Each answer takes ten milliseconds, and there is an event in each of them."""
     await conn.append("people", new_events(3))
     async with trio.open_nursery() as nursery, conn.subscribe("people") as events:
@@ -151,14 +143,14 @@ async def test_what_is_written_while_it_goes_live(conn: Connection, node: Node) 
             assert await take(events, 153) == list(range(153))
 
 
-async def write_without_waiting(conn: Connection, count: int) -> None:
+async def write_without_waiting(conn, count):
     async with trio.open_nursery() as nursery:
         for event in new_events(count):
             nursery.start_soon(conn.append, "people", event)
             await trio.sleep(0.001)
 
 
-async def test_written_at_each_moment_of_going_live(conn: Connection, node: Node) -> None:
+async def test_written_at_each_moment_of_going_live(conn, node):
     """While a page is read, while it subscribes, while it reads again, and live: each takes ten milliseconds."""
     await conn.append("people", new_events(1))
     for number in range(1, 41):
@@ -178,7 +170,7 @@ async def test_written_at_each_moment_of_going_live(conn: Connection, node: Node
 # --- at the consumer's pace
 
 
-async def test_five_seconds_for_the_first_event(conn: Connection) -> None:
+async def test_five_seconds_for_the_first_event(conn):
     await conn.append("people", new_events(3))
     async with conn.subscribe("people", page_size=2) as events:
         assert await take_slowly(events, 1, 5.001) == [0]
@@ -187,7 +179,7 @@ async def test_five_seconds_for_the_first_event(conn: Connection) -> None:
         assert await hear(events, 100) == list(range(3, 103))
 
 
-async def test_pages_come_at_the_consumers_pace(conn: Connection) -> None:
+async def test_pages_come_at_the_consumers_pace(conn):
     """One page is worked on and one is ahead: no more."""
     await conn.append("people", new_events(1000))
     before = conn.statistics().bytes_received
@@ -208,7 +200,7 @@ async def test_pages_come_at_the_consumers_pace(conn: Connection) -> None:
 
 
 @pytest.mark.parametrize("hard", [False, True])
-async def test_a_deleted_stream_longer_than_a_page(hard: bool, conn: Connection) -> None:
+async def test_a_deleted_stream_longer_than_a_page(hard, conn):
     await conn.append("people", new_events(10))
     await conn.delete_stream("people", expected=ANY, hard=hard)
     async with conn.subscribe("people", page_size=2) as events:
@@ -221,7 +213,7 @@ async def test_a_deleted_stream_longer_than_a_page(hard: bool, conn: Connection)
 
 
 @pytest.mark.parametrize("hard", [False, True])
-async def test_deleted_between_two_pages(hard: bool, conn: Connection) -> None:
+async def test_deleted_between_two_pages(hard, conn):
     await conn.append("people", new_events(10))
     async with conn.subscribe("people", page_size=2) as events:
         assert await take(events, 1) == [0]
@@ -237,7 +229,7 @@ async def test_deleted_between_two_pages(hard: bool, conn: Connection) -> None:
             assert await hear(events, 2) == [10, 11]
 
 
-async def test_hard_deleted_while_live(conn: Connection) -> None:
+async def test_hard_deleted_while_live(conn):
     await conn.append("people", new_events(2))
     async with conn.subscribe("people") as events:
         assert await take_until_caught_up(events) == [0, 1]
@@ -248,7 +240,7 @@ async def test_hard_deleted_while_live(conn: Connection) -> None:
     await conn.ping()
 
 
-async def test_a_hard_delete_does_not_end_a_subscription_to_all(conn: Connection) -> None:
+async def test_a_hard_delete_does_not_end_a_subscription_to_all(conn):
     await conn.append("places", new_events(1))
     await conn.append("trees", new_events(1))
     await conn.delete_stream("places", expected=ANY, hard=True)
@@ -262,7 +254,7 @@ async def test_a_hard_delete_does_not_end_a_subscription_to_all(conn: Connection
         assert await take_ours(events, 1) == ["people"]
 
 
-async def test_start_is_inclusive_and_after_is_not(conn: Connection) -> None:
+async def test_start_is_inclusive_and_after_is_not(conn):
     await conn.append("people", new_events(5))
     async with conn.subscribe("people", start=3) as events:
         assert await take_until_caught_up(events) == [3, 4]
@@ -274,7 +266,7 @@ async def test_start_is_inclusive_and_after_is_not(conn: Connection) -> None:
         conn.subscribe("people", start=3, after=3)
 
 
-async def test_start_is_inclusive_and_after_is_not_in_the_log(conn: Connection) -> None:
+async def test_start_is_inclusive_and_after_is_not_in_the_log(conn):
     await conn.append("people", new_events(5))
     log = [event async for event in conn.read_all()]
     for index in (0, 2, len(log) - 2):
@@ -286,7 +278,7 @@ async def test_start_is_inclusive_and_after_is_not_in_the_log(conn: Connection) 
             assert await soon(events) == log[index + 1]
 
 
-async def test_going_on_after_each_checkpoint(conn: Connection) -> None:
+async def test_going_on_after_each_checkpoint(conn):
     """As a program does that is started anew after each event."""
     await conn.append("people", new_events(5))
     checkpoint, numbers = None, []
@@ -304,14 +296,14 @@ async def test_going_on_after_each_checkpoint(conn: Connection) -> None:
     "arguments",
     [{"start": -1}, {"start": 2**63}, {"after": -1}, {"page_size": 0}, {"page_size": 4097}, {"on_ahead": "hope"}],
 )
-async def test_impossible_places_are_not_sent(arguments: dict[str, int], conn: Connection) -> None:
+async def test_impossible_places_are_not_sent(arguments, conn):
     before = conn.statistics().frames_sent
     with pytest.raises(InvalidArgument, match=next(iter(arguments))):
-        conn.subscribe("people", **arguments)  # type: ignore[arg-type]
+        conn.subscribe("people", **arguments)
     assert conn.statistics().frames_sent == before
 
 
-async def test_a_place_past_the_end(conn: Connection) -> None:
+async def test_a_place_past_the_end(conn):
     await conn.append("people", new_events(3))
     async with conn.subscribe("people", start=10) as events:
         assert await hear(events, 2) == [AheadOfServer(9, 2), CaughtUp()]
@@ -321,7 +313,7 @@ async def test_a_place_past_the_end(conn: Connection) -> None:
         assert await hear(events, 2) == [10, 11]
 
 
-async def test_a_place_past_the_end_can_be_an_error(conn: Connection) -> None:
+async def test_a_place_past_the_end_can_be_an_error(conn):
     await conn.append("people", new_events(3))
     async with conn.subscribe("people", after=9, on_ahead="raise") as events:
         with pytest.raises(CheckpointBeyondEnd) as info:
@@ -329,13 +321,13 @@ async def test_a_place_past_the_end_can_be_an_error(conn: Connection) -> None:
     assert (info.value.ours, info.value.servers_last) == (9, 2)
 
 
-async def test_the_place_after_the_last_is_not_past_the_end(conn: Connection) -> None:
+async def test_the_place_after_the_last_is_not_past_the_end(conn):
     await conn.append("people", new_events(3))
     async with conn.subscribe("people", after=2) as events:
         assert await hear(events, 1) == [CaughtUp()]
 
 
-async def test_from_the_end_of_a_missing_stream(conn: Connection) -> None:
+async def test_from_the_end_of_a_missing_stream(conn):
     async with conn.subscribe("people", start=END) as events:
         assert await hear(events, 2) == [StreamMissing("people"), CaughtUp()]
         await assert_silent(events, 60)
@@ -343,7 +335,7 @@ async def test_from_the_end_of_a_missing_stream(conn: Connection) -> None:
         assert await hear(events, 2) == [0, 1]
 
 
-async def test_the_end_is_that_of_the_time_of_subscribing(conn: Connection) -> None:
+async def test_the_end_is_that_of_the_time_of_subscribing(conn):
     await conn.append("people", new_events(2))
     async with conn.subscribe("people", start=END) as events:
         await conn.append("people", new_events(2))
@@ -353,7 +345,7 @@ async def test_the_end_is_that_of_the_time_of_subscribing(conn: Connection) -> N
 # --- leaving
 
 
-async def test_left_while_it_catches_up(conn: Connection) -> None:
+async def test_left_while_it_catches_up(conn):
     await conn.append("people", new_events(10))
     for taken in range(11):
         async with conn.subscribe("people", page_size=2) as events:
@@ -362,7 +354,7 @@ async def test_left_while_it_catches_up(conn: Connection) -> None:
     await assert_server_pushes_nothing(conn)
 
 
-async def test_left_at_any_moment(conn: Connection, node: Node) -> None:
+async def test_left_at_any_moment(conn, node):
     """While pages are read, while it subscribes, while it is live: each answer takes a tenth of a second."""
     await conn.append("people", new_events(4))
     for hundredths in range(1, 100, 3):
@@ -375,7 +367,7 @@ async def test_left_at_any_moment(conn: Connection, node: Node) -> None:
     await assert_server_pushes_nothing(conn)
 
 
-async def test_an_error_in_the_consumer_unsubscribes(conn: Connection) -> None:
+async def test_an_error_in_the_consumer_unsubscribes(conn):
     await conn.append("people", new_events(3))
     with pytest.raises(ZeroDivisionError):
         await fail_when_caught_up(conn)
@@ -383,13 +375,13 @@ async def test_an_error_in_the_consumer_unsubscribes(conn: Connection) -> None:
     await assert_server_pushes_nothing(conn)
 
 
-async def fail_when_caught_up(conn: Connection) -> None:
+async def fail_when_caught_up(conn):
     async with conn.subscribe("people") as events:
         assert await take_until_caught_up(events) == [0, 1, 2]
         raise ZeroDivisionError
 
 
-async def test_when_it_is_left_nothing_of_it_is_left(conn: Connection) -> None:
+async def test_when_it_is_left_nothing_of_it_is_left(conn):
     """At once, without a moment for others between."""
     await conn.append("people", new_events(3))
     async with conn.subscribe("people") as events:

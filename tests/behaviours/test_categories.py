@@ -1,36 +1,25 @@
 """The streams of projections, as a client sees them."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING
-
 import pytest
 import trio
 
 from tests.support.helpers import new_events
 from trio_extreme import NewEvent
-from trio_extreme.embedded import Node, open_node
-
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator
-
-    from trio.testing import MockClock
-
-    from trio_extreme import Connection, Event
+from trio_extreme.embedded import open_node
 
 
 @pytest.fixture
-async def node(version: str, autojump_clock: MockClock) -> AsyncIterator[Node]:
+async def node(version, autojump_clock):
     """An empty node that projects."""
     async with open_node(port=None, version=version, projections=True) as opened:
         yield opened
 
 
-def described(event: Event) -> str:
+def described(event):
     return f"{event.number}@{event.stream} by {event.checkpoint}"
 
 
-async def test_the_streams_there_are(conn: Connection) -> None:
+async def test_the_streams_there_are(conn):
     for stream in ("people-1", "orders", "people-2", "people-1"):
         await conn.append(stream, new_events(2))
     async with conn.subscribe("$streams") as events:
@@ -41,7 +30,7 @@ async def test_the_streams_there_are(conn: Connection) -> None:
                 break
 
 
-async def test_a_dash_in_the_name_of_a_category(conn: Connection) -> None:
+async def test_a_dash_in_the_name_of_a_category(conn):
     for stream in ("people-of-the-house-1", "people-1", "people_of-1", "people"):
         await conn.append(stream, new_events(1))
     await trio.sleep(1)
@@ -51,9 +40,9 @@ async def test_a_dash_in_the_name_of_a_category(conn: Connection) -> None:
     assert await conn.last_number("$ce-people-of-the-house") is None
 
 
-async def test_a_category_is_followed_across_restarts_of_the_node(node: Node, conn: Connection) -> None:
+async def test_a_category_is_followed_across_restarts_of_the_node(node, conn):
     async with conn.subscribe("$ce-people", page_size=2) as events:
-        seen: list[str] = []
+        seen = []
         for number in range(6):
             await conn.append(f"people-{number % 2}", new_events(1))
             if number % 2:
@@ -62,7 +51,7 @@ async def test_a_category_is_followed_across_restarts_of_the_node(node: Node, co
     assert seen == [f"{number // 2}@people-{number % 2} by {number}" for number in range(6)]
 
 
-async def test_a_link_to_what_was_deleted_for_ever_is_shown_itself(conn: Connection) -> None:
+async def test_a_link_to_what_was_deleted_for_ever_is_shown_itself(conn):
     await conn.append("people-1", new_events(1))
     await trio.sleep(1)
     await conn.delete_stream("people-1", expected=0, hard=True)
@@ -74,7 +63,7 @@ async def test_a_link_to_what_was_deleted_for_ever_is_shown_itself(conn: Connect
     assert (alive.resolved, alive.stream) == (True, "people-2")
 
 
-async def test_events_of_a_type(conn: Connection) -> None:
+async def test_events_of_a_type(conn):
     await conn.append("people-1", [NewEvent("born"), NewEvent("named")])
     await conn.append("orders", NewEvent("born"))
     await trio.sleep(1)

@@ -1,9 +1,6 @@
 """Opening connections, and not being able to."""
 
-from __future__ import annotations
-
 from functools import partial
-from typing import TYPE_CHECKING
 
 import pytest
 import trio
@@ -21,45 +18,39 @@ from trio_extreme import (
 from trio_extreme.embedded import open_node
 from trio_extreme.wire.commands import Command
 
-if TYPE_CHECKING:
-    from trio.testing import MockClock
 
-    from trio_extreme import Connection
-    from trio_extreme.embedded import Node
-
-
-async def test_an_open_connection_answers_a_ping(conn: Connection) -> None:
+async def test_an_open_connection_answers_a_ping(conn):
     assert await conn.ping() >= 0
 
 
-async def test_over_a_real_port() -> None:
+async def test_over_a_real_port():
     async with open_node() as node, open_connection(node.settings) as conn:
         await conn.append("people", new_events(2))
         assert [event.number async for event in conn.read_stream("people")] == [0, 1]
 
 
-async def test_a_wrong_password_is_refused(node: Node) -> None:
+async def test_a_wrong_password_is_refused(node):
     """When opening, or over gRPC by the first request."""
     with pytest.raises(NotAuthenticated):
         async with open_connection(node.settings.replace(password="wrong"), connect=node.connect) as conn:
             await conn.append("people", new_events(1))
 
 
-async def test_an_idle_connection_stays_open(conn: Connection) -> None:
+async def test_an_idle_connection_stays_open(conn):
     before = conn.statistics().frames_received
     await trio.sleep(60)
     assert conn.statistics().frames_received > before + 10
     await conn.ping()
 
 
-async def test_each_test_has_an_empty_node(conn: Connection) -> None:
+async def test_each_test_has_an_empty_node(conn):
     assert await conn.last_number("people") is None
 
 
 # --- not being able to
 
 
-async def test_a_closed_port() -> None:
+async def test_a_closed_port():
     async with open_node() as node:
         settings = node.settings.replace(first_attempts=1)
     with pytest.raises(ConnectFailed) as info:
@@ -69,7 +60,7 @@ async def test_a_closed_port() -> None:
     assert str(settings.port) in str(info.value)
 
 
-async def test_a_port_that_accepts_and_resets(autojump_clock: MockClock) -> None:
+async def test_a_port_that_accepts_and_resets(autojump_clock):
     peers = [Peer() for _ in range(5)]
     for peer in peers:
         peer.hang_up()
@@ -81,14 +72,14 @@ async def test_a_port_that_accepts_and_resets(autojump_clock: MockClock) -> None
     assert len(set(network.times)) == 5, "there is a delay between attempts"
 
 
-async def test_a_node_that_comes_up_later(autojump_clock: MockClock) -> None:
+async def test_a_node_that_comes_up_later(autojump_clock):
     network = Network(*[ConnectionRefusedError()] * 20, Peer())
     async with open_connection(ANONYMOUS.replace(first_attempts=None), connect=network.connect) as conn:
         await conn.ping()
     assert len(network.times) == 21
 
 
-async def test_cancelled_while_opening(autojump_clock: MockClock) -> None:
+async def test_cancelled_while_opening(autojump_clock):
     peer = Peer(mute=[Command.IDENTIFY_CLIENT])
     with trio.move_on_after(0.5) as scope:
         async with open_connection(ANONYMOUS, connect=peer.connect):
@@ -101,7 +92,7 @@ async def test_cancelled_while_opening(autojump_clock: MockClock) -> None:
 # --- settings
 
 
-def test_settings_given_as_text() -> None:
+def test_settings_given_as_text():
     settings = Settings.from_url("eventstore://admin:changeit@db.example:1234?page_size=100&connect_timeout=2.5")
     assert (settings.port, settings.page_size, settings.connect_timeout) == (1234, 100, 2.5)
     with pytest.raises(InvalidArgument, match="port"):
@@ -110,7 +101,7 @@ def test_settings_given_as_text() -> None:
         Settings.from_url("eventstore://db.example?page_size=many")
 
 
-def test_a_user_name_that_fits_no_frame() -> None:
+def test_a_user_name_that_fits_no_frame():
     make = partial(Settings, password="changeit")
     assert make(username="n" * 255).username
     with pytest.raises(InvalidArgument, match="username"):

@@ -1,9 +1,5 @@
 """The log with filters, of a server that filters and of one that does not: users see no difference."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Any
-
 import pytest
 import trio
 
@@ -15,28 +11,20 @@ from trio_extreme import (
     Checkpoint,
     Filter,
     InvalidArgument,
-    LogEvent,
     NewEvent,
     Notice,
     Position,
     Reconnected,
 )
 
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator
-
-    from trio_extreme import Connection
-    from trio_extreme.embedded import Node
-
 
 @pytest.fixture(params=["4.1.1", "20.10", pytest.param("23.10", marks=pytest.mark.long)])
-def version(request: pytest.FixtureRequest) -> str:
+def version(request):
     """The last one that was recorded does not filter."""
-    value: str = request.param
-    return value
+    return request.param
 
 
-async def write_orders(conn: Connection, first: int = 0, count: int = 3) -> None:
+async def write_orders(conn, first=0, count=3):
     """Of each number an order, an invoice and a customer."""
     for number in range(first, first + count):
         await conn.append(f"order-{number}", [NewEvent("OrderPlaced"), NewEvent("OrderShipped")])
@@ -44,15 +32,15 @@ async def write_orders(conn: Connection, first: int = 0, count: int = 3) -> None
         await conn.append(f"customer-{number}", NewEvent("CustomerCreated"))
 
 
-def name(event: LogEvent) -> str:
+def name(event):
     return f"{event.stream} {event.type}"
 
 
-async def take_names(items: AsyncIterator[Any], count: int) -> list[str]:
+async def take_names(items, count):
     return [name(await soon(items)) for _ in range(count)]
 
 
-FILTERS: dict[str, tuple[Filter, list[str]]] = {
+FILTERS = {
     "streams by prefix": (
         Filter.by_stream("customer-", "invoice-"),
         ["invoice-{} InvoiceSent", "customer-{} Customer…"],
@@ -63,12 +51,12 @@ FILTERS: dict[str, tuple[Filter, list[str]]] = {
 }
 
 
-def names(number: int, patterns: list[str]) -> list[str]:
+def names(number, patterns):
     return [pattern.format(number).replace("…", "Created") for pattern in patterns]
 
 
 @pytest.mark.parametrize("which", FILTERS)
-async def test_the_log_by_prefix_or_expression(conn: Connection, which: str) -> None:
+async def test_the_log_by_prefix_or_expression(conn, which):
     """Stored and new events, whatever breaks on the way."""
     filter, patterns = FILTERS[which]  # noqa: A001 - as its argument is called
     await write_orders(conn)
@@ -83,7 +71,7 @@ async def test_the_log_by_prefix_or_expression(conn: Connection, which: str) -> 
         await assert_silent(events)
 
 
-async def test_without_what_the_server_writes_for_itself(conn: Connection) -> None:
+async def test_without_what_the_server_writes_for_itself(conn):
     await conn.append("people", NewEvent("PersonCreated"))
     await conn.update_metadata("people", max_count=10)
     await conn.append("links", NewEvent.link(await conn.read_event("people", 0)))
@@ -92,7 +80,7 @@ async def test_without_what_the_server_writes_for_itself(conn: Connection) -> No
     assert {"$metadata", "$>"} <= {event.type async for event in conn.read_all()}
 
 
-async def test_of_links_the_link_counts(conn: Connection) -> None:
+async def test_of_links_the_link_counts(conn):
     await conn.append("people", NewEvent("PersonCreated"))
     await conn.append("links", NewEvent.link(await conn.read_event("people", 0)))
     through_links = [event async for event in conn.read_all(filter=Filter.by_stream("links"), resolve_links=True)]
@@ -101,7 +89,7 @@ async def test_of_links_the_link_counts(conn: Connection) -> None:
     assert [(event.stream, event.link is not None) for event in plain] == [("people", False)]
 
 
-async def test_an_expression_that_cannot_be_read(conn: Connection, version: str) -> None:
+async def test_an_expression_that_cannot_be_read(conn, version):
     error = InvalidArgument if version == "4.1.1" else BadRequest
     with pytest.raises(error):
         [event async for event in conn.read_all(filter=Filter.by_type(regex="a("))]
@@ -110,7 +98,7 @@ async def test_an_expression_that_cannot_be_read(conn: Connection, version: str)
             await anext(events)
 
 
-async def test_a_place_that_no_event_had_is_where_the_next_may_be(conn: Connection) -> None:
+async def test_a_place_that_no_event_had_is_where_the_next_may_be(conn):
     """Told when nothing matched for a while, it may come to be an event's own (KurrentDB#4970)."""
     rare = Filter.by_type("Rare")
     await write_orders(conn)
@@ -130,16 +118,16 @@ async def test_a_place_that_no_event_had_is_where_the_next_may_be(conn: Connecti
         await assert_silent(events)
 
 
-async def test_a_follower_of_rare_events_goes_on_where_it_was(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_follower_of_rare_events_goes_on_where_it_was(node, monkeypatch):
     """Resuming from the last checkpoint in another process, again and again, returns each event once."""
     for module in ("reading.filtered", "operations.filtering"):
         monkeypatch.setattr(f"trio_extreme.{module}.CHECKPOINT_INTERVAL", 7)
     rare = Filter.by_stream("rare")
-    kept: Position | None = None
-    seen: list[int] = []
+    kept = None
+    seen = []
     async with connected(node) as conn, trio.open_nursery() as nursery:
 
-        async def write() -> None:
+        async def write():
             for number in range(20):
                 await conn.append(f"other-{number}", new_events(11))
                 await conn.append("rare", new_events(1, number))
@@ -159,7 +147,7 @@ async def test_a_follower_of_rare_events_goes_on_where_it_was(node: Node, monkey
         assert kept is not None
 
 
-async def test_nothing_is_asked_for_twice_after_a_lost_connection(node: Node) -> None:
+async def test_nothing_is_asked_for_twice_after_a_lost_connection(node):
     """The next session resumes after the searched part, not after the last event."""
     async with connected(node, reconnect_delay=0.01) as conn:
         await conn.append("others", new_events(1000))

@@ -1,10 +1,7 @@
 """Persistent subscriptions, against the embedded node."""
 
-from __future__ import annotations
-
 import json
 from contextlib import asynccontextmanager
-from typing import TYPE_CHECKING, Any
 
 import pytest
 import trio
@@ -28,14 +25,7 @@ from trio_extreme import (
     open_admin,
     open_connection,
 )
-from trio_extreme.embedded import Node, open_node
-
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator
-
-    from trio.testing import MockClock
-
-    from trio_extreme import Connection, PersistentSubscription
+from trio_extreme.embedded import open_node
 
 #: The settings of Extreme's own tests.
 SETTINGS = PersistentSettings(
@@ -50,17 +40,17 @@ SETTINGS = PersistentSettings(
 PARKED, CHECKPOINTS = "$persistentsubscription-people::group-parked", "$persistentsubscription-people::group-checkpoint"
 
 
-async def create(conn: Connection, count: int = 0, stream: str = "people", **changes: Any) -> None:
+async def create(conn, count=0, stream="people", **changes):
     """Create a group on a stream with this many events."""
     await conn.create_persistent(stream, "group", SETTINGS.replace(**changes))
     await conn.append(stream, new_events(count))
 
 
-def consume(conn: Connection, in_flight: int = 10, stream: str = "people", **options: Any) -> PersistentSubscription:
+def consume(conn, in_flight=10, stream="people", **options):
     return conn.subscribe_persistent(stream, "group", in_flight=in_flight, **options)
 
 
-async def parked(conn: Connection) -> list[int]:
+async def parked(conn):
     """The numbers of the events that were parked."""
     return [event.number async for event in conn.read_stream(PARKED)]
 
@@ -68,7 +58,7 @@ async def parked(conn: Connection) -> list[int]:
 # --- consuming
 
 
-async def test_as_many_as_in_flight_without_an_ack(conn: Connection) -> None:
+async def test_as_many_as_in_flight_without_an_ack(conn):
     await create(conn, 5, message_timeout=30.0)
     async with consume(conn, 5) as events:
         assert await take(events, 5) == [0, 1, 2, 3, 4]
@@ -76,7 +66,7 @@ async def test_as_many_as_in_flight_without_an_ack(conn: Connection) -> None:
 
 
 @pytest.mark.parametrize("by_id", [False, True])
-async def test_an_ack_brings_the_next(conn: Connection, *, by_id: bool) -> None:
+async def test_an_ack_brings_the_next(conn, *, by_id):
     await create(conn, 5)
     async with consume(conn, 1) as events:
         for number in range(5):
@@ -86,7 +76,7 @@ async def test_an_ack_brings_the_next(conn: Connection, *, by_id: bool) -> None:
         await assert_silent(events)
 
 
-async def test_what_was_acked_before_leaving_does_not_come_again(conn: Connection) -> None:
+async def test_what_was_acked_before_leaving_does_not_come_again(conn):
     await create(conn, 4)
     async with consume(conn, 1) as events:
         for _ in range(2):
@@ -97,7 +87,7 @@ async def test_what_was_acked_before_leaving_does_not_come_again(conn: Connectio
         await assert_nothing_but(events, [2, 3])
 
 
-async def assert_nothing_but(events: PersistentSubscription, numbers: list[int]) -> None:
+async def assert_nothing_but(events, numbers):
     """For a while, nothing comes but these, again."""
     with trio.move_on_after(2):
         async for event in events:
@@ -105,7 +95,7 @@ async def assert_nothing_but(events: PersistentSubscription, numbers: list[int])
 
 
 @pytest.mark.parametrize("version", ["3.9.4", "4.1.1", "22.10"])
-async def test_a_retry_comes_again(conn: Connection, version: str) -> None:
+async def test_a_retry_comes_again(conn, version):
     await create(conn, 2)
     async with consume(conn, 1) as events:
         event = await soon(events)
@@ -117,7 +107,7 @@ async def test_a_retry_comes_again(conn: Connection, version: str) -> None:
         )
 
 
-async def test_what_is_parked_does_not_come_again_and_the_next_one_does(conn: Connection) -> None:
+async def test_what_is_parked_does_not_come_again_and_the_next_one_does(conn):
     await create(conn, 3)
     async with consume(conn, 1) as events:
         await events.nak(await soon(events), action=NakAction.PARK, message="no good")
@@ -132,7 +122,7 @@ async def test_what_is_parked_does_not_come_again_and_the_next_one_does(conn: Co
     assert json.loads(kept.link.metadata)["reason"] == "Client explicitly NAK'ed message.\nno good"
 
 
-async def test_acks_within_the_loop(conn: Connection) -> None:
+async def test_acks_within_the_loop(conn):
     await create(conn, 5)
     seen = []
     async with consume(conn, 2) as events:
@@ -145,7 +135,7 @@ async def test_acks_within_the_loop(conn: Connection) -> None:
 
 
 @pytest.mark.parametrize("by_id", [False, True])
-async def test_connected_before_anything_is_written(conn: Connection, *, by_id: bool) -> None:
+async def test_connected_before_anything_is_written(conn, *, by_id):
     await create(conn)
     async with consume(conn) as events:
         await conn.append("people", new_events(3))
@@ -156,7 +146,7 @@ async def test_connected_before_anything_is_written(conn: Connection, *, by_id: 
         await assert_silent(events)
 
 
-async def test_retries_and_then_an_ack(conn: Connection) -> None:
+async def test_retries_and_then_an_ack(conn):
     await create(conn, 3)
     seen = []
     async with consume(conn, 1) as events:
@@ -167,7 +157,7 @@ async def test_retries_and_then_an_ack(conn: Connection) -> None:
     assert seen == [0, 0, 0, 1, 1, 1, 2, 2, 2]
 
 
-async def test_what_is_not_acked_in_time_comes_again(conn: Connection) -> None:
+async def test_what_is_not_acked_in_time_comes_again(conn):
     await create(conn, 1, message_timeout=2.0)
     async with consume(conn) as events:
         start = trio.current_time()
@@ -176,7 +166,7 @@ async def test_what_is_not_acked_in_time_comes_again(conn: Connection) -> None:
         assert await conn.last_number(CHECKPOINTS) is None
 
 
-async def test_the_limit_of_retries_and_the_other_naks(conn: Connection) -> None:
+async def test_the_limit_of_retries_and_the_other_naks(conn):
     await create(conn, 4, max_retry_count=2)
     async with consume(conn, 1) as events:
         for _ in range(3):
@@ -192,13 +182,13 @@ async def test_the_limit_of_retries_and_the_other_naks(conn: Connection) -> None
     assert await parked(conn) == [0]
 
 
-async def test_acks_as_fast_as_can_be_name_their_own_events(conn: Connection) -> None:
+async def test_acks_as_fast_as_can_be_name_their_own_events(conn):
     await create(conn, stream="people", message_timeout=30.0)
     await create(conn, stream="places", message_timeout=30.0)
     await conn.append("people", new_events(300))
     await conn.append("places", new_events(300))
 
-    async def ack_all(stream: str) -> None:
+    async def ack_all(stream):
         async with consume(conn, 7, stream) as events:
             for number in range(300):
                 event = await soon(events)
@@ -218,7 +208,7 @@ async def test_acks_as_fast_as_can_be_name_their_own_events(conn: Connection) ->
 # --- coming and going
 
 
-async def test_who_left_without_a_word_connects_again_and_is_not_one_too_many(node: Node, conn: Connection) -> None:
+async def test_who_left_without_a_word_connects_again_and_is_not_one_too_many(node, conn):
     await create(conn, 3)
     async with consume(conn, 1) as events:
         await events.ack(await soon(events))
@@ -230,7 +220,7 @@ async def test_who_left_without_a_word_connects_again_and_is_not_one_too_many(no
         assert await take(events, 2) == [1, 2]
 
 
-async def test_connecting_again_on_the_same_connection(conn: Connection) -> None:
+async def test_connecting_again_on_the_same_connection(conn):
     await create(conn, 3)
     for _ in range(5):
         async with consume(conn) as events:
@@ -239,10 +229,10 @@ async def test_connecting_again_on_the_same_connection(conn: Connection) -> None
                 await consume(conn).__aenter__()
 
 
-async def test_a_handler_that_fails_leaves_no_consumer_behind(conn: Connection) -> None:
+async def test_a_handler_that_fails_leaves_no_consumer_behind(conn):
     await create(conn, 1, subscriber_max_count=2, max_retry_count=100)
 
-    async def handle(*, on_error: NakAction | None) -> None:
+    async def handle(*, on_error):
         async with consume(conn, on_error=on_error) as events:
             event = await soon(events)
             msg = f"no good: {event.number}"
@@ -257,7 +247,7 @@ async def test_a_handler_that_fails_leaves_no_consumer_behind(conn: Connection) 
     assert await parked(conn) == [0]
 
 
-async def test_it_comes_back_after_a_reconnect(node: Node, conn: Connection) -> None:
+async def test_it_comes_back_after_a_reconnect(node, conn):
     await create(conn, 4)
     async with consume(conn, 2) as events:
         first = await soon(events)
@@ -274,7 +264,7 @@ async def test_it_comes_back_after_a_reconnect(node: Node, conn: Connection) -> 
         assert await take(events, 2) == [2, 3]
 
 
-async def test_an_update_connects_again_and_a_deletion_does_not(conn: Connection) -> None:
+async def test_an_update_connects_again_and_a_deletion_does_not(conn):
     await create(conn, 3, resolve_link_tos=False)
     async with consume(conn) as events:
         assert await take(events, 3) == [0, 1, 2]
@@ -286,7 +276,7 @@ async def test_an_update_connects_again_and_a_deletion_does_not(conn: Connection
     assert_nothing_left(conn)
 
 
-async def test_a_group_that_is_not_there_and_one_that_is_full(node: Node, conn: Connection) -> None:
+async def test_a_group_that_is_not_there_and_one_that_is_full(node, conn):
     with pytest.raises(GroupNotFound):
         await consume(conn).__aenter__()
     await create(conn, 1)
@@ -298,7 +288,7 @@ async def test_a_group_that_is_not_there_and_one_that_is_full(node: Node, conn: 
     assert_nothing_left(conn)
 
 
-async def test_a_stream_that_is_deleted_for_ever(conn: Connection) -> None:
+async def test_a_stream_that_is_deleted_for_ever(conn):
     await create(conn, 1)
     async with consume(conn) as events:
         await events.ack(await soon(events))
@@ -312,7 +302,7 @@ async def test_a_stream_that_is_deleted_for_ever(conn: Connection) -> None:
 # --- groups
 
 
-async def test_a_group_is_created_once_and_deleted_once(conn: Connection) -> None:
+async def test_a_group_is_created_once_and_deleted_once(conn):
     await create(conn)
     with pytest.raises(GroupExists, match="has a group 'group' already: "):
         await create(conn)
@@ -323,9 +313,7 @@ async def test_a_group_is_created_once_and_deleted_once(conn: Connection) -> Non
     assert await conn.ensure_persistent("people", "group")
 
 
-async def test_a_poison_event_is_told_by_its_retries_and_can_be_looked_at_and_replayed(
-    node: Node, conn: Connection
-) -> None:
+async def test_a_poison_event_is_told_by_its_retries_and_can_be_looked_at_and_replayed(node, conn):
     await create(conn, max_retry_count=3)
     await conn.append("people", [NewEvent("Bad"), NewEvent("Good")])
     retries = []
@@ -350,7 +338,7 @@ async def test_a_poison_event_is_told_by_its_retries_and_can_be_looked_at_and_re
     assert await parked(conn) == []
 
 
-async def test_without_a_checkpoint_by_time_nothing_is_written_down(conn: Connection) -> None:
+async def test_without_a_checkpoint_by_time_nothing_is_written_down(conn):
     await create(conn, 3, checkpoint_after_time=0.0)
     async with consume(conn) as events:
         await events.ack(*[await soon(events) for _ in range(3)])
@@ -362,7 +350,7 @@ async def test_without_a_checkpoint_by_time_nothing_is_written_down(conn: Connec
 
 
 @asynccontextmanager
-async def projecting() -> AsyncIterator[Connection]:
+async def projecting():
     async with (
         open_node(port=None, projections=True) as node,
         open_connection(node.settings, connect=node.connect) as conn,
@@ -371,7 +359,7 @@ async def projecting() -> AsyncIterator[Connection]:
         assert_nothing_left(conn)
 
 
-async def test_a_category_is_acked_by_the_ids_of_its_links(autojump_clock: MockClock) -> None:
+async def test_a_category_is_acked_by_the_ids_of_its_links(autojump_clock):
     async with projecting() as conn:
         await create(conn, stream="$ce-people", resolve_link_tos=True)
         async with consume(conn, 1, "$ce-people") as events:
@@ -386,7 +374,7 @@ async def test_a_category_is_acked_by_the_ids_of_its_links(autojump_clock: MockC
             await assert_silent(events)
 
 
-async def test_a_category_with_a_retry(autojump_clock: MockClock) -> None:
+async def test_a_category_with_a_retry(autojump_clock):
     async with projecting() as conn:
         await create(conn, stream="$ce-people", resolve_link_tos=True)
         seen = []
@@ -402,11 +390,11 @@ async def test_a_category_with_a_retry(autojump_clock: MockClock) -> None:
 
 @pytest.mark.parametrize("strategy", ["RoundRobin", "DispatchToSingle", "Pinned", "PinnedByCorrelation"])
 @pytest.mark.parametrize("version", ["20.10"])
-async def test_every_strategy_hands_out_everything(conn: Connection, strategy: str) -> None:
+async def test_every_strategy_hands_out_everything(conn, strategy):
     await create(conn, named_consumer_strategy=ConsumerStrategy(strategy), subscriber_max_count=0, message_timeout=30.0)
-    seen: list[set[int]] = [set(), set()]
+    seen = [set(), set()]
 
-    async def work(mine: set[int]) -> None:
+    async def work(mine):
         async with consume(conn, 3, auto_ack=True) as events:
             async for event in events:
                 mine.add(event.number)

@@ -1,9 +1,6 @@
 """Days on which consumers crash, stall and nak, and the node and the network fail: nothing is lost, and rules hold."""
 
-from __future__ import annotations
-
 from random import Random
-from typing import TYPE_CHECKING, Any
 
 import pytest
 import trio
@@ -23,15 +20,6 @@ from trio_extreme.embedded import VERSIONS, open_node, run_inline
 from trio_extreme.embedded.groups.consumers import Consumer
 from trio_extreme.embedded.groups.group import Group
 
-if TYPE_CHECKING:
-    from collections.abc import Iterable
-    from pathlib import Path
-
-    from trio.testing import MockClock
-
-    from trio_extreme import Connection, PersistentEvent, PersistentSubscription
-    from trio_extreme.embedded import Node
-
 DAYS, ALL_DAYS = 4, 200
 LONG_ENOUGH = 3000
 PARKED, CHECKPOINTS = "$persistentsubscription-jobs::group-parked", "$persistentsubscription-jobs::group-checkpoint"
@@ -44,21 +32,21 @@ class Crash(Exception):
 class Watch:
     """The rules that a group of the node keeps; it knows one group."""
 
-    def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
-        acked: set[bytes] = set()
+    def __init__(self, monkeypatch):
+        acked = set()
         begin, ack, push = Group.__init__, Group.ack, Consumer.push
 
-        def begins(group: Group, *arguments: Any) -> None:
+        def begins(group, *arguments):
             acked.clear()
             begin(group, *arguments)
 
-        def acks(group: Group, ids: Iterable[bytes]) -> None:
+        def acks(group, ids):
             ids = list(ids)
             acked.update(event_id for event_id in ids if event_id in group.outstanding)
             ack(group, ids)
             check_windows(group)
 
-        def pushes(consumer: Consumer, message: Any) -> bool:
+        def pushes(consumer, message):
             assert message.id not in acked, f"{message} was acked"
             return push(consumer, message)
 
@@ -67,7 +55,7 @@ class Watch:
         monkeypatch.setattr(Consumer, "push", pushes)
 
 
-def check_windows(group: Group) -> None:
+def check_windows(group):
     """An event is with one consumer, and none has more than it asked for."""
     ids = [event_id for consumer in group.consumers for event_id in consumer.held]
     assert len(set(ids)) == len(ids)
@@ -78,12 +66,12 @@ def check_windows(group: Group) -> None:
 class Day:
     """Events that are written one after another, and workers that share them, until all were handled or parked."""
 
-    def __init__(self, random: Random, node: Node) -> None:
+    def __init__(self, random, node):
         self.random = random
         self.node = node
         self.settings = node.settings.replace(heartbeat_interval=1.0, heartbeat_timeout=1.0)
         self.count = random.randrange(20, 120)
-        self.handled: set[int] = set()
+        self.handled = set()
         self.group = PersistentSettings(
             start_from=START,
             message_timeout=random.choice((1.0, 5.0)),
@@ -94,7 +82,7 @@ class Day:
             named_consumer_strategy=random.choice(list(ConsumerStrategy)[:3]),
         )
 
-    async def run(self) -> None:
+    async def run(self):
         async with open_connection(self.settings, connect=self.node.connect) as conn:
             await conn.ensure_persistent("jobs", "group", self.group)
             async with trio.open_nursery() as nursery:
@@ -107,7 +95,7 @@ class Day:
                 nursery.cancel_scope.cancel()
             await self.handle_the_rest(conn)
 
-    async def write(self, conn: Connection) -> None:
+    async def write(self, conn):
         for number in range(self.count):
             event = NewEvent("t")
             while True:
@@ -119,7 +107,7 @@ class Day:
                     continue
             await trio.sleep(self.random.choice((0, 0, 0.1, 1)))
 
-    async def work(self) -> None:
+    async def work(self):
         """One worker after another, each with a connection of its own."""
         while True:
             try:
@@ -133,7 +121,7 @@ class Day:
             except (Crash, TrioExtremeError):
                 await trio.sleep(0.2)
 
-    async def handle(self, events: PersistentSubscription, event: PersistentEvent) -> None:
+    async def handle(self, events, event):
         await trio.sleep(self.random.choice((0, 0, 0, 0.01, 0.5, 7)))
         chance = self.random.random()
         if chance < 0.05:
@@ -145,7 +133,7 @@ class Day:
             self.handled.add(event.number)
             await events.ack(event)
 
-    async def fail(self, conn: Connection) -> None:
+    async def fail(self, conn):
         faults, random = self.node.faults, self.random
         for _ in range(random.randrange(12)):
             await trio.sleep(random.uniform(0, 6))
@@ -163,10 +151,10 @@ class Day:
             else:
                 await conn.ensure_persistent("jobs", "group", self.group, update=True)
 
-    async def parked(self, conn: Connection) -> set[int]:
+    async def parked(self, conn):
         return {event.number async for event in conn.read_stream(PARKED, missing_ok=True)}
 
-    async def handle_the_rest(self, conn: Connection) -> None:
+    async def handle_the_rest(self, conn):
         """Events that were acked too late, or on a lost connection, come again. Then the checkpoint is the end."""
         with trio.move_on_after(30):
             async with conn.subscribe_persistent("jobs", "group", in_flight=500) as events:
@@ -179,7 +167,7 @@ class Day:
             await conn.delete_persistent("jobs", "group")
 
 
-async def live_through(seed: int, path: Path) -> None:
+async def live_through(seed, path):
     random = Random(seed)
     version = random.choice(list(VERSIONS))
     file = path / f"{seed}.db" if random.random() < 0.5 else None
@@ -190,17 +178,13 @@ async def live_through(seed: int, path: Path) -> None:
 
 
 @pytest.mark.parametrize("seed", range(DAYS))
-async def test_nothing_is_lost(
-    seed: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, autojump_clock: MockClock
-) -> None:
+async def test_nothing_is_lost(seed, tmp_path, monkeypatch, autojump_clock):
     Watch(monkeypatch)
     await live_through(seed, tmp_path)
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("seed", range(DAYS, ALL_DAYS))
-async def test_nothing_is_lost_on_any_of_many_days(
-    seed: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, autojump_clock: MockClock
-) -> None:
+async def test_nothing_is_lost_on_any_of_many_days(seed, tmp_path, monkeypatch, autojump_clock):
     Watch(monkeypatch)
     await live_through(seed, tmp_path)

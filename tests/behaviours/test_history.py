@@ -1,13 +1,10 @@
 """Faults of other clients: on the wire, under load, and in the project itself."""
 
-from __future__ import annotations
-
 import ast
 import re
 import time
 import tomllib
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import pytest
 import trio
@@ -20,11 +17,6 @@ from trio_extreme import ANY, InvalidArgument, NewEvent, OutcomeUnknown, message
 from trio_extreme.wire import schema
 from trio_extreme.wire.commands import Command
 
-if TYPE_CHECKING:
-    from trio.testing import MockClock
-
-    from trio_extreme import Connection
-
 ROOT = Path(__file__).parent.parent.parent
 STRANGER = bytes(range(16))
 """A correlation id that nobody gave out."""
@@ -33,7 +25,7 @@ STRANGER = bytes(range(16))
 # --- bytes in any portions
 
 
-async def test_answers_byte_by_byte(autojump_clock: MockClock, nursery: trio.Nursery) -> None:
+async def test_answers_byte_by_byte(autojump_clock, nursery):
     peer = Peer()
     async with open_to(peer) as conn:
         events = conn.read_stream("s", count=3)
@@ -46,7 +38,7 @@ async def test_answers_byte_by_byte(autojump_clock: MockClock, nursery: trio.Nur
 
 
 @pytest.mark.parametrize("size", [1, 2, 3])
-async def test_a_cut_length_prefix(size: int, autojump_clock: MockClock, nursery: trio.Nursery) -> None:
+async def test_a_cut_length_prefix(size, autojump_clock, nursery):
     peer = Peer()
     async with open_to(peer) as conn:
         call = Call(nursery, conn.read_event, "s", 7)
@@ -62,7 +54,7 @@ async def test_a_cut_length_prefix(size: int, autojump_clock: MockClock, nursery
 # --- unexpected frames
 
 
-async def test_an_unknown_command(autojump_clock: MockClock) -> None:
+async def test_an_unknown_command(autojump_clock):
     peer = Peer()
     async with open_to(peer) as conn:
         peer.send(0xEE, STRANGER, b"no server sends this")
@@ -70,7 +62,7 @@ async def test_an_unknown_command(autojump_clock: MockClock) -> None:
         assert conn.statistics().stray_frames == 1
 
 
-async def test_a_late_answer_is_ignored(autojump_clock: MockClock, nursery: trio.Nursery) -> None:
+async def test_a_late_answer_is_ignored(autojump_clock, nursery):
     peer = Peer()
     async with open_to(peer) as conn:
         with trio.move_on_after(1) as scope:
@@ -85,7 +77,7 @@ async def test_a_late_answer_is_ignored(autojump_clock: MockClock, nursery: trio
         assert conn.statistics().stray_frames == 1
 
 
-async def test_correlation_ids_are_unique(autojump_clock: MockClock, nursery: trio.Nursery) -> None:
+async def test_correlation_ids_are_unique(autojump_clock, nursery):
     peer = Peer()
     async with open_to(peer) as conn:
         calls = [Call(nursery, conn.read_event, "s", number) for number in range(1000)]
@@ -97,7 +89,7 @@ async def test_correlation_ids_are_unique(autojump_clock: MockClock, nursery: tr
         assert [(await call.value()).number for call in calls] == list(range(1000))
 
 
-async def test_event_numbers_have_64_bits(autojump_clock: MockClock, nursery: trio.Nursery) -> None:
+async def test_event_numbers_have_64_bits(autojump_clock, nursery):
     peer = Peer()
     async with open_to(peer) as conn:
         call = Call(nursery, conn.read_event, "s", 2**40)
@@ -110,7 +102,7 @@ async def test_event_numbers_have_64_bits(autojump_clock: MockClock, nursery: tr
 # --- connections that die
 
 
-async def test_leaving_while_the_server_is_dead(autojump_clock: MockClock, nursery: trio.Nursery) -> None:
+async def test_leaving_while_the_server_is_dead(autojump_clock, nursery):
     peer = Peer()
     async with open_connection(ANONYMOUS, connect=peer.connect) as conn:
         peer.handlers.clear()
@@ -123,7 +115,7 @@ async def test_leaving_while_the_server_is_dead(autojump_clock: MockClock, nurse
     assert peer.closed
 
 
-async def test_a_caller_chooses_its_own_deadline(autojump_clock: MockClock) -> None:
+async def test_a_caller_chooses_its_own_deadline(autojump_clock):
     peer = Peer()
     async with open_to(peer) as conn:
         began = trio.current_time()
@@ -136,7 +128,7 @@ async def test_a_caller_chooses_its_own_deadline(autojump_clock: MockClock) -> N
 # --- load
 
 
-async def test_heartbeats_are_answered_under_load(autojump_clock: MockClock, nursery: trio.Nursery) -> None:
+async def test_heartbeats_are_answered_under_load(autojump_clock, nursery):
     peer = Peer()
     async with open_to(peer) as conn:
         peer.hold()
@@ -155,7 +147,7 @@ async def test_heartbeats_are_answered_under_load(autojump_clock: MockClock, nur
         await trio.testing.wait_all_tasks_blocked()
 
 
-async def test_large_reads_and_writes_at_once(conn: Connection) -> None:
+async def test_large_reads_and_writes_at_once(conn):
     calls, events = 50, 1096
     await conn.append("large", [NewEvent("happened", bytes(200)) for _ in range(events)])
     async with trio.open_nursery() as nursery:
@@ -165,36 +157,36 @@ async def test_large_reads_and_writes_at_once(conn: Connection) -> None:
     assert await conn.last_number("small") == calls - 1
 
 
-async def read_whole(conn: Connection, count: int) -> None:
+async def read_whole(conn, count):
     assert [event.number async for event in conn.read_stream("large")] == list(range(count))
 
 
-async def test_a_hundred_appends_of_ten(conn: Connection) -> None:
+async def test_a_hundred_appends_of_ten(conn):
     assert await seconds_of_appends(conn, 100, 10) < 10
 
 
-async def test_one_append_of_a_thousand(conn: Connection) -> None:
+async def test_one_append_of_a_thousand(conn):
     assert await seconds_of_appends(conn, 1, 1000) < 10
 
 
-async def test_appends_of_twenty_and_of_five_hundred(conn: Connection) -> None:
+async def test_appends_of_twenty_and_of_five_hundred(conn):
     assert await seconds_of_appends(conn, 50, 20) < 2.1
     assert await seconds_of_appends(conn, 2, 500) < 0.35
 
 
-async def seconds_of_appends(conn: Connection, appends: int, events: int) -> float:
+async def seconds_of_appends(conn, appends, events):
     began = time.perf_counter()
     for _ in range(appends):
         await conn.append("people", new_events(events))
     return time.perf_counter() - began
 
 
-async def test_fifty_thousand_in_one_append(conn: Connection) -> None:
+async def test_fifty_thousand_in_one_append(conn):
     began = time.perf_counter()
     await conn.append("people", new_events(50_000))
-    numbers: list[int] = []
+    numbers = []
 
-    async def read_what_there_is() -> None:
+    async def read_what_there_is():
         numbers.extend([event.number async for event in conn.read_stream("people", page_size=1000)])
 
     async with trio.open_nursery() as nursery:
@@ -208,35 +200,35 @@ async def test_fifty_thousand_in_one_append(conn: Connection) -> None:
 # --- events come back as they were written
 
 
-async def test_metadata_comes_back(conn: Connection) -> None:
+async def test_metadata_comes_back(conn):
     await conn.append("people", NewEvent.json("PersonCreated", {"name": "Pera"}, {"by": "test"}), expected=ANY)
     event = await conn.read_event("people", 0)
     assert (event.data, event.metadata, event.is_json) == (b'{"name":"Pera"}', b'{"by":"test"}', True)
 
 
-def test_a_misspelt_field_is_an_error() -> None:
+def test_a_misspelt_field_is_an_error():
     with pytest.raises(TypeError):
-        NewEvent("PersonCreated", b"{}", meta=b"{}")  # type: ignore[call-arg]
+        NewEvent("PersonCreated", b"{}", meta=b"{}")
     with pytest.raises((TypeError, ValueError)):
-        messages.NewEvent(meta=b"{}")  # type: ignore[call-arg]
+        messages.NewEvent(meta=b"{}")
     with pytest.raises(InvalidArgument):
-        NewEvent("PersonCreated", metadata={"by": "test"})  # type: ignore[arg-type]
+        NewEvent("PersonCreated", metadata={"by": "test"})
 
 
 # --- the project itself
 
 
-def library_sources() -> list[Path]:
+def library_sources():
     return sorted((ROOT / "trio_extreme").rglob("*.py"))
 
 
-def test_module_names_are_short() -> None:
+def test_module_names_are_short():
     names = [".".join(path.relative_to(ROOT).with_suffix("").parts) for path in library_sources()]
     names += [value.DESCRIPTOR.full_name for value in vars(schema).values() if hasattr(value, "DESCRIPTOR")]
     assert max(map(len, names)) < 80
 
 
-def test_nothing_is_configured_at_import() -> None:
+def test_nothing_is_configured_at_import():
     readers = {"environ", "getenv"}
     for path in library_sources():
         for statement in ast.parse(path.read_text()).body:
@@ -245,7 +237,7 @@ def test_nothing_is_configured_at_import() -> None:
                 assert not names & readers, f"{path} reads the environment when it is imported"
 
 
-def test_dependencies_have_no_upper_bounds() -> None:
+def test_dependencies_have_no_upper_bounds():
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
     extras = [requirement for extra in project["optional-dependencies"].values() for requirement in extra]
     for requirement in project["dependencies"] + extras:

@@ -1,9 +1,5 @@
 """Listeners: checkpoints, pauses, patches, and fan-out."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING
-
 import pytest
 import trio
 import trio.testing
@@ -13,12 +9,8 @@ from tests.support.helpers import assert_nothing_left, new_events
 from tests.support.listening import Seen, listen, running
 from trio_extreme import END, FanoutListener, ListenerState, MemoryCheckpoints
 
-if TYPE_CHECKING:
-    from trio_extreme import Connection
-    from trio_extreme.embedded import Node
 
-
-async def test_what_is_there_and_what_comes(conn: Connection) -> None:
+async def test_what_is_there_and_what_comes(conn):
     store, seen = MemoryCheckpoints(), Seen()
     await conn.append("people", new_events(2))
     async with running(listen(conn, seen, checkpoints=store, page_size=2)):
@@ -32,7 +24,7 @@ async def test_what_is_there_and_what_comes(conn: Connection) -> None:
     await assert_server_pushes_nothing(conn)
 
 
-async def test_a_handler_that_takes_its_time(conn: Connection) -> None:
+async def test_a_handler_that_takes_its_time(conn):
     seen = Seen(seconds=lambda event: 5.001 if event.number == 0 else 0)
     await conn.append("people", new_events(2))
     async with running(listen(conn, seen)):
@@ -41,7 +33,7 @@ async def test_a_handler_that_takes_its_time(conn: Connection) -> None:
         assert await seen.come_to(3) == [0, 1, 2]
 
 
-async def test_paused_and_resumed(conn: Connection) -> None:
+async def test_paused_and_resumed(conn):
     store, seen = MemoryCheckpoints(), Seen()
     await conn.append("people", new_events(2))
     listener = listen(conn, seen, checkpoints=store)
@@ -57,7 +49,7 @@ async def test_paused_and_resumed(conn: Connection) -> None:
         assert await store.load("people") == "2@people"
 
 
-async def test_started_paused(conn: Connection) -> None:
+async def test_started_paused(conn):
     seen = Seen()
     await conn.append("people", new_events(2))
     listener = listen(conn, seen, paused=True)
@@ -69,7 +61,7 @@ async def test_started_paused(conn: Connection) -> None:
         assert await seen.come_to(2) == [0, 1]
 
 
-async def test_it_begins_where_it_was_left(conn: Connection) -> None:
+async def test_it_begins_where_it_was_left(conn):
     for stream, text, expected in (("people", None, [0, 1, 2]), ("others", "0@others", [1, 2])):
         store, seen = MemoryCheckpoints(), Seen()
         await conn.append(stream, new_events(3))
@@ -81,7 +73,7 @@ async def test_it_begins_where_it_was_left(conn: Connection) -> None:
             assert await seen.come_to(len(expected) + 1) == [*expected, 3]
 
 
-async def test_from_now_on(conn: Connection) -> None:
+async def test_from_now_on(conn):
     store, seen = MemoryCheckpoints(), Seen()
     await conn.append("people", new_events(2))
     async with running(listen(conn, seen, checkpoints=store, start=END)):
@@ -92,7 +84,7 @@ async def test_from_now_on(conn: Connection) -> None:
     assert await store.load("people") == "2@people"
 
 
-async def test_from_now_on_where_nothing_came_before_it_ended(conn: Connection) -> None:
+async def test_from_now_on_where_nothing_came_before_it_ended(conn):
     """END is the end at the first run: events between two runs are handled, also in a stream that was missing."""
     store, seen = MemoryCheckpoints(), Seen()
     for stream in ("people", "missing"):
@@ -106,7 +98,7 @@ async def test_from_now_on_where_nothing_came_before_it_ended(conn: Connection) 
     assert seen.places == [2, 3, 0, 1]
 
 
-async def test_patched(conn: Connection) -> None:
+async def test_patched(conn):
     store, seen, again = MemoryCheckpoints(), Seen(), Seen(seconds=lambda event: 1)
     await conn.append("people", new_events(2))
     listener = listen(conn, seen, checkpoints=store)
@@ -124,7 +116,7 @@ async def test_patched(conn: Connection) -> None:
         assert again.places == [0, 1, 2]
 
 
-async def test_a_patch_that_fails_is_cancelled_or_stops_leaves_the_listener_as_it_was(conn: Connection) -> None:
+async def test_a_patch_that_fails_is_cancelled_or_stops_leaves_the_listener_as_it_was(conn):
     store, seen = MemoryCheckpoints(), Seen()
     await conn.append("people", new_events(3))
     listener = listen(conn, seen, checkpoints=store)
@@ -146,7 +138,7 @@ async def test_a_patch_that_fails_is_cancelled_or_stops_leaves_the_listener_as_i
         assert listener.status.state is ListenerState.LIVE
 
 
-async def test_stopped_by_its_handler(conn: Connection) -> None:
+async def test_stopped_by_its_handler(conn):
     """Events from the same page are not handled either."""
     store, seen = MemoryCheckpoints(), Seen(stop_at=3)
     await conn.append("people", new_events(10))
@@ -163,7 +155,7 @@ async def test_stopped_by_its_handler(conn: Connection) -> None:
     assert seen.places == [0, 1, 2, 3, 4]
 
 
-async def test_twice_is_as_good_as_once(conn: Connection) -> None:
+async def test_twice_is_as_good_as_once(conn):
     """Paused or resumed twice, and not run twice at a time."""
     seen = Seen()
     await conn.append("people", new_events(1))
@@ -188,7 +180,7 @@ async def test_twice_is_as_good_as_once(conn: Connection) -> None:
         assert await seen.come_to(3) == [0, 1, 2]
 
 
-async def test_a_long_absence_of_the_server_does_not_end_it(conn: Connection, node: Node) -> None:
+async def test_a_long_absence_of_the_server_does_not_end_it(conn, node):
     seen = Seen()
     async with running(listen(conn, seen)):
         node.faults.restart(down=100)
@@ -201,7 +193,7 @@ async def test_a_long_absence_of_the_server_does_not_end_it(conn: Connection, no
 # --- those that remember nothing
 
 
-async def test_fanout_gets_what_is_new(conn: Connection) -> None:
+async def test_fanout_gets_what_is_new(conn):
     seen = Seen()
     await conn.append("people", new_events(2))
     async with running(FanoutListener(conn, "people", seen)):
@@ -210,7 +202,7 @@ async def test_fanout_gets_what_is_new(conn: Connection) -> None:
         assert await seen.come_to(1) == [2]
 
 
-async def test_fanout_left_and_started_again(conn: Connection) -> None:
+async def test_fanout_left_and_started_again(conn):
     seen = Seen()
     listener = FanoutListener(conn, "people", seen)
     async with running(listener):
@@ -225,11 +217,11 @@ async def test_fanout_left_and_started_again(conn: Connection) -> None:
     assert_nothing_left(conn)
 
 
-async def test_fanout_survives_a_disconnect(conn: Connection, node: Node, caplog: pytest.LogCaptureFixture) -> None:
+async def test_fanout_survives_a_disconnect(conn, node, caplog):
     seen = Seen()
-    gaps: list[int] = []
+    gaps = []
 
-    async def gap() -> None:
+    async def gap():
         gaps.append(len(seen.places))
 
     async with running(FanoutListener(conn, "people", seen, gap=gap)):
@@ -245,7 +237,7 @@ async def test_fanout_survives_a_disconnect(conn: Connection, node: Node, caplog
     assert "the listener to 'people' was interrupted: events may be missing" in caplog.text
 
 
-async def test_fanout_is_started_once_it_is_subscribed(conn: Connection, node: Node) -> None:
+async def test_fanout_is_started_once_it_is_subscribed(conn, node):
     """Not before the server has confirmed, however long that takes."""
     seen = Seen()
 

@@ -1,9 +1,6 @@
 """Live subscriptions: the server pushes new events."""
 
-from __future__ import annotations
-
 from functools import partial
-from typing import TYPE_CHECKING
 
 import pytest
 import trio
@@ -25,17 +22,10 @@ from trio_extreme import (
 )
 from trio_extreme.wire.commands import Command
 
-if TYPE_CHECKING:
-    from trio.testing import MockClock
-
-    from trio_extreme import Connection
-    from trio_extreme.embedded import Node
-
-
 # --- from now on
 
 
-async def test_only_what_comes_after(conn: Connection) -> None:
+async def test_only_what_comes_after(conn):
     await conn.append("people", new_events(3))
     async with conn.subscribe_live("people") as events:
         await conn.append("people", new_events(1000))
@@ -44,13 +34,13 @@ async def test_only_what_comes_after(conn: Connection) -> None:
     assert_nothing_left(conn)
 
 
-async def test_a_missing_stream(conn: Connection) -> None:
+async def test_a_missing_stream(conn):
     async with conn.subscribe_live("people") as events:
         await conn.append("people", new_events(2))
         assert await take(events, 2) == [0, 1]
 
 
-async def test_a_soft_deleted_stream(conn: Connection) -> None:
+async def test_a_soft_deleted_stream(conn):
     await conn.append("people", new_events(3))
     await conn.delete_stream("people", expected=ANY)
     async with conn.subscribe_live("people") as events:
@@ -58,7 +48,7 @@ async def test_a_soft_deleted_stream(conn: Connection) -> None:
         assert await take(events, 2) == [3, 4]
 
 
-async def test_soft_deleted_while_live(conn: Connection) -> None:
+async def test_soft_deleted_while_live(conn):
     async with conn.subscribe_live("people") as events:
         await conn.append("people", new_events(2))
         assert await take(events, 2) == [0, 1]
@@ -70,7 +60,7 @@ async def test_soft_deleted_while_live(conn: Connection) -> None:
         assert await take(events, 1) == [2]
 
 
-async def test_hard_deleted_while_live(conn: Connection) -> None:
+async def test_hard_deleted_while_live(conn):
     async with conn.subscribe_live("people") as events:
         await conn.append("people", new_events(2))
         assert await take(events, 2) == [0, 1]
@@ -81,7 +71,7 @@ async def test_hard_deleted_while_live(conn: Connection) -> None:
     await conn.ping()
 
 
-async def test_a_hard_deleted_stream(conn: Connection) -> None:
+async def test_a_hard_deleted_stream(conn):
     await conn.append("people", new_events(2))
     await conn.delete_stream("people", expected=ANY, hard=True)
     with pytest.raises(StreamDeleted):
@@ -90,7 +80,7 @@ async def test_a_hard_deleted_stream(conn: Connection) -> None:
     assert_nothing_left(conn)
 
 
-async def test_a_hard_delete_does_not_end_a_subscription_to_all(conn: Connection) -> None:
+async def test_a_hard_delete_does_not_end_a_subscription_to_all(conn):
     async with conn.subscribe_all_live() as events:
         await conn.append("places", new_events(1))
         await conn.delete_stream("places", expected=ANY, hard=True)
@@ -99,7 +89,7 @@ async def test_a_hard_delete_does_not_end_a_subscription_to_all(conn: Connection
         assert await take_ours(events, 1) == ["people"]
 
 
-async def test_pushed_events_are_like_read_ones(conn: Connection) -> None:
+async def test_pushed_events_are_like_read_ones(conn):
     async with conn.subscribe_live("people") as events:
         await conn.append("people", new_events(1))
         pushed = await anext(events)
@@ -112,7 +102,7 @@ async def test_pushed_events_are_like_read_ones(conn: Connection) -> None:
 # --- consumers
 
 
-async def test_one_consumer_at_a_time(conn: Connection) -> None:
+async def test_one_consumer_at_a_time(conn):
     async with conn.subscribe_live("people") as events, trio.open_nursery() as nursery:
         nursery.start_soon(assert_no_event, events)
         await trio.testing.wait_all_tasks_blocked()
@@ -124,17 +114,17 @@ async def test_one_consumer_at_a_time(conn: Connection) -> None:
 # --- how one ends
 
 
-async def test_nothing_after_leaving(conn: Connection) -> None:
+async def test_nothing_after_leaving(conn):
     async with conn.subscribe_live("people") as events:
         await conn.append("people", new_events(3))
         assert await take(events, 3) == [0, 1, 2]
     await assert_server_pushes_nothing(conn)
 
 
-async def test_an_error_in_the_consumer_unsubscribes(autojump_clock: MockClock, nursery: trio.Nursery) -> None:
+async def test_an_error_in_the_consumer_unsubscribes(autojump_clock, nursery):
     peer = Peer()
 
-    async def fail_in_a_subscription() -> None:
+    async def fail_in_a_subscription():
         async with conn.subscribe_live("s"):
             raise ZeroDivisionError
 
@@ -146,7 +136,7 @@ async def test_an_error_in_the_consumer_unsubscribes(autojump_clock: MockClock, 
         assert left.correlation == subscribed.correlation
 
 
-async def test_dropped_by_the_server(autojump_clock: MockClock, nursery: trio.Nursery) -> None:
+async def test_dropped_by_the_server(autojump_clock, nursery):
     """Why is not known to us: no volatile subscription has a limit of consumers."""
     peer = Peer()
     async with open_to(peer) as conn:
@@ -160,7 +150,7 @@ async def test_dropped_by_the_server(autojump_clock: MockClock, nursery: trio.Nu
         await conn.ping()
 
 
-async def test_dropped_by_a_server_that_stops(autojump_clock: MockClock, nursery: trio.Nursery) -> None:
+async def test_dropped_by_a_server_that_stops(autojump_clock, nursery):
     """As long as the connection is there, it is asked again."""
     peer = Peer()
     async with open_to(peer) as conn:
@@ -172,7 +162,7 @@ async def test_dropped_by_a_server_that_stops(autojump_clock: MockClock, nursery
             assert await hear(events, 2) == [Reconnected(gap_possible=True), 7]
 
 
-async def test_access_denied(node: Node) -> None:
+async def test_access_denied(node):
     async with open_connection(node.settings.replace(username="", password=""), connect=node.connect) as conn:
         with pytest.raises(AccessDenied):
             async with conn.subscribe_all_live():
@@ -180,7 +170,7 @@ async def test_access_denied(node: Node) -> None:
         assert_nothing_left(conn)
 
 
-async def test_events_in_one_packet_with_the_confirmation(autojump_clock: MockClock, nursery: trio.Nursery) -> None:
+async def test_events_in_one_packet_with_the_confirmation(autojump_clock, nursery):
     peer = Peer()
     async with open_to(peer) as conn:
         nursery.start_soon(partial(confirm, peer, then=[5, 6]))

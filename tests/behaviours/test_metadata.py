@@ -1,9 +1,6 @@
 """Stream metadata and rights, by typed calls, against the node."""
 
-from __future__ import annotations
-
 from datetime import timedelta
-from typing import TYPE_CHECKING
 
 import pytest
 import trio
@@ -29,25 +26,18 @@ from trio_extreme import (
 )
 from trio_extreme.embedded import User, open_node
 
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator
-
-    from trio.testing import MockClock
-
-    from trio_extreme import Connection
-
 JANE = Credentials("jane", "secret")
 OPS = Credentials("ops", "changeit")
 
 
-async def numbers(conn: Connection, stream: str) -> list[int]:
+async def numbers(conn, stream):
     return [event.number async for event in conn.read_stream(stream)]
 
 
 # --- limits
 
 
-async def test_metadata_is_written_and_read(conn: Connection) -> None:
+async def test_metadata_is_written_and_read(conn):
     await conn.append("persona", new_events(3))
     written = await conn.set_metadata("persona", StreamMetadata(max_count=2, custom={"owner": "Pera Perić"}))
     assert written.last == 0
@@ -57,7 +47,7 @@ async def test_metadata_is_written_and_read(conn: Connection) -> None:
     assert await numbers(conn, "persona") == [1, 2]
 
 
-async def test_what_nobody_said(conn: Connection) -> None:
+async def test_what_nobody_said(conn):
     for stream in ("persona", "$ce-persona", "$all"):
         stored = await conn.get_metadata(stream)
         assert (stored, stored.version) == (StreamMetadata(), NO_STREAM)
@@ -66,7 +56,7 @@ async def test_what_nobody_said(conn: Connection) -> None:
     assert (await conn.get_metadata("persona")).version == NO_STREAM
 
 
-async def test_a_stream_that_is_not_there_yet(conn: Connection) -> None:
+async def test_a_stream_that_is_not_there_yet(conn):
     await conn.set_metadata("persona", StreamMetadata(max_count=2), expected=NO_STREAM)
     with pytest.raises(StreamNotFound):
         await numbers(conn, "persona")
@@ -74,7 +64,7 @@ async def test_a_stream_that_is_not_there_yet(conn: Connection) -> None:
     assert await numbers(conn, "persona") == [1, 2]
 
 
-async def test_truncated(conn: Connection) -> None:
+async def test_truncated(conn):
     await conn.append("persona", new_events(5))
     await conn.set_metadata("persona", StreamMetadata(truncate_before=3))
     assert await numbers(conn, "persona") == [3, 4]
@@ -82,7 +72,7 @@ async def test_truncated(conn: Connection) -> None:
         await conn.read_event("persona", 2)
 
 
-async def test_too_old(autojump_clock: MockClock) -> None:
+async def test_too_old(autojump_clock):
     now = lambda: 1_700_000_000 + trio.current_time()  # noqa: E731 - shorter than what it stands for
     async with open_node(port=None, now=now) as node, open_connection(node.settings, connect=node.connect) as conn:
         await conn.set_metadata("persona", StreamMetadata(max_age=timedelta(minutes=1)))
@@ -94,7 +84,7 @@ async def test_too_old(autojump_clock: MockClock) -> None:
         assert await numbers(conn, "persona") == [2, 3]
 
 
-async def test_a_version_that_is_not_the_stored_one(conn: Connection) -> None:
+async def test_a_version_that_is_not_the_stored_one(conn):
     await conn.set_metadata("persona", StreamMetadata(max_count=2), expected=NO_STREAM)
     for expected in (NO_STREAM, 5):
         with pytest.raises(WrongExpectedVersion) as info:
@@ -108,7 +98,7 @@ async def test_a_version_that_is_not_the_stored_one(conn: Connection) -> None:
 # --- streams that were deleted
 
 
-async def test_a_stream_that_was_deleted_for_ever(conn: Connection) -> None:
+async def test_a_stream_that_was_deleted_for_ever(conn):
     await conn.append("persona", new_events(1))
     await conn.set_metadata("persona", StreamMetadata(max_count=2))
     await conn.delete_stream("persona", expected=ANY, hard=True)
@@ -122,7 +112,7 @@ async def test_a_stream_that_was_deleted_for_ever(conn: Connection) -> None:
         assert info.value.stream == "persona"
 
 
-async def test_a_soft_delete_drops_the_metadata(conn: Connection, version: str) -> None:
+async def test_a_soft_delete_drops_the_metadata(conn, version):
     await conn.append("persona", new_events(2))
     await conn.set_metadata("persona", StreamMetadata(max_count=2, custom={"owner": "Pera"}))
     await conn.delete_stream("persona", expected=ANY)
@@ -140,7 +130,7 @@ async def test_a_soft_delete_drops_the_metadata(conn: Connection, version: str) 
 # --- changes
 
 
-async def test_what_is_not_given_stays(conn: Connection) -> None:
+async def test_what_is_not_given_stays(conn):
     await conn.set_metadata(
         "persona", StreamMetadata(max_count=2, acl=Acl(write="jane"), custom={"owner": "Pera", "$later": [1.5]})
     )
@@ -153,12 +143,12 @@ async def test_what_is_not_given_stays(conn: Connection) -> None:
     assert (await conn.update_metadata("persona", acl=None, max_count=None)).acl == Acl()
 
 
-async def test_the_first_that_is_said(conn: Connection) -> None:
+async def test_the_first_that_is_said(conn):
     stored = await conn.update_metadata("persona", max_count=10)
     assert (stored.max_count, stored.version) == (10, 0)
 
 
-async def test_where_nothing_changes_nothing_is_written(conn: Connection) -> None:
+async def test_where_nothing_changes_nothing_is_written(conn):
     await conn.update_metadata("persona", max_count=10, custom={"flag": True})
     assert (await conn.update_metadata("persona", max_count=10)).version == 0
     assert (await conn.update_metadata("persona")).version == 0
@@ -167,8 +157,8 @@ async def test_where_nothing_changes_nothing_is_written(conn: Connection) -> Non
     assert (await conn.update_metadata("persona", custom={"flag": 1})).version == 1
 
 
-async def test_many_change_it_at_once(conn: Connection) -> None:
-    async def change(number: int) -> None:
+async def test_many_change_it_at_once(conn):
+    async def change(number):
         await conn.update_metadata("persona", custom={f"key-{number}": number})
 
     async with trio.open_nursery() as nursery:
@@ -188,7 +178,7 @@ async def test_many_change_it_at_once(conn: Connection) -> None:
     ],
     ids=["no json", "a wrong type", "not marked"],
 )
-async def test_what_cannot_be_read_is_not_destroyed(conn: Connection, event: NewEvent, problem: str) -> None:
+async def test_what_cannot_be_read_is_not_destroyed(conn, event, problem):
     await conn.append("persona", new_events(5))
     await conn.append("$$persona", event)
     stored = await conn.get_metadata("persona")
@@ -209,7 +199,7 @@ async def test_what_cannot_be_read_is_not_destroyed(conn: Connection, event: New
 
 
 @pytest.fixture
-async def guarded(version: str, autojump_clock: MockClock) -> AsyncIterator[Connection]:
+async def guarded(version, autojump_clock):
     """A connection as admin to a node with a stream and a user of their own."""
     users = {"jane": User("secret", ("staff",))}
     async with (
@@ -223,7 +213,7 @@ async def guarded(version: str, autojump_clock: MockClock) -> AsyncIterator[Conn
 KEYS = {"read": "$r", "write": "$w", "read_metadata": "$mr", "write_metadata": "$mw", "delete": "$d"}
 
 
-async def use(conn: Connection, right: str) -> None:
+async def use(conn, right):
     """Do what this right allows, as Jane."""
     if right == "read":
         await conn.read_event("persona", END, credentials=JANE)
@@ -238,7 +228,7 @@ async def use(conn: Connection, right: str) -> None:
 
 
 @pytest.mark.parametrize("given", KEYS)
-async def test_each_right_alone(guarded: Connection, given: str) -> None:
+async def test_each_right_alone(guarded, given):
     await guarded.set_metadata("persona", StreamMetadata(acl=Acl(**dict.fromkeys(KEYS, ()) | {given: "jane"})))
     for right, key in KEYS.items():
         if right != given:
@@ -249,7 +239,7 @@ async def test_each_right_alone(guarded: Connection, given: str) -> None:
 
 
 @pytest.mark.parametrize("roles", ["jane", "staff", "$all", ["others", "staff"]])
-async def test_a_right_is_given_to_users_and_groups(guarded: Connection, roles: str | list[str]) -> None:
+async def test_a_right_is_given_to_users_and_groups(guarded, roles):
     await guarded.set_metadata("persona", StreamMetadata(acl=Acl(read=roles)))
     assert (await guarded.read_event("persona", END, credentials=JANE)).number == 0
     if roles != "$all":
@@ -259,7 +249,7 @@ async def test_a_right_is_given_to_users_and_groups(guarded: Connection, roles: 
     assert (await guarded.read_event("persona", END)).number == 0
 
 
-async def test_a_right_that_goes_while_subscribed(version: str, autojump_clock: MockClock) -> None:
+async def test_a_right_that_goes_while_subscribed(version, autojump_clock):
     """Servers look at it when a subscription begins; a catch-up subscription begins again with each session."""
     async with (
         open_node(port=None, version=version, users={"jane": User("secret")}) as node,
@@ -281,7 +271,7 @@ async def test_a_right_that_goes_while_subscribed(version: str, autojump_clock: 
                 await anext(feed)
 
 
-async def test_default_rights(guarded: Connection) -> None:
+async def test_default_rights(guarded):
     assert await guarded.get_default_acl() == DefaultAcl()
     acl = DefaultAcl(user_streams=Acl(write="staff"), system_streams=Acl(read=("$admins", "jane")))
     assert (await guarded.set_default_acl(acl, expected=NO_STREAM)).last == 0
@@ -301,20 +291,20 @@ async def test_default_rights(guarded: Connection) -> None:
     await guarded.append("persona", new_events(1), credentials=OPS)
 
 
-async def test_the_default_rights_are_read_by_admins(guarded: Connection) -> None:
+async def test_the_default_rights_are_read_by_admins(guarded):
     with pytest.raises(AccessDenied) as info:
         await guarded.get_default_acl(credentials=OPS)
     assert (info.value.stream, info.value.right) == ("$settings", "$r")
 
 
-async def test_default_rights_that_cannot_be_read(guarded: Connection) -> None:
+async def test_default_rights_that_cannot_be_read(guarded):
     await guarded.append("$settings", NewEvent("$settings", b"no"))
     stored = await guarded.get_default_acl()
     assert (stored.user_streams, stored.version) == (Acl(), 0)
     assert stored.problem
 
 
-async def test_the_log_is_opened_to_others(guarded: Connection) -> None:
+async def test_the_log_is_opened_to_others(guarded):
     with pytest.raises(AccessDenied, match="by default only members of"):
         await guarded.head(credentials=JANE)
     await guarded.update_metadata("$all", acl=Acl(read="staff"))

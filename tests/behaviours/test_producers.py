@@ -1,9 +1,6 @@
 """Back-pressure: slow consumers miss nothing and receive nothing twice."""
 
-from __future__ import annotations
-
 from functools import partial
-from typing import TYPE_CHECKING
 
 import pytest
 import trio
@@ -24,10 +21,6 @@ from tests.support.helpers import assert_nothing_left, new_events
 from tests.support.peer import Call
 from trio_extreme import ANY, CaughtUp, FellBehind, Reconnected, StreamDeleted, StreamMissing
 
-if TYPE_CHECKING:
-    from trio_extreme import Connection
-    from trio_extreme.embedded import Node
-
 SMALL = {"page_size": 10, "buffer_events": 10}
 """Settings with which a consumer soon falls behind."""
 
@@ -35,7 +28,7 @@ SMALL = {"page_size": 10, "buffer_events": 10}
 # --- across a broken connection
 
 
-async def test_written_while_the_connection_is_down(conn: Connection, node: Node, nursery: trio.Nursery) -> None:
+async def test_written_while_the_connection_is_down(conn, node, nursery):
     await conn.append("people", new_events(3))
     async with conn.subscribe("people") as events:
         assert await take_until_caught_up(events) == [0, 1, 2]
@@ -51,7 +44,7 @@ async def test_written_while_the_connection_is_down(conn: Connection, node: Node
         await assert_silent(events)
 
 
-async def test_the_connection_breaks_again_and_again(conn: Connection, node: Node) -> None:
+async def test_the_connection_breaks_again_and_again(conn, node):
     """While pages are read, while it goes live, and live."""
     await conn.append("people", new_events(101))
     async with connected(node) as writer, trio.open_nursery() as nursery:
@@ -66,7 +59,7 @@ async def test_the_connection_breaks_again_and_again(conn: Connection, node: Nod
 # --- more at once than is buffered
 
 
-async def test_more_at_once_than_is_buffered(node: Node) -> None:
+async def test_more_at_once_than_is_buffered(node):
     async with connected(node, buffer_events=10) as conn, conn.subscribe("people", page_size=10) as events:
         assert await hear(events, 2) == [StreamMissing("people"), CaughtUp()]
         for first in range(0, 1000, 100):
@@ -74,7 +67,7 @@ async def test_more_at_once_than_is_buffered(node: Node) -> None:
             assert await hear(events, 102) == [FellBehind(), *range(first, first + 100), CaughtUp()]
 
 
-async def test_on_a_soft_deleted_stream(node: Node) -> None:
+async def test_on_a_soft_deleted_stream(node):
     async with connected(node, **SMALL) as conn:
         await conn.append("people", new_events(3))
         await conn.delete_stream("people", expected=ANY)
@@ -85,7 +78,7 @@ async def test_on_a_soft_deleted_stream(node: Node) -> None:
             await assert_silent(events)
 
 
-async def test_on_a_recreated_stream(node: Node) -> None:
+async def test_on_a_recreated_stream(node):
     async with connected(node, **SMALL) as conn:
         await conn.append("people", new_events(3))
         await conn.delete_stream("people", expected=ANY)
@@ -96,7 +89,7 @@ async def test_on_a_recreated_stream(node: Node) -> None:
             assert await hear(events, 102) == [FellBehind(), *range(6, 106), CaughtUp()]
 
 
-async def test_on_a_hard_deleted_stream(node: Node) -> None:
+async def test_on_a_hard_deleted_stream(node):
     async with connected(node, **SMALL) as conn:
         await conn.append("people", new_events(3))
         await conn.delete_stream("people", expected=ANY, hard=True)
@@ -111,7 +104,7 @@ async def test_on_a_hard_deleted_stream(node: Node) -> None:
 # --- several, and one after another
 
 
-async def test_left_and_subscribed_again(conn: Connection) -> None:
+async def test_left_and_subscribed_again(conn):
     """It resumes at exactly the first unhandled event."""
     await conn.append("people", new_events(5))
     async with conn.subscribe("people", page_size=2) as events:
@@ -125,7 +118,7 @@ async def test_left_and_subscribed_again(conn: Connection) -> None:
         assert await hear(events, 2) == [8, CaughtUp()]
 
 
-async def test_two_consumers_of_one_stream(conn: Connection, node: Node) -> None:
+async def test_two_consumers_of_one_stream(conn, node):
     async with conn.subscribe("people") as events:
         async with conn.subscribe("people") as others:
             await conn.append("people", new_events(2))
@@ -143,7 +136,7 @@ async def test_two_consumers_of_one_stream(conn: Connection, node: Node) -> None
 
 @pytest.mark.parametrize("pause", [0, 0.001])
 @pytest.mark.parametrize("head_start", [0, 0.1])
-async def test_while_events_are_written_one_by_one(pause: float, head_start: float, node: Node) -> None:
+async def test_while_events_are_written_one_by_one(pause, head_start, node):
     async with connected(node, **SMALL) as conn, trio.open_nursery() as nursery:
         await conn.append("people", new_events(200))
         nursery.start_soon(partial(write_singly, conn, 200, pause=pause))
@@ -156,7 +149,7 @@ async def test_while_events_are_written_one_by_one(pause: float, head_start: flo
 # --- at the consumer's pace
 
 
-async def test_five_seconds_for_an_event(node: Node) -> None:
+async def test_five_seconds_for_an_event(node):
     """As long as no acknowledgement was ever waited for; heartbeats go on meanwhile."""
     async with connected(node, **SMALL) as conn, conn.subscribe("people") as events:
         await conn.append("people", new_events(3))
@@ -166,7 +159,7 @@ async def test_five_seconds_for_an_event(node: Node) -> None:
         assert conn.statistics().reconnects == 0
 
 
-async def test_stored_events_then_live_ones(conn: Connection) -> None:
+async def test_stored_events_then_live_ones(conn):
     await conn.append("people", new_events(101))
     async with conn.subscribe("people") as events:
         assert await hear(events, 102) == [*range(101), CaughtUp()]
@@ -174,7 +167,7 @@ async def test_stored_events_then_live_ones(conn: Connection) -> None:
         assert await hear(events, 100) == list(range(101, 201))
 
 
-async def test_stored_events_then_live_ones_across_a_broken_connection(conn: Connection, node: Node) -> None:
+async def test_stored_events_then_live_ones_across_a_broken_connection(conn, node):
     await conn.append("people", new_events(101))
     async with conn.subscribe("people") as events:
         assert await hear(events, 102) == [*range(101), CaughtUp()]
@@ -186,7 +179,7 @@ async def test_stored_events_then_live_ones_across_a_broken_connection(conn: Con
         assert heard.count(Reconnected(gap_possible=False)) == heard.count(CaughtUp()) == 1
 
 
-async def test_ten_milliseconds_an_event_in_pages_of_one(conn: Connection) -> None:
+async def test_ten_milliseconds_an_event_in_pages_of_one(conn):
     await conn.append("people", new_events(101))
     async with conn.subscribe("people", page_size=1) as events, trio.open_nursery() as nursery:
         nursery.start_soon(partial(write_singly, conn, 100, pause=0.005))

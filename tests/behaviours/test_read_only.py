@@ -1,23 +1,14 @@
 """A connection that cannot write."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING
-
 import pytest
 
 from tests.support.helpers import assert_nothing_left, new_events
-from trio_extreme import ANY, Connection, ReadOnly, Settings, messages, open_connection
+from trio_extreme import ANY, ReadOnly, Settings, messages, open_connection
 from trio_extreme.wire.commands import Command
-
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator
-
-    from trio_extreme.embedded import Node
 
 
 @pytest.fixture
-async def reader(node: Node) -> AsyncIterator[Connection]:
+async def reader(node):
     """A read-only connection to a node that has a stream of three events."""
     async with open_connection(node.settings, connect=node.connect) as conn:
         await conn.append("people", new_events(3))
@@ -27,7 +18,7 @@ async def reader(node: Node) -> AsyncIterator[Connection]:
         assert_nothing_left(conn)
 
 
-async def test_an_append_is_refused(reader: Connection) -> None:
+async def test_an_append_is_refused(reader):
     before = reader.statistics().frames_sent
     with pytest.raises(ReadOnly):
         await reader.append("people", new_events(1))
@@ -37,7 +28,7 @@ async def test_an_append_is_refused(reader: Connection) -> None:
     assert await reader.last_number("people") == 2
 
 
-async def test_a_hard_delete_is_refused(reader: Connection) -> None:
+async def test_a_hard_delete_is_refused(reader):
     before = reader.statistics().frames_sent
     with pytest.raises(ReadOnly):
         await reader.delete_stream("people", expected=ANY, hard=True)
@@ -45,7 +36,7 @@ async def test_a_hard_delete_is_refused(reader: Connection) -> None:
     assert await reader.last_number("people") == 2
 
 
-async def test_it_reads(reader: Connection) -> None:
+async def test_it_reads(reader):
     assert [event.number async for event in reader.read_stream("people")] == [0, 1, 2]
     assert (await reader.read_event("people", 1)).data == b"1"
     assert await reader.ping() >= 0
@@ -59,6 +50,6 @@ async def test_it_reads(reader: Connection) -> None:
     assert len(reply.events) == 1
 
 
-def test_a_url_can_say_it() -> None:
+def test_a_url_can_say_it():
     assert Settings.from_url("eventstore://admin:changeit@localhost?read_only=true").read_only
     assert not Settings.from_url("eventstore://admin:changeit@localhost").read_only

@@ -1,11 +1,8 @@
 """Connections that break, and how everything goes on: calls, catch-up subscriptions, live ones."""
 
-from __future__ import annotations
-
 import time
 from contextlib import suppress
 from operator import methodcaller
-from typing import TYPE_CHECKING
 
 import pytest
 import trio
@@ -48,15 +45,6 @@ from trio_extreme import (
 from trio_extreme.embedded import open_node
 from trio_extreme.wire.commands import Command
 
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from trio.testing import MockClock
-
-    from trio_extreme import Connection
-    from trio_extreme.embedded import Node
-    from trio_extreme.embedded.faults import Faults
-
 SILENCE = ANONYMOUS.heartbeat_interval + ANONYMOUS.heartbeat_timeout
 """How long a dead server may stay unnoticed."""
 GAP = Reconnected(gap_possible=True)
@@ -66,7 +54,7 @@ NO_GAP = Reconnected(gap_possible=False)
 # --- calls
 
 
-async def test_pending_calls_go_on_in_the_next_session(conn: Connection, node: Node, nursery: trio.Nursery) -> None:
+async def test_pending_calls_go_on_in_the_next_session(conn, node, nursery):
     await conn.append("people", new_events(1))
     node.faults.drop_reply(count=3)
     calls = [
@@ -85,7 +73,7 @@ async def test_pending_calls_go_on_in_the_next_session(conn: Connection, node: N
     assert_nothing_left(conn)
 
 
-async def test_pending_calls_end_by_their_deadline(conn: Connection, node: Node, nursery: trio.Nursery) -> None:
+async def test_pending_calls_end_by_their_deadline(conn, node, nursery):
     event = NewEvent("happened")
     node.faults.drop_reply(Command.WRITE_EVENTS, kill=True)
     with node.faults.refuse():
@@ -97,7 +85,7 @@ async def test_pending_calls_end_by_their_deadline(conn: Connection, node: Node,
     assert_nothing_left(conn)
 
 
-async def test_an_append_to_a_dead_server(conn: Connection, node: Node) -> None:
+async def test_an_append_to_a_dead_server(conn, node):
     event = NewEvent("happened")
     with node.faults.refuse():
         node.faults.half_open()
@@ -110,14 +98,14 @@ async def test_an_append_to_a_dead_server(conn: Connection, node: Node) -> None:
     assert info.value.event_ids == (event.id,)
 
 
-async def test_an_append_to_a_server_that_died_and_came_back(conn: Connection, node: Node) -> None:
+async def test_an_append_to_a_server_that_died_and_came_back(conn, node):
     node.faults.half_open()
     with trio.fail_after(SILENCE + 1):
         assert (await conn.append("people", new_events(1), expected=NO_STREAM)).last == 0
         assert (await conn.append("people", new_events(1))).last == 1
 
 
-async def test_an_append_to_a_stream_that_was_deleted_before_it_could_be_repeated(conn: Connection, node: Node) -> None:
+async def test_an_append_to_a_stream_that_was_deleted_before_it_could_be_repeated(conn, node):
     """The server would number it on: there NO_STREAM protects nothing."""
     node.faults.drop_reply(Command.WRITE_EVENTS)
     with node.faults.delay(1):
@@ -132,7 +120,7 @@ async def test_an_append_to_a_stream_that_was_deleted_before_it_could_be_repeate
     assert len(node.store.records("people")) == 1
 
 
-async def test_an_append_below_a_transaction_that_was_written_long_before(autojump_clock: MockClock) -> None:
+async def test_an_append_below_a_transaction_that_was_written_long_before(autojump_clock):
     """Its events are older than the append, and were committed after it: they are no end of the look."""
     ago = 600.0
     async with (
@@ -153,9 +141,7 @@ async def test_an_append_below_a_transaction_that_was_written_long_before(autoju
         assert len(node.store.records("people")) == 21
 
 
-async def test_metadata_that_was_set_by_somebody_else_before_it_could_be_set_again(
-    conn: Connection, node: Node
-) -> None:
+async def test_metadata_that_was_set_by_somebody_else_before_it_could_be_set_again(conn, node):
     """Only the last metadata is visible. If it has the number that ours would have, ours was not written."""
     await conn.set_metadata("people", StreamMetadata(max_count=3))
     for others, told in ((1, WrongExpectedVersion), (2, OutcomeUnknown)):
@@ -169,7 +155,7 @@ async def test_metadata_that_was_set_by_somebody_else_before_it_could_be_set_aga
             assert isinstance(await call.error(), told)
 
 
-async def test_a_broken_send(autojump_clock: MockClock) -> None:
+async def test_a_broken_send(autojump_clock):
     broken, whole = Peer(), Peer()
     whole.handlers[Command.READ_EVENT] = lambda request: whole.send(
         Command.READ_EVENT_COMPLETED, request.correlation, event_read(7)
@@ -186,7 +172,7 @@ async def test_a_broken_send(autojump_clock: MockClock) -> None:
 
 
 @pytest.mark.parametrize("where", [1, 3, 4, 5, 21, 22, 30])
-async def test_half_a_frame_does_not_survive(where: int, conn: Connection, node: Node) -> None:
+async def test_half_a_frame_does_not_survive(where, conn, node):
     await conn.append("people", new_events(3))
     node.faults.cut_inside_frame(where)
     assert (await conn.append("people", new_events(1))).last == 3
@@ -203,7 +189,7 @@ async def test_half_a_frame_does_not_survive(where: int, conn: Connection, node:
 # --- silence
 
 
-async def test_a_half_open_connection_is_noticed(conn: Connection, node: Node) -> None:
+async def test_a_half_open_connection_is_noticed(conn, node):
     await trio.sleep(60)
     node.faults.half_open()
     assert isinstance(await lost(conn), ConnectionLost)
@@ -211,7 +197,7 @@ async def test_a_half_open_connection_is_noticed(conn: Connection, node: Node) -
     await conn.ping()
 
 
-async def test_a_server_that_skips_heartbeats(conn: Connection, node: Node) -> None:
+async def test_a_server_that_skips_heartbeats(conn, node):
     with node.faults.pause():
         await lost(conn)
         assert trio.current_time() <= SILENCE
@@ -219,14 +205,14 @@ async def test_a_server_that_skips_heartbeats(conn: Connection, node: Node) -> N
     assert conn.statistics().reconnects == 1
 
 
-async def test_a_server_that_skips_heartbeats_for_a_while(conn: Connection, node: Node) -> None:
+async def test_a_server_that_skips_heartbeats_for_a_while(conn, node):
     node.faults.pause(SILENCE - 1)
     await trio.sleep(60)
     await conn.ping()
     assert conn.statistics().reconnects == 0
 
 
-async def test_a_machine_that_slept(conn: Connection, node: Node, autojump_clock: MockClock) -> None:
+async def test_a_machine_that_slept(conn, node, autojump_clock):
     """The server has closed the connection, and could not say so."""
     async with conn.subscribe("people") as events, conn.subscribe_live("people") as live:
         assert await hear(events, 2) == [StreamMissing("people"), CaughtUp()]
@@ -240,7 +226,7 @@ async def test_a_machine_that_slept(conn: Connection, node: Node, autojump_clock
         assert await take(live, 1) == [3]
 
 
-async def test_only_this_program_stood_still(autojump_clock: MockClock) -> None:
+async def test_only_this_program_stood_still(autojump_clock):
     """The server's data is waiting to be read."""
     peer = Peer(mute=[Command.HEARTBEAT_REQUEST])
     async with open_to(peer) as conn:
@@ -257,7 +243,7 @@ async def test_only_this_program_stood_still(autojump_clock: MockClock) -> None:
 # --- subscriptions
 
 
-async def test_every_kind_of_subscription_goes_on(conn: Connection, node: Node) -> None:
+async def test_every_kind_of_subscription_goes_on(conn, node):
     async with (
         conn.subscribe("people") as events,
         conn.subscribe_live("people") as live,
@@ -274,7 +260,7 @@ async def test_every_kind_of_subscription_goes_on(conn: Connection, node: Node) 
 
 
 @pytest.mark.parametrize("graceful", [False, True])
-async def test_the_server_is_down_for_long(graceful: bool, conn: Connection, node: Node) -> None:
+async def test_the_server_is_down_for_long(graceful, conn, node):
     await conn.append("people", new_events(3))
     async with conn.subscribe("people") as events, conn.subscribe_live("people") as live:
         assert await take_until_caught_up(events) == [0, 1, 2]
@@ -287,7 +273,7 @@ async def test_the_server_is_down_for_long(graceful: bool, conn: Connection, nod
         assert await hear(live, 3) == [3, 4, 5]
 
 
-async def test_a_consumer_waits_while_the_server_is_down(conn: Connection, node: Node) -> None:
+async def test_a_consumer_waits_while_the_server_is_down(conn, node):
     """For as long as that takes: it has no deadline as a call has."""
     await conn.append("people", new_events(5))
     async with conn.subscribe("people", page_size=2) as events:
@@ -297,11 +283,11 @@ async def test_a_consumer_waits_while_the_server_is_down(conn: Connection, node:
         assert trio.current_time() >= 90
 
 
-async def test_a_port_that_accepts_and_resets(node: Node) -> None:
+async def test_a_port_that_accepts_and_resets(node):
     """Like a load balancer without a server: the client retries with growing delays."""
-    times: list[float] = []
+    times = []
 
-    async def connect(host: str, port: int) -> trio.abc.Stream:
+    async def connect(host, port):
         times.append(trio.current_time())
         if len(times) > 1 and trio.current_time() < 600:
             peer = Peer()
@@ -319,7 +305,7 @@ async def test_a_port_that_accepts_and_resets(node: Node) -> None:
     assert 120 < len(times) < 480
 
 
-async def test_every_disconnect_is_told(conn: Connection, node: Node) -> None:
+async def test_every_disconnect_is_told(conn, node):
     changes = conn.changes()
     up = await soon(changes)
     await conn.append("people", new_events(1))
@@ -333,7 +319,7 @@ async def test_every_disconnect_is_told(conn: Connection, node: Node) -> None:
             assert await hear(events, 1) == [number]
 
 
-async def test_every_gap_is_logged(conn: Connection, node: Node, caplog: pytest.LogCaptureFixture) -> None:
+async def test_every_gap_is_logged(conn, node, caplog):
     async with conn.subscribe_live("people") as events:
         for number in range(5):
             node.faults.kill_connections()
@@ -342,7 +328,7 @@ async def test_every_gap_is_logged(conn: Connection, node: Node, caplog: pytest.
     assert len([record for record in caplog.records if "events may be missing" in record.message]) == 5
 
 
-async def test_what_was_buffered_does_not_come_again(conn: Connection, node: Node) -> None:
+async def test_what_was_buffered_does_not_come_again(conn, node):
     """Some in the consumer's hands, some in the mailbox, some never pushed."""
     async with conn.subscribe("people") as events:
         assert await take_until_caught_up(events) == []
@@ -359,7 +345,7 @@ async def test_what_was_buffered_does_not_come_again(conn: Connection, node: Nod
 
 
 @pytest.mark.parametrize("hard", [False, True])
-async def test_deleted_while_the_connection_was_down(hard: bool, conn: Connection, node: Node) -> None:
+async def test_deleted_while_the_connection_was_down(hard, conn, node):
     async with conn.subscribe("people") as events, conn.subscribe_live("people") as live:
         await conn.append("people", new_events(2))
         assert await take_until_caught_up(events) == await take(live, 2) == [0, 1]
@@ -379,7 +365,7 @@ async def test_deleted_while_the_connection_was_down(hard: bool, conn: Connectio
             assert await take(events, 2) == await take(live, 2) == [2, 3]
 
 
-async def test_recreated_while_the_connection_was_down(conn: Connection, node: Node) -> None:
+async def test_recreated_while_the_connection_was_down(conn, node):
     async with conn.subscribe("people") as events:
         await conn.append("people", new_events(2))
         assert await take_until_caught_up(events) == [0, 1]
@@ -392,7 +378,7 @@ async def test_recreated_while_the_connection_was_down(conn: Connection, node: N
         assert await hear(events, 4) == [NO_GAP, 4, 5, CaughtUp()]
 
 
-async def test_when_attempts_run_out_everybody_is_told(node: Node, nursery: trio.Nursery) -> None:
+async def test_when_attempts_run_out_everybody_is_told(node, nursery):
     async with connected(node, max_attempts=3) as conn:
         changes = conn.changes()
         async with conn.subscribe("people") as events, conn.subscribe_live("people") as live:
@@ -413,7 +399,7 @@ async def test_when_attempts_run_out_everybody_is_told(node: Node, nursery: trio
 # --- nothing is left
 
 
-async def test_no_task_is_left_by_a_reconnect(conn: Connection, node: Node) -> None:
+async def test_no_task_is_left_by_a_reconnect(conn, node):
     tasks = []
     async with conn.subscribe("people") as events, conn.subscribe_live("people"):
         for number in range(20):
@@ -429,7 +415,7 @@ async def test_no_task_is_left_by_a_reconnect(conn: Connection, node: Node) -> N
     "fault",
     [methodcaller("kill_connections"), methodcaller("half_open"), methodcaller("pause"), methodcaller("restart", 60)],
 )
-async def test_leaving_is_quick(fault: Callable[[Faults], object], node: Node, nursery: trio.Nursery) -> None:
+async def test_leaving_is_quick(fault, node, nursery):
     """With waiting calls, unread events, and open subscriptions."""
     async with (
         open_connection(node.settings, connect=node.connect) as conn,
@@ -449,7 +435,7 @@ async def test_leaving_is_quick(fault: Callable[[Faults], object], node: Node, n
     assert_nothing_left(conn)
 
 
-async def test_leaving_after_a_restart(node: Node) -> None:
+async def test_leaving_after_a_restart(node):
     async with (
         open_connection(node.settings, connect=node.connect) as conn,
         conn.subscribe("people") as events,

@@ -1,9 +1,6 @@
 """Slow consumers: their buffers have limits, and they do not delay others."""
 
-from __future__ import annotations
-
 from functools import partial
-from typing import TYPE_CHECKING, Any
 
 import pytest
 import trio
@@ -23,21 +20,16 @@ from tests.support.helpers import new_events
 from trio_extreme import CaughtUp, DropReason, FellBehind, NewEvent, SubscriptionDropped
 from trio_extreme.wire.commands import Command
 
-if TYPE_CHECKING:
-    from trio_extreme import Connection, Subscription
-    from trio_extreme.embedded import Node
-
-
 # --- live
 
 
-async def test_a_live_consumer_takes_its_time(conn: Connection) -> None:
+async def test_a_live_consumer_takes_its_time(conn):
     async with conn.subscribe_live("people") as events:
         await conn.append("people", new_events(2))
         assert await take_slowly(events, 2, 5.001) == [0, 1]
 
 
-async def test_a_live_consumer_that_sleeps_keeps_the_connection(conn: Connection) -> None:
+async def test_a_live_consumer_that_sleeps_keeps_the_connection(conn):
     async with conn.subscribe_live("people") as events:
         await conn.append("people", new_events(1))
         await trio.sleep(60)
@@ -46,7 +38,7 @@ async def test_a_live_consumer_that_sleeps_keeps_the_connection(conn: Connection
     assert conn.statistics().reconnects == 0
 
 
-async def test_what_waits_for_a_live_consumer_is_bounded_in_events(node: Node) -> None:
+async def test_what_waits_for_a_live_consumer_is_bounded_in_events(node):
     async with connected(node, live_buffer_events=10) as conn, conn.subscribe_live("people") as events:
         await write_singly(conn, 12)
         assert await take(events, 10) == list(range(10))
@@ -57,7 +49,7 @@ async def test_what_waits_for_a_live_consumer_is_bounded_in_events(node: Node) -
         await assert_server_pushes_nothing(conn)
 
 
-async def test_what_waits_for_a_live_consumer_is_bounded_in_bytes(node: Node) -> None:
+async def test_what_waits_for_a_live_consumer_is_bounded_in_bytes(node):
     large = [NewEvent("happened", bytes(1000)) for _ in range(12)]
     async with connected(node, live_buffer_bytes=10_000) as conn, conn.subscribe_live("people") as events:
         for event in large:
@@ -69,7 +61,7 @@ async def test_what_waits_for_a_live_consumer_is_bounded_in_bytes(node: Node) ->
         await assert_overflowed(events)
 
 
-async def assert_overflowed(events: Subscription[Any]) -> None:
+async def assert_overflowed(events):
     with pytest.raises(SubscriptionDropped) as info:
         await soon(events)
     assert info.value.reason is DropReason.OVERFLOW
@@ -79,7 +71,7 @@ async def assert_overflowed(events: Subscription[Any]) -> None:
 
 
 @pytest.mark.parametrize("setting", [{"buffer_events": 10}, {"buffer_bytes": 1000}])
-async def test_a_flood_waits_in_the_store(setting: dict[str, int], node: Node) -> None:
+async def test_a_flood_waits_in_the_store(setting, node):
     """A consumer asleep costs its buffer; awake, it gets each event."""
     async with connected(node, **setting) as conn, conn.subscribe("people", page_size=10) as events:
         await take_until_caught_up(events)
@@ -98,7 +90,7 @@ async def test_a_flood_waits_in_the_store(setting: dict[str, int], node: Node) -
         assert await hear(events, 1) == [500]
 
 
-async def test_five_milliseconds_an_event_behind_a_fast_writer(node: Node) -> None:
+async def test_five_milliseconds_an_event_behind_a_fast_writer(node):
     async with (
         connected(node, buffer_events=50) as conn,
         trio.open_nursery() as nursery,
@@ -108,7 +100,7 @@ async def test_five_milliseconds_an_event_behind_a_fast_writer(node: Node) -> No
         assert await take_slowly(events, 500, 0.005) == list(range(500))
 
 
-async def test_a_consumer_that_sleeps_disturbs_nobody(node: Node, nursery: trio.Nursery) -> None:
+async def test_a_consumer_that_sleeps_disturbs_nobody(node, nursery):
     settings = {"buffer_events": 10, "live_buffer_events": 10}
     async with connected(node, **settings) as conn, conn.subscribe("people"), conn.subscribe_live("people"):
         async with conn.subscribe("people") as sleeper, conn.subscribe("people") as events:
@@ -126,7 +118,7 @@ async def test_a_consumer_that_sleeps_disturbs_nobody(node: Node, nursery: trio.
 # --- large events
 
 
-async def test_pages_larger_than_a_frame_may_be(node: Node) -> None:
+async def test_pages_larger_than_a_frame_may_be(node):
     async with connected(node) as writer:
         for _ in range(20):
             await writer.append("people", NewEvent("happened", bytes(20_000)))
@@ -137,7 +129,7 @@ async def test_pages_larger_than_a_frame_may_be(node: Node) -> None:
             assert await take(events, 1) == [20]
 
 
-async def test_a_page_that_kills_the_connection_is_read_all_the_same(conn: Connection, node: Node) -> None:
+async def test_a_page_that_kills_the_connection_is_read_all_the_same(conn, node):
     await conn.append("people", new_events(2000))
     async with conn.subscribe("people", page_size=400) as events:
         assert await take(events, 500) == list(range(500))

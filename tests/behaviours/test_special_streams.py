@@ -1,10 +1,7 @@
 """Subscriptions to streams of links, truncated ones, those with rights, and events that are unlike others."""
 
-from __future__ import annotations
-
 from functools import partial
 from itertools import pairwise
-from typing import TYPE_CHECKING, Any
 
 import pytest
 import trio
@@ -34,15 +31,10 @@ from trio_extreme import (
     NewEvent,
 )
 
-if TYPE_CHECKING:
-    from trio_extreme import Connection, Subscription
-    from trio_extreme.embedded import Node
-
-
 # --- links
 
 
-async def link_people(conn: Connection, count: int) -> None:
+async def link_people(conn, count):
     """Append this many links, after two ordinary events."""
     await conn.append("people", new_events(count))
     await conn.append("links", new_events(2))
@@ -50,7 +42,7 @@ async def link_people(conn: Connection, count: int) -> None:
         await conn.append("links", NewEvent.link(event))
 
 
-async def test_links_are_counted_by_their_own_numbers(conn: Connection) -> None:
+async def test_links_are_counted_by_their_own_numbers(conn):
     await link_people(conn, 3)
     async with conn.subscribe("links", page_size=2) as events:
         read = [await soon(events) for _ in range(5)]
@@ -65,7 +57,7 @@ async def test_links_are_counted_by_their_own_numbers(conn: Connection) -> None:
         assert await take_until_caught_up(events) == [3, 4, 5]
 
 
-async def test_links_whose_targets_are_gone(conn: Connection, node: Node) -> None:
+async def test_links_whose_targets_are_gone(conn, node):
     """Stored, pushed, and after a reconnect."""
     await link_people(conn, 3)
     gone = await conn.read_event("people", 0)
@@ -81,7 +73,7 @@ async def test_links_whose_targets_are_gone(conn: Connection, node: Node) -> Non
         assert await take_until_caught_up(events) == []
 
 
-async def test_a_link_to_a_tombstone(conn: Connection) -> None:
+async def test_a_link_to_a_tombstone(conn):
     await conn.append("people", new_events(1))
     await conn.append("links", new_events(1))
     await conn.delete_stream("people", expected=ANY, hard=True)
@@ -97,7 +89,7 @@ async def test_a_link_to_a_tombstone(conn: Connection) -> None:
                 assert checkpoints[1] == checkpoints[0] + 1
 
 
-async def test_an_event_that_looks_like_a_tombstone(conn: Connection) -> None:
+async def test_an_event_that_looks_like_a_tombstone(conn):
     """Anybody may give this type to an event; the number tells."""
     async with conn.subscribe("people") as events, conn.subscribe_live("people") as live:
         await take_until_caught_up(events)
@@ -110,7 +102,7 @@ async def test_an_event_that_looks_like_a_tombstone(conn: Connection) -> None:
 
 
 @pytest.mark.parametrize("metadata", [{"$maxCount": 3}, {"$tb": 7}])
-async def test_a_truncated_stream(metadata: dict[str, int], conn: Connection) -> None:
+async def test_a_truncated_stream(metadata, conn):
     await conn.append("$$people", NewEvent.json("$metadata", metadata))
     await conn.append("people", new_events(10))
     async with conn.subscribe("people", page_size=2) as events, conn.subscribe("people", after=1) as later:
@@ -119,7 +111,7 @@ async def test_a_truncated_stream(metadata: dict[str, int], conn: Connection) ->
         assert await hear(events, 3) == await hear(later, 3) == [10, 11, 12]
 
 
-async def test_truncated_while_it_is_read(conn: Connection) -> None:
+async def test_truncated_while_it_is_read(conn):
     await conn.append("people", new_events(100))
     async with conn.subscribe("people", page_size=2) as events:
         assert await take(events, 1) == [0]
@@ -129,13 +121,13 @@ async def test_truncated_while_it_is_read(conn: Connection) -> None:
         assert len(numbers) < 10
 
 
-async def test_a_stream_that_keeps_one_event(node: Node) -> None:
+async def test_a_stream_that_keeps_one_event(node):
     """Its consumer is slow. Events that were truncated before it read them are not a gap."""
     async with connected(node, buffer_events=3) as conn, trio.open_nursery() as nursery:
         await conn.append("$$people", NewEvent.json("$metadata", {"$maxCount": 1}))
         async with conn.subscribe("people") as events:
             nursery.start_soon(partial(write_singly, conn, 200, pause=0.001))
-            numbers: list[int] = []
+            numbers = []
             while 199 not in numbers:
                 numbers += await take_slowly(events, 1, 0.01)
             assert numbers == sorted(set(numbers))
@@ -143,7 +135,7 @@ async def test_a_stream_that_keeps_one_event(node: Node) -> None:
             await assert_no_event(events)
 
 
-async def test_truncated_to_nothing(conn: Connection) -> None:
+async def test_truncated_to_nothing(conn):
     await conn.append("people", new_events(3))
     await conn.append("$$people", NewEvent.json("$metadata", {"$tb": 10}))
     async with conn.subscribe("people") as events, conn.subscribe("people", after=1) as later:
@@ -158,7 +150,7 @@ async def test_truncated_to_nothing(conn: Connection) -> None:
 ADMIN = Credentials("admin", "changeit")
 
 
-async def test_rights_that_were_taken_meanwhile(conn: Connection, node: Node) -> None:
+async def test_rights_that_were_taken_meanwhile(conn, node):
     await conn.append("people", new_events(1))
     async with (
         connected(node, username="ops") as anybody,
@@ -181,7 +173,7 @@ async def test_rights_that_were_taken_meanwhile(conn: Connection, node: Node) ->
 
 
 @pytest.mark.parametrize("stored", [False, True])
-async def test_an_event_that_no_frame_can_hold(stored: bool, node: Node) -> None:
+async def test_an_event_that_no_frame_can_hold(stored, node):
     large = NewEvent("happened", bytes(100_000))
     async with connected(node) as writer, connected(node, max_frame_size=65_536) as conn:
         await writer.append("people", new_events(2))
@@ -200,7 +192,7 @@ async def test_an_event_that_no_frame_can_hold(stored: bool, node: Node) -> None
 # --- all of it at once
 
 
-async def test_caught_up_is_never_told_twice_in_a_row(node: Node) -> None:
+async def test_caught_up_is_never_told_twice_in_a_row(node):
     async with connected(node, buffer_events=5) as conn, connected(node) as writer, trio.open_nursery() as nursery:
         nursery.start_soon(partial(write_singly, writer, 300, pause=0.003))
         nursery.start_soon(break_each, 0.11, node)
@@ -212,9 +204,9 @@ async def test_caught_up_is_never_told_twice_in_a_row(node: Node) -> None:
             nursery.cancel_scope.cancel()
 
 
-async def listen(events: Subscription[Any], last: int) -> list[object]:
+async def listen(events, last):
     """Events, by their checkpoints, and notices up to an event of this number; by a consumer that dawdles at times."""
-    heard: list[object] = []
+    heard = []
     notices = events.with_notices()
     number = -1
     while number < last:

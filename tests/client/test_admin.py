@@ -1,10 +1,7 @@
 """`open_admin` and an embedded node: what is done over HTTP is so over TCP, on every server that the node can be."""
 
-from __future__ import annotations
-
 from functools import partial
 from itertools import count
-from typing import TYPE_CHECKING
 
 import pytest
 import trio
@@ -37,24 +34,17 @@ from trio_extreme import (
 )
 from trio_extreme.embedded import VERSIONS, open_cluster, open_node
 
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Awaitable, Callable
-
-    from trio.testing import MockClock
-
-    from trio_extreme.embedded import Node
-
 JANE = UserDetails("jane", "Jane Doe", ("staff",), disabled=False)
 EVERYBODY = ["admin", "jane", "ops"]
 
 
 @pytest.fixture
-async def admin(node: Node) -> AsyncIterator[Admin]:
+async def admin(node):
     async with open_admin(node.settings, connect=node.connect) as opened:
         yield opened
 
 
-async def lets_in(node: Node, login: str, password: str) -> bool:
+async def lets_in(node, login, password):
     settings = node.settings.replace(username=login, password=password)
     try:
         async with open_connection(settings, connect=node.connect):
@@ -63,11 +53,11 @@ async def lets_in(node: Node, login: str, password: str) -> bool:
         return False
 
 
-async def add_jane(admin: Admin) -> None:
+async def add_jane(admin):
     await admin.create_user("jane", "secret", full_name="Jane Doe", groups=["staff"])
 
 
-async def test_users(node: Node, admin: Admin) -> None:
+async def test_users(node, admin):
     assert [user.login for user in await admin.users()] == ["admin", "ops"]
     await add_jane(admin)
     assert await lets_in(node, "jane", "secret")
@@ -91,14 +81,14 @@ async def test_users(node: Node, admin: Admin) -> None:
     assert [user.login for user in await admin.users()] == ["admin", "ops"]
 
 
-async def test_who_is_there_and_who_is_not(admin: Admin) -> None:
+async def test_who_is_there_and_who_is_not(admin):
     await add_jane(admin)
     # As nothing is different afterwards, this can be asked again.
     await add_jane(admin)
     with pytest.raises(UserExists, match="there is a user 'jane' already") as exists:
         await admin.create_user("jane", "another")
     assert exists.value.login == "jane"
-    calls: list[Callable[[str], Awaitable[object]]] = [
+    calls = [
         *(admin.user, admin.enable_user, admin.disable_user, admin.delete_user),
         partial(admin.update_user, full_name="", groups=()),
         lambda login: admin.reset_password(login, "x"),
@@ -110,7 +100,7 @@ async def test_who_is_there_and_who_is_not(admin: Admin) -> None:
 
 
 @pytest.mark.parametrize("version", VERSIONS)
-async def test_a_user_who_may_not_and_one_who_is_not_known(version: str, autojump_clock: MockClock) -> None:
+async def test_a_user_who_may_not_and_one_who_is_not_known(version, autojump_clock):
     """All get 401; which it is has another page to tell."""
     async with open_node(port=None, version=version) as node:
         settings = node.settings.replace(username="ops")
@@ -138,7 +128,7 @@ async def test_a_user_who_may_not_and_one_who_is_not_known(version: str, autojum
                 await admin.delete_user("ops")
 
 
-async def test_a_token(autojump_clock: MockClock) -> None:
+async def test_a_token(autojump_clock):
     async with open_node(port=None, version="20.10", tokens={"a.b.c": "admin"}) as node:
         settings = node.settings.replace(username="", password="", token="a.b.c")
         async with open_admin(settings, connect=node.connect) as admin:
@@ -149,7 +139,7 @@ async def test_a_token(autojump_clock: MockClock) -> None:
 
 
 @pytest.mark.parametrize("version", VERSIONS)
-async def test_names_that_have_to_be_escaped(version: str, autojump_clock: MockClock) -> None:
+async def test_names_that_have_to_be_escaped(version, autojump_clock):
     """Servers decode names in paths twice."""
     names = {"a", "a b", "a%20b", "a%2520b", "a/b", "a\\b", "a#b", "a?b", "a+b", "ž ", "$x", "a%"}
     async with (
@@ -169,16 +159,16 @@ async def test_names_that_have_to_be_escaped(version: str, autojump_clock: MockC
             assert {user.login for user in await admin.users()} == {"admin", "ops", *names}
 
 
-async def test_over_sockets() -> None:
+async def test_over_sockets():
     async with open_node() as node, open_admin(node.settings) as admin:
         await add_jane(admin)
         assert [user.login for user in await admin.users()] == EVERYBODY
 
 
-async def test_the_web_interface_may_have_a_host_of_its_own(node: Node) -> None:
+async def test_the_web_interface_may_have_a_host_of_its_own(node):
     asked = []
 
-    async def connect(host: str, port: int) -> trio.abc.Stream:
+    async def connect(host, port):
         asked.append((host, port))
         return await node.connect(host, node.settings.http_port)
 
@@ -189,17 +179,17 @@ async def test_the_web_interface_may_have_a_host_of_its_own(node: Node) -> None:
     assert asked == [("::1", 2114)]
 
 
-async def test_read_only_changes_nothing(node: Node) -> None:
+async def test_read_only_changes_nothing(node):
     async with open_admin(node.settings.replace(read_only=True), connect=node.connect) as admin:
         with pytest.raises(ReadOnly, match="creating user 'jane'"):
             await add_jane(admin)
         assert [user.login for user in await admin.users()] == ["admin", "ops"]
 
 
-async def test_what_is_open_when_the_block_is_left(node: Node, nursery: trio.Nursery) -> None:
+async def test_what_is_open_when_the_block_is_left(node, nursery):
     ended = []
 
-    async def ask(admin: Admin) -> None:
+    async def ask(admin):
         with pytest.raises(ConnectionClosed) as closed:
             await admin.users()
         ended.append((str(closed.value), trio.current_time()))
@@ -218,14 +208,14 @@ async def test_what_is_open_when_the_block_is_left(node: Node, nursery: trio.Nur
 
 
 @pytest.mark.parametrize("version", VERSIONS)
-async def test_projections(version: str, autojump_clock: MockClock) -> None:
+async def test_projections(version, autojump_clock):
     async with (
         open_node(port=None, version=version, projections=True) as node,
         open_admin(node.settings, connect=node.connect) as admin,
         open_connection(node.settings, connect=node.connect) as conn,
     ):
 
-        async def links() -> int | None:
+        async def links():
             await trio.sleep(1)
             return await conn.last_number("$ce-people")
 
@@ -260,7 +250,7 @@ async def test_projections(version: str, autojump_clock: MockClock) -> None:
                 await admin.disable_projection("$streams", credentials=ops)
 
 
-async def test_a_node_without_projections(admin: Admin) -> None:
+async def test_a_node_without_projections(admin):
     with pytest.raises(ProjectionsNotRunning, match="it was started without --run-projections"):
         await admin.projections()
     with pytest.raises(ProjectionNotFound):
@@ -271,7 +261,7 @@ async def test_a_node_without_projections(admin: Admin) -> None:
 
 
 @pytest.mark.parametrize("version", VERSIONS)
-async def test_groups(version: str, autojump_clock: MockClock) -> None:
+async def test_groups(version, autojump_clock):
     known = VERSIONS[version]
     settings = PersistentSettings(start_from=0, checkpoint_max_count=1, checkpoint_min_count=1, message_timeout=86400)
     async with (
@@ -309,7 +299,7 @@ async def test_groups(version: str, autojump_clock: MockClock) -> None:
 
 
 @pytest.mark.parametrize("version", VERSIONS)
-async def test_a_replay_of_nothing_harms_no_group(version: str, autojump_clock: MockClock) -> None:
+async def test_a_replay_of_nothing_harms_no_group(version, autojump_clock):
     """On 3.9 it would never end, and the group would ignore all later ones."""
     async with (
         open_node(port=None, version=version) as node,
@@ -328,7 +318,7 @@ async def test_a_replay_of_nothing_harms_no_group(version: str, autojump_clock: 
 
 
 @pytest.mark.parametrize("version", VERSIONS)
-async def test_events_that_were_handled_do_not_wait(version: str, autojump_clock: MockClock) -> None:
+async def test_events_that_were_handled_do_not_wait(version, autojump_clock):
     async with (
         open_node(port=None, version=version) as node,
         open_admin(node.settings, connect=node.connect) as admin,
@@ -348,7 +338,7 @@ async def test_events_that_were_handled_do_not_wait(version: str, autojump_clock
 
 
 @pytest.mark.parametrize("version", ["4.1.1", "20.10"])
-async def test_a_replica_asks_its_master(version: str, autojump_clock: MockClock) -> None:
+async def test_a_replica_asks_its_master(version, autojump_clock):
     async with open_cluster(3, port=None, version=version) as cluster:
         (replica, *_), master = cluster.replicas, cluster.master
         assert master is not None
@@ -369,7 +359,7 @@ async def test_a_replica_asks_its_master(version: str, autojump_clock: MockClock
 # --- cancelling
 
 
-ACTIONS: dict[str, Callable[[Admin], Awaitable[object]]] = {
+ACTIONS = {
     "users": lambda admin: admin.users(),
     "user": lambda admin: admin.user("jane"),
     "create_user": lambda admin: admin.create_user("john", "x"),
@@ -391,20 +381,20 @@ ACTIONS: dict[str, Callable[[Admin], Awaitable[object]]] = {
 }
 
 
-def verbs() -> set[str]:
+def verbs():
     return {name for name, member in vars(Admin).items() if callable(member) and not name.startswith("_")}
 
 
 @pytest.mark.parametrize("name", ACTIONS)
 @pytest.mark.parametrize("of_all", [False, True], ids=["own", "all"])
-async def test_cancelled_at_each_step(name: str, of_all: bool, autojump_clock: MockClock) -> None:
+async def test_cancelled_at_each_step(name, of_all, autojump_clock):
     """Nothing stays open, and the next call is answered."""
-    streams: list[trio.abc.Stream] = []
+    streams = []
     async with open_node(port=None, version="20.10", projections=True) as node:
         async with open_connection(node.settings, connect=node.connect) as conn:
             await conn.create_persistent("jobs", "work")
 
-        async def connect(host: str, port: int) -> trio.abc.Stream:
+        async def connect(host, port):
             streams.append(await node.connect(host, port))
             return streams[-1]
 
@@ -427,11 +417,11 @@ async def test_cancelled_at_each_step(name: str, of_all: bool, autojump_clock: M
                 assert step < 1000, "it never ends"
 
 
-def test_every_verb_was_cancelled() -> None:
+def test_every_verb_was_cancelled():
     assert verbs() == set(ACTIONS)
 
 
-async def test_leaving_while_cancelled(node: Node) -> None:
+async def test_leaving_while_cancelled(node):
     with trio.move_on_after(1) as scope:
         async with open_admin(node.settings, connect=node.connect) as admin:
             with node.faults.pause():

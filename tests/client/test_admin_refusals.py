@@ -1,11 +1,8 @@
 """`open_admin` and servers that refuse, break, lie or say nothing: each failure is an error of ours, with no secret."""
 
-from __future__ import annotations
-
 import json
 import logging
 import traceback
-from typing import TYPE_CHECKING, Any
 
 import pytest
 import trio
@@ -40,11 +37,6 @@ from trio_extreme import (
 )
 from trio_extreme.net.http import Response
 
-if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
-
-    from trio_extreme import Admin
-
 pytestmark = pytest.mark.usefixtures("autojump_clock")
 
 SETTINGS = Settings(username="admin", password="hidden-word")
@@ -62,17 +54,15 @@ PROJECTION = {
 }
 
 
-def users(admin: Admin) -> Awaitable[object]:
+def users(admin):
     return admin.users()
 
 
-def create(admin: Admin) -> Awaitable[object]:
+def create(admin):
     return admin.create_user("jane", "new-hidden-word")
 
 
-async def ask(
-    nursery: trio.Nursery, call: Callable[[Admin], Awaitable[Any]], *answers: Response | bytes | None
-) -> tuple[Any, Office]:
+async def ask(nursery, call, *answers):
     office = Office(nursery, *answers)
     async with open_admin(SETTINGS, connect=office.connect) as admin:
         found = await call(admin)
@@ -80,9 +70,7 @@ async def ask(
     return found, office
 
 
-async def failure(
-    nursery: trio.Nursery, call: Callable[[Admin], Awaitable[Any]], *answers: Response | bytes | None
-) -> TrioExtremeError:
+async def failure(nursery, call, *answers):
     office = Office(nursery, *answers)
     async with open_admin(SETTINGS, connect=office.connect) as admin:
         with pytest.raises(TrioExtremeError) as failed:
@@ -96,7 +84,7 @@ async def failure(
 # --- what is asked
 
 
-async def test_what_is_sent(nursery: trio.Nursery) -> None:
+async def test_what_is_sent(nursery):
     _, office = await ask(
         nursery, lambda admin: admin.create_user("a/b ć", "p", full_name="A", groups={"g": 1}), told({}, 201)
     )
@@ -136,16 +124,14 @@ async def test_what_is_sent(nursery: trio.Nursery) -> None:
     ],
     ids=["update", "delete", "enable", "disable", "reset", "change"],
 )
-async def test_how_a_user_is_changed(
-    nursery: trio.Nursery, call: Callable[[Admin], Awaitable[None]], method: str, target: str, body: bytes
-) -> None:
+async def test_how_a_user_is_changed(nursery, call, method, target, body):
     # What a server says besides is nobody's concern.
     _, office = await ask(nursery, call, Response(200, (), b"done \xff"))
     (request,) = office.requests
     assert (request.method, request.target, request.body) == (method, f"/users/x{target}", body)
 
 
-async def test_projections(nursery: trio.Nursery) -> None:
+async def test_projections(nursery):
     details = ProjectionDetails(
         *("$streams", "Faulted (Enabled)", "it broke", "Continuous", "C:12/P:12"), progress=99.5, version=2, processed=7
     )
@@ -162,14 +148,14 @@ async def test_projections(nursery: trio.Nursery) -> None:
         assert (office.requests[0].method, office.requests[0].target) == ("POST", f"/projection/a%2520b/command/{verb}")
 
 
-async def test_the_state_of_a_projection(nursery: trio.Nursery) -> None:
+async def test_the_state_of_a_projection(nursery):
     state, office = await ask(nursery, lambda admin: admin.projection_state("p"), told({"count": 3}))
     assert (state, office.requests[0].target) == ({"count": 3}, "/projection/p/state")
     state, office = await ask(nursery, lambda admin: admin.projection_state("p", partition="a&b"), Response(200))
     assert (state, office.requests[0].target) == (None, "/projection/p/state?partition=a%26b")
 
 
-async def test_projections_that_are_not_there(nursery: trio.Nursery) -> None:
+async def test_projections_that_are_not_there(nursery):
     error = await failure(nursery, lambda admin: admin.projection("p"), Response(404, (), b"Not Found"))
     assert isinstance(error, ProjectionNotFound)
     assert error.name == "p"
@@ -195,7 +181,7 @@ async def test_projections_that_are_not_there(nursery: trio.Nursery) -> None:
         (304, ServerError),
     ],
 )
-async def test_a_status(nursery: trio.Nursery, status: int, kind: type[Exception]) -> None:
+async def test_a_status(nursery, status, kind):
     error = await failure(nursery, users, Response(status, (), b"" if status == 304 else b"because\n\x1b of\xff it"))
     assert type(error) is kind
     assert str(error).startswith(f"listing users: the server answers {status}")
@@ -203,19 +189,19 @@ async def test_a_status(nursery: trio.Nursery, status: int, kind: type[Exception
         assert str(error).endswith(": because of\ufffd it")
 
 
-async def test_a_change_that_timed_out_on_the_server_may_have_happened(nursery: trio.Nursery) -> None:
+async def test_a_change_that_timed_out_on_the_server_may_have_happened(nursery):
     assert type(await failure(nursery, create, told({"error": "TryAgain"}, 408))) is OutcomeUnknown
 
 
 @pytest.mark.parametrize(("second", "kind"), [(401, NotAuthenticated), (200, AccessDenied), (500, AccessDenied)])
 @pytest.mark.parametrize("status", [401, 403])
-async def test_who_may_not(nursery: trio.Nursery, status: int, second: int, kind: type[Exception]) -> None:
+async def test_who_may_not(nursery, status, second, kind):
     error = await failure(nursery, create, Response(status), Response(second))
     assert type(error) is kind
     assert "'admin'" in str(error)
 
 
-async def test_the_second_question_is_of_the_same_person(nursery: trio.Nursery) -> None:
+async def test_the_second_question_is_of_the_same_person(nursery):
     office = Office(nursery, Response(401), Response(200))
     async with open_admin(SETTINGS, connect=office.connect) as admin:
         with pytest.raises(AccessDenied):
@@ -224,7 +210,7 @@ async def test_the_second_question_is_of_the_same_person(nursery: trio.Nursery) 
     assert {request.header("authorization") for request in office.requests} == {"Basic amFuZTp4"}
 
 
-async def test_a_refused_change_is_no_unknown_outcome_where_the_second_question_fails(nursery: trio.Nursery) -> None:
+async def test_a_refused_change_is_no_unknown_outcome_where_the_second_question_fails(nursery):
     assert type(await failure(nursery, create, Response(401), b"")) is ConnectionLost
     assert type(await failure(nursery, create, Response(401), None)) is OperationTimedOut
 
@@ -239,9 +225,7 @@ async def test_a_refused_change_is_no_unknown_outcome_where_the_second_question_
         ("http://h:99999/", None),
     ],
 )
-async def test_a_node_that_sends_us_to_its_master(
-    nursery: trio.Nursery, location: str, endpoint: tuple[str, int] | None
-) -> None:
+async def test_a_node_that_sends_us_to_its_master(nursery, location, endpoint):
     error = await failure(nursery, create, Response(307, (("location", location),)))
     assert isinstance(error, NotMaster)
     assert error.endpoint == endpoint
@@ -262,9 +246,7 @@ async def test_a_node_that_sends_us_to_its_master(
     ],
     ids=["closed", "cut", "no HTTP", "too much", "silence"],
 )
-async def test_a_connection_that_breaks(
-    nursery: trio.Nursery, said: bytes | None, reading: type[Exception], changing: type[Exception]
-) -> None:
+async def test_a_connection_that_breaks(nursery, said, reading, changing):
     for call, kind in ((users, reading), (create, changing)):
         error = await failure(nursery, call, said)
         assert type(error) is kind
@@ -272,15 +254,15 @@ async def test_a_connection_that_breaks(
             assert str(error).startswith(("listing users: ", "creating user 'jane': "))
 
 
-async def test_nobody_listens() -> None:
+async def test_nobody_listens():
     async with open_admin(SETTINGS, connect=refusing(SETTINGS)) as admin:
         with pytest.raises(ConnectFailed, match="could not connect to the web interface at localhost:2113") as failed:
             await create(admin)
         assert isinstance(failed.value.attempts[0], ConnectionLost)
 
 
-async def test_nobody_answers_the_call(nursery: trio.Nursery) -> None:
-    async def connect(host: str, port: int) -> trio.abc.Stream:
+async def test_nobody_answers_the_call(nursery):
+    async def connect(host, port):
         await trio.sleep_forever()
         raise AssertionError
 
@@ -296,7 +278,7 @@ async def test_nobody_answers_the_call(nursery: trio.Nursery) -> None:
 # --- what is no answer
 
 
-def changed(**members: object) -> Response:
+def changed(**members):
     return told({"data": [USER | members]})
 
 
@@ -321,13 +303,13 @@ def changed(**members: object) -> Response:
     ],
     ids=range(15),
 )
-async def test_an_answer_that_is_none(nursery: trio.Nursery, answer: Response) -> None:
+async def test_an_answer_that_is_none(nursery, answer):
     error = await failure(nursery, users, answer)
     assert type(error) is ProtocolError
 
 
 @pytest.mark.parametrize("change", [{"progress": "x"}, {"progress": True}, {"progress": 10**400}, {"version": 1.5}])
-async def test_a_projection_that_is_none(nursery: trio.Nursery, change: dict[str, object]) -> None:
+async def test_a_projection_that_is_none(nursery, change):
     answer = told({"projections": [PROJECTION | change]})
     assert type(await failure(nursery, lambda admin: admin.projections(), answer)) is ProtocolError
     # NaN and Infinity are no JSON, and Python reads them.
@@ -363,11 +345,11 @@ GROUP = SUMMARY | {
 }
 
 
-def one_group(admin: Admin) -> Awaitable[GroupDetails]:
+def one_group(admin):
     return admin.group("jobs", "work")
 
 
-async def test_a_group(nursery: trio.Nursery) -> None:
+async def test_a_group(nursery):
     found, office = await ask(nursery, lambda admin: admin.group("a/b", "w k"), told(GROUP))
     assert office.requests[0].target == "/subscriptions/a%252Fb/w%2520k/info"
     assert found == GroupDetails(
@@ -408,20 +390,18 @@ async def test_a_group(nursery: trio.Nursery) -> None:
         ({"lastCheckpointedEventPosition": "9" * 5000}, None, None),
     ],
 )
-async def test_places_of_groups(
-    nursery: trio.Nursery, members: dict[str, object], checkpoint: int | None, known: int | None
-) -> None:
+async def test_places_of_groups(nursery, members, checkpoint, known):
     ((found,), _) = await ask(nursery, lambda admin: admin.groups(), told([SUMMARY | members]))
     assert (found.checkpoint, found.last_known) == (checkpoint, known)
 
 
-async def test_settings_of_a_group_that_we_would_refuse(nursery: trio.Nursery) -> None:
+async def test_settings_of_a_group_that_we_would_refuse(nursery):
     for change in ({"readBatchSize": 200}, {"namedConsumerStrategy": "Mine"}, {"messageTimeoutMilliseconds": 10**400}):
         found, _ = await ask(nursery, one_group, told(GROUP | {"config": CONFIG | change}))
         assert found.settings is None
 
 
-async def test_a_replay(nursery: trio.Nursery) -> None:
+async def test_a_replay(nursery):
     for version in ("20.10.6.0", "23.10", "unknown", "", "9" * 50):
         answers = told({"esVersion": version}), told({"result": "Success"})
         _, office = await ask(nursery, lambda admin: admin.replay_parked("a/b", "g", stop_at=2), *answers)
@@ -442,13 +422,13 @@ async def test_a_replay(nursery: trio.Nursery) -> None:
     [{"eventStreamId": None}, {"connections": [1]}, {"config": {"bufferSize": "x"}}, {"parkedMessageCount": None}],
     ids=["no name", "connections", "config", "parked"],
 )
-async def test_a_group_that_is_none(nursery: trio.Nursery, change: dict[str, object]) -> None:
+async def test_a_group_that_is_none(nursery, change):
     assert type(await failure(nursery, one_group, told(GROUP | change))) is ProtocolError
     assert type(await failure(nursery, lambda admin: admin.groups(), told({"groups": []}))) is ProtocolError
     assert type(await failure(nursery, lambda admin: admin.groups(), told([1]))) is ProtocolError
 
 
-async def test_what_servers_leave_out(nursery: trio.Nursery) -> None:
+async def test_what_servers_leave_out(nursery):
     found, _ = await ask(nursery, users, told({"data": [{"loginName": "x", "fullName": None}]}))
     assert (found[0].full_name, found[0].groups, found[0].disabled) == ("", (), False)
     (found, _) = await ask(nursery, lambda admin: admin.projections(), told({"projections": [{"name": "p"}]}))
@@ -458,9 +438,7 @@ async def test_what_servers_leave_out(nursery: trio.Nursery) -> None:
 # --- secrets
 
 
-async def test_no_secret_is_shown_where_a_server_repeats_it(
-    nursery: trio.Nursery, caplog: pytest.LogCaptureFixture
-) -> None:
+async def test_no_secret_is_shown_where_a_server_repeats_it(nursery, caplog):
     caplog.set_level(logging.DEBUG)
     said = b"you sent hidden-word, YWRtaW46aGlkZGVuLXdvcmQ= and {'password': 'new-hidden-word'}"
     error = await failure(nursery, create, Response(500, (), said))
@@ -501,6 +479,6 @@ async def test_no_secret_is_shown_where_a_server_repeats_it(
     ],
     ids=range(24),
 )
-async def test_what_cannot_be_meant_is_not_sent(nursery: trio.Nursery, call: Callable[[Admin], Awaitable[Any]]) -> None:
+async def test_what_cannot_be_meant_is_not_sent(nursery, call):
     error = await failure(nursery, call, Response(200))
     assert type(error) is InvalidArgument

@@ -1,9 +1,6 @@
 """What cannot be meant is refused before anything is sent, with an error that names argument, value and limit."""
 
-from __future__ import annotations
-
 from math import nan
-from typing import TYPE_CHECKING, Any
 
 import pytest
 
@@ -14,7 +11,6 @@ from trio_extreme import (
     START,
     STREAM_EXISTS,
     Acl,
-    Connection,
     Credentials,
     DefaultAcl,
     FrameTooLarge,
@@ -31,12 +27,9 @@ from trio_extreme.wire import schema
 from trio_extreme.wire.commands import Command
 from trio_extreme.wire.framing import MAX_FRAME_SIZE
 
-if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
-
 EVENT = NewEvent("tested", b"data")
 
-CALLS: dict[str, tuple[Callable[[Connection], Awaitable[Any]], str]] = {
+CALLS = {
     "append to nothing": (lambda conn: conn.append("", EVENT), r"stream must be a non-empty string, not ''"),
     "append to $all": (lambda conn: conn.append("$all", EVENT), r"stream must not be '\$all': use read_all\(\)"),
     "append to the metadata of nothing": (lambda conn: conn.append("$$", EVENT), r"stream must not be '\$\$': servers"),
@@ -45,13 +38,13 @@ CALLS: dict[str, tuple[Callable[[Connection], Awaitable[Any]], str]] = {
         lambda conn: conn.execute(schema.WriteEvents(event_stream_id="$$", expected_version=ANY)),
         r"stream must not be '\$\$'",
     ),
-    "append to bytes": (lambda conn: conn.append(b"s", EVENT), r"stream must .*not b's'"),  # type: ignore[arg-type]
-    "append text": (lambda conn: conn.append("s", "data"), r"events must be NewEvent objects, not str"),  # type: ignore[arg-type]
-    "append an empty dict": (lambda conn: conn.append("s", {}), r"events must be NewEvent objects, not dict; NewEvent"),  # type: ignore[arg-type]
-    "append None": (lambda conn: conn.append("s", None), r"events must be NewEvent objects, not NoneType"),  # type: ignore[arg-type]
+    "append to bytes": (lambda conn: conn.append(b"s", EVENT), r"stream must .*not b's'"),
+    "append text": (lambda conn: conn.append("s", "data"), r"events must be NewEvent objects, not str"),
+    "append an empty dict": (lambda conn: conn.append("s", {}), r"events must be NewEvent objects, not dict; NewEvent"),
+    "append None": (lambda conn: conn.append("s", None), r"events must be NewEvent objects, not NoneType"),
     "append at -3": (lambda conn: conn.append("s", EVENT, expected=-3), r"expected must .*not -3"),
     "append at True": (lambda conn: conn.append("s", EVENT, expected=True), r"expected must .*not True"),
-    "append at START": (lambda conn: conn.append("s", EVENT, expected=START), r"expected must .*START"),  # type: ignore[arg-type]
+    "append at START": (lambda conn: conn.append("s", EVENT, expected=START), r"expected must .*START"),
     "append at the tombstone": (
         lambda conn: conn.append("s", EVENT, expected=2**63 - 1),
         r"expected must .*not 9223372036854775807",
@@ -73,7 +66,7 @@ CALLS: dict[str, tuple[Callable[[Connection], Awaitable[Any]], str]] = {
     ),
     "set metadata of metadata": (lambda conn: conn.set_metadata("$$s", StreamMetadata()), r"stream must be 's'"),
     "set no metadata": (
-        lambda conn: conn.set_metadata("s", {"$maxCount": 3}),  # type: ignore[arg-type]
+        lambda conn: conn.set_metadata("s", {"$maxCount": 3}),
         r"metadata must be a StreamMetadata, not",
     ),
     "set metadata at -3": (
@@ -87,24 +80,24 @@ CALLS: dict[str, tuple[Callable[[Connection], Awaitable[Any]], str]] = {
     "update metadata of metadata": (lambda conn: conn.update_metadata("$$s", max_count=3), r"stream must be 's'"),
     "update with count 0": (lambda conn: conn.update_metadata("s", max_count=0), r"max_count must be a whole number"),
     "update with a number of seconds": (
-        lambda conn: conn.update_metadata("s", max_age=60),  # type: ignore[arg-type]
+        lambda conn: conn.update_metadata("s", max_age=60),
         r"max_age must be a timedelta",
     ),
     "update with a role": (
-        lambda conn: conn.update_metadata("s", acl="$all"),  # type: ignore[arg-type]
+        lambda conn: conn.update_metadata("s", acl="$all"),
         r"acl must be an Acl, not '\$all'",
     ),
     "update with a key of the server's": (
         lambda conn: conn.update_metadata("s", custom={"$maxCount": 3}),
         r"custom: '\$maxCount' has its own argument, max_count",
     ),
-    "set no default rights": (lambda conn: conn.set_default_acl(Acl()), r"acl must be a DefaultAcl, not"),  # type: ignore[arg-type]
+    "set no default rights": (lambda conn: conn.set_default_acl(Acl()), r"acl must be a DefaultAcl, not"),
     "set default rights at -3": (
         lambda conn: conn.set_default_acl(DefaultAcl(), expected=-3),
         r"expected must .*not -3",
     ),
     "read event -2": (lambda conn: conn.read_event("s", -2), r"number must be an event number .*not -2"),
-    "read event 1.5": (lambda conn: conn.read_event("s", 1.5), r"number must .*not 1.5"),  # type: ignore[arg-type]
+    "read event 1.5": (lambda conn: conn.read_event("s", 1.5), r"number must .*not 1.5"),
     "read an event of nothing": (lambda conn: conn.read_event("", 0), r"stream must .*not ''"),
     "last number of nothing": (lambda conn: conn.last_number(""), r"stream must .*not ''"),
     "create a group of $all": (
@@ -116,13 +109,13 @@ CALLS: dict[str, tuple[Callable[[Connection], Awaitable[Any]], str]] = {
         lambda conn: conn.create_persistent("s", ""),
         r"group must be a non-empty string, not ''",
     ),
-    "create a group named by bytes": (lambda conn: conn.create_persistent("s", b"g"), r"group must .*not b'g'"),  # type: ignore[arg-type]
+    "create a group named by bytes": (lambda conn: conn.create_persistent("s", b"g"), r"group must .*not b'g'"),
     "create a group with half a character": (
         lambda conn: conn.create_persistent("s", "\ud800"),
         r"group: half of a surrogate pair",
     ),
     "create a group as a dict says": (
-        lambda conn: conn.create_persistent("s", "g", {}),  # type: ignore[arg-type]
+        lambda conn: conn.create_persistent("s", "g", {}),
         r"settings must be a PersistentSettings, not {}",
     ),
     "update a group without a name": (
@@ -139,14 +132,14 @@ CALLS: dict[str, tuple[Callable[[Connection], Awaitable[Any]], str]] = {
     ),
     "delete a group without a name": (lambda conn: conn.delete_persistent("s", ""), r"group must .*not ''"),
     "as a pair": (
-        lambda conn: conn.ping(credentials=("admin", "secret")),  # type: ignore[arg-type]
+        lambda conn: conn.ping(credentials=("admin", "secret")),
         r"credentials must be Credentials\('user', 'password'\), not tuple",
     ),
     "execute a name": (
-        lambda conn: conn.execute(schema.ReadEvent(), command="READ_EVENT"),  # type: ignore[arg-type]
+        lambda conn: conn.execute(schema.ReadEvent(), command="READ_EVENT"),
         r"command must be one of trio_extreme\.messages\.Command, not 'READ_EVENT'",
     ),
-    "execute no message": (lambda conn: conn.execute("ping"), r"message must be a request .*not str"),  # type: ignore[arg-type]
+    "execute no message": (lambda conn: conn.execute("ping"), r"message must be a request .*not str"),
     "execute a reply": (lambda conn: conn.execute(schema.WriteEventsCompleted()), r"WRITE_EVENTS_COMPLETED is not for"),
     "execute what is the session's": (
         lambda conn: conn.execute(schema.IdentifyClient()),
@@ -168,7 +161,7 @@ CALLS: dict[str, tuple[Callable[[Connection], Awaitable[Any]], str]] = {
 
 
 @pytest.mark.parametrize("name", CALLS)
-async def test_calls(conn: Connection, name: str) -> None:
+async def test_calls(conn, name):
     call, message = CALLS[name]
     before = conn.statistics().frames_sent
     with pytest.raises(InvalidArgument, match=message):
@@ -177,7 +170,7 @@ async def test_calls(conn: Connection, name: str) -> None:
     assert conn.statistics().frames_sent == before + 1
 
 
-VERBS: dict[str, tuple[Callable[[Connection], Any], str]] = {
+VERBS = {
     "a transaction on the metadata of nothing": (
         lambda conn: conn.transaction("$$", expected=ANY),
         r"stream must not be '\$\$'",
@@ -197,8 +190,8 @@ VERBS: dict[str, tuple[Callable[[Connection], Any], str]] = {
     "what is no filter": (
         lambda conn: conn.read_all(filter="s-"),
         r"filter must be a Filter such as Filter\.by_stream.*not 's-'",
-    ),  # type: ignore[arg-type]
-    "to follow what is no filter": (lambda conn: conn.subscribe_all(filter=["s-"]), r"filter must .*not \['s-'\]"),  # type: ignore[arg-type]
+    ),
+    "to follow what is no filter": (lambda conn: conn.subscribe_all(filter=["s-"]), r"filter must .*not \['s-'\]"),
     "a filter of nothing": (lambda conn: conn.read_all(filter=Filter.by_type()), "filter: give either"),
     "live from nothing": (lambda conn: conn.subscribe_live(""), r"stream must .*not ''"),
     "a transaction on nothing": (lambda conn: conn.transaction("", expected=ANY), r"stream must .*not ''"),
@@ -236,7 +229,7 @@ VERBS: dict[str, tuple[Callable[[Connection], Any], str]] = {
 
 
 @pytest.mark.parametrize("name", VERBS)
-async def test_reads_subscriptions_and_transactions(conn: Connection, name: str) -> None:
+async def test_reads_subscriptions_and_transactions(conn, name):
     """These are refused by the call itself, not by the first step of the iteration."""
     call, message = VERBS[name]
     before = conn.statistics().frames_sent
@@ -245,29 +238,29 @@ async def test_reads_subscriptions_and_transactions(conn: Connection, name: str)
     assert conn.statistics().frames_sent == before
 
 
-EVENTS: dict[str, tuple[Callable[[], object], str]] = {
+EVENTS = {
     "no type": (lambda: NewEvent(""), r"type must be"),
-    "data that is text": (lambda: NewEvent("t", "text"), r"data must be bytes, not str"),  # type: ignore[arg-type]
-    "metadata that is a dict": (lambda: NewEvent("t", b"", {}), r"metadata must be bytes, not dict"),  # type: ignore[arg-type]
-    "an id that is text": (lambda: NewEvent("t", id="7"), r"id must be a uuid.UUID"),  # type: ignore[arg-type]
+    "data that is text": (lambda: NewEvent("t", "text"), r"data must be bytes, not str"),
+    "metadata that is a dict": (lambda: NewEvent("t", b"", {}), r"metadata must be bytes, not dict"),
+    "an id that is text": (lambda: NewEvent("t", id="7"), r"id must be a uuid.UUID"),
     "NaN": (lambda: NewEvent.json("t", {"x": nan}), r"data cannot be written as JSON"),
     "NaN in metadata": (lambda: NewEvent.json("t", {}, nan), r"metadata cannot be written as JSON"),
     "what JSON cannot say": (lambda: NewEvent.json("t", {"x": object()}), r"data cannot be written as JSON"),
     "too large": (lambda: NewEvent("t", bytes(MAX_EVENT_SIZE)), f"limit is {MAX_EVENT_SIZE:,}"),
-    "a name that is bytes": (lambda: Credentials(b"n", "p"), r"username must be a string, not bytes"),  # type: ignore[arg-type]
+    "a name that is bytes": (lambda: Credentials(b"n", "p"), r"username must be a string, not bytes"),
     "300 bytes of name": (lambda: Settings(username="n" * 300, password="p"), r"username: 300 bytes.* limit is 255"),
     "300 bytes of name in a call": (lambda: Credentials("n" * 300, "p"), r"username: 300 bytes.* limit is 255"),
 }
 
 
 @pytest.mark.parametrize("name", EVENTS)
-def test_events_and_credentials(name: str) -> None:
+def test_events_and_credentials(name):
     make, message = EVENTS[name]
     with pytest.raises(InvalidArgument, match=message):
         make()
 
 
-async def test_an_append_of_70_megabytes(conn: Connection) -> None:
+async def test_an_append_of_70_megabytes(conn):
     events = [NewEvent("large", bytes(14_000_000)) for _ in range(5)]
     before = conn.statistics().bytes_sent
     with pytest.raises(FrameTooLarge, match=f"limit of a frame is {MAX_FRAME_SIZE:,}") as caught:
@@ -278,7 +271,7 @@ async def test_an_append_of_70_megabytes(conn: Connection) -> None:
     assert conn.statistics().bytes_sent - before < 100
 
 
-async def test_the_largest_frame_there_is(conn: Connection) -> None:
+async def test_the_largest_frame_there_is(conn):
     """A length of exactly 64 MiB goes through; one byte more is refused before anything is sent."""
     sizes = [bytes(MAX_FRAME_SIZE // 5 - 100)] * 5
     # Everything but the data stays as it is: the lengths before it keep their number of bytes.
@@ -295,7 +288,7 @@ async def test_the_largest_frame_there_is(conn: Connection) -> None:
     assert conn.statistics().bytes_sent == before
 
 
-def _frame_length(stream: str, data: list[bytes]) -> int:
+def _frame_length(stream, data):
     """The length that the frame of such an append by admin/changeit has."""
     events = [
         schema.NewEvent(
@@ -312,7 +305,7 @@ def _frame_length(stream: str, data: list[bytes]) -> int:
     return 18 + len(b"\x05admin\x08changeit") + message.ByteSize()
 
 
-async def test_the_largest_event_there_is(conn: Connection) -> None:
+async def test_the_largest_event_there_is(conn):
     """Data, metadata and twice the type: docs/protocol.md, 3.1. One byte more is no event (see above)."""
     largest = NewEvent("t", bytes(MAX_EVENT_SIZE - 2))
     await conn.append("s", largest)

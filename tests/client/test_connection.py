@@ -1,17 +1,14 @@
 """Every verb: what it sends for what it was given, and what it returns. What it refuses is refused before."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import nullcontext
-from typing import TYPE_CHECKING, Any
 
 import pytest
 import trio
 
 from tests.support.answers import Written, event_read, log_page, page, written
 from tests.support.helpers import new_events
-from tests.support.peer import ADMIN, ANONYMOUS, Call, Network, Peer, Request, open_to
+from tests.support.peer import ADMIN, ANONYMOUS, Call, Network, Peer, open_to
 from tests.support.serving import OPS, Server
 from trio_extreme import (
     ANY,
@@ -37,29 +34,24 @@ from trio_extreme.embedded import open_node
 from trio_extreme.wire import schema
 from trio_extreme.wire.commands import Command
 
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator
-
-    from trio_extreme import Connection, Settings
-
 pytestmark = pytest.mark.usefixtures("autojump_clock")
 
 
-async def collect(events: AsyncIterator[Any]) -> list[Any]:
+async def collect(events):
     return [event async for event in events]
 
 
-async def test_it_shows_where_it_goes_and_no_password() -> None:
+async def test_it_shows_where_it_goes_and_no_password():
     async with open_to(Peer(), ADMIN.replace(host="db.example", port=1234)) as conn:
         assert repr(conn) == "<Connection to db.example:1234>"
 
 
-async def test_over_tcp(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_over_tcp(monkeypatch):
     """Without the seam of the tests it goes over TCP."""
-    asked: list[tuple[str, int]] = []
+    asked = []
     peer = Peer()
 
-    async def connect(host: str, port: int) -> trio.abc.Stream:
+    async def connect(host, port):
         asked.append((host, port))
         return await peer.connect(host, port)
 
@@ -102,7 +94,7 @@ def test_under_asyncio(open_it):
         asyncio.run(main())
 
 
-async def test_it_cannot_be_opened() -> None:
+async def test_it_cannot_be_opened():
     refused = Network(ConnectionRefusedError(111, "Connection refused"))
     with pytest.raises(ConnectFailed) as info:
         async with open_connection(ANONYMOUS.replace(first_attempts=2), connect=refused.connect):
@@ -111,7 +103,7 @@ async def test_it_cannot_be_opened() -> None:
 
 
 @pytest.mark.parametrize(("error", "share"), [(None, 1), (KeyError(), 1 / 3)])
-async def test_left_by_an_error_it_is_in_a_hurry(error: Exception | None, share: float) -> None:
+async def test_left_by_an_error_it_is_in_a_hurry(error, share):
     """The peer is dead, so the block is left when its time is over."""
     peer = Peer()
     with nullcontext() if error is None else pytest.raises(KeyError):
@@ -125,10 +117,10 @@ async def test_left_by_an_error_it_is_in_a_hurry(error: Exception | None, share:
 # --- anything
 
 
-async def test_ping_takes_its_time(nursery: trio.Nursery) -> None:
+async def test_ping_takes_its_time(nursery):
     peer = Peer()
 
-    async def late(request: Request) -> None:
+    async def late(request):
         await trio.sleep(0.3)
         peer.send(Command.PONG, request.correlation)
 
@@ -138,13 +130,13 @@ async def test_ping_takes_its_time(nursery: trio.Nursery) -> None:
         assert peer.log[-1].credentials == OPS
 
 
-async def test_any_message() -> None:
+async def test_any_message():
     answer = schema.ReadEventCompleted(result=schema.ReadEventCompleted.ReadEventResult.NotFound)
     peer = Server(Command.READ_EVENT, answer)
     async with open_to(peer, ADMIN) as conn:
         request = messages.ReadEvent(event_stream_id="s", event_number=7)
         # Whatever its result says.
-        reply: Any = await conn.execute(request, credentials=OPS)
+        reply = await conn.execute(request, credentials=OPS)
         assert reply.result == answer.result
         assert peer.last.event_number == 7
         assert peer.log[-1].credentials == OPS
@@ -152,7 +144,7 @@ async def test_any_message() -> None:
             await conn.execute(messages.ReadStreamEvents(event_stream_id="s"))
 
 
-async def test_a_message_that_may_have_changed_something() -> None:
+async def test_a_message_that_may_have_changed_something():
     peer = Peer()
     async with open_to(peer) as conn:
         with pytest.raises(OutcomeUnknown):
@@ -161,14 +153,14 @@ async def test_a_message_that_may_have_changed_something() -> None:
 
 
 @pytest.mark.parametrize("version", ["3.9.4", "4.1.1", "5.0"])
-async def test_a_message_of_later_servers(conn: Connection) -> None:
+async def test_a_message_of_later_servers(conn):
     message = messages.FilteredReadAllEvents(filter=messages.Filter(data=["a"]))
     with pytest.raises(Unsupported, match="filtered reads and subscriptions") as caught:
         await conn.execute(message, command=Command.FILTERED_READ_ALL_EVENTS_FORWARD)
     assert caught.value.since == "20.6.0"
 
 
-async def test_statistics_count() -> None:
+async def test_statistics_count():
     peer = Peer()
     async with open_to(peer) as conn:
         before = conn.statistics()
@@ -178,7 +170,7 @@ async def test_statistics_count() -> None:
         assert (now.bytes_sent - before.bytes_sent, now.bytes_received - before.bytes_received) == (23, 22)
 
 
-async def test_changes_of_the_connection() -> None:
+async def test_changes_of_the_connection():
     """From the present state on."""
     async with open_to(Peer(), ANONYMOUS.replace(host="db.example", port=1234)) as conn:
         changes = conn.changes()
@@ -191,7 +183,7 @@ async def test_changes_of_the_connection() -> None:
 # --- writing
 
 
-async def test_append_one() -> None:
+async def test_append_one():
     peer = Server(Command.WRITE_EVENTS, written(5, 5))
     event = NewEvent.json("PersonCreated", {"name": "Pera Perić"}, {"by": "me"})
     async with open_to(peer) as conn:
@@ -208,7 +200,7 @@ async def test_append_one() -> None:
 
 
 @pytest.mark.parametrize("events", [new_events(3), tuple(new_events(3)), iter(new_events(3))])
-async def test_append_several(events: Any) -> None:
+async def test_append_several(events):
     peer = Server(Command.WRITE_EVENTS, written(5, 7))
     async with open_to(peer) as conn:
         result = await conn.append("s", events, expected=4, require_master=False, credentials=OPS)
@@ -218,8 +210,8 @@ async def test_append_several(events: Any) -> None:
     assert peer.log[-1].credentials == OPS
 
 
-async def test_an_error_while_events_are_made_is_the_callers() -> None:
-    def make() -> Any:
+async def test_an_error_while_events_are_made_is_the_callers():
+    def make():
         yield NewEvent("t")
         raise TypeError("mine")  # noqa: EM101
 
@@ -229,7 +221,7 @@ async def test_an_error_while_events_are_made_is_the_callers() -> None:
 
 
 @pytest.mark.parametrize("hard", [False, True])
-async def test_delete(hard: bool) -> None:
+async def test_delete(hard):
     answer = schema.DeleteStreamCompleted(result=Written.Success, commit_position=3, prepare_position=3)
     peer = Server(Command.DELETE_STREAM, answer)
     async with open_to(peer) as conn:
@@ -240,7 +232,7 @@ async def test_delete(hard: bool) -> None:
     assert peer.log[-1].credentials == OPS
 
 
-async def test_scavenge() -> None:
+async def test_scavenge():
     done = schema.ScavengeDatabaseCompleted(result=0, total_time_ms=1500, total_space_saved=77)
     server = Server(Command.SCAVENGE_DATABASE, done)
     async with open_to(server) as conn:
@@ -249,7 +241,7 @@ async def test_scavenge() -> None:
     assert server.log[-1].credentials == OPS
 
 
-async def test_a_scavenge_that_takes_longer_than_a_call_may(nursery: trio.Nursery) -> None:
+async def test_a_scavenge_that_takes_longer_than_a_call_may(nursery):
     """It has no attempt timeout, and the server goes on after the call has given up."""
     peer = Peer()
     settings = ANONYMOUS.replace(attempt_timeout=1, operation_timeout=20)
@@ -261,7 +253,7 @@ async def test_a_scavenge_that_takes_longer_than_a_call_may(nursery: trio.Nurser
 
 
 @pytest.mark.parametrize("version", ["22.10", "23.10"])
-async def test_a_scavenge_without_the_right_to_it(version: str) -> None:
+async def test_a_scavenge_without_the_right_to_it(version):
     """The server is silent. It would have answered at once if it had begun, so waiting longer is in vain."""
     async with (
         open_node(port=None, version=version) as node,
@@ -276,7 +268,7 @@ async def test_a_scavenge_without_the_right_to_it(version: str) -> None:
 
 
 @pytest.mark.parametrize(("number", "wanted"), [(3, 3), (START, 0), (END, -1)])
-async def test_read_one(number: Any, wanted: int) -> None:
+async def test_read_one(number, wanted):
     peer = Server(Command.READ_EVENT, event_read(3, b"hello"))
     async with open_to(peer) as conn:
         event = await conn.read_event("s", number, resolve_links=False, require_master=True, credentials=OPS)
@@ -299,7 +291,7 @@ async def test_read_one(number: Any, wanted: int) -> None:
         ({"backwards": True, "start": 0}, Command.READ_STREAM_EVENTS_BACKWARD, 0),
     ],
 )
-async def test_where_reading_a_stream_begins(options: Any, command: int, start: int) -> None:
+async def test_where_reading_a_stream_begins(options, command, start):
     peer = Server(command, page([7], -1, end=True))
     async with open_to(peer) as conn:
         assert len(await collect(conn.read_stream("s", **options))) == 1
@@ -307,7 +299,7 @@ async def test_where_reading_a_stream_begins(options: Any, command: int, start: 
     assert (peer.last.resolve_link_tos, peer.last.require_master) == (True, False)
 
 
-async def test_options_of_reading_a_stream() -> None:
+async def test_options_of_reading_a_stream():
     peer = Server(Command.READ_STREAM_EVENTS_FORWARD, page([7], -1, end=True))
     async with open_to(peer) as conn:
         reader = conn.read_stream("s", resolve_links=False, require_master=True, page_size=3, credentials=OPS)
@@ -316,7 +308,7 @@ async def test_options_of_reading_a_stream() -> None:
     assert peer.log[-1].credentials == OPS
 
 
-async def test_the_page_size_of_the_settings() -> None:
+async def test_the_page_size_of_the_settings():
     peer = Server(Command.READ_STREAM_EVENTS_FORWARD, page([7], -1, end=True))
     async with open_to(peer, ANONYMOUS.replace(page_size=5)) as conn:
         await collect(conn.read_stream("s"))
@@ -334,7 +326,7 @@ async def test_the_page_size_of_the_settings() -> None:
         ({"backwards": True, "start": START}, Command.READ_ALL_EVENTS_BACKWARD, 0),
     ],
 )
-async def test_where_reading_the_log_begins(options: Any, command: int, start: int) -> None:
+async def test_where_reading_the_log_begins(options, command, start):
     peer = Server(command, log_page([], max(start, 0), max(start, 0)))
     async with open_to(peer) as conn:
         assert await collect(conn.read_all(**options)) == []
@@ -343,7 +335,7 @@ async def test_where_reading_the_log_begins(options: Any, command: int, start: i
     assert (peer.last.resolve_link_tos, peer.last.require_master) == (False, False)
 
 
-async def test_options_of_reading_the_log() -> None:
+async def test_options_of_reading_the_log():
     peer = Server(Command.READ_ALL_EVENTS_FORWARD, log_page([], 0, 0))
     async with open_to(peer) as conn:
         await collect(conn.read_all(resolve_links=True, require_master=True, page_size=3, credentials=OPS))
@@ -351,7 +343,7 @@ async def test_options_of_reading_the_log() -> None:
     assert peer.log[-1].credentials == OPS
 
 
-async def test_the_last_number() -> None:
+async def test_the_last_number():
     peer = Server(Command.READ_STREAM_EVENTS_BACKWARD, page([7], 6, last=7))
     async with open_to(peer) as conn:
         assert await conn.last_number("s", require_master=True, credentials=OPS) == 7
@@ -360,7 +352,7 @@ async def test_the_last_number() -> None:
     assert peer.log[-1].credentials == OPS
 
 
-async def test_the_end_of_the_log() -> None:
+async def test_the_end_of_the_log():
     peer = Server(Command.READ_ALL_EVENTS_FORWARD, log_page([], 500, 500))
     async with open_to(peer) as conn:
         head = await conn.head(require_master=True, credentials=OPS)
@@ -371,7 +363,7 @@ async def test_the_end_of_the_log() -> None:
 
 
 @pytest.mark.parametrize("settings", [ANONYMOUS, ADMIN])
-async def test_every_verb_is_a_checkpoint(settings: Settings) -> None:
+async def test_every_verb_is_a_checkpoint(settings):
     """Also where the answer was there before anybody waited for it."""
     peer = Server(Command.READ_STREAM_EVENTS_BACKWARD, page([7], 6))
     async with open_to(peer, settings) as conn:

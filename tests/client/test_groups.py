@@ -1,9 +1,5 @@
 """Creating, updating and deleting groups through a connection: what is sent, what comes of it, and what of a loss."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Any
-
 import pytest
 import trio
 
@@ -23,11 +19,6 @@ from trio_extreme import (
 from trio_extreme.wire import schema
 from trio_extreme.wire.commands import Command
 
-if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
-
-    from trio_extreme import Connection
-
 pytestmark = pytest.mark.usefixtures("autojump_clock")
 
 CREATED = CREATE_GROUP + 1
@@ -37,7 +28,7 @@ Changed = schema.UpdatePersistentSubscriptionCompleted.UpdatePersistentSubscript
 EXISTS = group_created(GroupResult.AlreadyExists, "Group 'g' already exists.")
 
 
-def changed(result: int, reason: str = "") -> tuple[int, Any]:
+def changed(result, reason=""):
     return UPDATED, schema.UpdatePersistentSubscriptionCompleted(result=result, reason=reason)
 
 
@@ -45,7 +36,7 @@ SETTINGS = PersistentSettings(max_retry_count=2)
 OPS = Credentials("ops", "secret")
 
 
-async def test_what_is_sent() -> None:
+async def test_what_is_sent():
     peer = Peer()
     answer_all(peer, CREATE_GROUP, group_created(GroupResult.Success))
     answer_all(peer, UPDATE_GROUP, (UPDATED, b""))
@@ -56,13 +47,13 @@ async def test_what_is_sent() -> None:
         await conn.delete_persistent("s", "g", credentials=OPS)
         await conn.create_persistent("s", "g")
     create, update, delete, plain = [request for request in peer.log if request.command >= CREATE_GROUP][1:]
-    messages: list[Any] = [create.message, update.message, delete.message, plain.message]
+    messages = [create.message, update.message, delete.message, plain.message]
     assert [(message.event_stream_id, message.subscription_group_name) for message in messages] == [("s", "g")] * 4
     assert [messages[index].max_retry_count for index in (0, 1, 3)] == [2, 2, 10]
     assert [request.credentials for request in (create, update, delete, plain)] == [OPS, OPS, OPS, None]
 
 
-async def test_a_group_that_exists() -> None:
+async def test_a_group_that_exists():
     """With the server's own words."""
     peer = Peer()
     answer_all(peer, CREATE_GROUP, EXISTS)
@@ -71,7 +62,7 @@ async def test_a_group_that_exists() -> None:
             await conn.create_persistent("s", "g")
 
 
-async def test_a_group_that_does_not_exist() -> None:
+async def test_a_group_that_does_not_exist():
     peer = Peer()
     answer_all(peer, UPDATE_GROUP, changed(Changed.DoesNotExist, "Group 'g' does not exist."))
     missing = schema.DeletePersistentSubscriptionCompleted(result=1, reason="Group 'g' does not exist.")
@@ -82,7 +73,7 @@ async def test_a_group_that_does_not_exist() -> None:
                 await verb()
 
 
-async def test_a_place_that_32_bits_cannot_say() -> None:
+async def test_a_place_that_32_bits_cannot_say():
     peer = Peer()
     async with open_to(peer, ANONYMOUS.replace(protocol_version=3)) as conn:
         for verb in (conn.create_persistent, conn.update_persistent, conn.ensure_persistent):
@@ -94,7 +85,7 @@ async def test_a_place_that_32_bits_cannot_say() -> None:
 # --- a group that is to be there
 
 
-async def test_a_group_that_was_not_there() -> None:
+async def test_a_group_that_was_not_there():
     peer = Peer()
     answer_all(peer, CREATE_GROUP, group_created(GroupResult.Success))
     async with open_to(peer) as conn:
@@ -104,7 +95,7 @@ async def test_a_group_that_was_not_there() -> None:
     assert {request.credentials for request in peer.log if request.command == CREATE_GROUP} == {OPS}
 
 
-async def test_a_group_that_was_there() -> None:
+async def test_a_group_that_was_there():
     peer = Peer()
     answer_all(peer, CREATE_GROUP, EXISTS)
     answer_all(peer, UPDATE_GROUP, changed(Changed.Success))
@@ -113,11 +104,11 @@ async def test_a_group_that_was_there() -> None:
         assert peer.commands() == [CREATE_GROUP]
         assert await conn.ensure_persistent("s", "g", SETTINGS, update=True, credentials=OPS) is False
     assert peer.commands() == [CREATE_GROUP, CREATE_GROUP, UPDATE_GROUP]
-    update: Any = peer.log[-1]
+    update = peer.log[-1]
     assert (update.message.max_retry_count, update.credentials) == (2, OPS)
 
 
-async def test_a_group_that_goes_while_it_is_updated(nursery: trio.Nursery) -> None:
+async def test_a_group_that_goes_while_it_is_updated(nursery):
     peer = Peer()
     async with open_to(peer) as conn:
         ensuring = Call(nursery, conn.ensure_persistent, "s", "g", update=True)
@@ -138,7 +129,7 @@ async def test_a_group_that_goes_while_it_is_updated(nursery: trio.Nursery) -> N
         (group_created(GroupResult.Fail, "Bad stream name."), BadRequest),
     ],
 )
-async def test_a_group_that_cannot_be(answer: tuple[int, Any], error: type[Exception]) -> None:
+async def test_a_group_that_cannot_be(answer, error):
     peer = Peer()
     answer_all(peer, CREATE_GROUP, answer)
     async with open_to(peer) as conn:
@@ -147,7 +138,7 @@ async def test_a_group_that_cannot_be(answer: tuple[int, Any], error: type[Excep
     assert peer.commands() == [CREATE_GROUP]
 
 
-async def test_all_of_it_has_the_deadline_of_one_call(nursery: trio.Nursery) -> None:
+async def test_all_of_it_has_the_deadline_of_one_call(nursery):
     """And nobody can tell whether it was updated."""
     peer = Peer()
     async with open_to(peer, ANONYMOUS.replace(operation_timeout=10, attempt_timeout=20)) as conn:
@@ -163,7 +154,7 @@ async def test_all_of_it_has_the_deadline_of_one_call(nursery: trio.Nursery) -> 
 # --- lost
 
 
-async def test_an_update_is_sent_again_by_who_wants_the_group_so_in_the_end(nursery: trio.Nursery) -> None:
+async def test_an_update_is_sent_again_by_who_wants_the_group_so_in_the_end(nursery):
     peer, second = Peer(), Peer()
     answer_all(peer, CREATE_GROUP, EXISTS)
     answer_all(second, UPDATE_GROUP, changed(Changed.Success))
@@ -184,9 +175,7 @@ async def test_an_update_is_sent_again_by_who_wants_the_group_so_in_the_end(nurs
         (group_created(GroupResult.Fail, "Bad stream name."), BadRequest),
     ],
 )
-async def test_a_refusal_of_the_second_attempt(
-    answer: tuple[int, Any], error: type[Exception], nursery: trio.Nursery
-) -> None:
+async def test_a_refusal_of_the_second_attempt(answer, error, nursery):
     peer, second = Peer(), Peer()
     answer_all(second, CREATE_GROUP, answer)
     async with open_over(peer, second) as conn:
@@ -196,7 +185,7 @@ async def test_a_refusal_of_the_second_attempt(
         assert type(await ensuring.error()) is error
 
 
-async def test_a_refusal_of_what_was_sent_once_is_what_it_says(nursery: trio.Nursery) -> None:
+async def test_a_refusal_of_what_was_sent_once_is_what_it_says(nursery):
     """Not handled is as good as not sent: what is refused after it was never carried out."""
     peer = Peer()
     async with open_over(peer) as conn:
@@ -208,7 +197,7 @@ async def test_a_refusal_of_what_was_sent_once_is_what_it_says(nursery: trio.Nur
         assert isinstance(await creating.error(), GroupExists)
 
 
-VERBS: dict[str, Callable[[Connection], Awaitable[object]]] = {
+VERBS = {
     "create": lambda conn: conn.create_persistent("s", "g"),
     "update": lambda conn: conn.update_persistent("s", "g", SETTINGS),
     "delete": lambda conn: conn.delete_persistent("s", "g"),
@@ -216,7 +205,7 @@ VERBS: dict[str, Callable[[Connection], Awaitable[object]]] = {
 
 
 @pytest.mark.parametrize("verb", VERBS)
-async def test_cancelled_before_it_was_sent(verb: str) -> None:
+async def test_cancelled_before_it_was_sent(verb):
     peer = Peer()
     async with open_to(peer) as conn:
         for _ in range(10):

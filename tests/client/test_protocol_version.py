@@ -1,9 +1,5 @@
 """`protocol_version=3`: never identified, and numbers of 32 bits, as clients of old had them."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Any
-
 import pytest
 import trio
 
@@ -14,7 +10,6 @@ from tests.support.kinds import EVENTS
 from tests.support.peer import ANONYMOUS, Peer, open_to
 from trio_extreme import (
     CaughtUp,
-    Connection,
     DefaultAcl,
     InvalidArgument,
     ProtocolError,
@@ -26,11 +21,6 @@ from trio_extreme.embedded import VERSIONS
 from trio_extreme.wire import schema
 from trio_extreme.wire.commands import Command
 
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Callable
-
-    from trio_extreme.embedded import Node
-
 pytestmark = pytest.mark.usefixtures("autojump_clock")
 
 NARROW = ANONYMOUS.replace(protocol_version=3)
@@ -41,14 +31,14 @@ LAST_NUMBER = 2**63 - 1
 # --- what is sent
 
 
-async def test_it_never_identifies_itself() -> None:
+async def test_it_never_identifies_itself():
     peer = Peer()
     async with open_to(peer, NARROW) as conn:
         await conn.ping()
     assert [request.command for request in peer.log] == [Command.PING, Command.PING]
 
 
-BEYOND: dict[str, Callable[[Connection, int], Any]] = {
+BEYOND = {
     "expected of append": lambda conn, number: conn.append("s", EVENTS, expected=number),
     "expected of delete": lambda conn, number: conn.delete_stream("s", expected=number),
     "expected of transaction": lambda conn, number: conn.transaction("s", expected=number),
@@ -63,7 +53,7 @@ BEYOND: dict[str, Callable[[Connection, int], Any]] = {
 
 @pytest.mark.parametrize("name", BEYOND)
 @pytest.mark.parametrize("number", [TOMBSTONE, 2**31, 2**62])
-async def test_numbers_that_cannot_be_said_are_refused(name: str, number: int) -> None:
+async def test_numbers_that_cannot_be_said_are_refused(name, number):
     peer = Peer()
     async with open_to(peer, NARROW) as conn:
         argument = name.partition(" ")[0]
@@ -74,13 +64,13 @@ async def test_numbers_that_cannot_be_said_are_refused(name: str, number: int) -
     assert peer.commands() == []
 
 
-async def ask(verb: Callable[[Connection, int], Any], conn: Connection, number: int) -> None:
+async def ask(verb, conn, number):
     asked = verb(conn, number)
     assert hasattr(asked, "__await__"), "it was not refused"
     await asked
 
 
-async def test_the_largest_number_that_can_be_said() -> None:
+async def test_the_largest_number_that_can_be_said():
     async with open_to(Peer(), NARROW) as conn:
         conn.read_stream("s", start=TOMBSTONE - 1)
         conn.subscribe("s", after=TOMBSTONE - 1)
@@ -89,12 +79,12 @@ async def test_the_largest_number_that_can_be_said() -> None:
 # --- what comes
 
 
-def pushed(number: int) -> schema.StreamEventAppeared:
+def pushed(number):
     record = schema.EventRecord(event_stream_id="s", event_number=number, event_id=bytes(range(16)), event_type="t")
     return schema.StreamEventAppeared(event=schema.ResolvedEvent(event=record, commit_position=1, prepare_position=1))
 
 
-async def test_a_stream_that_grows_beyond_32_bits_ends_with_an_error(nursery: trio.Nursery) -> None:
+async def test_a_stream_that_grows_beyond_32_bits_ends_with_an_error(nursery):
     """Servers send the lower half: taken as it is it would be an old number, and the event be left out."""
     peer = Peer()
     peer.handlers[Command.READ_STREAM_EVENTS_FORWARD] = lambda request: peer.send(
@@ -111,7 +101,7 @@ async def test_a_stream_that_grows_beyond_32_bits_ends_with_an_error(nursery: tr
             await anext(items)
 
 
-async def push(peer: Peer) -> None:
+async def push(peer):
     request = await peer.receive(Command.SUBSCRIBE_TO_STREAM)
     peer.send(Command.SUBSCRIPTION_CONFIRMATION, request.correlation, confirmed(TOMBSTONE - 2))
     await trio.sleep(1)
@@ -120,7 +110,7 @@ async def push(peer: Peer) -> None:
     peer.send(Command.STREAM_EVENT_APPEARED, request.correlation, pushed(-(2**31)))
 
 
-async def test_a_stream_that_is_beyond_32_bits_is_not_followed() -> None:
+async def test_a_stream_that_is_beyond_32_bits_is_not_followed():
     peer = Peer()
     peer.handlers[Command.READ_STREAM_EVENTS_FORWARD] = lambda request: peer.send(
         Command.READ_STREAM_EVENTS_FORWARD_COMPLETED, request.correlation, page([7], 8, end=True, last=7)
@@ -138,13 +128,13 @@ async def test_a_stream_that_is_beyond_32_bits_is_not_followed() -> None:
 
 
 @pytest.fixture
-async def narrow(node: Node) -> AsyncIterator[Connection]:
+async def narrow(node):
     async with open_connection(node.settings.replace(protocol_version=3), connect=node.connect) as conn:
         yield conn
         assert_nothing_left(conn)
 
 
-async def test_a_tombstone_has_the_last_number_of_32_bits(narrow: Connection, version: str) -> None:
+async def test_a_tombstone_has_the_last_number_of_32_bits(narrow, version):
     """Whatever it is in the server, where the server cuts numbers for who does not identify."""
     last = TOMBSTONE if VERSIONS[version].narrows_numbers else LAST_NUMBER
     await narrow.append("s", new_events(1))

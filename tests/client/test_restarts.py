@@ -1,9 +1,6 @@
 """Calls and consumers while a server stops and starts again, which takes it some seconds."""
 
-from __future__ import annotations
-
 from itertools import count
-from typing import TYPE_CHECKING, Any
 
 import pytest
 import trio
@@ -13,31 +10,26 @@ from tests.support.helpers import new_events
 from trio_extreme import ANY, NO_STREAM, Filter, PersistentSettings, open_connection
 from trio_extreme.embedded import open_node
 
-if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
-
-    from trio_extreme import Connection
-
 pytestmark = pytest.mark.usefixtures("autojump_clock")
 
 SETTINGS = PersistentSettings(start_from=0)
 
 
-async def enter(subscription: Any) -> None:
+async def enter(subscription):
     async with subscription:
         pass
 
 
-async def read(reader: Any) -> None:
+async def read(reader):
     assert [event async for event in reader]
 
 
-async def transact(conn: Connection, stream: str) -> None:
+async def transact(conn, stream):
     async with conn.transaction(stream, expected=NO_STREAM) as transaction:
         await transaction.write(new_events(1))
 
 
-CALLS: dict[str, Callable[[Connection, str], Awaitable[object]]] = {
+CALLS = {
     "append": lambda conn, _: conn.append("s", new_events(1)),
     "append to a new stream": lambda conn, new: conn.append(new, new_events(1), expected=NO_STREAM),
     "hard delete": lambda conn, new: conn.delete_stream(new, expected=NO_STREAM, hard=True),
@@ -59,7 +51,7 @@ CALLS: dict[str, Callable[[Connection, str], Awaitable[object]]] = {
 
 
 @pytest.mark.parametrize("version", ["3.9.4", "5.0", "20.10", "23.10"])
-async def test_every_call_outlasts_a_restart(version: str) -> None:
+async def test_every_call_outlasts_a_restart(version):
     async with (
         open_node(port=None, version=version) as node,
         open_connection(node.settings, connect=node.connect) as conn,
@@ -68,7 +60,7 @@ async def test_every_call_outlasts_a_restart(version: str) -> None:
         await conn.create_persistent("s", "g", SETTINGS)
         names = map(str, count())
 
-        async def call_now_and_then(name: str) -> None:
+        async def call_now_and_then(name):
             # The server stops for 0.1 s, and is complete again after 7 s.
             for pause in [0.02] * 8 + [0.5] * 15:
                 await CALLS[name](conn, f"{name} {next(names)}")
@@ -87,7 +79,7 @@ async def test_every_call_outlasts_a_restart(version: str) -> None:
 
 
 @pytest.mark.parametrize("version", ["5.0", "20.10", "23.10"])
-async def test_a_rolling_restart_stops_no_consumer(version: str) -> None:
+async def test_a_rolling_restart_stops_no_consumer(version):
     """A server that stops ends the subscription, and answers acks that are under way with NotHandled."""
     async with (
         open_node(port=None, version=version) as node,
@@ -96,7 +88,7 @@ async def test_a_rolling_restart_stops_no_consumer(version: str) -> None:
         await conn.create_persistent("s", "g", SETTINGS)
         await conn.append("s", new_events(60))
         node.faults.delay(0.02)
-        handled: set[int] = set()
+        handled = set()
         async with conn.subscribe_persistent("s", "g", in_flight=3) as events:
             while len(handled) < 60:
                 event = await anext(events)

@@ -1,9 +1,5 @@
 """The block of a transaction: what it sends and when, how it ends, and what may be written to it."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Any
-
 import pytest
 import trio
 import trio.testing
@@ -19,7 +15,6 @@ from trio_extreme import (
     NO_STREAM,
     AccessDenied,
     BadRequest,
-    Connection,
     ConnectionClosed,
     FrameTooLarge,
     InvalidArgument,
@@ -29,8 +24,6 @@ from trio_extreme import (
     OutcomeUnknown,
     Position,
     StreamDeleted,
-    Transaction,
-    TrioExtremeError,
     WriteResult,
     WrongExpectedVersion,
     open_connection,
@@ -40,16 +33,13 @@ from trio_extreme.engine.engine import Engine
 from trio_extreme.wire import schema
 from trio_extreme.wire.commands import Command
 
-if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
-
 pytestmark = pytest.mark.usefixtures("autojump_clock")
 
 START, WRITE, COMMIT = Command.TRANSACTION_START, Command.TRANSACTION_WRITE, Command.TRANSACTION_COMMIT
 TWO = new_events(2)
 
 
-def willing(commit: Any = COMMITTED[1]) -> Peer:
+def willing(commit=COMMITTED[1]):
     """A server that does what it is asked for."""
     peer = Peer()
     answer_all(peer, START, STARTED)
@@ -58,7 +48,7 @@ def willing(commit: Any = COMMITTED[1]) -> Peer:
     return peer
 
 
-async def write_two(conn: Connection, expected: int = 3) -> Transaction:
+async def write_two(conn, expected=3):
     async with conn.transaction("s", expected=expected) as tx:
         await tx.write(TWO)
     return tx
@@ -67,7 +57,7 @@ async def write_two(conn: Connection, expected: int = 3) -> Transaction:
 # --- a block that ends well
 
 
-async def test_events_are_gathered_and_committed() -> None:
+async def test_events_are_gathered_and_committed():
     peer = willing(committed(4, 6))
     async with open_to(peer) as conn:
         async with conn.transaction("s", expected=3) as tx:
@@ -86,19 +76,19 @@ async def test_events_are_gathered_and_committed() -> None:
     assert commit == schema.TransactionCommit(transaction_id=7, require_master=True)
 
 
-async def test_options_go_with_every_request() -> None:
+async def test_options_go_with_every_request():
     peer = willing()
     async with open_to(peer) as conn:
         async with conn.transaction("s", expected=ANY, require_master=False, credentials=OPS) as tx:
             await tx.write(TWO)
         async with conn.continue_transaction(7, require_master=False, credentials=OPS) as tx:
             await tx.write(TWO)
-    messages: list[Any] = [request.message for request in asked(peer)]
+    messages = [request.message for request in asked(peer)]
     assert [message.require_master for message in messages] == [False] * 5
     assert {request.credentials for request in asked(peer)} == {OPS}
 
 
-async def test_a_transaction_that_was_begun_elsewhere() -> None:
+async def test_a_transaction_that_was_begun_elsewhere():
     """Entering asks nothing, and is a checkpoint all the same."""
     peer = willing()
     async with open_to(peer) as conn:
@@ -117,7 +107,7 @@ async def test_a_transaction_that_was_begun_elsewhere() -> None:
 
 
 @pytest.mark.parametrize("error", [ValueError("mine"), KeyboardInterrupt(), GeneratorExit()])
-async def test_an_error_commits_nothing(error: BaseException) -> None:
+async def test_an_error_commits_nothing(error):
     peer = willing()
     async with open_to(peer) as conn:
         tx = conn.transaction("s", expected=3)
@@ -128,13 +118,13 @@ async def test_an_error_commits_nothing(error: BaseException) -> None:
     assert peer.commands() == [START, WRITE]
 
 
-async def write_and_raise(tx: Transaction, error: BaseException) -> None:
+async def write_and_raise(tx, error):
     async with tx:
         await tx.write(TWO)
         raise error
 
 
-async def test_a_cancellation_commits_nothing() -> None:
+async def test_a_cancellation_commits_nothing():
     """Though the last write was answered."""
     peer = willing()
     async with open_to(peer) as conn:
@@ -157,9 +147,7 @@ async def test_a_cancellation_commits_nothing() -> None:
     ],
 )
 @pytest.mark.parametrize("expected", [3, NO_STREAM, ANY, None])
-async def test_a_refusal_is_raised_bare_at_the_end(
-    result: int, error: type[TrioExtremeError], expected: int | None
-) -> None:
+async def test_a_refusal_is_raised_bare_at_the_end(result, error, expected):
     peer = willing(not_committed(result))
     async with open_to(peer) as conn:
         tx = conn.continue_transaction(7) if expected is None else conn.transaction("s", expected=expected)
@@ -173,13 +161,13 @@ async def test_a_refusal_is_raised_bare_at_the_end(
 # --- what may not be done with it
 
 
-async def test_what_cannot_be_written_was_not() -> None:
+async def test_what_cannot_be_written_was_not():
     """Nothing is in doubt: what is good is committed."""
     peer = willing()
     async with open_to(peer, ANONYMOUS.replace(max_frame_size=1024)) as conn:
         async with conn.transaction("s", expected=3) as tx:
             with pytest.raises(InvalidArgument, match="events must be NewEvent objects, not str"):
-                await tx.write("text")  # type: ignore[arg-type]
+                await tx.write("text")
             with pytest.raises(FrameTooLarge):
                 await tx.write(NewEvent("t", bytes(2000)))
             await tx.write(TWO)
@@ -187,7 +175,7 @@ async def test_what_cannot_be_written_was_not() -> None:
     assert peer.commands() == [START, WRITE, COMMIT]
 
 
-async def test_outside_its_block() -> None:
+async def test_outside_its_block():
     peer = willing()
     async with open_to(peer) as conn:
         tx = conn.transaction("s", expected=3)
@@ -204,7 +192,7 @@ async def test_outside_its_block() -> None:
     assert peer.commands() == [START, WRITE, COMMIT]
 
 
-async def test_two_tasks_cannot_write_at_once(nursery: trio.Nursery) -> None:
+async def test_two_tasks_cannot_write_at_once(nursery):
     """The order of the events would be chance."""
     peer = willing()
     del peer.handlers[WRITE]
@@ -222,7 +210,7 @@ async def test_two_tasks_cannot_write_at_once(nursery: trio.Nursery) -> None:
     assert peer.commands() == [START, WRITE, WRITE, COMMIT]
 
 
-async def test_it_cannot_end_while_another_task_writes(nursery: trio.Nursery) -> None:
+async def test_it_cannot_end_while_another_task_writes(nursery):
     peer = willing()
     del peer.handlers[WRITE]
     async with open_to(peer) as conn:
@@ -240,24 +228,22 @@ async def test_it_cannot_end_while_another_task_writes(nursery: trio.Nursery) ->
 # --- what is not known to be in it
 
 
-async def lose_the_session(peer: Peer) -> None:
+async def lose_the_session(peer):
     await lose(peer)
 
 
-async def say_nothing(_: Peer) -> None:
+async def say_nothing(_):
     await trio.sleep(AT_ONCE.attempt_timeout + 0.1)
 
 
-async def not_agree(peer: Peer) -> None:
+async def not_agree(peer):
     (request,) = peer.log[-1:]
     answer = schema.TransactionWriteCompleted(transaction_id=7, result=Written.CommitTimeout)
     peer.send(ADDED[0], request.correlation, answer)
 
 
 @pytest.mark.parametrize("trouble", [lose_the_session, say_nothing, not_agree])
-async def test_a_write_without_an_answer_is_never_committed(
-    trouble: Callable[[Peer], Awaitable[None]], nursery: trio.Nursery
-) -> None:
+async def test_a_write_without_an_answer_is_never_committed(trouble, nursery):
     """It is not sent again either: it may be there. Who handles the error cannot mend that."""
     peer = willing()
     del peer.handlers[WRITE]
@@ -278,7 +264,7 @@ async def test_a_write_without_an_answer_is_never_committed(
     assert [request.command for peer in peers for request in asked(peer)] == [START, WRITE]
 
 
-async def test_a_cancelled_write_is_never_committed() -> None:
+async def test_a_cancelled_write_is_never_committed():
     peer = willing()
     peer.handlers[WRITE] = lambda request: None
     async with open_to(peer) as conn:
@@ -297,7 +283,7 @@ async def test_a_cancelled_write_is_never_committed() -> None:
         ((WRITE + 1, schema.TransactionWriteCompleted(result=Written.AccessDenied)), AccessDenied),
     ],
 )
-async def test_a_refused_write_added_nothing(answer: Any, error: type[Exception]) -> None:
+async def test_a_refused_write_added_nothing(answer, error):
     peer = willing()
     async with open_to(peer) as conn:
         async with conn.transaction("s", expected=3) as tx:
@@ -309,7 +295,7 @@ async def test_a_refused_write_added_nothing(answer: Any, error: type[Exception]
         assert tx.result == WriteResult(4, 5, Position(9, 9))
 
 
-async def test_a_write_that_was_never_sent_added_nothing(nursery: trio.Nursery) -> None:
+async def test_a_write_that_was_never_sent_added_nothing(nursery):
     peer, second = willing(), willing()
     settings = AT_ONCE.replace(operation_timeout=10, heartbeat_timeout=100)
     async with open_over(peer, second, settings=settings) as conn, conn.transaction("s", expected=3) as tx:
@@ -324,7 +310,7 @@ async def test_a_write_that_was_never_sent_added_nothing(nursery: trio.Nursery) 
 # --- over several sessions
 
 
-async def test_it_goes_on_in_a_later_session() -> None:
+async def test_it_goes_on_in_a_later_session():
     peer, second = willing(), willing()
     async with open_over(peer, second) as conn:
         async with conn.transaction("s", expected=3) as tx:
@@ -336,7 +322,7 @@ async def test_it_goes_on_in_a_later_session() -> None:
     assert [request.command for request in asked(second)] == [WRITE, COMMIT]
 
 
-async def test_begun_twice_it_has_the_later_id(nursery: trio.Nursery) -> None:
+async def test_begun_twice_it_has_the_later_id(nursery):
     """The answer to the first may come or not: nobody will ever see that one."""
     peer, second = Peer(), willing()
     async with open_over(peer, second) as conn:
@@ -351,10 +337,10 @@ async def test_begun_twice_it_has_the_later_id(nursery: trio.Nursery) -> None:
 @pytest.mark.parametrize(
     ("expected", "again"), [(3, [COMMIT]), (NO_STREAM, [READ_BACKWARD, COMMIT]), (ANY, []), (None, [])]
 )
-async def test_a_commit_without_an_answer(expected: int | None, again: list[int], nursery: trio.Nursery) -> None:
+async def test_a_commit_without_an_answer(expected, again, nursery):
     """What protects it decides. Its ids are those of all writes."""
 
-    async def run() -> Transaction:
+    async def run():
         tx = conn.continue_transaction(7) if expected is None else conn.transaction("s", expected=expected)
         async with tx:
             await tx.write(TWO[0])
@@ -378,7 +364,7 @@ async def test_a_commit_without_an_answer(expected: int | None, again: list[int]
     assert [request.command for request in asked(second) if request.command != Command.PING] == again
 
 
-def events_page(*found: tuple[int, bytes], created: float) -> schema.ReadStreamEventsCompleted:
+def events_page(*found, created):
     """A page of the stream, backwards from 6: numbers and ids of its events, all of them written at this time."""
     ticks = 621_355_968_000_000_000 + int(created * 10_000_000)
     events = [
@@ -392,7 +378,7 @@ def events_page(*found: tuple[int, bytes], created: float) -> schema.ReadStreamE
     )
 
 
-async def test_events_are_as_old_as_their_write(nursery: trio.Nursery) -> None:
+async def test_events_are_as_old_as_their_write(nursery):
     """They are looked for as far back as the transaction was begun, which may be long before its commit.
 
     Servers date an event when it is written to the transaction. So are those of somebody else's, which lie above.
@@ -406,7 +392,7 @@ async def test_events_are_as_old_as_their_write(nursery: trio.Nursery) -> None:
     ]
     second.handlers[READ_BACKWARD] = lambda request: second.send(READ_BACKWARD + 1, request.correlation, pages.pop(0))
 
-    async def run() -> Transaction:
+    async def run():
         async with conn.transaction("s", expected=NO_STREAM) as tx:
             await tx.write(TWO)
             await trio.sleep(1000)
@@ -422,7 +408,7 @@ async def test_events_are_as_old_as_their_write(nursery: trio.Nursery) -> None:
     assert [request.command for request in asked(second)] == [READ_BACKWARD, READ_BACKWARD]
 
 
-async def test_a_server_that_lost_what_it_had_acknowledged() -> None:
+async def test_a_server_that_lost_what_it_had_acknowledged():
     """Servers up to 5.0 acknowledge first, and one that is killed has not stored it: pitfall 52."""
     async with open_to(willing(committed(4, 4))) as conn:
         with pytest.raises(OutcomeUnknown, match="1 of 2 events were committed") as caught:
@@ -430,13 +416,13 @@ async def test_a_server_that_lost_what_it_had_acknowledged() -> None:
         assert caught.value.event_ids == tuple(event.id for event in TWO)
 
 
-async def test_others_may_have_written_to_it_too() -> None:
+async def test_others_may_have_written_to_it_too():
     async with open_to(willing(committed(4, 9))) as conn:
         tx = await write_two(conn)
         assert tx.result == WriteResult(4, 9, Position(9, 9))
 
 
-async def test_the_connection_is_left_before_the_transaction() -> None:
+async def test_the_connection_is_left_before_the_transaction():
     peer = willing()
     async with open_connection(MUCH_LATER, connect=peer.connect) as conn:
         tx = conn.transaction("s", expected=3)
@@ -447,7 +433,7 @@ async def test_the_connection_is_left_before_the_transaction() -> None:
         await tx.__aexit__(None, None, None)
 
 
-async def test_cancelled_while_it_is_committed() -> None:
+async def test_cancelled_while_it_is_committed():
     peer = willing()
     peer.handlers[COMMIT] = lambda request: None
     async with open_to(peer) as conn:

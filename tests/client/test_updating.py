@@ -1,9 +1,5 @@
 """Changing metadata beside others who do: what is asked, how often, and until when."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING
-
 import pytest
 import trio
 
@@ -25,40 +21,36 @@ from trio_extreme.client.connection import UPDATE_ATTEMPTS
 from trio_extreme.wire import schema
 from trio_extreme.wire.commands import Command
 
-if TYPE_CHECKING:
-    from tests.support.peer import Request
-    from trio_extreme import Connection
-
 pytestmark = pytest.mark.usefixtures("autojump_clock")
 
 READ, WRITE = Command.READ_EVENT, Command.WRITE_EVENTS
 
 
-def stored(number: int, data: bytes = b'{"a":1}') -> schema.ReadEventCompleted:
+def stored(number, data=b'{"a":1}'):
     event = schema.EventRecord(event_type="$metadata", data=data, event_number=number, data_content_type=1)
     return schema.ReadEventCompleted(result=ReadOne.Success, event=schema.ResolvedIndexedEvent(event=event))
 
 
-async def update(conn: Connection) -> StreamMetadata:
+async def update(conn):
     return await conn.update_metadata("s", max_count=3)
 
 
 class Holder:
     """Metadata that somebody else changes before each of the first so many writes."""
 
-    def __init__(self, peer: Peer, others: int) -> None:
+    def __init__(self, peer, others):
         self._peer = peer
         self._others = others
         self.number = 4
-        self.expected: list[int] = []
+        self.expected = []
         self.data = b""
         peer.handlers[READ] = self._read
         peer.handlers[WRITE] = self._write
 
-    def _read(self, request: Request) -> None:
+    def _read(self, request):
         self._peer.send(READ + 1, request.correlation, stored(self.number))
 
-    def _write(self, request: Request) -> None:
+    def _write(self, request):
         message = schema.WriteEvents.FromString(request.payload)
         assert (message.event_stream_id, message.require_master) == ("$$s", True)
         self.expected.append(message.expected_version)
@@ -72,7 +64,7 @@ class Holder:
         self._peer.send(WRITE + 1, request.correlation, answer)
 
 
-async def test_it_writes_with_the_version_that_it_read() -> None:
+async def test_it_writes_with_the_version_that_it_read():
     peer = Peer()
     holder = Holder(peer, others=0)
     async with open_to(peer) as conn:
@@ -81,7 +73,7 @@ async def test_it_writes_with_the_version_that_it_read() -> None:
     assert (found, found.version) == (StreamMetadata(max_count=3, custom={"a": 1}), 5)
 
 
-async def test_it_begins_again_where_somebody_else_was_faster() -> None:
+async def test_it_begins_again_where_somebody_else_was_faster():
     peer = Peer()
     holder = Holder(peer, others=3)
     async with open_to(peer) as conn:
@@ -90,7 +82,7 @@ async def test_it_begins_again_where_somebody_else_was_faster() -> None:
     assert peer.commands() == [READ, WRITE] * 4
 
 
-async def test_it_gives_up_among_too_many() -> None:
+async def test_it_gives_up_among_too_many():
     peer = Peer()
     holder = Holder(peer, others=UPDATE_ATTEMPTS)
     async with open_to(peer) as conn:
@@ -100,7 +92,7 @@ async def test_it_gives_up_among_too_many() -> None:
     assert len(holder.expected) == UPDATE_ATTEMPTS
 
 
-async def test_what_cannot_be_read_is_left_alone() -> None:
+async def test_what_cannot_be_read_is_left_alone():
     peer = Peer()
     peer.handlers[READ] = lambda request: peer.send(READ + 1, request.correlation, stored(7, b"no"))
     async with open_to(peer) as conn:
@@ -110,7 +102,7 @@ async def test_what_cannot_be_read_is_left_alone() -> None:
     assert peer.commands() == [READ]
 
 
-async def test_as_whom_and_of_whom_it_is_asked(nursery: trio.Nursery) -> None:
+async def test_as_whom_and_of_whom_it_is_asked(nursery):
     """Both of its requests alike; by default the master is asked, which alone knows the last version."""
     peer = Peer()
     jane = Credentials("jane", "secret")
@@ -118,17 +110,17 @@ async def test_as_whom_and_of_whom_it_is_asked(nursery: trio.Nursery) -> None:
         for master in (True, False):
             call = Call(nursery, conn.update_metadata, "s", max_count=3, require_master=master, credentials=jane)
             read = await peer.receive(READ)
-            assert read.message.require_master is master  # type: ignore[attr-defined]
+            assert read.message.require_master is master
             peer.send(READ + 1, read.correlation, schema.ReadEventCompleted(result=ReadOne.NoStream))
             write = await peer.receive(WRITE)
-            assert write.message.require_master is master  # type: ignore[attr-defined]
-            assert write.message.expected_version == NO_STREAM  # type: ignore[attr-defined]
+            assert write.message.require_master is master
+            assert write.message.expected_version == NO_STREAM
             peer.send(WRITE + 1, write.correlation, written(0, 0))
             assert (await call.value()).version == 0
             assert [request.credentials for request in (read, write)] == [jane, jane]
 
 
-async def test_all_of_it_has_one_deadline(nursery: trio.Nursery) -> None:
+async def test_all_of_it_has_one_deadline(nursery):
     peer = Peer()
     settings = ANONYMOUS.replace(operation_timeout=2, attempt_timeout=5)
     async with open_to(peer, settings) as conn:
@@ -146,14 +138,14 @@ async def test_all_of_it_has_one_deadline(nursery: trio.Nursery) -> None:
 
 
 @pytest.mark.parametrize(("ours", "number"), [(True, 5), (False, 5), (False, 6)])
-async def test_a_write_sent_again_and_refused(ours: bool, number: int, nursery: trio.Nursery) -> None:
+async def test_a_write_sent_again_and_refused(ours, number, nursery):
     """It is looked for. Of a metastream only the last event is seen: what is where ours would be proves enough."""
     first, second = Peer(), Peer()
     async with open_over(first, second, settings=AT_ONCE) as conn:
         call = Call(nursery, update, conn)
         read = await first.receive(READ)
         first.send(READ + 1, read.correlation, stored(4))
-        event_id = (await first.receive(WRITE)).message.events[0].event_id  # type: ignore[attr-defined]
+        event_id = (await first.receive(WRITE)).message.events[0].event_id
         first.hang_up()
         again = await second.receive(WRITE)
         second.send(WRITE + 1, again.correlation, not_written(Written.WrongExpectedVersion))
@@ -181,7 +173,7 @@ async def test_a_write_sent_again_and_refused(ours: bool, number: int, nursery: 
             assert isinstance(await call.error(), OutcomeUnknown)
 
 
-async def test_a_connection_that_cannot_write_reads_nothing_either() -> None:
+async def test_a_connection_that_cannot_write_reads_nothing_either():
     peer = Peer()
     async with open_to(peer, ANONYMOUS.replace(read_only=True)) as conn:
         with pytest.raises(ReadOnly, match="nothing was sent"):

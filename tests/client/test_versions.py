@@ -7,7 +7,6 @@ from __future__ import annotations
 
 from contextlib import asynccontextmanager, nullcontext, suppress
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any
 
 import pytest
 import trio
@@ -42,21 +41,12 @@ from trio_extreme import (
     StreamDeleted,
     StreamMetadata,
     StreamNotFound,
-    Transaction,
     Unsupported,
     WriteResult,
     WrongExpectedVersion,
     open_connection,
 )
 from trio_extreme.embedded import VERSIONS, Node, User, open_node
-
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Awaitable, Callable
-    from typing import TypeAlias
-
-    from trio.testing import MockClock
-
-    Step: TypeAlias = Callable[["Scene"], Awaitable[None]]
 
 JANE, OPS = Credentials("jane", "pony"), Credentials("ops", "changeit")
 TOKEN = "header.payload.signature"
@@ -73,29 +63,29 @@ class Scene:
     clock: Clock
     version: str
 
-    def is_since(self, short: str) -> bool:
+    def is_since(self, short):
         """Whether the server is this one or a later one."""
         return AGE[self.version] >= AGE[short]
 
     @asynccontextmanager
-    async def connected(self, **changes: Any) -> AsyncIterator[Connection]:
+    async def connected(self, **changes):
         """Another connection, with other settings."""
         async with open_connection(self.node.settings.replace(**changes), connect=self.node.connect) as conn:
             yield conn
             assert_nothing_left(conn)
 
 
-STEPS: list[Step] = []
+STEPS = []
 
 
-def step(run: Step) -> Step:
+def step(run):
     """Add a scenario that runs on every version."""
     STEPS.append(run)
     return run
 
 
 @step
-async def appending(scene: Scene) -> None:
+async def appending(scene):
     first, second = new_events(2), new_events(1)
     written = await scene.conn.append("people", first, expected=NO_STREAM)
     assert (written.first, written.last) == (0, 1)
@@ -110,7 +100,7 @@ async def appending(scene: Scene) -> None:
 
 
 @step
-async def versions_that_are_wrong(scene: Scene) -> None:
+async def versions_that_are_wrong(scene):
     await scene.conn.append("one", new_events(1))
     await scene.conn.append("three", new_events(3))
     for stream, expected, actual in (("one", 5, 0), ("three", 0, 2), ("none", 0, -1), ("none", STREAM_EXISTS, -1)):
@@ -119,12 +109,12 @@ async def versions_that_are_wrong(scene: Scene) -> None:
         assert (caught.value.expected, caught.value.actual) == (expected, actual if scene.is_since("4.1.1") else None)
 
 
-async def numbers(reader: Any) -> list[int]:
+async def numbers(reader):
     return [event.number async for event in reader]
 
 
 @step
-async def reading_streams(scene: Scene) -> None:
+async def reading_streams(scene):
     read = scene.conn.read_stream
     await scene.conn.append("people", new_events(5))
     for size in (1, 2, 5, 500):
@@ -144,7 +134,7 @@ async def reading_streams(scene: Scene) -> None:
 
 
 @step
-async def reading_the_log(scene: Scene) -> None:
+async def reading_the_log(scene):
     begin = await scene.conn.head()
     for stream in ("people", "other", "people"):
         await scene.conn.append(stream, new_events(2))
@@ -162,7 +152,7 @@ async def reading_the_log(scene: Scene) -> None:
 
 
 @step
-async def deleting_softly(scene: Scene) -> None:
+async def deleting_softly(scene):
     for expected in (ANY, NO_STREAM):
         # It was hidden, or there was nothing to hide: what is seen of it is the same.
         deleted = await scene.conn.delete_stream("nobody", expected=expected)
@@ -185,13 +175,13 @@ async def deleting_softly(scene: Scene) -> None:
     assert await numbers(scene.conn.read_stream("people")) == [3, 4]
 
 
-async def take_one(subscription: Any) -> None:
+async def take_one(subscription):
     async with subscription as events:
         await soon(events)
 
 
 @step
-async def following_a_stream(scene: Scene) -> None:
+async def following_a_stream(scene):
     await scene.conn.append("people", new_events(3))
     conn = scene.conn
     async with conn.subscribe("people", page_size=2) as events, conn.subscribe("people", start=END) as late:
@@ -208,7 +198,7 @@ async def following_a_stream(scene: Scene) -> None:
 
 
 @step
-async def filtering_the_log(scene: Scene) -> None:
+async def filtering_the_log(scene):
     """By the servers that can, and else by the client: of a transaction too, and whatever breaks."""
     wanted = Filter.by_stream("people")
     await scene.conn.append("other", new_events(3))
@@ -234,7 +224,7 @@ async def filtering_the_log(scene: Scene) -> None:
 
 
 @step
-async def hearing_what_comes(scene: Scene) -> None:
+async def hearing_what_comes(scene):
     await scene.conn.append("people", new_events(1))
     async with scene.conn.subscribe_live("people") as events, scene.conn.subscribe_all_live() as log:
         await scene.conn.append("people", [NewEvent("empty"), *new_events(1)])
@@ -248,7 +238,7 @@ async def hearing_what_comes(scene: Scene) -> None:
 
 
 @step
-async def limits_and_rights(scene: Scene) -> None:
+async def limits_and_rights(scene):
     conn = scene.conn
     await conn.append("people", new_events(3))
     for stream in ("people", "nobody", "$system"):
@@ -274,7 +264,7 @@ async def limits_and_rights(scene: Scene) -> None:
 
 
 @step
-async def links_to_what_one_may_not_read(scene: Scene) -> None:
+async def links_to_what_one_may_not_read(scene):
     """Servers up to 5.0 refuse the page; later ones do not look. The client says what they say."""
     await scene.conn.append("$secret", new_events(1))
     await scene.conn.append("links", NewEvent("$>", b"0@$secret"))
@@ -289,7 +279,7 @@ async def links_to_what_one_may_not_read(scene: Scene) -> None:
 
 
 @step
-async def nobody_in_particular(scene: Scene) -> None:
+async def nobody_in_particular(scene):
     async with scene.connected(username="", password="") as conn:
         await conn.ping()
         if scene.is_since("23.10"):
@@ -305,7 +295,7 @@ async def nobody_in_particular(scene: Scene) -> None:
 
 
 @step
-async def a_token(scene: Scene) -> None:
+async def a_token(scene):
     if not scene.is_since("20.10"):
         return
     await scene.conn.append("people", new_events(1), credentials=Credentials(token=TOKEN))
@@ -323,7 +313,7 @@ class Left(Exception):
 
 
 @step
-async def writing_bit_by_bit(scene: Scene) -> None:
+async def writing_bit_by_bit(scene):
     conn = scene.conn
     async with conn.transaction("people", expected=NO_STREAM) as tx:
         await tx.write(new_events(2))
@@ -351,13 +341,13 @@ async def writing_bit_by_bit(scene: Scene) -> None:
     assert (again.result.first, again.result.last) == (3, 4)
 
 
-async def add_and_commit(transaction: Transaction) -> None:
+async def add_and_commit(transaction):
     async with transaction as tx:
         await tx.write(new_events(1))
 
 
 @step
-async def transactions_that_are_refused(scene: Scene) -> None:
+async def transactions_that_are_refused(scene):
     conn = scene.conn
     with pytest.raises(WrongExpectedVersion) as wrong:
         async with conn.transaction("people", expected=7):
@@ -382,7 +372,7 @@ async def transactions_that_are_refused(scene: Scene) -> None:
 
 
 @step
-async def scavenging(scene: Scene) -> None:
+async def scavenging(scene):
     conn = scene.conn
     await conn.append("people", new_events(9))
     await conn.set_metadata("people", StreamMetadata(max_count=2))
@@ -412,7 +402,7 @@ GROUP = PersistentSettings(start_from=START, message_timeout=5.0, max_retry_coun
 
 
 @step
-async def groups(scene: Scene) -> None:
+async def groups(scene):
     conn = scene.conn
     await conn.create_persistent("people", "group", GROUP)
     with pytest.raises(GroupExists, match=r"Group 'group' already exists\."):
@@ -434,7 +424,7 @@ async def groups(scene: Scene) -> None:
 
 
 @step
-async def consuming(scene: Scene) -> None:
+async def consuming(scene):
     conn = scene.conn
     await conn.create_persistent("people", "group", GROUP)
     await conn.append("people", new_events(4))
@@ -457,7 +447,7 @@ async def consuming(scene: Scene) -> None:
 
 
 @step
-async def groups_that_change_under_their_consumers(scene: Scene) -> None:
+async def groups_that_change_under_their_consumers(scene):
     conn = scene.conn
     await conn.create_persistent("people", "group", GROUP)
     await conn.append("people", new_events(2))
@@ -477,7 +467,7 @@ async def groups_that_change_under_their_consumers(scene: Scene) -> None:
 
 
 @step
-async def one_that_never_identified(scene: Scene) -> None:
+async def one_that_never_identified(scene):
     async with scene.connected(protocol_version=3) as conn:
         await conn.append("people", new_events(2), expected=NO_STREAM)
         assert await numbers(conn.read_stream("people")) == [0, 1]
@@ -498,7 +488,7 @@ async def one_that_never_identified(scene: Scene) -> None:
 
 @pytest.mark.parametrize("told", STEPS, ids=lambda told: told.__name__)
 @pytest.mark.parametrize("version", VERSIONS)
-async def test_it_behaves_the_same(told: Step, version: str, autojump_clock: MockClock) -> None:
+async def test_it_behaves_the_same(told, version, autojump_clock):
     clock = Clock()
     users = {JANE.login: User(JANE.password)}
     tokens = {TOKEN: JANE.login} if VERSIONS[version].takes_tokens else None

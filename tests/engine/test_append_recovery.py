@@ -3,10 +3,7 @@
 What a look-up makes of its pages is in tests/operations/test_append_lookup.py.
 """
 
-from __future__ import annotations
-
 from contextlib import asynccontextmanager
-from typing import TYPE_CHECKING, Any
 
 import pytest
 import trio
@@ -18,7 +15,6 @@ from tests.support.lost import AT_ONCE, answer_all, asked, open_over
 from tests.support.peer import Call, Peer
 from trio_extreme import (
     Credentials,
-    NewEvent,
     OutcomeUnknown,
     WriteResult,
 )
@@ -27,12 +23,6 @@ from trio_extreme.engine.engine import Engine
 from trio_extreme.wire import schema
 from trio_extreme.wire.commands import Command
 
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Iterable, Mapping
-
-    from tests.support.peer import Request
-    from trio_extreme import Connection, Settings
-
 pytestmark = pytest.mark.usefixtures("autojump_clock")
 
 PAGE_DONE = READ_BACKWARD + 1
@@ -40,9 +30,7 @@ WRITE_DONE = Command.WRITE_EVENTS_COMPLETED
 OPS = Credentials("ops", "secret")
 
 
-def stored(
-    numbers: Iterable[int], ours: Mapping[int, NewEvent] | None = None, *, end: bool = False, last: int | None = None
-) -> Any:
+def stored(numbers, ours=None, *, end=False, last=None):
     """A page of these numbers, backwards; which of them are ours."""
     numbers = list(numbers)
     message = page(numbers, numbers[-1] - 1, end=end, last=numbers[0] if last is None else last)
@@ -55,7 +43,7 @@ def stored(
 class Doubtful:
     """An append that got no answer, and who is asked whether it is there."""
 
-    def __init__(self, conn: Connection, peer: Peer, call: Call, first: Request, events: list[NewEvent]) -> None:
+    def __init__(self, conn, peer, call, first, events):
         self.conn = conn
         self.peer = peer
         self.call = call
@@ -63,22 +51,20 @@ class Doubtful:
         self.events = events
 
     @property
-    def pages(self) -> list[int]:
+    def pages(self):
         """How many events were asked for each time."""
-        messages: list[Any] = [request.message for request in asked(self.peer) if request.command == READ_BACKWARD]
+        messages = [request.message for request in asked(self.peer) if request.command == READ_BACKWARD]
         return [message.max_count for message in messages]
 
     @property
-    def again(self) -> list[Request]:
+    def again(self):
         """The appends that were sent after the first one."""
         appends = [request for request in asked(self.peer) if request.command == Command.WRITE_EVENTS]
         return [request for request in appends if request.correlation != self.first.correlation]
 
 
 @asynccontextmanager
-async def doubtful(
-    how: str, nursery: trio.Nursery, settings: Settings = AT_ONCE, **options: Any
-) -> AsyncIterator[Doubtful]:
+async def doubtful(how, nursery, settings=AT_ONCE, **options):
     """Of two events; on the session that lives, because nobody answered in time, or on the next."""
     peers = (Peer(),) if how == "overdue" else (Peer(), Peer())
     events = new_events(2)
@@ -97,7 +83,7 @@ each_doubt = pytest.mark.parametrize("how", ["lost", "overdue"])
 
 
 @each_doubt
-async def test_what_is_asked_for(how: str, nursery: trio.Nursery) -> None:
+async def test_what_is_asked_for(how, nursery):
     """Backwards from the end, of the master, links as they are, as whoever asked to append."""
     async with doubtful(how, nursery, credentials=OPS) as append:
         request = await append.peer.receive(READ_BACKWARD)
@@ -111,12 +97,12 @@ async def test_what_is_asked_for(how: str, nursery: trio.Nursery) -> None:
         await append.call.value()
 
 
-def as_answer(request: Request, message: Any) -> tuple[int, bytes, Any]:
+def as_answer(request, message):
     return request.command + 1, request.correlation, message
 
 
 @each_doubt
-async def test_found(how: str, nursery: trio.Nursery) -> None:
+async def test_found(how, nursery):
     async with doubtful(how, nursery) as append:
         first, second = append.events
         answer_all(append.peer, READ_BACKWARD, (PAGE_DONE, stored([8, 7, 6, 5], {7: second, 6: first})))
@@ -135,28 +121,28 @@ async def test_found(how: str, nursery: trio.Nursery) -> None:
     ],
     ids=["no stream ever", "read to its first event", "in pages"],
 )
-async def test_surely_not_there(how: str, answers: list[Any], nursery: trio.Nursery) -> None:
+async def test_surely_not_there(how, answers, nursery):
     """It is sent again, with the same ids, and no look follows."""
     async with doubtful(how, nursery) as append:
         for answer in answers:
             append.peer.send(*as_answer(await append.peer.receive(READ_BACKWARD), answer))
         request = await append.peer.receive(Command.WRITE_EVENTS)
         assert request.correlation != append.first.correlation
-        ids = [event.event_id for event in request.message.events]  # type: ignore[attr-defined]
+        ids = [event.event_id for event in request.message.events]
         assert ids == [event.id_bytes for event in append.events]
         append.peer.send(WRITE_DONE, request.correlation, written(11, 12))
         assert (await append.call.value()).first == 11
 
 
-async def test_it_goes_on_where_a_page_ended(nursery: trio.Nursery) -> None:
+async def test_it_goes_on_where_a_page_ended(nursery):
     """And asks for more at a time, where events are small."""
     async with doubtful("lost", nursery) as append:
         first, second = append.events
         append.peer.send(*as_answer(await append.peer.receive(READ_BACKWARD), stored(range(999, 991, -1))))
         request = await append.peer.receive(READ_BACKWARD)
         message = request.message
-        assert (message.from_event_number, message.max_count) == (991, 64)  # type: ignore[attr-defined]
-        assert message.require_master  # type: ignore[attr-defined]
+        assert (message.from_event_number, message.max_count) == (991, 64)
+        assert message.require_master
         append.peer.send(*as_answer(request, stored(range(991, 927, -1), {991: second, 990: first})))
         assert await append.call.value() == WriteResult(990, 991, None)
 
@@ -165,7 +151,7 @@ NOW = 1_700_000_000.0
 
 
 @pytest.mark.parametrize(("age", "sure"), [(301, True), (299, False)])
-async def test_an_event_older_than_the_call(age: float, sure: bool, nursery: trio.Nursery) -> None:
+async def test_an_event_older_than_the_call(age, sure, nursery):
     """By five minutes, for the server's clock is not ours."""
     peer = Peer()
     engine = Engine(AT_ONCE, peer.connect, now=lambda: NOW + trio.current_time())
@@ -183,7 +169,7 @@ async def test_an_event_older_than_the_call(age: float, sure: bool, nursery: tri
             assert trio.current_time() == pytest.approx(1000 + AT_ONCE.attempt_timeout)
 
 
-def written_at(seconds: float) -> Any:
+def written_at(seconds):
     """A page of the last event of a long stream."""
     message = stored([10], end=True)
     message.events[0].event.created_epoch = int(seconds * 1000)
@@ -193,7 +179,7 @@ def written_at(seconds: float) -> Any:
 # --- not sure
 
 
-UNSURE: dict[str, Any] = {
+UNSURE = {
     "not the master": (Command.NOT_HANDLED, not_handled(NotHandled.NotMaster)),
     "access denied": schema.ReadStreamEventsCompleted(result=Read.AccessDenied),
     "an error": schema.ReadStreamEventsCompleted(result=Read.Error, error="no"),
@@ -210,7 +196,7 @@ UNSURE: dict[str, Any] = {
 
 @each_doubt
 @pytest.mark.parametrize("answer", UNSURE)
-async def test_not_sure(how: str, answer: str, nursery: trio.Nursery) -> None:
+async def test_not_sure(how, answer, nursery):
     async with doubtful(how, nursery) as append:
         message = UNSURE[answer]
         answer_all(append.peer, READ_BACKWARD, message if isinstance(message, tuple) else (PAGE_DONE, message))
@@ -220,7 +206,7 @@ async def test_not_sure(how: str, answer: str, nursery: trio.Nursery) -> None:
         assert append.conn.statistics().reconnects == (how == "lost")
 
 
-async def check_unknown(append: Doubtful) -> None:
+async def check_unknown(append):
     error = await append.call.error()
     assert isinstance(error, OutcomeUnknown)
     assert error.event_ids == tuple(event.id for event in append.events)
@@ -229,7 +215,7 @@ async def check_unknown(append: Doubtful) -> None:
 
 @each_doubt
 @pytest.mark.parametrize("places", [{7: 1}, {7: 0}, {7: 0, 6: 1}, {7: 1, 5: 0}])
-async def test_only_some_of_them(how: str, places: dict[int, int], nursery: trio.Nursery) -> None:
+async def test_only_some_of_them(how, places, nursery):
     """Or not one after the other, as an append writes them: no server does that."""
     async with doubtful(how, nursery) as append:
         ours = {place: append.events[number] for place, number in places.items()}
@@ -238,16 +224,16 @@ async def test_only_some_of_them(how: str, places: dict[int, int], nursery: trio
 
 
 @each_doubt
-async def test_too_many_events_to_look_through(how: str, nursery: trio.Nursery) -> None:
+async def test_too_many_events_to_look_through(how, nursery):
     async with doubtful(how, nursery) as append:
         append.peer.handlers[READ_BACKWARD] = lambda request: answer_page(append.peer, request)
         await check_unknown(append)
         assert append.pages == [8, 64, 512, 3512]
 
 
-def answer_page(peer: Peer, request: Request, size: int = 0) -> None:
+def answer_page(peer, request, size=0):
     """As many events of an endless stream as are asked for."""
-    message: Any = request.message
+    message = request.message
     first = 100_000 if message.from_event_number == -1 else message.from_event_number
     answer = stored(range(first, first - message.max_count, -1))
     for found in answer.events:
@@ -256,7 +242,7 @@ def answer_page(peer: Peer, request: Request, size: int = 0) -> None:
 
 
 @each_doubt
-async def test_too_many_bytes_to_look_through(how: str, nursery: trio.Nursery) -> None:
+async def test_too_many_bytes_to_look_through(how, nursery):
     async with doubtful(how, nursery) as append:
         append.peer.handlers[READ_BACKWARD] = lambda request: answer_page(append.peer, request, 1024 * 1024)
         await check_unknown(append)
@@ -264,7 +250,7 @@ async def test_too_many_bytes_to_look_through(how: str, nursery: trio.Nursery) -
 
 
 @each_doubt
-async def test_a_page_that_is_too_large(how: str, nursery: trio.Nursery) -> None:
+async def test_a_page_that_is_too_large(how, nursery):
     """A smaller one may be had."""
     settings = AT_ONCE.replace(max_frame_size=2000)
     async with doubtful(how, nursery, settings) as append:
@@ -280,15 +266,15 @@ async def test_a_page_that_is_too_large(how: str, nursery: trio.Nursery) -> None
         assert await append.call.value() == WriteResult(4, 5, None)
 
 
-async def take(append: Doubtful, count: int) -> Request:
+async def take(append, count):
     append.peer.handlers.pop(READ_BACKWARD, None)
     request = await append.peer.receive(READ_BACKWARD)
-    assert request.message.max_count == count  # type: ignore[attr-defined]
+    assert request.message.max_count == count
     return request
 
 
 @each_doubt
-async def test_an_event_that_is_too_large(how: str, nursery: trio.Nursery) -> None:
+async def test_an_event_that_is_too_large(how, nursery):
     async with doubtful(how, nursery, AT_ONCE.replace(max_frame_size=2000)) as append:
         answer_all(append.peer, READ_BACKWARD, (PAGE_DONE, b"x" * 3000))
         await check_unknown(append)

@@ -1,9 +1,5 @@
 """Who waits for a look into a stream: many for one, over lost sessions, until they have gone."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Any
-
 import pytest
 import trio
 
@@ -23,38 +19,30 @@ from trio_extreme import (
 from trio_extreme.engine.pending import RETRY_DELAY
 from trio_extreme.wire.commands import Command
 
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from trio.testing import MockClock
-
-    from tests.support.peer import Request
-    from trio_extreme import Connection
-
 pytestmark = pytest.mark.usefixtures("autojump_clock")
 
 WRITE_DONE = Command.WRITE_EVENTS_COMPLETED
 ATTEMPT = ANONYMOUS.attempt_timeout
 
 
-async def append(nursery: trio.Nursery, conn: Connection, peer: Peer, stream: str = "s", **options: Any) -> Call:
+async def append(nursery, conn, peer, stream="s", **options):
     """An append whose request has come to the peer."""
     call = Call(nursery, conn.append, stream, new_events(1), **options)
     await peer.receive(Command.WRITE_EVENTS)
     return call
 
 
-def absent(peer: Peer, request: Request) -> None:
+def absent(peer, request):
     peer.send(request.command + 1, request.correlation, NO_STREAM_YET[1])
 
 
-def write_all(peer: Peer) -> None:
+def write_all(peer):
     answer_all(peer, Command.WRITE_EVENTS, (WRITE_DONE, written(7, 7)))
 
 
-def streams(peer: Peer, command: int) -> list[str]:
+def streams(peer, command):
     """The streams of the requests of a command that came."""
-    messages: list[Any] = [request.message for request in asked(peer) if request.command == command]
+    messages = [request.message for request in asked(peer) if request.command == command]
     return [message.event_stream_id for message in messages]
 
 
@@ -62,7 +50,7 @@ def streams(peer: Peer, command: int) -> list[str]:
 
 
 @pytest.mark.parametrize("how", ["lost", "overdue"])
-async def test_one_look_a_stream(how: str, nursery: trio.Nursery) -> None:
+async def test_one_look_a_stream(how, nursery):
     """What is not there is sent again, to each stream in the order in which it came."""
     peer, second = Peer(), Peer()
     peers = (peer, second) if how == "lost" else (peer,)
@@ -85,11 +73,11 @@ async def test_one_look_a_stream(how: str, nursery: trio.Nursery) -> None:
     assert sorted(streams(follower, READ_BACKWARD)) == ["s", "t", "u"]
     for stream in "stu":
         wanted = [events[0].data for name, events in zip(names, batches, strict=True) if name == stream]
-        messages: list[Any] = [request.message for request in again]
+        messages = [request.message for request in again]
         assert [message.events[0].data for message in messages if message.event_stream_id == stream] == wanted
 
 
-async def test_each_is_told_its_own(nursery: trio.Nursery) -> None:
+async def test_each_is_told_its_own(nursery):
     """One is there, of one something is there, one is not: a look that is not over by then says nothing of it."""
     peer, second = Peer(), Peer()
     async with open_over(peer, second) as conn:
@@ -105,13 +93,13 @@ async def test_each_is_told_its_own(nursery: trio.Nursery) -> None:
         second.send(READ_BACKWARD + 1, request.correlation, message)
         assert await calls[0].value() == WriteResult(0, 1, None)
         assert isinstance(await calls[1].error(), OutcomeUnknown)
-        again: Any = (request := await second.receive(Command.WRITE_EVENTS)).message
+        again = (request := await second.receive(Command.WRITE_EVENTS)).message
         assert again.events[0].event_id == batches[2][0].id_bytes
         second.send(WRITE_DONE, request.correlation, written(3, 4))
         assert (await calls[2].value()).first == 3
 
 
-async def test_others_may_not_read_what_we_may(nursery: trio.Nursery) -> None:
+async def test_others_may_not_read_what_we_may(nursery):
     """A look is taken as whoever appends."""
     peer, second = Peer(), Peer()
     write_all(second)
@@ -127,7 +115,7 @@ async def test_others_may_not_read_what_we_may(nursery: trio.Nursery) -> None:
     assert set(looks) == set(asking)
 
 
-async def test_who_comes_while_there_is_a_look_waits_for_the_next(nursery: trio.Nursery) -> None:
+async def test_who_comes_while_there_is_a_look_waits_for_the_next(nursery):
     """What it has seen already may have been before."""
     peer = Peer()
     async with open_to(peer) as conn:
@@ -147,7 +135,7 @@ async def test_who_comes_while_there_is_a_look_waits_for_the_next(nursery: trio.
 # --- a node that does not answer
 
 
-async def test_a_node_that_is_not_ready_to_be_asked(nursery: trio.Nursery) -> None:
+async def test_a_node_that_is_not_ready_to_be_asked(nursery):
     peer, second = Peer(), Peer()
     write_all(second)
     async with open_over(peer, second) as conn:
@@ -160,7 +148,7 @@ async def test_a_node_that_is_not_ready_to_be_asked(nursery: trio.Nursery) -> No
         assert trio.current_time() == pytest.approx(2 * RETRY_DELAY)
 
 
-async def test_a_look_that_nobody_answers_in_time(nursery: trio.Nursery) -> None:
+async def test_a_look_that_nobody_answers_in_time(nursery):
     """Under another id, so that the late answer to the first finds nobody."""
     peer, second = Peer(), Peer()
     write_all(second)
@@ -181,21 +169,21 @@ async def test_a_look_that_nobody_answers_in_time(nursery: trio.Nursery) -> None
 # --- the session dies
 
 
-def hang_up(peer: Peer, look: Request) -> None:
+def hang_up(peer, look):
     peer.hang_up()
 
 
-def break_for_all(peer: Peer, look: Request) -> None:
+def break_for_all(peer, look):
     """Of bytes that are none of this protocol, which were not for the look."""
     peer.send_bytes(bytes(4))
 
 
-def garble(peer: Peer, look: Request) -> None:
+def garble(peer, look):
     """The look itself is answered with no answer."""
     peer.send(look.command + 1, look.correlation, b"\xff\xff")
 
 
-def answer_another_request(peer: Peer, look: Request) -> None:
+def answer_another_request(peer, look):
     peer.send(Command.READ_EVENT_COMPLETED, look.correlation, event_read())
 
 
@@ -203,7 +191,7 @@ each_end = pytest.mark.parametrize("end", [hang_up, break_for_all, garble, answe
 
 
 @each_end
-async def test_a_look_is_begun_anew(end: Callable[[Peer, Request], None], nursery: trio.Nursery) -> None:
+async def test_a_look_is_begun_anew(end, nursery):
     """What was seen in the last session counts for nothing."""
     peer, second, third = Peer(), Peer(), Peer()
     write_all(third)
@@ -214,16 +202,14 @@ async def test_a_look_is_begun_anew(end: Callable[[Peer, Request], None], nurser
         second.send(READ_BACKWARD + 1, first.correlation, page([9, 8], 7, last=9))
         end(second, await second.receive(READ_BACKWARD))
         look = await third.receive(READ_BACKWARD)
-        message: Any = look.message
+        message = look.message
         assert (message.from_event_number, message.max_count) == (-1, 8)
         absent(third, look)
         assert (await call.value()).first == 7
 
 
 @each_end
-async def test_two_sessions_that_died_while_looking(
-    end: Callable[[Peer, Request], None], nursery: trio.Nursery
-) -> None:
+async def test_two_sessions_that_died_while_looking(end, nursery):
     """They may have died of it: no third one tries, and everybody else goes on."""
     peer, second, third, fourth = Peer(), Peer(), Peer(), Peer()
     async with open_over(peer, second, third, fourth) as conn:
@@ -236,7 +222,7 @@ async def test_two_sessions_that_died_while_looking(
     assert [request.command for request in asked(fourth)] == [Command.PING]
 
 
-async def test_a_session_that_died_while_looking_for_who_has_gone(nursery: trio.Nursery) -> None:
+async def test_a_session_that_died_while_looking_for_who_has_gone(nursery):
     """Who comes later has two sessions of their own."""
     peers = peer, second, third, fourth = [Peer() for _ in range(4)]
     async with open_over(*peers) as conn:
@@ -255,7 +241,7 @@ async def test_a_session_that_died_while_looking_for_who_has_gone(nursery: trio.
         await later.value()
 
 
-async def test_a_refusal_is_remembered_over_a_lost_session(nursery: trio.Nursery) -> None:
+async def test_a_refusal_is_remembered_over_a_lost_session(nursery):
     """It is looked for, and not sent again: it was refused."""
     peer, second, third = Peer(), Peer(), Peer()
     async with open_over(peer, second, third) as conn:
@@ -276,7 +262,7 @@ async def test_a_refusal_is_remembered_over_a_lost_session(nursery: trio.Nursery
     assert [request.command for request in asked(third)] == [READ_BACKWARD]
 
 
-async def test_the_append_itself_is_not_sent_a_third_time(nursery: trio.Nursery) -> None:
+async def test_the_append_itself_is_not_sent_a_third_time(nursery):
     """Not there both times; but two sessions died of it."""
     peer, second, third = Peer(), Peer(), Peer()
     async with open_over(peer, second, third) as conn:
@@ -293,7 +279,7 @@ async def test_the_append_itself_is_not_sent_a_third_time(nursery: trio.Nursery)
 # --- nobody waits any more
 
 
-async def test_cancelled_while_there_is_a_look(nursery: trio.Nursery) -> None:
+async def test_cancelled_while_there_is_a_look(nursery):
     """It ends at once; another begins anew."""
     peer, second = Peer(), Peer()
     async with open_over(peer, second) as conn:
@@ -314,7 +300,7 @@ async def test_cancelled_while_there_is_a_look(nursery: trio.Nursery) -> None:
     assert streams(second, READ_BACKWARD) == ["s", "s"]
 
 
-async def test_one_of_two_is_cancelled(nursery: trio.Nursery) -> None:
+async def test_one_of_two_is_cancelled(nursery):
     peer, second = Peer(), Peer()
     write_all(second)
     async with open_over(peer, second) as conn:
@@ -328,7 +314,7 @@ async def test_one_of_two_is_cancelled(nursery: trio.Nursery) -> None:
     assert len(streams(second, Command.WRITE_EVENTS)) == 1
 
 
-async def test_cancelled_while_there_is_no_session(nursery: trio.Nursery) -> None:
+async def test_cancelled_while_there_is_no_session(nursery):
     peer, second = Peer(), Peer()
     settings = AT_ONCE.replace(reconnect_delay=1, max_reconnect_delay=1)
     async with open_over(peer, second, settings=settings) as conn:
@@ -342,7 +328,7 @@ async def test_cancelled_while_there_is_no_session(nursery: trio.Nursery) -> Non
 
 
 @pytest.mark.parametrize("answer", ["silence", "not ready"])
-async def test_out_of_time_while_there_is_a_look(answer: str, nursery: trio.Nursery) -> None:
+async def test_out_of_time_while_there_is_a_look(answer, nursery):
     """The look ends with whoever wanted it."""
     peer, second = Peer(), Peer()
     if answer == "not ready":
@@ -359,7 +345,7 @@ async def test_out_of_time_while_there_is_a_look(answer: str, nursery: trio.Nurs
         assert len(streams(second, READ_BACKWARD)) == looks
 
 
-async def test_out_of_time_before_there_is_a_session(nursery: trio.Nursery) -> None:
+async def test_out_of_time_before_there_is_a_session(nursery):
     peer = Peer()
     async with open_connection(MUCH_LATER, connect=peer.connect) as conn:
         call = await append(nursery, conn, peer)
@@ -370,7 +356,7 @@ async def test_out_of_time_before_there_is_a_session(nursery: trio.Nursery) -> N
         assert_nothing_left(conn)
 
 
-async def test_out_of_time_in_the_moment_it_is_told(nursery: trio.Nursery, autojump_clock: MockClock) -> None:
+async def test_out_of_time_in_the_moment_it_is_told(nursery, autojump_clock):
     """Chance decides who of them is first; but what its caller gave up is not sent."""
     for _ in range(20):
         peer, second = Peer(), Peer()
@@ -387,7 +373,7 @@ async def test_out_of_time_in_the_moment_it_is_told(nursery: trio.Nursery, autoj
 
 
 @pytest.mark.parametrize("when", ["offline", "looking"])
-async def test_the_block_is_left(when: str, nursery: trio.Nursery) -> None:
+async def test_the_block_is_left(when, nursery):
     peer, second = Peer(), Peer()
     settings = MUCH_LATER if when == "offline" else AT_ONCE
     async with open_connection(settings, connect=Network(peer, second).connect) as conn:

@@ -1,19 +1,12 @@
 """What becomes of the connection, told to whoever watches: from the present state to the end, each at its own pace."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING
-
 import pytest
 import trio
 import trio.testing
 
-from trio_extreme.engine.changes import KEPT, ChangeIterator, Changes
+from trio_extreme.engine.changes import KEPT, Changes
 from trio_extreme.errors import ConnectionClosed, ConnectionLost
 from trio_extreme.model.notices import Closed, Connected, Lost, Reconnecting
-
-if TYPE_CHECKING:
-    from trio_extreme.model.notices import Change
 
 pytestmark = pytest.mark.usefixtures("autojump_clock")
 
@@ -26,29 +19,29 @@ REASON = LOST.reason
 class Watcher:
     """A task that watches to the end, and what it saw."""
 
-    def __init__(self, nursery: trio.Nursery, changes: ChangeIterator) -> None:
-        self.seen: list[Change] = []
+    def __init__(self, nursery, changes):
+        self.seen = []
         self.ended = False
         nursery.start_soon(self._watch, changes)
 
-    async def _watch(self, changes: ChangeIterator) -> None:
+    async def _watch(self, changes):
         async for change in changes:
             self.seen.append(change)
         self.ended = True
 
 
-async def settle() -> None:
+async def settle():
     await trio.testing.wait_all_tasks_blocked()
 
 
-def connected(*more: Change) -> Changes:
+def connected(*more):
     changes = Changes()
     for change in (CONNECTED, *more):
         changes.note(change)
     return changes
 
 
-async def test_it_begins_with_the_present_state_and_ends_after_closed(nursery: trio.Nursery) -> None:
+async def test_it_begins_with_the_present_state_and_ends_after_closed(nursery):
     changes = connected(LOST, Reconnecting(1, 0.5, REASON))
     watcher = Watcher(nursery, changes.watch())
     await settle()
@@ -62,7 +55,7 @@ async def test_it_begins_with_the_present_state_and_ends_after_closed(nursery: t
     assert watcher.ended
 
 
-async def test_several_that_come_at_once(nursery: trio.Nursery) -> None:
+async def test_several_that_come_at_once(nursery):
     changes = connected()
     watcher = Watcher(nursery, changes.watch())
     await settle()
@@ -73,7 +66,7 @@ async def test_several_that_come_at_once(nursery: trio.Nursery) -> None:
     nursery.cancel_scope.cancel()
 
 
-async def test_who_watches_after_the_end_is_told_so() -> None:
+async def test_who_watches_after_the_end_is_told_so():
     watching = connected(CLOSED).watch()
     assert [change async for change in watching] == [CLOSED]
     assert [change async for change in watching] == []
@@ -81,7 +74,7 @@ async def test_who_watches_after_the_end_is_told_so() -> None:
         await anext(watching)
 
 
-async def test_who_watches_before_anything_is_known_waits(nursery: trio.Nursery) -> None:
+async def test_who_watches_before_anything_is_known_waits(nursery):
     changes = Changes()
     watcher = Watcher(nursery, changes.watch())
     await settle()
@@ -92,7 +85,7 @@ async def test_who_watches_before_anything_is_known_waits(nursery: trio.Nursery)
     assert watcher.seen == [CONNECTED, CLOSED]
 
 
-async def test_each_goes_its_own_way() -> None:
+async def test_each_goes_its_own_way():
     changes = connected()
     first = changes.watch()
     assert await anext(first) == CONNECTED
@@ -103,7 +96,7 @@ async def test_each_goes_its_own_way() -> None:
     assert [change async for change in first] == [LOST, CLOSED]
 
 
-async def test_several_wait_and_all_are_told(nursery: trio.Nursery) -> None:
+async def test_several_wait_and_all_are_told(nursery):
     changes = connected()
     watchers = [Watcher(nursery, changes.watch()) for _ in range(3)]
     await settle()
@@ -112,7 +105,7 @@ async def test_several_wait_and_all_are_told(nursery: trio.Nursery) -> None:
     assert [watcher.seen for watcher in watchers] == [[CONNECTED, CLOSED]] * 3
 
 
-async def test_two_tasks_at_one_iterator_share_what_comes(nursery: trio.Nursery) -> None:
+async def test_two_tasks_at_one_iterator_share_what_comes(nursery):
     changes = connected()
     watching = changes.watch()
     await anext(watching)
@@ -121,11 +114,11 @@ async def test_two_tasks_at_one_iterator_share_what_comes(nursery: trio.Nursery)
     for attempt in range(10):
         changes.note(Reconnecting(attempt, 0, REASON))
         await settle()
-    assert sorted(change.attempt for watcher in watchers for change in watcher.seen) == list(range(10))  # type: ignore[union-attr]
+    assert sorted(change.attempt for watcher in watchers for change in watcher.seen) == list(range(10))
     nursery.cancel_scope.cancel()
 
 
-async def test_who_is_far_behind_misses_the_oldest() -> None:
+async def test_who_is_far_behind_misses_the_oldest():
     changes = connected()
     watching = changes.watch()
     for attempt in range(3 * KEPT):
@@ -136,7 +129,7 @@ async def test_who_is_far_behind_misses_the_oldest() -> None:
     assert len(seen) == KEPT
 
 
-async def test_who_is_just_not_too_far_behind_misses_none() -> None:
+async def test_who_is_just_not_too_far_behind_misses_none():
     changes = connected()
     watching = changes.watch()
     for attempt in range(KEPT - 1):
@@ -145,10 +138,10 @@ async def test_who_is_just_not_too_far_behind_misses_none() -> None:
     assert await anext(watching) == Reconnecting(0, 0, REASON)
 
 
-async def test_cancelling_loses_none() -> None:
+async def test_cancelling_loses_none():
     changes = connected()
     watching = changes.watch()
-    seen: list[Change] = []
+    seen = []
     for _ in range(3):
         with trio.move_on_after(1):
             while True:
@@ -162,7 +155,7 @@ async def test_cancelling_loses_none() -> None:
     assert seen == [CONNECTED, *[LOST, CONNECTED] * 3]
 
 
-async def test_each_step_is_a_checkpoint() -> None:
+async def test_each_step_is_a_checkpoint():
     watching = connected(CLOSED).watch()
     with trio.testing.assert_checkpoints():
         await anext(watching)
@@ -170,7 +163,7 @@ async def test_each_step_is_a_checkpoint() -> None:
         await anext(watching)
 
 
-async def test_nobody_has_to_watch() -> None:
+async def test_nobody_has_to_watch():
     changes = Changes()
     for attempt in range(100_000):
         changes.note(Reconnecting(attempt, 0, REASON))

@@ -1,41 +1,35 @@
 """Getting a stream, and the attempts that failed: how they are told, how long is waited, and what is kept of them."""
 
-from __future__ import annotations
-
 import gc
 import logging
 import socket
 import weakref
 from random import Random
-from typing import TYPE_CHECKING
 
 import pytest
 import trio
 
 from tests.support.peer import ANONYMOUS, Network, Peer
-from trio_extreme import ConnectFailed, ConnectionLost, ProtocolError, TrioExtremeError
+from trio_extreme import ConnectFailed, ConnectionLost, ProtocolError
 from trio_extreme.engine.connecting import KEPT_ATTEMPTS, Backoff, ConnectAttempts, open_stream
-
-if TYPE_CHECKING:
-    from trio_extreme import Settings
 
 pytestmark = pytest.mark.usefixtures("autojump_clock")
 
 HERE = ANONYMOUS.replace(host="db.example", port=1234)
 
 
-def warnings(caplog: pytest.LogCaptureFixture) -> list[str]:
+def warnings(caplog):
     return [entry.getMessage() for entry in caplog.records if entry.levelno == logging.WARNING]
 
 
 # --- a stream
 
 
-async def test_it_connects_to_host_and_port() -> None:
-    asked: list[tuple[str, int]] = []
+async def test_it_connects_to_host_and_port():
+    asked = []
     peer = Peer()
 
-    async def connect(host: str, port: int) -> trio.abc.Stream:
+    async def connect(host, port):
         asked.append((host, port))
         return await peer.connect(host, port)
 
@@ -43,14 +37,14 @@ async def test_it_connects_to_host_and_port() -> None:
     assert asked == [("db.example", 1234)]
 
 
-def refused_by_both_addresses() -> OSError:
+def refused_by_both_addresses():
     """As trio says it."""
     error = OSError("all attempts to connect to localhost:1113 failed")
     error.__cause__ = ExceptionGroup("both", [ConnectionRefusedError(111, "Connection refused"), OSError("other")])
     return error
 
 
-def refused_by_the_only_address() -> OSError:
+def refused_by_the_only_address():
     error = OSError("all attempts to connect to localhost:1113 failed")
     error.__cause__ = ConnectionRefusedError(111, "Connection refused")
     return error
@@ -68,27 +62,27 @@ def refused_by_the_only_address() -> OSError:
         ),
     ],
 )
-async def test_why_there_is_none(error: OSError, words: str) -> None:
+async def test_why_there_is_none(error, words):
     with pytest.raises(ConnectionLost) as info:
         await open_stream(HERE, Network(error).connect)
     assert words in str(info.value)
     assert info.value.__cause__ is error
 
 
-async def test_none_in_time() -> None:
+async def test_none_in_time():
     with pytest.raises(ConnectionLost, match=r"2\.5 s \(connect_timeout\)") as info:
         await open_stream(HERE.replace(connect_timeout=2.5), Network(None).connect)
     assert trio.current_time() == 2.5
     assert isinstance(info.value.__cause__, trio.TooSlowError)
 
 
-async def test_cancelled() -> None:
+async def test_cancelled():
     with trio.move_on_after(1) as scope:
         await open_stream(HERE, Network(None).connect)
     assert scope.cancelled_caught
 
 
-async def test_a_bug_is_not_taken_for_a_refusal() -> None:
+async def test_a_bug_is_not_taken_for_a_refusal():
     with pytest.raises(ZeroDivisionError):
         await open_stream(HERE, Network(ZeroDivisionError()).connect)
 
@@ -96,7 +90,7 @@ async def test_a_bug_is_not_taken_for_a_refusal() -> None:
 # --- delays
 
 
-def test_delays_are_drawn_below_a_bound_that_doubles() -> None:
+def test_delays_are_drawn_below_a_bound_that_doubles():
     settings = HERE.replace(reconnect_delay=0.1, max_reconnect_delay=5)
     backoff, same = Backoff(settings, Random(7)), Random(7)
     delays = [backoff.next() for _ in range(2000)]
@@ -105,12 +99,12 @@ def test_delays_are_drawn_below_a_bound_that_doubles() -> None:
     assert min(delays[10:]) < 0.5
 
 
-def test_no_delay() -> None:
+def test_no_delay():
     backoff = Backoff(HERE.replace(reconnect_delay=0.0, max_reconnect_delay=0.0), Random(7))
     assert [backoff.next() for _ in range(100)] == [0] * 100
 
 
-def test_where_the_first_attempt_comes_at_once_the_next_ones_do_not() -> None:
+def test_where_the_first_attempt_comes_at_once_the_next_ones_do_not():
     """Or it would go round without end, and let nobody else run."""
     backoff, same = Backoff(HERE.replace(reconnect_delay=0, max_reconnect_delay=5), Random(7)), Random(7)
     delays = [backoff.next() for _ in range(100)]
@@ -118,12 +112,12 @@ def test_where_the_first_attempt_comes_at_once_the_next_ones_do_not() -> None:
     assert delays[1:] == [same.uniform(0, min(5, 0.001 * 2**number)) for number in range(99)]
 
 
-def test_the_first_delay_is_bounded_too() -> None:
+def test_the_first_delay_is_bounded_too():
     backoff = Backoff(HERE.replace(reconnect_delay=100, max_reconnect_delay=1), Random(7))
     assert all(backoff.next() <= 1 for _ in range(100))
 
 
-def test_when_it_has_gone_well_delays_are_short_again() -> None:
+def test_when_it_has_gone_well_delays_are_short_again():
     backoff = Backoff(HERE.replace(reconnect_delay=0.1, max_reconnect_delay=5), Random(7))
     for _ in range(10):
         for _ in range(10):
@@ -137,20 +131,20 @@ def test_when_it_has_gone_well_delays_are_short_again() -> None:
 # --- attempts
 
 
-def attempts(limit: int | None = None, settings: Settings = HERE, seed: int = 7) -> ConnectAttempts:
+def attempts(limit=None, settings=HERE, seed=7):
     return ConnectAttempts(settings, Random(seed), limit)
 
 
-def give_up(failed: ConnectAttempts, error: TrioExtremeError) -> ConnectFailed:
+def give_up(failed, error):
     """The error after the last attempt."""
     with pytest.raises(ConnectFailed) as info:
         failed.failed(error)
     return info.value
 
 
-def test_so_many_and_no_more(caplog: pytest.LogCaptureFixture) -> None:
+def test_so_many_and_no_more(caplog):
     failed = attempts(3)
-    errors: list[TrioExtremeError] = [ConnectionLost("one"), ProtocolError("two"), ConnectionLost("three")]
+    errors = [ConnectionLost("one"), ProtocolError("two"), ConnectionLost("three")]
     failed.failed(errors[0])
     failed.failed(errors[1])
     error = give_up(failed, errors[2])
@@ -163,20 +157,20 @@ def test_so_many_and_no_more(caplog: pytest.LogCaptureFixture) -> None:
     assert said[2:] == ["attempt 3 to connect to db.example:1234 failed: three; it was the last"]
 
 
-def test_the_only_one(caplog: pytest.LogCaptureFixture) -> None:
+def test_the_only_one(caplog):
     failed, error = attempts(1), ConnectionLost("no")
     assert give_up(failed, error).attempts == (error,)
     assert warnings(caplog) == ["attempt 1 to connect to db.example:1234 failed: no; it was the last"]
 
 
-def test_no_end_of_attempts() -> None:
+def test_no_end_of_attempts():
     failed, same = attempts(None), Backoff(HERE, Random(7))
     delays = [failed.failed(ConnectionLost("no")) for _ in range(2000)]
     assert delays == [same.next() for _ in range(2000)]
     assert failed.count == 2000
 
 
-def test_the_attempts_are_counted() -> None:
+def test_the_attempts_are_counted():
     failed = attempts(3)
     counts = [failed.count]
     for _ in range(2):
@@ -186,7 +180,7 @@ def test_the_attempts_are_counted() -> None:
     assert [*counts, failed.count] == [0, 1, 2, 3]
 
 
-def test_a_loss_is_no_failed_attempt(caplog: pytest.LogCaptureFixture) -> None:
+def test_a_loss_is_no_failed_attempt(caplog):
     failed, same = attempts(2), Backoff(HERE, Random(7))
     assert failed.lost(ConnectionLost("the connection is lost: cut")) == (delay := same.next())
     assert failed.count == 0
@@ -200,8 +194,8 @@ def test_a_loss_is_no_failed_attempt(caplog: pytest.LogCaptureFixture) -> None:
     assert said[2] == "attempt 2 to connect to db.example:1234 failed: refused again; it was the last"
 
 
-def test_a_loss_keeps_nothing_alive() -> None:
-    kept: list[weakref.ref[Large]] = []
+def test_a_loss_keeps_nothing_alive():
+    kept = []
     error = fail_with_something_large(kept, fail_with_something_large(kept))
     attempts().lost(error)
     gc.collect()
@@ -209,7 +203,7 @@ def test_a_loss_keeps_nothing_alive() -> None:
     assert str(error.__cause__) == "no frame"
 
 
-def test_of_endless_attempts_the_newest_are_kept() -> None:
+def test_of_endless_attempts_the_newest_are_kept():
     count = 3 * KEPT_ATTEMPTS
     failed = attempts(count)
     for number in range(1, count):
@@ -223,10 +217,10 @@ class Large:
     """What a session holds."""
 
 
-def fail_with_something_large(kept: list[weakref.ref[Large]], cause: BaseException | None = None) -> ProtocolError:
+def fail_with_something_large(kept, cause=None):
     """An error whose traceback has a frame that holds it."""
 
-    def read() -> None:
+    def read():
         large = Large()
         kept.append(weakref.ref(large))
         msg = "no frame" if cause is None else "another protocol"
@@ -237,8 +231,8 @@ def fail_with_something_large(kept: list[weakref.ref[Large]], cause: BaseExcepti
     return info.value
 
 
-def test_a_failed_attempt_keeps_nothing_alive() -> None:
-    kept: list[weakref.ref[Large]] = []
+def test_a_failed_attempt_keeps_nothing_alive():
+    kept = []
     failed = attempts(2)
     failed.failed(fail_with_something_large(kept, fail_with_something_large(kept)))
     gc.collect()
@@ -250,9 +244,9 @@ def test_a_failed_attempt_keeps_nothing_alive() -> None:
     assert [str(attempt.__cause__) for attempt in error.attempts] == ["no frame"] * 2
 
 
-def test_a_group_of_errors_keeps_nothing_alive() -> None:
+def test_a_group_of_errors_keeps_nothing_alive():
     """What Trio raises where none of a name's addresses accepts: each had a socket."""
-    kept: list[weakref.ref[Large]] = []
+    kept = []
     group = OSError("all attempts failed")
     group.__cause__ = ExceptionGroup("attempts", [fail_with_something_large(kept) for _ in range(2)])
     failed = attempts(2)
@@ -261,8 +255,8 @@ def test_a_group_of_errors_keeps_nothing_alive() -> None:
     assert [reference() is None for reference in kept] == [True] * 3
 
 
-def test_what_was_raised_while_another_was_handled_keeps_nothing_either() -> None:
-    def fail() -> None:
+def test_what_was_raised_while_another_was_handled_keeps_nothing_either():
+    def fail():
         try:
             int("x")
         except ValueError:

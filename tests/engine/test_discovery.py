@@ -1,12 +1,9 @@
 """Which node of a cluster next: seeds that answer, fail, hang and lie; and connections that go on from it."""
 
-from __future__ import annotations
-
 import json
 import logging
 import socket
 from random import Random
-from typing import TYPE_CHECKING, Any
 
 import pytest
 import trio
@@ -25,16 +22,13 @@ from trio_extreme import (
 from trio_extreme.engine.nodes import MAX_GOSSIP, Discovery
 from trio_extreme.wire.commands import Command
 
-if TYPE_CHECKING:
-    from collections.abc import Iterable
-
 pytestmark = pytest.mark.usefixtures("autojump_clock")
 
 SEEDS = Settings(nodes=["s1", "s2", "s3"])
 _UTTER = "HTTP/1.1 {} X\r\ncontent-length: {}\r\n{}\r\n"
 
 
-def gossip(*members: tuple[str, str, int] | tuple[str, str, int, bool]) -> bytes:
+def gossip(*members):
     """A document, of (state, host, port) and whether it is alive."""
     told = [
         {"state": state, "isAlive": (*rest, True)[0], "externalTcpIp": host, "externalTcpPort": port}
@@ -43,7 +37,7 @@ def gossip(*members: tuple[str, str, int] | tuple[str, str, int, bool]) -> bytes
     return json.dumps({"members": told, "serverIp": "x", "serverPort": 1}).encode()
 
 
-def answer(body: bytes, status: int = 200, headers: str = "") -> bytes:
+def answer(body, status=200, headers=""):
     return _UTTER.format(status, len(body), headers).encode() + body
 
 
@@ -53,15 +47,15 @@ THREE = gossip(("Slave", "n1", 1113), ("Master", "n2", 1113), ("Slave", "n3", 11
 class Web:
     """A network of seeds, each of which says the same to whoever asks; and of nodes, which accept connections."""
 
-    def __init__(self, nursery: trio.Nursery, seeds: dict[str, Any], nodes: dict[str, Any] | None = None) -> None:
+    def __init__(self, nursery, seeds, nodes=None):
         self._nursery = nursery
         #: What a seed says: bytes, an error instead of a connection, or None for silence.
         self.seeds = seeds
         #: A peer, or an error.
         self.nodes = nodes or {}
-        self.log: list[str] = []
+        self.log = []
 
-    async def connect(self, host: str, port: int) -> trio.abc.Stream:
+    async def connect(self, host, port):
         await trio.lowlevel.checkpoint()
         self.log.append(host)
         said = self.nodes.get(host, self.seeds.get(host, OSError(f"no {host}")))
@@ -75,7 +69,7 @@ class Web:
         self._nursery.start_soon(self._serve, theirs, said)
         return ours
 
-    async def _serve(self, stream: trio.abc.Stream, said: bytes | None) -> None:
+    async def _serve(self, stream, said):
         async with stream:
             try:
                 await stream.receive_some()
@@ -87,12 +81,12 @@ class Web:
                 pass
 
 
-async def find(web: Web, settings: Settings = SEEDS, seed: int = 1, avoid: Iterable[tuple[str, int]] = ()) -> str:
+async def find(web, settings=SEEDS, seed=1, avoid=()):
     found = await Discovery(settings, web.connect, Random(seed)).find(set(avoid))
     return str(found.address)
 
 
-async def test_the_master_and_a_slave(nursery: trio.Nursery) -> None:
+async def test_the_master_and_a_slave(nursery):
     web = Web(nursery, dict.fromkeys(("s1", "s2", "s3"), answer(THREE)))
     assert {await find(web, seed=seed) for seed in range(9)} == {"n2:1113"}
     assert {await find(web, SEEDS.replace(mode="read"), seed) for seed in range(9)} == {"n1:1113", "n3:1113"}
@@ -101,8 +95,8 @@ async def test_the_master_and_a_slave(nursery: trio.Nursery) -> None:
     assert len(web.log) == 18
 
 
-async def test_the_same_chance_makes_the_same_choice(nursery: trio.Nursery) -> None:
-    def again() -> Web:
+async def test_the_same_chance_makes_the_same_choice(nursery):
+    def again():
         return Web(nursery, {"s1": answer(THREE), "s2": OSError("refused"), "s3": answer(THREE)})
 
     webs = again(), again()
@@ -111,7 +105,7 @@ async def test_the_same_chance_makes_the_same_choice(nursery: trio.Nursery) -> N
     assert webs[0].log == webs[1].log
 
 
-HOSTILE: dict[str, tuple[Any, str]] = {
+HOSTILE = {
     "refused": (OSError("[Errno 111] Connection refused"), "nothing accepts connections there ([Errno 111]"),
     "hangs": (None, "no answer within 1 s (gossip_timeout); up to 5.0, a single node needs the option Gossip"),
     "500": (answer(b"oops", 500), "it answers 500 to /gossip"),
@@ -131,7 +125,7 @@ HOSTILE: dict[str, tuple[Any, str]] = {
 }
 
 
-async def test_hostile_seeds_are_passed_over_and_told_of(nursery: trio.Nursery) -> None:
+async def test_hostile_seeds_are_passed_over_and_told_of(nursery):
     for said, words in HOSTILE.values():
         assert await find(Web(nursery, {"s1": said, "s2": said, "s3": answer(THREE)})) == "n2:1113"
         with pytest.raises(ConnectionLost) as caught:
@@ -142,16 +136,14 @@ async def test_hostile_seeds_are_passed_over_and_told_of(nursery: trio.Nursery) 
         assert all(f"http://s{number}:2113: " in text for number in (1, 2, 3))
 
 
-async def test_a_state_nobody_knows_comes_last_and_is_logged(
-    nursery: trio.Nursery, caplog: pytest.LogCaptureFixture
-) -> None:
+async def test_a_state_nobody_knows_comes_last_and_is_logged(nursery, caplog):
     with caplog.at_level(logging.WARNING):
         said = answer(gossip(("Novel", "n1", 1113), ("ReadOnlyReplica", "n2", 1113)))
         assert await find(Web(nursery, {"s1": said, "s2": said, "s3": said})) == "n2:1113"
     assert "the unknown state 'Novel'" in caplog.text
 
 
-async def test_advertised_addresses_are_mapped(nursery: trio.Nursery) -> None:
+async def test_advertised_addresses_are_mapped(nursery):
     web = Web(nursery, dict.fromkeys(("s1", "s2", "s3"), answer(THREE)))
     assert await find(web, SEEDS.replace(endpoint_map={("n2", 1113): ("localhost", 31112)})) == "localhost:31112"
     mapped = SEEDS.replace(endpoint_map=lambda host, port: ("::1", port + int(host[1:])))
@@ -164,10 +156,10 @@ async def test_advertised_addresses_are_mapped(nursery: trio.Nursery) -> None:
 
 
 class Names(trio.abc.HostnameResolver):
-    def __init__(self, *answers: list[str] | Exception | None) -> None:
+    def __init__(self, *answers):
         self._answers = list(answers)
 
-    async def getaddrinfo(self, host: Any, port: Any, *_: Any, **__: Any) -> list[Any]:
+    async def getaddrinfo(self, host, port, *_, **__):
         await trio.lowlevel.checkpoint()
         answer = self._answers.pop(0) if len(self._answers) > 1 else self._answers[0]
         if answer is None:
@@ -178,7 +170,7 @@ class Names(trio.abc.HostnameResolver):
         families = [(socket.AF_INET6 if ":" in address else socket.AF_INET, address) for address in answer]
         return [(family, socket.SOCK_STREAM, 6, "", (address, port)) for family, address in families]
 
-    async def getnameinfo(self, *_: Any) -> tuple[str, str]:
+    async def getnameinfo(self, *_):
         raise NotImplementedError
 
 
@@ -186,7 +178,7 @@ DNS = Settings(cluster_dns="es.example", gossip_port=2114)
 NO_NAME = socket.gaierror(socket.EAI_NONAME, "Name or service not known")
 
 
-async def test_every_address_of_a_name_is_a_seed(nursery: trio.Nursery) -> None:
+async def test_every_address_of_a_name_is_a_seed(nursery):
     trio.socket.set_custom_hostname_resolver(Names(["10.0.0.1", "fe80::1", "10.0.0.1", "10.0.0.2"]))
     web = Web(nursery, {"fe80::1": answer(THREE)})
     for seed in range(9):
@@ -199,19 +191,19 @@ async def test_every_address_of_a_name_is_a_seed(nursery: trio.Nursery) -> None:
     [(NO_NAME, "cannot be looked up (Name or service not known): check cluster_dns"), (None, "within 3 s")],
     ids=["unknown", "hangs"],
 )
-async def test_names_that_fail(nursery: trio.Nursery, said: Any, words: str) -> None:
+async def test_names_that_fail(nursery, said, words):
     trio.socket.set_custom_hostname_resolver(Names(said))
     with pytest.raises(ConnectionLost) as caught:
         await find(Web(nursery, {}), DNS)
     assert words in str(caught.value)
 
 
-async def test_a_name_that_cannot_be_one(nursery: trio.Nursery) -> None:
+async def test_a_name_that_cannot_be_one(nursery):
     with pytest.raises(InvalidArgument, match=r"^cluster_dns: 'a\.\.b' cannot be the name of a cluster"):
         await find(Web(nursery, {}), Settings(cluster_dns="a..b"))
 
 
-async def test_names_that_fail_and_heal(nursery: trio.Nursery) -> None:
+async def test_names_that_fail_and_heal(nursery):
     trio.socket.set_custom_hostname_resolver(Names(NO_NAME, None, NO_NAME, ["10.0.0.1"]))
     web = Web(nursery, {"10.0.0.1": answer(THREE)}, {"n2": Peer()})
     async with open_connection(DNS, connect=web.connect) as conn:
@@ -221,7 +213,7 @@ async def test_names_that_fail_and_heal(nursery: trio.Nursery) -> None:
 # --- connections
 
 
-async def test_gossip_is_asked_for_again_at_every_attempt(nursery: trio.Nursery) -> None:
+async def test_gossip_is_asked_for_again_at_every_attempt(nursery):
     """X4: the node that was chosen first cannot be reached, and then another is the master."""
     other = gossip(("Master", "n1", 1113), ("Slave", "n2", 1113))
     web = Web(nursery, {"s": [*[answer(THREE)] * 3, answer(other)]}, {"n1": Peer(), "n2": OSError("gone")})
@@ -231,14 +223,14 @@ async def test_gossip_is_asked_for_again_at_every_attempt(nursery: trio.Nursery)
     assert web.log == ["s", "n2"] * 3 + ["s", "n1"]
 
 
-async def test_who_reads_goes_elsewhere_when_a_slave_cannot_be_reached(nursery: trio.Nursery) -> None:
+async def test_who_reads_goes_elsewhere_when_a_slave_cannot_be_reached(nursery):
     told = answer(gossip(("Slave", "n1", 1113), ("Master", "n2", 1113)))
     web = Web(nursery, {"s": told}, {"n1": OSError("gone"), "n2": Peer()})
     async with open_connection(Settings(nodes=["s"], mode="read"), connect=web.connect) as conn:
         assert await anext(conn.changes()) == Connected("n2", 1113)
 
 
-async def test_no_seed_is_an_attempt_like_any_other(nursery: trio.Nursery, caplog: pytest.LogCaptureFixture) -> None:
+async def test_no_seed_is_an_attempt_like_any_other(nursery, caplog):
     """X5."""
     web = Web(nursery, {"s": [OSError("gone"), None, answer(b"", 500), answer(THREE)]}, {"n2": Peer()})
     async with open_connection(Settings(nodes=["s"]), connect=web.connect):
@@ -249,7 +241,7 @@ async def test_no_seed_is_an_attempt_like_any_other(nursery: trio.Nursery, caplo
     ]
 
 
-async def test_attempts_that_run_out_tell_why(nursery: trio.Nursery) -> None:
+async def test_attempts_that_run_out_tell_why(nursery):
     web = Web(nursery, {"s": OSError("gone")})
     with pytest.raises(ConnectFailed, match="could not connect to the cluster of s:2113 in 2 attempts; the last: none"):
         async with open_connection(Settings(nodes=["s"], first_attempts=2), connect=web.connect):
@@ -261,14 +253,14 @@ async def test_attempts_that_run_out_tell_why(nursery: trio.Nursery) -> None:
     assert [type(error) for error in caught.value.attempts] == [ConnectionLost]
 
 
-async def test_a_node_that_cannot_be_is_an_attempt_that_failed(nursery: trio.Nursery) -> None:
+async def test_a_node_that_cannot_be_is_an_attempt_that_failed(nursery):
     told = [answer(gossip(("Master", "a..b", 1113))), answer(THREE)]
     web = Web(nursery, {"s": told}, {"a..b": InvalidArgument("host: 'a..b' cannot be the name"), "n2": Peer()})
     async with open_connection(Settings(nodes=["s"]), connect=web.connect) as conn:
         assert await anext(conn.changes()) == Connected("n2", 1113)
 
 
-def refusing() -> Peer:
+def refusing():
     peer = Peer(mute=[Command.PING])
     peer.handlers[Command.PING] = lambda request: peer.send(Command.NOT_AUTHENTICATED, request.correlation, b"no")
     return peer
@@ -284,9 +276,7 @@ def refusing() -> Peer:
     ],
     ids=["master", "two slaves", "one slave"],
 )
-async def test_a_wrong_password_is_believed_of_the_master_or_of_two(
-    nursery: trio.Nursery, states: list[str], asked: int | None
-) -> None:
+async def test_a_wrong_password_is_believed_of_the_master_or_of_two(nursery, states, asked):
     told = answer(gossip(*((state, f"n{number}", 1113) for number, state in enumerate(states))))
     nodes = {f"n{number}": [refusing() for _ in range(9)] for number in range(len(states))}
     web = Web(nursery, {"s": told}, nodes)
@@ -298,7 +288,7 @@ async def test_a_wrong_password_is_believed_of_the_master_or_of_two(
     assert "secret" not in str(caught.value)
 
 
-async def test_cancelled_while_looking_for_a_node(nursery: trio.Nursery) -> None:
+async def test_cancelled_while_looking_for_a_node(nursery):
     """At each checkpoint once; that no task and no socket is left is seen by whoever runs the test."""
     web = Web(nursery, {"s1": answer(THREE), "s2": None, "s3": answer(THREE)}, {"n2": Peer()})
     for seconds in (0, 0.5, 1.5):
@@ -307,11 +297,11 @@ async def test_cancelled_while_looking_for_a_node(nursery: trio.Nursery) -> None
         assert scope.cancelled_caught
 
 
-async def test_a_port_that_accepts_and_resets(nursery: trio.Nursery) -> None:
+async def test_a_port_that_accepts_and_resets(nursery):
     """X3: a load balancer without anything behind it, for half a minute; then there is something."""
     healthy = Peer()
 
-    async def connect(host: str, port: int) -> trio.abc.Stream:
+    async def connect(host, port):
         await trio.lowlevel.checkpoint()
         if trio.current_time() >= 30:
             return healthy.stream
@@ -324,5 +314,5 @@ async def test_a_port_that_accepts_and_resets(nursery: trio.Nursery) -> None:
         assert await conn.ping() == 0
 
 
-def test_its_repr() -> None:
+def test_its_repr():
     assert repr(Discovery(DNS, trio.open_tcp_stream, Random(1))) == "<Discovery of the cluster es.example:2114>"

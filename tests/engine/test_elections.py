@@ -1,9 +1,5 @@
 """Writes while a cluster elects a master: its nodes swallow them, or send them from one to the other."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING
-
 import pytest
 import trio
 
@@ -15,20 +11,17 @@ from trio_extreme.messages import Command
 from trio_extreme.wire import schema
 from trio_extreme.wire.commands import decode_payload
 
-if TYPE_CHECKING:
-    from tests.support.peer import Request
-
 pytestmark = pytest.mark.usefixtures("autojump_clock")
 
 READ, HAVE_READ = Command.READ_STREAM_EVENTS_BACKWARD, Command.READ_STREAM_EVENTS_BACKWARD_COMPLETED
 MASTER = answer(gossip(("Master", "n1", 1113)))
 
 
-def ids_of(request: Request) -> tuple[bytes, ...]:
-    return tuple(event.event_id for event in decode_payload(WRITE, request.payload).events)  # type: ignore[attr-defined]
+def ids_of(request):
+    return tuple(event.event_id for event in decode_payload(WRITE, request.payload).events)
 
 
-def know_no_stream(peer: Peer) -> Peer:
+def know_no_stream(peer):
     """Answer every read of a stream that there is none."""
     missing = schema.ReadStreamEventsCompleted(result=1, next_event_number=-1, last_event_number=-1)
     peer.handlers[READ] = lambda request: peer.send(HAVE_READ, request.correlation, missing)
@@ -36,11 +29,11 @@ def know_no_stream(peer: Peer) -> Peer:
 
 
 @pytest.mark.parametrize("expected", [0, NO_STREAM])
-async def test_a_swallowed_append_is_sent_again_soon(nursery: trio.Nursery, expected: int) -> None:
+async def test_a_swallowed_append_is_sent_again_soon(nursery, expected):
     """Of each connection the first write gets no answer, and the next one does (electing.jsonl)."""
     peer = know_no_stream(Peer())
 
-    def swallow(_: Request) -> None:
+    def swallow(_):
         accept(peer)
 
     peer.handlers[WRITE] = swallow
@@ -49,13 +42,13 @@ async def test_a_swallowed_append_is_sent_again_soon(nursery: trio.Nursery, expe
     assert trio.current_time() < 1.1
 
 
-async def test_retries_are_ignored_until_something_else_is_written(nursery: trio.Nursery) -> None:
+async def test_retries_are_ignored_until_something_else_is_written(nursery):
     """After an election, 5.0 has the events and commits them with the next write."""
     peer = accept(Peer())
     take = peer.handlers[WRITE]
-    written: list[tuple[bytes, ...]] = []
+    written = []
 
-    def write(request: Request) -> None:
+    def write(request):
         written.append(ids_of(request))
         if () in written:
             take(request)
@@ -67,7 +60,7 @@ async def test_retries_are_ignored_until_something_else_is_written(nursery: trio
     assert len(set(written)) == 2
 
 
-async def test_a_search_goes_from_node_to_node_until_one_is_the_master(nursery: trio.Nursery) -> None:
+async def test_a_search_goes_from_node_to_node_until_one_is_the_master(nursery):
     """Nobody knows whether the dead master has written the events, and each node names another as the next."""
     dying, *lost, master = Peer(), Peer(), Peer(), Peer(), know_no_stream(accept(Peer()))
     dying.handlers[WRITE] = lambda _: dying.hang_up()

@@ -1,12 +1,9 @@
 """Getting in, and leaving: the life of a connection. What comes between is in the other files of this name."""
 
-from __future__ import annotations
-
 import logging
 import os
 import socket
 from random import Random
-from typing import TYPE_CHECKING, Any
 
 import pytest
 import trio
@@ -14,7 +11,7 @@ import trio.testing
 
 from tests.support.answers import NotHandled, confirm, not_handled
 from tests.support.helpers import assert_nothing_left, new_events
-from tests.support.peer import ADMIN, ANONYMOUS, Call, Network, Peer, Request, answering, open_to
+from tests.support.peer import ADMIN, ANONYMOUS, Call, Network, Peer, answering, open_to
 from trio_extreme import (
     BadRequest,
     ConnectFailed,
@@ -34,13 +31,10 @@ from trio_extreme.engine.engine import Engine
 from trio_extreme.wire import schema
 from trio_extreme.wire.commands import Command
 
-if TYPE_CHECKING:
-    from trio_extreme import Settings
-
 pytestmark = pytest.mark.usefixtures("autojump_clock")
 
 
-async def fail_to_open(settings: Settings, connect: Network | Peer) -> Any:
+async def fail_to_open(settings, connect):
     """The error that opening a connection raises."""
     with pytest.raises(TrioExtremeError) as info:
         async with open_connection(settings, connect=connect.connect):
@@ -48,14 +42,14 @@ async def fail_to_open(settings: Settings, connect: Network | Peer) -> Any:
     return info.value
 
 
-def warnings(caplog: pytest.LogCaptureFixture) -> list[str]:
+def warnings(caplog):
     return [entry.getMessage() for entry in caplog.records if entry.levelno == logging.WARNING]
 
 
 # --- who we are
 
 
-async def test_it_says_who_it_is() -> None:
+async def test_it_says_who_it_is():
     peer = Peer()
     async with open_to(peer):
         assert peer.log[0].message == schema.IdentifyClient(
@@ -66,17 +60,17 @@ async def test_it_says_who_it_is() -> None:
         assert [request.credentials for request in peer.log] == [None, None]
 
 
-async def test_a_name_of_its_own_and_credentials_that_are_tried() -> None:
+async def test_a_name_of_its_own_and_credentials_that_are_tried():
     peer = Peer()
     async with open_to(peer, ADMIN.replace(connection_name="my-app")):
         identify, ping = peer.log
-        assert identify.message.connection_name == "my-app"  # type: ignore[attr-defined]
+        assert identify.message.connection_name == "my-app"
         assert (ping.command, len(ping.payload)) == (Command.PING, 1)
         assert ping.credentials == Credentials("admin", "changeit")
 
 
 @pytest.mark.parametrize("settings", [ANONYMOUS, ADMIN])
-async def test_a_server_that_does_not_know_identify(settings: Settings, caplog: pytest.LogCaptureFixture) -> None:
+async def test_a_server_that_does_not_know_identify(settings, caplog):
     caplog.set_level(logging.INFO)
     peer = Peer()
     peer.handlers[Command.IDENTIFY_CLIENT] = answering(Command.BAD_REQUEST, b"what?")(peer)
@@ -85,7 +79,7 @@ async def test_a_server_that_does_not_know_identify(settings: Settings, caplog: 
     assert "older than 3.9.4" in caplog.text
 
 
-async def test_a_server_that_is_silent_to_identify() -> None:
+async def test_a_server_that_is_silent_to_identify():
     peer = Peer(mute=[Command.IDENTIFY_CLIENT])
     async with open_to(peer, ADMIN) as conn:
         assert trio.current_time() == ADMIN.identify_timeout
@@ -99,7 +93,7 @@ async def test_a_server_that_is_silent_to_identify() -> None:
 # --- not getting in
 
 
-async def test_refused(caplog: pytest.LogCaptureFixture) -> None:
+async def test_refused(caplog):
     refused = Network(ConnectionRefusedError(111, "Connection refused"))
     settings = ANONYMOUS.replace(host="db.example", port=1234, first_attempts=3)
     error = await fail_to_open(settings, refused)
@@ -119,27 +113,27 @@ async def test_refused(caplog: pytest.LogCaptureFixture) -> None:
     assert said[-1].endswith("it was the last")
 
 
-async def test_refused_by_every_address() -> None:
+async def test_refused_by_every_address():
     error = OSError("all attempts to connect to localhost:1113 failed")
     error.__cause__ = ExceptionGroup("both", [ConnectionRefusedError(111, "Connection refused"), OSError("other")])
     failed = await fail_to_open(ANONYMOUS.replace(first_attempts=1), Network(error))
     assert "[Errno 111] Connection refused" in str(failed)
 
 
-async def test_no_connection_in_time() -> None:
+async def test_no_connection_in_time():
     failed = await fail_to_open(ANONYMOUS.replace(first_attempts=1, connect_timeout=2.5), Network(None))
     assert trio.current_time() == 2.5
     assert "2.5 s (connect_timeout)" in str(failed)
     assert isinstance(failed.attempts[0].__cause__, trio.TooSlowError)
 
 
-async def test_a_name_that_nobody_knows() -> None:
+async def test_a_name_that_nobody_knows():
     error = socket.gaierror(socket.EAI_NONAME, "Name or service not known")
     failed = await fail_to_open(ANONYMOUS.replace(first_attempts=1, host="db.exmaple"), Network(error))
     assert "'db.exmaple' cannot be looked up (Name or service not known)" in str(failed)
 
 
-async def test_it_gets_in_at_last(caplog: pytest.LogCaptureFixture) -> None:
+async def test_it_gets_in_at_last(caplog):
     network = Network(ConnectionRefusedError(), None, Peer(mute=[Command.PING]), last := Peer())
     settings = ADMIN.replace(first_attempts=None, heartbeat_interval=100)
     async with open_connection(settings, connect=network.connect) as conn:
@@ -149,7 +143,7 @@ async def test_it_gets_in_at_last(caplog: pytest.LogCaptureFixture) -> None:
     assert last.closed
 
 
-async def test_for_ever() -> None:
+async def test_for_ever():
     refused = Network(ConnectionRefusedError())
     with trio.move_on_after(3600) as scope:
         await fail_to_open(ANONYMOUS.replace(first_attempts=None), refused)
@@ -157,7 +151,7 @@ async def test_for_ever() -> None:
     assert len(refused.times) > 1000
 
 
-async def test_delays_are_drawn_below_a_ceiling_that_doubles() -> None:
+async def test_delays_are_drawn_below_a_ceiling_that_doubles():
     refused = Network(ConnectionRefusedError())
     settings = ANONYMOUS.replace(first_attempts=80, reconnect_delay=0.1, max_reconnect_delay=5)
     engine = Engine(settings, refused.connect, Random(7))
@@ -172,7 +166,7 @@ async def test_delays_are_drawn_below_a_ceiling_that_doubles() -> None:
 
 
 @pytest.mark.parametrize("settings", [ADMIN, ADMIN.replace(first_attempts=None)])
-async def test_a_wrong_password_is_refused_at_once(settings: Settings, caplog: pytest.LogCaptureFixture) -> None:
+async def test_a_wrong_password_is_refused_at_once(settings, caplog):
     peer = Peer()
     peer.handlers[Command.PING] = answering(Command.NOT_AUTHENTICATED, b"Not Authenticated")(peer)
     error = await fail_to_open(settings, peer)
@@ -183,7 +177,7 @@ async def test_a_wrong_password_is_refused_at_once(settings: Settings, caplog: p
 
 
 @pytest.mark.parametrize("command", [Command.IDENTIFY_CLIENT, Command.PING])
-async def test_a_node_that_is_not_ready_is_tried_again(command: Command) -> None:
+async def test_a_node_that_is_not_ready_is_tried_again(command):
     starting = Peer()
     answer = not_handled(NotHandled.NotReady)
     starting.handlers[command] = answering(Command.NOT_HANDLED, answer)(starting)
@@ -195,14 +189,14 @@ async def test_a_node_that_is_not_ready_is_tried_again(command: Command) -> None
     assert isinstance(failed.attempts[0], NotReady)
 
 
-def not_ready_peer() -> Peer:
+def not_ready_peer():
     peer = Peer()
     peer.handlers[Command.PING] = answering(Command.NOT_HANDLED, not_handled(NotHandled.NotReady))(peer)
     return peer
 
 
 @pytest.mark.parametrize("settings", [ANONYMOUS, ADMIN])
-async def test_a_silent_peer(settings: Settings) -> None:
+async def test_a_silent_peer(settings):
     peer = Peer(mute=[Command.IDENTIFY_CLIENT, Command.PING])
     failed = await fail_to_open(settings.replace(first_attempts=1), peer)
     assert isinstance(failed.attempts[0], OperationTimedOut)
@@ -218,10 +212,10 @@ async def test_a_silent_peer(settings: Settings) -> None:
         (b"", "before it sent anything: a TLS port, a load balancer", ConnectionLost),
     ],
 )
-async def test_not_an_event_store(first_words: bytes, guess: str, kind: type[Exception]) -> None:
+async def test_not_an_event_store(first_words, guess, kind):
     peer = Peer(mute=[Command.IDENTIFY_CLIENT])
 
-    def answer(request: Request) -> None:
+    def answer(request):
         if first_words:
             peer.send_bytes(first_words)
         peer.hang_up()
@@ -232,7 +226,7 @@ async def test_not_an_event_store(first_words: bytes, guess: str, kind: type[Exc
     assert isinstance(failed.attempts[0], kind)
 
 
-async def test_a_handshake_that_is_none() -> None:
+async def test_a_handshake_that_is_none():
     peer = Peer()
     peer.handlers[Command.PING] = answering(Command.CLIENT_IDENTIFIED)(peer)
     failed = await fail_to_open(ADMIN.replace(first_attempts=1), peer)
@@ -243,9 +237,7 @@ async def test_a_handshake_that_is_none() -> None:
     ("payload", "kind", "words"),
     [(b"what?\n\x1b[31m", BadRequest, "what? [31m"), (bytes(5000), FrameTooLarge, "5,018 bytes")],
 )
-async def test_a_refusal_of_the_handshake_is_a_failed_attempt(
-    payload: bytes, kind: type[Exception], words: str, caplog: pytest.LogCaptureFixture
-) -> None:
+async def test_a_refusal_of_the_handshake_is_a_failed_attempt(payload, kind, words, caplog):
     """A node that is starting may say anything; the next attempt may find it ready."""
     refusing = Peer()
     refusing.handlers[Command.PING] = answering(Command.BAD_REQUEST, payload)(refusing)
@@ -262,7 +254,7 @@ async def test_a_refusal_of_the_handshake_is_a_failed_attempt(
     assert isinstance(failed.attempts[0], kind)
 
 
-async def test_failed_attempts_keep_no_sessions() -> None:
+async def test_failed_attempts_keep_no_sessions():
     """The frames of a traceback would hold the session, and all that its buffer had got."""
     peers = [Peer() for _ in range(3)]
     for peer in peers:
@@ -280,7 +272,7 @@ async def test_failed_attempts_keep_no_sessions() -> None:
 
 
 @pytest.mark.parametrize("muted", [Command.IDENTIFY_CLIENT, Command.PING, None])
-async def test_cancelled_while_connecting(muted: Command | None) -> None:
+async def test_cancelled_while_connecting(muted):
     """At each stage; that no task is left is looked at after every test."""
     peer = Peer(mute=[] if muted is None else [muted])
     settings = ADMIN.replace(identify_timeout=100, attempt_timeout=100)
@@ -292,13 +284,13 @@ async def test_cancelled_while_connecting(muted: Command | None) -> None:
     assert peer.closed is (muted is not None)
 
 
-async def test_cancelled_between_two_attempts() -> None:
+async def test_cancelled_between_two_attempts():
     with trio.move_on_after(1) as scope:
         await fail_to_open(ANONYMOUS.replace(first_attempts=None, reconnect_delay=100), Network(OSError()))
     assert scope.cancelled_caught
 
 
-async def test_cancelled_from_the_start() -> None:
+async def test_cancelled_from_the_start():
     peer = Peer()
     with trio.CancelScope() as scope:
         scope.cancel()
@@ -310,7 +302,7 @@ async def test_cancelled_from_the_start() -> None:
 # --- leaving the block
 
 
-async def test_last_words_are_sent(nursery: trio.Nursery) -> None:
+async def test_last_words_are_sent(nursery):
     peer = Peer()
     async with open_to(peer) as conn:
         nursery.start_soon(confirm, peer)
@@ -319,7 +311,7 @@ async def test_last_words_are_sent(nursery: trio.Nursery) -> None:
     assert peer.commands() == [Command.SUBSCRIBE_TO_STREAM, Command.UNSUBSCRIBE_FROM_STREAM]
 
 
-async def test_a_dead_peer_is_left_in_time() -> None:
+async def test_a_dead_peer_is_left_in_time():
     peer = Peer()
     async with open_to(peer):
         peer.hold()
@@ -327,7 +319,7 @@ async def test_a_dead_peer_is_left_in_time() -> None:
     assert trio.current_time() - left == pytest.approx(ANONYMOUS.close_timeout)
 
 
-async def test_a_peer_that_hangs_up_is_not_waited_for() -> None:
+async def test_a_peer_that_hangs_up_is_not_waited_for():
     peer = Peer()
     async with trio.open_nursery() as nursery:
         async with open_connection(ANONYMOUS, connect=peer.connect):
@@ -337,19 +329,19 @@ async def test_a_peer_that_hangs_up_is_not_waited_for() -> None:
         assert trio.current_time() - left == pytest.approx(0.1)
 
 
-async def hang_up_after(peer: Peer, seconds: float) -> None:
+async def hang_up_after(peer, seconds):
     await trio.sleep(seconds)
     peer.hang_up()
 
 
-async def raise_inside(conn_to: Peer, error: BaseException) -> None:
+async def raise_inside(conn_to, error):
     async with open_connection(ANONYMOUS, connect=conn_to.connect):
         conn_to.hold()
         raise error
 
 
 @pytest.mark.parametrize("error", [KeyError("mine"), KeyboardInterrupt(), ConnectionLost("mine too")])
-async def test_an_error_of_the_body_is_bare_and_leaves_in_a_hurry(error: BaseException) -> None:
+async def test_an_error_of_the_body_is_bare_and_leaves_in_a_hurry(error):
     peer = Peer()
     with pytest.raises(type(error)) as info:
         await raise_inside(peer, error)
@@ -358,7 +350,7 @@ async def test_an_error_of_the_body_is_bare_and_leaves_in_a_hurry(error: BaseExc
     assert peer.closed
 
 
-async def test_a_cancelled_body_leaves_in_a_hurry() -> None:
+async def test_a_cancelled_body_leaves_in_a_hurry():
     peer = Peer()
     with trio.move_on_after(1) as scope:
         async with open_connection(ANONYMOUS, connect=peer.connect):
@@ -368,12 +360,12 @@ async def test_a_cancelled_body_leaves_in_a_hurry() -> None:
     assert trio.current_time() == pytest.approx(1 + ANONYMOUS.close_timeout / 3)
 
 
-async def test_a_bug_of_ours_is_bare_and_ends_the_body() -> None:
+async def test_a_bug_of_ours_is_bare_and_ends_the_body():
     with pytest.raises(ZeroDivisionError):
         await break_both(Peer(), None)
 
 
-async def break_both(peer: Peer, mine: Exception | None) -> None:
+async def break_both(peer, mine):
     async with open_connection(ANONYMOUS, connect=peer.connect):
         await trio.testing.wait_all_tasks_blocked()
         peer.break_reading(ZeroDivisionError())
@@ -384,12 +376,12 @@ async def break_both(peer: Peer, mine: Exception | None) -> None:
                 raise mine
 
 
-async def test_two_real_errors_are_a_group() -> None:
+async def test_two_real_errors_are_a_group():
     with pytest.RaisesGroup(ZeroDivisionError, KeyError):
         await break_both(Peer(), KeyError())
 
 
-async def test_who_still_calls_when_the_block_is_left(nursery: trio.Nursery) -> None:
+async def test_who_still_calls_when_the_block_is_left(nursery):
     peer = Peer()
     async with open_connection(ANONYMOUS.replace(max_in_flight=3), connect=peer.connect) as conn:
         read, append = Call(nursery, conn.read_event, "s", 0), Call(nursery, conn.append, "s", new_events(1))

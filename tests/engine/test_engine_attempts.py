@@ -1,11 +1,8 @@
 """The attempts to connect again: when they come, how they fail, when there are no more, and leaving meanwhile."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from itertools import pairwise
 from random import Random
-from typing import TYPE_CHECKING, Any
 
 import pytest
 import trio
@@ -33,10 +30,6 @@ from trio_extreme.client.connection import open_engine
 from trio_extreme.engine.engine import Engine
 from trio_extreme.wire.commands import Command
 
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-
 pytestmark = pytest.mark.usefixtures("autojump_clock")
 
 DOWN = ConnectionRefusedError(111, "Connection refused")
@@ -47,7 +40,7 @@ PATIENT = AT_ONCE.replace(connect_timeout=100, identify_timeout=100, attempt_tim
 # --- when the next attempt comes
 
 
-async def test_delays_are_drawn_below_a_ceiling_that_doubles(nursery: trio.Nursery) -> None:
+async def test_delays_are_drawn_below_a_ceiling_that_doubles(nursery):
     """And begins anew with each session that was opened."""
     peers = [Peer() for _ in range(3)]
     network = Network(peers[0], *[DOWN] * 12, peers[1], *[DOWN] * 12, peers[2])
@@ -65,7 +58,7 @@ async def test_delays_are_drawn_below_a_ceiling_that_doubles(nursery: trio.Nurse
     assert [later - earlier for earlier, later in pairwise(network.times)] == pytest.approx(delays)
 
 
-async def test_jitter_comes_from_the_given_chance() -> None:
+async def test_jitter_comes_from_the_given_chance():
     """So that a simulation can be repeated; and many clients do not come back at once."""
     all_times = []
     for seed in (1, 1, 2):
@@ -79,7 +72,7 @@ async def test_jitter_comes_from_the_given_chance() -> None:
     assert all_times[1] != pytest.approx(all_times[2])
 
 
-async def test_a_session_that_was_never_accepted_is_a_failed_attempt(nursery: trio.Nursery) -> None:
+async def test_a_session_that_was_never_accepted_is_a_failed_attempt(nursery):
     """It does not begin the delays anew, nor is it a session: a load balancer without a server behind it."""
     accepting = [Peer() for _ in range(10)]
     for peer in accepting:
@@ -97,32 +90,32 @@ async def test_a_session_that_was_never_accepted_is_a_failed_attempt(nursery: tr
 # --- attempts that fail
 
 
-def refuse_password(peer: Peer) -> Peer:
+def refuse_password(peer):
     answer_all(peer, Command.PING, (Command.NOT_AUTHENTICATED, b"Not Authenticated"))
     return peer
 
 
-def not_ready(peer: Peer) -> Peer:
+def not_ready(peer):
     answer_all(peer, Command.PING, (Command.NOT_HANDLED, not_handled(NotHandled.NotReady)))
     return peer
 
 
-def not_ready_to_identify(peer: Peer) -> Peer:
+def not_ready_to_identify(peer):
     answer_all(peer, Command.IDENTIFY_CLIENT, (Command.NOT_HANDLED, not_handled(NotHandled.NotReady)))
     return peer
 
 
-def answer_oddly(peer: Peer) -> Peer:
+def answer_oddly(peer):
     answer_all(peer, Command.PING, (Command.CLIENT_IDENTIFIED, b""))
     return peer
 
 
-def refuse_to_understand(peer: Peer) -> Peer:
+def refuse_to_understand(peer):
     answer_all(peer, Command.PING, (Command.BAD_REQUEST, b"what?"))
     return peer
 
 
-FAILURES: list[tuple[Any, str]] = [
+FAILURES = [
     (lambda: DOWN, "Connection refused"),
     (lambda: refuse_password(Peer()), "does not accept the credentials"),
     (lambda: not_ready(Peer()), "the node is not ready"),
@@ -134,9 +127,7 @@ FAILURES: list[tuple[Any, str]] = [
 
 
 @pytest.mark.parametrize(("make", "words"), FAILURES)
-async def test_an_attempt_that_fails_is_followed_by_another(
-    make: Callable[[], Any], words: str, nursery: trio.Nursery, caplog: pytest.LogCaptureFixture
-) -> None:
+async def test_an_attempt_that_fails_is_followed_by_another(make, words, nursery, caplog):
     """What would be told at once when the connection is opened may pass later: a password that is being changed."""
     peer, failing, third = Peer(), make(), Peer()
     answer_all(third, Command.READ_EVENT, (Command.READ_EVENT_COMPLETED, event_read(7)))
@@ -152,7 +143,7 @@ async def test_an_attempt_that_fails_is_followed_by_another(
     assert "changeit" not in failed
 
 
-async def test_for_ever(nursery: trio.Nursery) -> None:
+async def test_for_ever(nursery):
     """By default, whatever `first_attempts` says."""
     network = Network(peer := Peer(), DOWN)
     async with open_connection(ANONYMOUS.replace(first_attempts=1), connect=network.connect):
@@ -167,7 +158,7 @@ async def test_for_ever(nursery: trio.Nursery) -> None:
 RUNNING_OUT = AT_ONCE.replace(max_attempts=3)
 
 
-async def test_attempts_run_out(nursery: trio.Nursery, caplog: pytest.LogCaptureFixture) -> None:
+async def test_attempts_run_out(nursery, caplog):
     """Everybody is told, each anew, and the body is not cancelled."""
     network = Network(peer := Peer(), DOWN, not_ready(Peer()), refuse_password(Peer()), Peer())
     settings = RUNNING_OUT.replace(max_in_flight=4)
@@ -207,17 +198,17 @@ async def test_attempts_run_out(nursery: trio.Nursery, caplog: pytest.LogCapture
     assert [type(change) for change in changes.seen] == [Connected, Lost, *[Reconnecting] * 3, Closed]
     check_failed(changes.seen[-1].reason)
     # That remains the reason, though the block was left since.
-    check_failed((await anext(conn.changes())).reason)  # type: ignore[union-attr]
+    check_failed((await anext(conn.changes())).reason)
     assert warnings(caplog)[-1].endswith("it was the last")
 
 
-def check_failed(error: Any) -> None:
+def check_failed(error):
     assert isinstance(error, ConnectFailed)
     assert [type(attempt) for attempt in error.attempts] == [ConnectionLost, NotReady, NotAuthenticated]
     assert "could not connect to localhost:1113 in 3 attempts" in str(error)
 
 
-async def test_attempts_are_counted_anew_after_each_session() -> None:
+async def test_attempts_are_counted_anew_after_each_session():
     network = Network(first := Peer(), DOWN, DOWN, second := Peer(), DOWN, DOWN, Peer())
     async with open_connection(RUNNING_OUT, connect=network.connect) as conn:
         for peer in (first, second):
@@ -225,13 +216,13 @@ async def test_attempts_are_counted_anew_after_each_session() -> None:
             await conn.ping()
 
 
-async def test_they_do_not_limit_the_opening() -> None:
+async def test_they_do_not_limit_the_opening():
     network = Network(DOWN, DOWN, DOWN, DOWN, Peer())
     async with open_connection(RUNNING_OUT.replace(max_attempts=1), connect=network.connect) as conn:
         await conn.ping()
 
 
-async def test_nobody_asks_any_more_when_they_have_run_out() -> None:
+async def test_nobody_asks_any_more_when_they_have_run_out():
     network = Network(peer := Peer(), DOWN)
     async with open_connection(RUNNING_OUT.replace(max_attempts=1), connect=network.connect):
         await lose(peer)
@@ -242,30 +233,30 @@ async def test_nobody_asks_any_more_when_they_have_run_out() -> None:
 # --- leaving meanwhile
 
 
-def offline() -> Network:
+def offline():
     return Network(Peer(), DOWN)
 
 
-def connecting() -> Network:
+def connecting():
     return Network(Peer(), None)
 
 
-def identifying() -> Network:
+def identifying():
     return Network(Peer(), Peer(mute=[Command.IDENTIFY_CLIENT]))
 
 
-def proving() -> Network:
+def proving():
     return Network(Peer(), Peer(mute=[Command.PING]))
 
 
 @pytest.mark.parametrize("where", [offline, connecting, identifying, proving])
 @pytest.mark.parametrize("how", ["left", "raised", "cancelled"])
-async def test_the_block_is_left_meanwhile(where: Callable[[], Network], how: str, nursery: trio.Nursery) -> None:
+async def test_the_block_is_left_meanwhile(where, how, nursery):
     """There is nobody to say goodbye to, so it takes no time; who still calls is told."""
     network = where()
     peers = [outcome for outcome in network._outcomes if isinstance(outcome, Peer)]
     settings = MUCH_LATER if where is offline else PATIENT
-    calls: list[Call] = []
+    calls = []
     with trio.CancelScope() as scope, suppress(KeyError):
         async with open_connection(settings, connect=network.connect) as conn:
             changes = Watcher(nursery, conn)
@@ -283,7 +274,7 @@ async def test_the_block_is_left_meanwhile(where: Callable[[], Network], how: st
     assert client_tasks() == []
 
 
-async def leave(how: str, scope: trio.CancelScope) -> None:
+async def leave(how, scope):
     if how == "raised":
         raise KeyError
     if how == "cancelled":

@@ -29,7 +29,6 @@ from trio_extreme.wire.framing import NO_CORRELATION
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from tests.support.peer import Request
 
 pytestmark = pytest.mark.usefixtures("autojump_clock")
 
@@ -38,33 +37,33 @@ READ, READ_DONE = Command.READ_EVENT, Command.READ_EVENT_COMPLETED
 # --- what ends a session
 
 
-def hang_up(peer: Peer) -> None:
+def hang_up(peer):
     peer.hang_up()
 
 
-def say_bad_request(peer: Peer) -> None:
+def say_bad_request(peer):
     """To nobody in particular: servers close after that."""
     peer.send(Command.BAD_REQUEST, NO_CORRELATION, b"Bad package")
 
 
-def break_sending(peer: Peer) -> None:
+def break_sending(peer):
     peer.break_sending()
     peer.send(Command.HEARTBEAT_REQUEST, bytes(range(16)))
 
 
-def break_reading(peer: Peer) -> None:
+def break_reading(peer):
     peer.break_reading(trio.BrokenResourceError("reset"))
 
 
-def fall_silent(peer: Peer) -> None:
+def fall_silent(peer):
     peer.handlers.clear()
 
 
-def send_garbage(peer: Peer) -> None:
+def send_garbage(peer):
     peer.send_bytes(bytes(4))
 
 
-def send_something_huge(peer: Peer) -> None:
+def send_something_huge(peer):
     peer.send_bytes(b"\xff\xff\xff\x7f" + bytes(18))
 
 
@@ -90,7 +89,7 @@ each_end = pytest.mark.parametrize("end", ENDS, ids=[end.bring.__name__ for end 
 
 
 @each_end
-async def test_another_session_follows(end: End, nursery: trio.Nursery) -> None:
+async def test_another_session_follows(end, nursery):
     """What waits goes over it, whatever the reason; and why it was needed is told."""
     peer, second = Peer(), Peer()
     answer_all(second, READ, (READ_DONE, event_read(7)))
@@ -111,7 +110,7 @@ async def test_another_session_follows(end: End, nursery: trio.Nursery) -> None:
 
 
 @each_end
-async def test_it_is_logged(end: End, caplog: pytest.LogCaptureFixture) -> None:
+async def test_it_is_logged(end, caplog):
     peer, second = Peer(), Peer()
     settings = AT_ONCE.replace(host="db.example", port=1234)
     async with open_over(peer, second, settings=settings) as conn:
@@ -123,7 +122,7 @@ async def test_it_is_logged(end: End, caplog: pytest.LogCaptureFixture) -> None:
     assert line.endswith("(db.example:1234); connecting again in 0.00 s")
 
 
-async def test_the_body_is_not_cancelled() -> None:
+async def test_the_body_is_not_cancelled():
     peer = Peer()
     async with open_connection(MUCH_LATER, connect=peer.connect) as conn:
         peer.hang_up()
@@ -132,7 +131,7 @@ async def test_the_body_is_not_cancelled() -> None:
             await conn.ping()
 
 
-async def test_lost_in_the_moment_it_was_opened() -> None:
+async def test_lost_in_the_moment_it_was_opened():
     peer, second = Peer(), Peer()
     peer.handlers[Command.PING] = partial(let_in_and_hang_up, peer)
     async with open_over(peer, second) as conn:
@@ -140,7 +139,7 @@ async def test_lost_in_the_moment_it_was_opened() -> None:
         assert conn.statistics().reconnects == 1
 
 
-def let_in_and_hang_up(peer: Peer, request: Request) -> None:
+def let_in_and_hang_up(peer, request):
     peer.send(Command.PONG, request.correlation)
     peer.hang_up()
 
@@ -148,7 +147,7 @@ def let_in_and_hang_up(peer: Peer, request: Request) -> None:
 # --- how a session begins
 
 
-async def test_each_session_says_who_it_is_and_proves_it() -> None:
+async def test_each_session_says_who_it_is_and_proves_it():
     peers = [Peer() for _ in range(3)]
     async with open_over(*peers, settings=AT_ONCE.replace(username="admin", password="changeit")) as conn:
         for peer in peers[:2]:
@@ -160,7 +159,7 @@ async def test_each_session_says_who_it_is_and_proves_it() -> None:
         assert (ping.command, ping.credentials) == (Command.PING, ADMIN.credentials)
 
 
-async def test_a_later_server_that_is_silent_to_identify() -> None:
+async def test_a_later_server_that_is_silent_to_identify():
     """An older one has taken its place."""
     peer, second = Peer(), Peer(mute=[Command.IDENTIFY_CLIENT])
     async with open_over(peer, second) as conn:
@@ -169,7 +168,7 @@ async def test_a_later_server_that_is_silent_to_identify() -> None:
         assert trio.current_time() == AT_ONCE.identify_timeout
 
 
-async def test_nothing_goes_over_a_session_that_is_not_open_yet(nursery: trio.Nursery) -> None:
+async def test_nothing_goes_over_a_session_that_is_not_open_yet(nursery):
     peer, second = Peer(), Peer(mute=[Command.PING])
     answer_all(second, READ, (READ_DONE, event_read()))
     async with open_over(peer, second) as conn:
@@ -186,13 +185,13 @@ async def test_nothing_goes_over_a_session_that_is_not_open_yet(nursery: trio.Nu
 # --- nothing is left of the last one
 
 
-async def test_nothing_of_a_session_is_left_when_the_next_begins() -> None:
+async def test_nothing_of_a_session_is_left_when_the_next_begins():
     """No task, no stream, no frame that came to half, no id."""
     peers = [Peer() for _ in range(3)]
     network = Network(*peers)
-    tasks: list[list[str]] = []
+    tasks = []
 
-    async def connect(host: str, port: int) -> trio.abc.Stream:
+    async def connect(host, port):
         tasks.append(client_tasks())
         used = len(network.times)
         assert all(peer.closed for peer in peers[:used])
@@ -212,7 +211,7 @@ async def test_nothing_of_a_session_is_left_when_the_next_begins() -> None:
     assert len(prefixes) == 3
 
 
-async def test_a_thousand_sessions_leave_nothing(nursery: trio.Nursery) -> None:
+async def test_a_thousand_sessions_leave_nothing(nursery):
     """Nor does anybody have to wait longer for the last of them."""
     peers = [Peer() for _ in range(1000)]
     for peer in peers:
@@ -230,7 +229,7 @@ async def test_a_thousand_sessions_leave_nothing(nursery: trio.Nursery) -> None:
         assert_nothing_left(conn)
 
 
-async def test_statistics_go_on() -> None:
+async def test_statistics_go_on():
     peer, second = Peer(), Peer()
     async with open_over(peer, second) as conn:
         before = conn.statistics()

@@ -1,9 +1,5 @@
 """The limit on requests in flight: whatever happens to them, nobody is forgotten."""
 
-from __future__ import annotations
-
-from typing import Any
-
 import trio
 import trio.testing
 from hypothesis import given, settings, strategies as st
@@ -19,22 +15,22 @@ class Sized(Ping):
     command = 3
     answer = 4
 
-    def __init__(self, size: int) -> None:
+    def __init__(self, size):
         self._size = size
 
-    def payload(self) -> bytes:
+    def payload(self):
         return bytes(self._size - 22)
 
 
 @settings(max_examples=50)
 @given(sizes=st.lists(st.integers(22, 1500), max_size=12), choose=st.randoms(use_true_random=False))
-async def test_whatever_happens_nobody_is_forgotten(sizes: list[int], choose: Any) -> None:
+async def test_whatever_happens_nobody_is_forgotten(sizes, choose):
     """Sent, answered, cancelled or failed in any order: in the end nobody waits, and all counts are zero."""
     limiter = RequestLimiter(max_in_flight=3, max_queued_bytes=1000)
     requests = [PendingRequest(Sized(size), b"", 30, limiter) for size in sizes]
     scopes = {request: trio.CancelScope() for request in requests}
 
-    async def enter(request: PendingRequest[None]) -> None:
+    async def enter(request):
         with scopes[request]:
             try:
                 if not limiter.acquire_nowait(request):

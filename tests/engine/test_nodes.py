@@ -1,9 +1,5 @@
 """Following the master: what a node refuses goes to the one that it names, in order, and subscriptions move along."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Any
-
 import pytest
 import trio
 import trio.lowlevel
@@ -11,7 +7,7 @@ import trio.testing
 
 from tests.engine.test_discovery import Web, answer, gossip
 from tests.support.helpers import assert_nothing_left, new_events
-from tests.support.peer import ADMIN, Call, Peer, Request, encode
+from tests.support.peer import ADMIN, Call, Peer, encode
 from trio_extreme import (
     ANY,
     NO_STREAM,
@@ -29,17 +25,13 @@ from trio_extreme.messages import Command
 from trio_extreme.wire import schema
 from trio_extreme.wire.commands import decode_payload
 
-if TYPE_CHECKING:
-    from trio_extreme import Change, Connection
-    from trio_extreme.embedded import Cluster, Node
-
 pytestmark = pytest.mark.usefixtures("autojump_clock")
 
 SEED = Settings(nodes=["s"])
 WRITE, WRITTEN = Command.WRITE_EVENTS, Command.WRITE_EVENTS_COMPLETED
 
 
-def not_master(host: str = "", port: int = 0, *, secure: bool = False) -> bytes:
+def not_master(host="", port=0, *, secure=False):
     info = schema.NotHandled.MasterInfo()
     if secure:
         info.external_secure_tcp_address, info.external_secure_tcp_port = host, port
@@ -49,14 +41,14 @@ def not_master(host: str = "", port: int = 0, *, secure: bool = False) -> bytes:
     return refusal.SerializeToString()
 
 
-def refuse(peer: Peer, said: bytes, *commands: int) -> Peer:
+def refuse(peer, said, *commands):
     for command in commands or (WRITE,):
         peer.handlers[command] = lambda request: peer.send(Command.NOT_HANDLED, request.correlation, said)
     return peer
 
 
-def accept(peer: Peer) -> Peer:
-    def take(request: Request) -> None:
+def accept(peer):
+    def take(request):
         done = schema.WriteEventsCompleted(result=0, first_event_number=0, last_event_number=0)
         peer.send(WRITTEN, request.correlation, done)
 
@@ -64,25 +56,25 @@ def accept(peer: Peer) -> Peer:
     return peer
 
 
-def streams(peer: Peer) -> list[str]:
+def streams(peer):
     """Those that were written to, in order."""
-    return [decode_payload(WRITE, each.payload).event_stream_id for each in peer.log if each.command == WRITE]  # type: ignore[attr-defined]
+    return [decode_payload(WRITE, each.payload).event_stream_id for each in peer.log if each.command == WRITE]
 
 
-async def changes_of(conn: Connection, seen: list[Change]) -> None:
+async def changes_of(conn, seen):
     async for change in conn.changes():
-        seen.append(change)  # noqa: PERF401 - a test looks at it meanwhile
+        seen.append(change)
 
 
-def slaves(*hosts: str) -> bytes:
+def slaves(*hosts):
     return answer(gossip(*(("Slave", host, 1113) for host in hosts)))
 
 
-async def test_what_is_refused_follows_to_the_master(nursery: trio.Nursery) -> None:
+async def test_what_is_refused_follows_to_the_master(nursery):
     """X6, as far as it has to be understood by who connects."""
     slave, master = refuse(Peer(), not_master("n2", 1113)), accept(Peer())
     web = Web(nursery, {"s": slaves("n1")}, {"n1": slave, "n2": master})
-    seen: list[Change] = []
+    seen = []
     async with open_connection(SEED, connect=web.connect) as conn:
         nursery.start_soon(changes_of, conn, seen)
         await conn.append("orders", NewEvent("OrderPlaced"), expected=NO_STREAM)
@@ -99,12 +91,12 @@ async def test_what_is_refused_follows_to_the_master(nursery: trio.Nursery) -> N
 
 
 @pytest.mark.parametrize("named", [("n1", 1113), ("", 0), ("::", 1113)], ids=["itself", "nobody", "everywhere"])
-async def test_who_names_itself_or_nobody_is_not_believed(nursery: trio.Nursery, named: tuple[str, int]) -> None:
+async def test_who_names_itself_or_nobody_is_not_believed(nursery, named):
     """Pitfall 46: the cluster is asked, more and more seldom, until there is a master."""
     told = [*[slaves("n1")] * 5, answer(gossip(("Master", "n2", 1113)))]
     peers = [refuse(Peer(), not_master(*named)) for _ in range(5)]
     web = Web(nursery, {"s": told}, {"n1": list(peers), "n2": accept(Peer())})
-    seen: list[Change] = []
+    seen = []
     async with open_connection(SEED, connect=web.connect) as conn:
         nursery.start_soon(changes_of, conn, seen)
         await conn.append("orders", NewEvent("OrderPlaced"))
@@ -115,11 +107,9 @@ async def test_who_names_itself_or_nobody_is_not_believed(nursery: trio.Nursery,
     assert 0.2 < trio.current_time() < 5
 
 
-async def test_nodes_that_name_each_other(nursery: trio.Nursery) -> None:
+async def test_nodes_that_name_each_other(nursery):
     others = {"n1": "n2", "n2": "n1"}
-    peers: dict[str, Any] = {
-        name: [refuse(Peer(), not_master(other, 1113)) for _ in range(99)] for name, other in others.items()
-    }
+    peers = {name: [refuse(Peer(), not_master(other, 1113)) for _ in range(99)] for name, other in others.items()}
     web = Web(nursery, {"s": slaves("n1")}, peers)
     settings = SEED.replace(operation_timeout=20)
     async with open_connection(settings, connect=web.connect) as conn:
@@ -128,7 +118,7 @@ async def test_nodes_that_name_each_other(nursery: trio.Nursery) -> None:
         assert conn.statistics().reconnects < 60
 
 
-async def test_a_named_node_that_cannot_be_reached(nursery: trio.Nursery) -> None:
+async def test_a_named_node_that_cannot_be_reached(nursery):
     slave = refuse(Peer(), not_master("n2", 1113))
     told = [slaves("n1"), answer(gossip(("Master", "n3", 1113)))]
     web = Web(nursery, {"s": told}, {"n1": slave, "n2": OSError("gone"), "n3": accept(Peer())})
@@ -137,7 +127,7 @@ async def test_a_named_node_that_cannot_be_reached(nursery: trio.Nursery) -> Non
     assert web.log == ["s", "n1", "n2", "s", "n3"]
 
 
-async def test_the_order_is_kept(nursery: trio.Nursery) -> None:
+async def test_the_order_is_kept(nursery):
     """Whoever's task wakes up first, and whatever comes while the connection moves."""
     slave, master = Peer(), accept(Peer())
     web = Web(nursery, {"s": slaves("n1")}, {"n1": slave, "n2": master})
@@ -159,7 +149,7 @@ async def test_the_order_is_kept(nursery: trio.Nursery) -> None:
     assert 1 <= trio.current_time() < 1.1
 
 
-async def test_what_is_under_way_gets_its_answer_before_the_node_is_left(nursery: trio.Nursery) -> None:
+async def test_what_is_under_way_gets_its_answer_before_the_node_is_left(nursery):
     slave, master = Peer(), accept(Peer())
     web = Web(nursery, {"s": slaves("n1")}, {"n1": slave, "n2": master})
     async with open_connection(SEED, connect=web.connect) as conn:
@@ -175,7 +165,7 @@ async def test_what_is_under_way_gets_its_answer_before_the_node_is_left(nursery
     assert 0.5 <= trio.current_time() < 0.6
 
 
-async def test_what_nobody_can_repeat_and_has_no_answer_is_unknown(nursery: trio.Nursery) -> None:
+async def test_what_nobody_can_repeat_and_has_no_answer_is_unknown(nursery):
     slave, master = refuse(Peer(), not_master("n2", 1113)), accept(Peer())
     web = Web(nursery, {"s": slaves("n1")}, {"n1": slave, "n2": master})
     async with open_connection(SEED, connect=web.connect) as conn:
@@ -186,7 +176,7 @@ async def test_what_nobody_can_repeat_and_has_no_answer_is_unknown(nursery: trio
 
 
 @pytest.mark.parametrize("mode", ["read", "any", "one node"])
-async def test_who_does_not_want_the_master_is_told(nursery: trio.Nursery, mode: str) -> None:
+async def test_who_does_not_want_the_master_is_told(nursery, mode):
     web = Web(nursery, {"s": slaves("n1")}, {"n1": refuse(Peer(), not_master("n2", 1114))})
     settings = Settings(host="n1") if mode == "one node" else SEED.replace(mode=mode)
     async with open_connection(settings, connect=web.connect) as conn:
@@ -197,17 +187,17 @@ async def test_who_does_not_want_the_master_is_told(nursery: trio.Nursery, mode:
         assert conn.statistics().reconnects == 0
 
 
-async def test_modes_other_than_write_let_the_node_pass_writes_on(nursery: trio.Nursery) -> None:
+async def test_modes_other_than_write_let_the_node_pass_writes_on(nursery):
     for mode, wanted in (("write", True), ("read", False), ("any", False)):
         peer = accept(Peer())
         web = Web(nursery, {"s": slaves("n1")}, {"n1": peer})
         async with open_connection(SEED.replace(mode=mode), connect=web.connect) as conn:
             await conn.append("orders", NewEvent("OrderPlaced"))
         (request,) = [each for each in peer.log if each.command == WRITE]
-        assert request.message.require_master is wanted  # type: ignore[attr-defined]
+        assert request.message.require_master is wanted
 
 
-async def test_the_secure_address_and_those_that_are_mapped(nursery: trio.Nursery) -> None:
+async def test_the_secure_address_and_those_that_are_mapped(nursery):
     info = not_master("n2", 1115, secure=True)
     web = Web(nursery, {"s": slaves("n1")}, {"n1": refuse(Peer(), info)})
     async with open_connection(SEED.replace(mode="any"), connect=web.connect) as conn:
@@ -221,12 +211,12 @@ async def test_the_secure_address_and_those_that_are_mapped(nursery: trio.Nurser
         assert await anext(conn.changes()) == Connected("m", 5)
 
 
-async def test_a_call_that_is_cancelled_while_the_connection_moves(nursery: trio.Nursery) -> None:
+async def test_a_call_that_is_cancelled_while_the_connection_moves(nursery):
     slave, master = refuse(Peer(), not_master("n2", 1113)), accept(Peer())
     gate = trio.Event()
     web = Web(nursery, {"s": slaves("n1")}, {"n1": slave})
 
-    async def connect(host: str, port: int) -> trio.abc.Stream:
+    async def connect(host, port):
         if host == "n2":
             await gate.wait()
             return master.stream
@@ -243,7 +233,7 @@ async def test_a_call_that_is_cancelled_while_the_connection_moves(nursery: trio
     assert streams(master) == ["stays"]
 
 
-async def test_leaving_the_block_while_the_connection_moves(nursery: trio.Nursery) -> None:
+async def test_leaving_the_block_while_the_connection_moves(nursery):
     slave = refuse(Peer(), not_master("n2", 1113))
     web = Web(nursery, {"s": slaves("n1")}, {"n1": slave, "n2": OSError("gone")})
     async with open_connection(SEED, connect=web.connect) as conn:
@@ -260,16 +250,16 @@ async def test_leaving_the_block_while_the_connection_moves(nursery: trio.Nurser
 # --- with a cluster
 
 
-def settings_of(cluster: Cluster, **changes: Any) -> Settings:
+def settings_of(cluster, **changes):
     nodes = [("127.0.0.1", node.http_port) for node in cluster.nodes]
     return Settings(**({"nodes": nodes, "username": "admin", "password": "changeit"} | changes))
 
 
-def at(node: Node) -> Settings:
+def at(node):
     return ADMIN.replace(host=node.host, port=node.port)
 
 
-async def depose(cluster: Cluster) -> None:
+async def depose(cluster):
     """Let the master lose the others from sight: its clients keep their connections."""
     old = await cluster.wait_for_master()
     cluster.isolate(old)
@@ -278,11 +268,11 @@ async def depose(cluster: Cluster) -> None:
     assert await cluster.wait_for_master() is not old
 
 
-async def test_failing_over_without_anyone_noticing() -> None:
+async def test_failing_over_without_anyone_noticing():
     """Masters are killed under an appender and a consumer: each event once, in order, and nothing else is seen."""
-    got: list[bytes] = []
+    got = []
 
-    async def consume(conn: Connection) -> None:
+    async def consume(conn):
         async with conn.subscribe("orders") as events:
             async for event in events:
                 got.append(event.data)  # noqa: PERF401 - as above
@@ -307,11 +297,11 @@ async def test_failing_over_without_anyone_noticing() -> None:
             nursery.cancel_scope.cancel()
 
 
-async def test_a_master_that_is_deposed() -> None:
+async def test_a_master_that_is_deposed():
     """It keeps its clients; what they write is refused there, and follows. Groups are consumed on at the new master."""
-    got: list[bytes] = []
+    got = []
 
-    async def work(conn: Connection) -> None:
+    async def work(conn):
         async with conn.subscribe_persistent("orders", "workers") as events:
             async for event in events:
                 await events.ack(event)
@@ -335,12 +325,12 @@ async def test_a_master_that_is_deposed() -> None:
             nursery.cancel_scope.cancel()
 
 
-async def test_persistent_commands_at_a_slave_go_to_the_master(nursery: trio.Nursery) -> None:
+async def test_persistent_commands_at_a_slave_go_to_the_master(nursery):
     async with open_cluster(3, port=None) as cluster:
         master = await cluster.wait_for_master()
         slave = cluster.replicas[0]
 
-        async def connect(host: str, port: int) -> trio.abc.Stream:
+        async def connect(host, port):
             """Gossip tells of slaves alone to begin with."""
             if port == 1:
                 told = gossip(("Slave", slave.host, slave.port))
@@ -369,13 +359,13 @@ async def test_persistent_commands_at_a_slave_go_to_the_master(nursery: trio.Nur
             await conn.append("orders", new_events(1, 1))
 
 
-async def test_a_pause_of_the_master_under_load(nursery: trio.Nursery) -> None:
+async def test_a_pause_of_the_master_under_load(nursery):
     """Many appends at once, none of them twice, whatever became of their first attempts."""
     async with open_cluster(3, port=None) as cluster:
         await cluster.wait_for_master()
         async with open_connection(settings_of(cluster), connect=cluster.connect) as conn:
 
-            async def write(number: int) -> None:
+            async def write(number):
                 for step in range(5):
                     await conn.append(f"s{number}", new_events(1, step), expected=NO_STREAM if step == 0 else step - 1)
                     await trio.sleep(0.3)

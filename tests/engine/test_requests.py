@@ -1,9 +1,5 @@
 """Calls: their answers, being cancelled, and the door. What is sent twice is in the other files of this name."""
 
-from __future__ import annotations
-
-from typing import Any
-
 import pytest
 import trio
 import trio.testing
@@ -40,20 +36,20 @@ WRITE_DONE = Command.WRITE_EVENTS_COMPLETED
 # --- calls
 
 
-async def test_answers_come_in_any_order(nursery: trio.Nursery) -> None:
+async def test_answers_come_in_any_order(nursery):
     peer = Peer()
     async with open_to(peer) as conn:
         calls = [Call(nursery, conn.read_event, "s", number) for number in range(4)]
         asked = {}
         for _ in calls:
             request = await peer.receive(Command.READ_EVENT)
-            asked[request.message.event_number] = request.correlation  # type: ignore[attr-defined]
+            asked[request.message.event_number] = request.correlation
         for number in (2, 0, 3, 1):
             peer.send(READ_DONE, asked[number], event_read(number))
         assert [(await call.value()).number for call in calls] == [0, 1, 2, 3]
 
 
-async def test_credentials_of_a_call_and_of_the_settings(nursery: trio.Nursery) -> None:
+async def test_credentials_of_a_call_and_of_the_settings(nursery):
     peer = Peer()
     async with open_to(peer, ADMIN) as conn:
         answer_all(peer, Command.READ_EVENT, (READ_DONE, event_read()))
@@ -72,7 +68,7 @@ async def test_credentials_of_a_call_and_of_the_settings(nursery: trio.Nursery) 
         (WRITE_DONE, not_written(Written.AccessDenied), AccessDenied),
     ],
 )
-async def test_a_refusal_is_of_one_call(command: int, payload: Any, kind: type[Exception]) -> None:
+async def test_a_refusal_is_of_one_call(command, payload, kind):
     peer = Peer()
     async with open_to(peer) as conn:
         answer_all(peer, Command.WRITE_EVENTS, (command, payload))
@@ -82,7 +78,7 @@ async def test_a_refusal_is_of_one_call(command: int, payload: Any, kind: type[E
         await conn.ping()
 
 
-async def test_another_node_is_the_master() -> None:
+async def test_another_node_is_the_master():
     peer = Peer()
     info = schema.NotHandled.MasterInfo(external_tcp_address="10.0.0.2", external_tcp_port=1113)
     answer = not_handled(NotHandled.NotMaster, info.SerializePartialToString())
@@ -94,7 +90,7 @@ async def test_another_node_is_the_master() -> None:
     assert peer.commands() == [Command.WRITE_EVENTS]
 
 
-async def test_a_request_above_the_limit_is_not_sent() -> None:
+async def test_a_request_above_the_limit_is_not_sent():
     peer = Peer()
     async with open_to(peer, ANONYMOUS.replace(max_frame_size=1024)) as conn:
         with pytest.raises(FrameTooLarge, match=r"1,0\d\d bytes; the limit is 1,024") as info:
@@ -104,7 +100,7 @@ async def test_a_request_above_the_limit_is_not_sent() -> None:
     assert peer.commands() == []
 
 
-async def test_an_answer_above_the_limit(nursery: trio.Nursery) -> None:
+async def test_an_answer_above_the_limit(nursery):
     peer = Peer()
     async with open_to(peer, ANONYMOUS.replace(max_frame_size=1024)) as conn:
         answer_all(peer, Command.READ_EVENT, (READ_DONE, event_read(data=bytes(2000))))
@@ -126,7 +122,7 @@ async def test_an_answer_above_the_limit(nursery: trio.Nursery) -> None:
 @pytest.mark.parametrize(
     "answer", [(READ_DONE, b"\xff\xff"), (Command.PONG, b""), (0x77, b""), (Command.NOT_HANDLED, b"\xff")]
 )
-async def test_an_answer_that_is_none(answer: tuple[int, bytes], nursery: trio.Nursery) -> None:
+async def test_an_answer_that_is_none(answer, nursery):
     """Who got it is told, and it is not asked for again. The session ends: to all others it is a lost one."""
     peer, second = Peer(), Peer()
     answer_all(second, Command.READ_EVENT, (READ_DONE, event_read(7)))
@@ -138,11 +134,11 @@ async def test_an_answer_that_is_none(answer: tuple[int, bytes], nursery: trio.N
             await conn.read_event("s", 0)
         assert (await other.value()).number == 7
         await conn.ping()
-    assert [request.message.event_stream_id for request in second.log[2:3]] == ["other"]  # type: ignore[attr-defined]
+    assert [request.message.event_stream_id for request in second.log[2:3]] == ["other"]
     assert second.commands() == [Command.READ_EVENT]
 
 
-async def test_an_answer_to_a_write_that_is_none() -> None:
+async def test_an_answer_to_a_write_that_is_none():
     """Something came back, so it was done or refused; asking again would tell no more."""
     peer, second = Peer(), Peer()
     events = new_events(1)
@@ -159,7 +155,7 @@ async def test_an_answer_to_a_write_that_is_none() -> None:
 # --- cancelled calls
 
 
-async def test_a_cancelled_call_that_was_not_sent_never_is(nursery: trio.Nursery) -> None:
+async def test_a_cancelled_call_that_was_not_sent_never_is(nursery):
     peer = Peer()
     async with open_to(peer, ANONYMOUS.replace(max_in_flight=3)) as conn:
         peer.hold()
@@ -187,7 +183,7 @@ async def test_a_cancelled_call_that_was_not_sent_never_is(nursery: trio.Nursery
     assert peer.commands() == [Command.READ_EVENT]
 
 
-async def test_who_is_cancelled_already_sends_nothing() -> None:
+async def test_who_is_cancelled_already_sends_nothing():
     """Trio draws lots for who runs first, the caller or the writer."""
     peer = Peer()
     async with open_to(peer) as conn:
@@ -200,7 +196,7 @@ async def test_who_is_cancelled_already_sends_nothing() -> None:
     assert peer.commands() == []
 
 
-async def test_a_cancelled_call_that_was_sent(nursery: trio.Nursery) -> None:
+async def test_a_cancelled_call_that_was_sent(nursery):
     peer = Peer()
     async with open_to(peer) as conn:
         call = Call(nursery, conn.append, "s", new_events(1))
@@ -212,7 +208,7 @@ async def test_a_cancelled_call_that_was_sent(nursery: trio.Nursery) -> None:
         assert conn.statistics().stray_frames == 1
 
 
-async def test_cancelled_while_it_waits_to_ask_again(nursery: trio.Nursery) -> None:
+async def test_cancelled_while_it_waits_to_ask_again(nursery):
     peer = Peer()
     async with open_to(peer) as conn:
         answer_all(peer, Command.READ_EVENT, (Command.NOT_HANDLED, not_handled(NotHandled.NotReady)))
@@ -226,7 +222,7 @@ async def test_cancelled_while_it_waits_to_ask_again(nursery: trio.Nursery) -> N
 # --- the door
 
 
-async def test_so_many_at_once_and_in_order(nursery: trio.Nursery) -> None:
+async def test_so_many_at_once_and_in_order(nursery):
     peer = Peer()
     async with open_to(peer, ANONYMOUS.replace(max_in_flight=2)) as conn:
         calls = []
@@ -237,14 +233,14 @@ async def test_so_many_at_once_and_in_order(nursery: trio.Nursery) -> None:
         assert (now.in_flight, now.waiting, now.queued_bytes) == (2, 3, 0)
         for number in range(5):
             request = await peer.receive()
-            assert request.message.event_number == number  # type: ignore[attr-defined]
+            assert request.message.event_number == number
             await settle()
             assert len(peer.commands()) == min(number + 2, 5)
             peer.send(READ_DONE, request.correlation, event_read(number))
             await calls[number].value()
 
 
-async def test_so_many_bytes_at_once(nursery: trio.Nursery) -> None:
+async def test_so_many_bytes_at_once(nursery):
     peer = Peer()
     async with open_to(peer, ANONYMOUS.replace(max_queued_bytes=1000, heartbeat_timeout=60)) as conn:
         answer_all(peer, Command.WRITE_EVENTS, (WRITE_DONE, written()))
@@ -264,7 +260,7 @@ async def test_so_many_bytes_at_once(nursery: trio.Nursery) -> None:
         assert [size > 900 for size in sizes] == [False, True, True, True, False]
 
 
-async def test_many_that_are_not_handled_are_no_more_at_once_than_may_be() -> None:
+async def test_many_that_are_not_handled_are_no_more_at_once_than_may_be():
     peer = Peer()
     peer.handlers[Command.READ_EVENT] = lambda request: not_handled_by(peer, request, NotHandled.NotReady)
     async with open_to(peer, ANONYMOUS.replace(max_in_flight=3)) as conn, trio.open_nursery() as nursery:
@@ -278,7 +274,7 @@ async def test_many_that_are_not_handled_are_no_more_at_once_than_may_be() -> No
 
 
 @pytest.mark.parametrize("cancelled", [True, False])
-async def test_who_waits_to_be_asked_again_can_be_stopped(cancelled: bool) -> None:
+async def test_who_waits_to_be_asked_again_can_be_stopped(cancelled):
     """At the door for the second time, behind one that has no answer."""
     peer = Peer()
     async with (
@@ -299,7 +295,7 @@ async def test_who_waits_to_be_asked_again_can_be_stopped(cancelled: bool) -> No
             assert isinstance(await second.error(), OperationTimedOut)
 
 
-async def test_who_waits_to_be_asked_again_goes_over_the_next_session(nursery: trio.Nursery) -> None:
+async def test_who_waits_to_be_asked_again_goes_over_the_next_session(nursery):
     """Behind those who were inside when the session died."""
     peer, second = Peer(), Peer()
     async with open_over(peer, second, settings=AT_ONCE.replace(max_in_flight=1)) as conn:
@@ -315,6 +311,6 @@ async def test_who_waits_to_be_asked_again_goes_over_the_next_session(nursery: t
             assert (await call.value()).number == number
 
 
-def test_they_show_themselves() -> None:
+def test_they_show_themselves():
     engine = Engine(ANONYMOUS, Peer().connect)
     assert repr(engine.requests) == "<RequestManager: 0 requests>"

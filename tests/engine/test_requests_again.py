@@ -1,9 +1,6 @@
 """Asking again on the session that lives: what was not handled, what was not agreed upon, what nobody answered."""
 
-from __future__ import annotations
-
 from traceback import format_exception
-from typing import TYPE_CHECKING, Any
 
 import pytest
 import trio
@@ -14,7 +11,6 @@ from tests.support.kinds import (
     KINDS,
     NO_STREAM_YET,
     READ_BACKWARD,
-    Kind,
     each,
     each_kind,
     each_page,
@@ -28,9 +24,6 @@ from trio_extreme import ConnectionClosed, NotReady, OperationTimedOut, OutcomeU
 from trio_extreme.engine.pending import RETRY_DELAY
 from trio_extreme.operations.base import Resend
 from trio_extreme.wire.commands import Command
-
-if TYPE_CHECKING:
-    from trio_extreme import Connection
 
 pytestmark = pytest.mark.usefixtures("autojump_clock")
 
@@ -53,7 +46,7 @@ each_disagreement = pytest.mark.parametrize(
 
 
 @each_kind
-async def test_what_was_not_handled_is_sent_again(kind: Kind, nursery: trio.Nursery) -> None:
+async def test_what_was_not_handled_is_sent_again(kind, nursery):
     peer = Peer()
     async with open_over(peer) as conn:
         call, request = await send(nursery, conn, peer, kind)
@@ -68,7 +61,7 @@ async def test_what_was_not_handled_is_sent_again(kind: Kind, nursery: trio.Nurs
         assert len({request.payload for request in requests}) == 1
 
 
-async def test_not_ready_until_the_deadline() -> None:
+async def test_not_ready_until_the_deadline():
     peer = Peer()
     answer_all(peer, Command.READ_EVENT, (Command.NOT_HANDLED, not_handled(NotHandled.NotReady)))
     async with open_to(peer, ANONYMOUS.replace(operation_timeout=2)) as conn:
@@ -79,7 +72,7 @@ async def test_not_ready_until_the_deadline() -> None:
     assert "RetryLater" not in "".join(format_exception(info.value))
 
 
-async def test_the_late_answer_to_what_was_not_handled(nursery: trio.Nursery) -> None:
+async def test_the_late_answer_to_what_was_not_handled(nursery):
     """It finds nobody: it says something about the first attempt."""
     peer = Peer()
     async with open_over(peer) as conn:
@@ -99,7 +92,7 @@ async def test_the_late_answer_to_what_was_not_handled(nursery: trio.Nursery) ->
 
 @each_disagreement
 @pytest.mark.parametrize("kind", AGREEING, ids=str)
-async def test_servers_that_did_not_agree_in_time(kind: Kind, result: int, nursery: trio.Nursery) -> None:
+async def test_servers_that_did_not_agree_in_time(kind, result, nursery):
     peer = Peer()
     answer_all(peer, READ_BACKWARD, NO_STREAM_YET)
     async with open_over(peer) as conn:
@@ -121,7 +114,7 @@ async def test_servers_that_did_not_agree_in_time(kind: Kind, result: int, nurse
 
 
 @each(Resend.SAME_IDS, Resend.LOOK_UP)
-async def test_servers_that_never_agree(kind: Kind) -> None:
+async def test_servers_that_never_agree(kind):
     """At the end nobody knows more than at the beginning."""
     peer = Peer()
     answer_all(peer, READ_BACKWARD, NO_STREAM_YET)
@@ -137,7 +130,7 @@ async def test_servers_that_never_agree(kind: Kind) -> None:
 
 
 @each(Resend.AGAIN, Resend.AS_ONCE, Resend.SAME_IDS)
-async def test_no_answer_to_an_attempt_and_one_to_the_next(kind: Kind, nursery: trio.Nursery) -> None:
+async def test_no_answer_to_an_attempt_and_one_to_the_next(kind, nursery):
     peer = Peer()
     async with open_over(peer) as conn:
         call, first = await send(nursery, conn, peer, kind)
@@ -160,7 +153,7 @@ async def test_no_answer_to_an_attempt_and_one_to_the_next(kind: Kind, nursery: 
 
 
 @each_page
-async def test_no_answer_to_a_page(kind: Kind, nursery: trio.Nursery) -> None:
+async def test_no_answer_to_a_page(kind, nursery):
     """The server may be too slow for so large a one."""
     peer = Peer()
     async with open_over(peer) as conn:
@@ -168,11 +161,11 @@ async def test_no_answer_to_a_page(kind: Kind, nursery: trio.Nursery) -> None:
         answer_all(peer, kind.command, kind.answer)
         await call.value()
         assert trio.current_time() == pytest.approx(ATTEMPT)
-    assert [request.message.max_count for request in (first, of_kind(peer, kind)[1])] == [8, 2]  # type: ignore[attr-defined]
+    assert [request.message.max_count for request in (first, of_kind(peer, kind)[1])] == [8, 2]
 
 
 @each(Resend.LOOK_UP)
-async def test_no_answer_to_an_append_that_is_looked_for(kind: Kind, nursery: trio.Nursery) -> None:
+async def test_no_answer_to_an_append_that_is_looked_for(kind, nursery):
     peer = Peer()
     answer_all(peer, READ_BACKWARD, NO_STREAM_YET)
     async with open_over(peer) as conn:
@@ -186,7 +179,7 @@ async def test_no_answer_to_an_append_that_is_looked_for(kind: Kind, nursery: tr
 
 
 @each(Resend.NEVER)
-async def test_no_answer_to_what_is_sent_once(kind: Kind, nursery: trio.Nursery) -> None:
+async def test_no_answer_to_what_is_sent_once(kind, nursery):
     """It is given up with its one attempt; a scavenge has all the time of the call, and so have groups."""
     peer = Peer()
     async with open_over(peer) as conn:
@@ -200,7 +193,7 @@ async def test_no_answer_to_what_is_sent_once(kind: Kind, nursery: trio.Nursery)
     assert (len(peer.commands()) == 1) == (kind.patience is None)
 
 
-async def test_a_subscription_whose_first_attempt_is_confirmed_late(nursery: trio.Nursery) -> None:
+async def test_a_subscription_whose_first_attempt_is_confirmed_late(nursery):
     """It was taken back; what the server pushes for it finds nobody."""
     peer = Peer()
     async with open_to(peer) as conn:
@@ -222,7 +215,7 @@ async def test_a_subscription_whose_first_attempt_is_confirmed_late(nursery: tri
 
 @each_kind
 @pytest.mark.parametrize("attempt", [7, 100])
-async def test_no_answer_at_all(kind: Kind, attempt: float, nursery: trio.Nursery) -> None:
+async def test_no_answer_at_all(kind, attempt, nursery):
     peer = Peer()
     answer_all(peer, READ_BACKWARD, NO_STREAM_YET)
     async with open_to(peer, ANONYMOUS.replace(attempt_timeout=attempt, operation_timeout=20)) as conn:
@@ -233,7 +226,7 @@ async def test_no_answer_at_all(kind: Kind, attempt: float, nursery: trio.Nurser
         assert trio.current_time() == pytest.approx(min(attempt, 20) if once else 20)
 
 
-async def test_time_runs_out_before_it_was_sent(nursery: trio.Nursery) -> None:
+async def test_time_runs_out_before_it_was_sent(nursery):
     peer = Peer()
     async with open_to(peer, ANONYMOUS.replace(max_in_flight=2, operation_timeout=5, heartbeat_timeout=60)) as conn:
         peer.hold()
@@ -251,13 +244,13 @@ async def test_time_runs_out_before_it_was_sent(nursery: trio.Nursery) -> None:
     assert peer.commands() == [Command.WRITE_EVENTS]
 
 
-async def test_a_short_deadline_among_long_ones(nursery: trio.Nursery) -> None:
+async def test_a_short_deadline_among_long_ones(nursery):
     """The sweeper sleeps until the next deadline there is, whenever a call begins."""
     peer = Peer()
     async with open_to(peer, ANONYMOUS.replace(attempt_timeout=3, operation_timeout=5)) as conn:
         ends = []
 
-        async def read() -> None:
+        async def read():
             with pytest.raises(OperationTimedOut):
                 await conn.read_event("s", 0)
             ends.append(trio.current_time())
@@ -269,7 +262,7 @@ async def test_a_short_deadline_among_long_ones(nursery: trio.Nursery) -> None:
         assert ends == pytest.approx([5 + 0.9 * number for number in range(7)])
 
 
-async def test_the_deadline_of_a_page_is_that_of_the_first_attempt(nursery: trio.Nursery) -> None:
+async def test_the_deadline_of_a_page_is_that_of_the_first_attempt(nursery):
     """However often it is asked for, in smaller ones."""
     peer, second = Peer(), Peer()
     async with open_over(peer, second, settings=AT_ONCE.replace(operation_timeout=20)) as conn:
@@ -280,7 +273,7 @@ async def test_the_deadline_of_a_page_is_that_of_the_first_attempt(nursery: trio
         assert trio.current_time() == pytest.approx(20)
 
 
-async def test_an_attempt_counts_from_when_it_was_sent(nursery: trio.Nursery) -> None:
+async def test_an_attempt_counts_from_when_it_was_sent(nursery):
     """Behind a blocked writer it is not overdue."""
     peer = Peer()
     answer_all(peer, Command.READ_EVENT, (READ_DONE, event_read(7)))
@@ -296,7 +289,7 @@ async def test_an_attempt_counts_from_when_it_was_sent(nursery: trio.Nursery) ->
 # --- nothing is asked again for nobody
 
 
-def expire_attempts(conn: Connection) -> None:
+def expire_attempts(conn):
     """What the sweeper does, at the moment the test wants it."""
     calls = conn._engine.requests
     for slot in calls._requests:
@@ -304,7 +297,7 @@ def expire_attempts(conn: Connection) -> None:
 
 
 @pytest.mark.parametrize("kind", [kind for kind in KINDS if not kind.is_page and kind.resend != Resend.NEVER], ids=str)
-async def test_the_block_is_left_when_an_attempt_expires(kind: Kind, nursery: trio.Nursery) -> None:
+async def test_the_block_is_left_when_an_attempt_expires(kind, nursery):
     peer = Peer()
     async with open_connection(ANONYMOUS, connect=peer.connect) as conn:
         call, _ = await send(nursery, conn, peer, kind)
@@ -317,7 +310,7 @@ async def test_the_block_is_left_when_an_attempt_expires(kind: Kind, nursery: tr
 
 
 @each(Resend.AGAIN, Resend.AS_ONCE, Resend.SAME_IDS, Resend.LOOK_UP)
-async def test_cancelled_when_an_attempt_expires(kind: Kind, nursery: trio.Nursery) -> None:
+async def test_cancelled_when_an_attempt_expires(kind, nursery):
     """It was sent again in this moment, or not: chance decides. Nothing of it is left."""
     peer = Peer()
     async with open_to(peer) as conn:
@@ -336,9 +329,7 @@ async def test_cancelled_when_an_attempt_expires(kind: Kind, nursery: trio.Nurse
     ("answer", "kind"),
     [(not_handled(NotHandled.NotReady), ConnectionClosed), (not_written(Written.CommitTimeout), OutcomeUnknown)],
 )
-async def test_the_block_is_left_before_it_is_asked_again(
-    answer: Any, kind: type[Exception], nursery: trio.Nursery
-) -> None:
+async def test_the_block_is_left_before_it_is_asked_again(answer, kind, nursery):
     peer = Peer()
     async with open_connection(ANONYMOUS, connect=peer.connect) as conn:
         append = Call(nursery, conn.append, "s", new_events(1), expected=3)
@@ -349,7 +340,7 @@ async def test_the_block_is_left_before_it_is_asked_again(
     assert peer.commands() == [Command.WRITE_EVENTS]
 
 
-async def test_an_answer_in_time_is_no_expired_attempt(nursery: trio.Nursery) -> None:
+async def test_an_answer_in_time_is_no_expired_attempt(nursery):
     """Where the program stood still, the answer and the end of its time are seen at once: the answer counts."""
     peer = Peer()
     async with open_to(peer) as conn:

@@ -1,9 +1,5 @@
 """Requests whose answers are asked for later: a page that is fetched while another is worked on."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING
-
 import pytest
 import trio
 import trio.testing
@@ -22,24 +18,20 @@ from trio_extreme.engine.pending import Interrupted
 from trio_extreme.operations.reading import ReadEvent
 from trio_extreme.wire.commands import Command
 
-if TYPE_CHECKING:
-    from trio_extreme import Connection
-    from trio_extreme.engine.requests import RequestManager
-
 pytestmark = pytest.mark.usefixtures("autojump_clock")
 
 READ_DONE = Command.READ_EVENT_COMPLETED
 
 
-def last_event() -> ReadEvent:
+def last_event():
     return ReadEvent("s", -1, resolve_links=True, require_master=False)
 
 
-def calls_of(conn: Connection) -> RequestManager:
+def calls_of(conn):
     return conn._engine.requests
 
 
-async def test_begun_now_and_finished_later() -> None:
+async def test_begun_now_and_finished_later():
     peer = Peer()
     async with open_to(peer, ANONYMOUS.replace(max_in_flight=1)) as conn:
         calls = calls_of(conn)
@@ -58,7 +50,7 @@ async def test_begun_now_and_finished_later() -> None:
         await conn.ping()
 
 
-async def test_what_was_begun_is_asked_again_where_it_was_not_handled() -> None:
+async def test_what_was_begun_is_asked_again_where_it_was_not_handled():
     peer = Peer()
     async with open_to(peer, ANONYMOUS.replace(max_in_flight=1)) as conn:
         calls = calls_of(conn)
@@ -80,7 +72,7 @@ async def test_what_was_begun_is_asked_again_where_it_was_not_handled() -> None:
         assert (await calls.finish(other, calls.deadline())).number == 8
 
 
-async def test_begun_and_abandoned() -> None:
+async def test_begun_and_abandoned():
     peer = Peer()
     async with open_to(peer) as conn:
         slot = calls_of(conn).begin(last_event(), None)
@@ -90,7 +82,7 @@ async def test_begun_and_abandoned() -> None:
     assert peer.commands() == []
 
 
-async def test_nothing_is_begun_while_there_is_no_session() -> None:
+async def test_nothing_is_begun_while_there_is_no_session():
     peer, second = Peer(), Peer()
     async with open_over(peer, second) as conn:
         break_off(conn)
@@ -99,7 +91,7 @@ async def test_nothing_is_begun_while_there_is_no_session() -> None:
 
 
 @pytest.mark.parametrize("was_sent", [True, False])
-async def test_what_was_begun_when_the_session_died(was_sent: bool) -> None:
+async def test_what_was_begun_when_the_session_died(was_sent):
     """Sent, it is for whoever wants it to ask in a smaller one; not sent yet, it is sent by the next."""
     peer, second = Peer(), Peer()
     answer_all(second, Command.READ_EVENT, (READ_DONE, event_read(7)))
@@ -120,17 +112,17 @@ async def test_what_was_begun_when_the_session_died(was_sent: bool) -> None:
     assert len(second.commands()) == (not was_sent)
 
 
-def break_off(conn: Connection) -> None:
+def break_off(conn):
     """The session ends now, before anybody else has a turn."""
     conn._engine.current.give_up(ProtocolError("garbage"))
 
 
-async def test_nothing_is_begun_while_the_block_is_left(nursery: trio.Nursery) -> None:
+async def test_nothing_is_begun_while_the_block_is_left(nursery):
     """Its last words are being sent, so that there still is a session."""
     peer = Peer()
-    errors: list[Exception] = []
+    errors = []
 
-    async def begin(conn: Connection) -> None:
+    async def begin(conn):
         await trio.sleep(0.1)
         calls = calls_of(conn)
         slot = calls.begin(last_event(), None)
@@ -148,7 +140,7 @@ async def test_nothing_is_begun_while_the_block_is_left(nursery: trio.Nursery) -
     assert_nothing_left(conn)
 
 
-async def test_what_was_begun_and_not_sent_has_an_end_once_it_is_wanted() -> None:
+async def test_what_was_begun_and_not_sent_has_an_end_once_it_is_wanted():
     """Until then it could wait behind a blocked writer for ever."""
     peer = Peer()
     async with open_to(peer, ANONYMOUS.replace(heartbeat_timeout=100)) as conn:
@@ -165,7 +157,7 @@ async def test_what_was_begun_and_not_sent_has_an_end_once_it_is_wanted() -> Non
     assert [request.command for request in asked(peer)] == [Command.PING]
 
 
-async def test_what_was_begun_has_an_end_once_it_is_wanted(nursery: trio.Nursery) -> None:
+async def test_what_was_begun_has_an_end_once_it_is_wanted(nursery):
     """An attempt that nobody answers is given up, whenever it was begun."""
     peer = Peer()
     async with open_to(peer) as conn:

@@ -1,9 +1,5 @@
 """Appends that wait behind a look into their stream: what was before them may have been executed, or not yet."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Any
-
 import pytest
 import trio
 
@@ -26,47 +22,41 @@ from trio_extreme import (
 from trio_extreme.engine.append_recovery import MAX_SEARCHES
 from trio_extreme.wire.commands import Command
 
-if TYPE_CHECKING:
-    from tests.support.peer import Request
-    from trio_extreme import Connection
-
 pytestmark = pytest.mark.usefixtures("autojump_clock")
 
 WRITE, WRITE_DONE = Command.WRITE_EVENTS, Command.WRITE_EVENTS_COMPLETED
 
 
-async def append(
-    nursery: trio.Nursery, conn: Connection, name: str, expected: int = ANY, *, stream: str = "s", **options: Any
-) -> Call:
+async def append(nursery, conn, name, expected=ANY, *, stream="s", **options):
     """An append of an event of this type, which has gone as far as it can."""
     call = Call(nursery, conn.append, stream, NewEvent(name), expected=expected, **options)
     await settle()
     return call
 
 
-def write_all(peer: Peer) -> None:
+def write_all(peer):
     answer_all(peer, WRITE, (WRITE_DONE, written(7, 7)))
 
 
-def absent(peer: Peer, look: Request) -> None:
+def absent(peer, look):
     peer.send(look.command + 1, look.correlation, NO_STREAM_YET[1])
 
 
-def names(peer: Peer) -> list[str]:
+def names(peer):
     """What came to a peer: the types of appended events, and "look"."""
     found = []
     for request in asked(peer):
-        message: Any = request.message
+        message = request.message
         found.append("look" if request.command == READ_BACKWARD else message.events[0].event_type)
     return found
 
 
-async def finish(*calls: Call) -> None:
+async def finish(*calls):
     for call in calls:
         await call.value()
 
 
-async def test_the_original_order(nursery: trio.Nursery) -> None:
+async def test_the_original_order(nursery):
     """What was before the one that is looked for goes before it, and what was behind it behind."""
     peer, second = Peer(), Peer()
     write_all(second)
@@ -83,7 +73,7 @@ async def test_the_original_order(nursery: trio.Nursery) -> None:
     assert names(second) == ["before", "look", "looked for", "behind", "new"]
 
 
-async def test_what_was_sent_goes_before_what_already_waited_when_its_session_died(nursery: trio.Nursery) -> None:
+async def test_what_was_sent_goes_before_what_already_waited_when_its_session_died(nursery):
     peer, second = Peer(), Peer()
     write_all(second)
     async with open_over(peer, second) as conn:
@@ -103,7 +93,7 @@ async def test_what_was_sent_goes_before_what_already_waited_when_its_session_di
 
 
 @pytest.mark.parametrize("expected", [ANY, STREAM_EXISTS, NO_STREAM, 3])
-async def test_whatever_is_expected(expected: int, nursery: trio.Nursery) -> None:
+async def test_whatever_is_expected(expected, nursery):
     """On the session that lives, too."""
     peer = Peer()
     async with open_over(peer) as conn:
@@ -118,7 +108,7 @@ async def test_whatever_is_expected(expected: int, nursery: trio.Nursery) -> Non
     assert names(peer) == ["looked for", "look", "looked for", "behind"]
 
 
-async def test_everything_else_goes_on(nursery: trio.Nursery) -> None:
+async def test_everything_else_goes_on(nursery):
     """Other streams, and what is no append."""
     peer, second = Peer(), Peer()
     answer_all(second, Command.READ_EVENT, (Command.READ_EVENT_COMPLETED, event_read()))
@@ -134,7 +124,7 @@ async def test_everything_else_goes_on(nursery: trio.Nursery) -> None:
         await looked_for.value()
 
 
-async def test_over_another_lost_session(nursery: trio.Nursery) -> None:
+async def test_over_another_lost_session(nursery):
     peer, second, third = Peer(), Peer(), Peer()
     write_all(third)
     async with open_over(peer, second, third) as conn:
@@ -150,7 +140,7 @@ async def test_over_another_lost_session(nursery: trio.Nursery) -> None:
     assert names(third) == ["look", "looked for", "behind", "newest"]
 
 
-async def test_behind_all_looks_into_a_stream(nursery: trio.Nursery) -> None:
+async def test_behind_all_looks_into_a_stream(nursery):
     """There is one for each that asked as somebody else."""
     peer, second = Peer(), Peer()
     write_all(second)
@@ -168,7 +158,7 @@ async def test_behind_all_looks_into_a_stream(nursery: trio.Nursery) -> None:
     assert names(second)[-1] == "behind"
 
 
-async def test_when_nothing_comes_of_the_look(nursery: trio.Nursery) -> None:
+async def test_when_nothing_comes_of_the_look(nursery):
     peer, second = Peer(), Peer()
     write_all(second)
     answer_all(second, READ_BACKWARD, (Command.BAD_REQUEST, b"what?"))
@@ -181,7 +171,7 @@ async def test_when_nothing_comes_of_the_look(nursery: trio.Nursery) -> None:
     assert names(second) == ["look", "behind"]
 
 
-async def test_when_the_refusal_is_looked_for(nursery: trio.Nursery) -> None:
+async def test_when_the_refusal_is_looked_for(nursery):
     """It is not sent again, and what is behind it goes on."""
     peer, second = Peer(), Peer()
     async with open_over(peer, second) as conn:
@@ -193,7 +183,7 @@ async def test_when_the_refusal_is_looked_for(nursery: trio.Nursery) -> None:
         behind = await append(nursery, conn, "behind", 4)
         write_all(second)
         stored = page([4], 3, last=4)
-        message: Any = again.message
+        message = again.message
         stored.events[0].event.event_id = message.events[0].event_id
         second.send(READ_BACKWARD + 1, look.correlation, stored)
         assert (await refused.value()).last == 4
@@ -201,7 +191,7 @@ async def test_when_the_refusal_is_looked_for(nursery: trio.Nursery) -> None:
     assert names(second) == ["refused", "look", "behind"]
 
 
-async def test_so_many_looks_at_a_time(nursery: trio.Nursery) -> None:
+async def test_so_many_looks_at_a_time(nursery):
     """Pages that come faster than they are read would get us cut off."""
     peer, second = Peer(), Peer()
     write_all(second)
@@ -220,7 +210,7 @@ async def test_so_many_looks_at_a_time(nursery: trio.Nursery) -> None:
 # --- who goes
 
 
-async def test_cancelled(nursery: trio.Nursery) -> None:
+async def test_cancelled(nursery):
     """It is never sent; what is behind it is."""
     peer, second = Peer(), Peer()
     write_all(second)
@@ -238,7 +228,7 @@ async def test_cancelled(nursery: trio.Nursery) -> None:
     assert names(second) == ["look", "looked for", "behind 0", "behind 2"]
 
 
-async def test_who_was_looked_for_is_cancelled(nursery: trio.Nursery) -> None:
+async def test_who_was_looked_for_is_cancelled(nursery):
     """There is nothing to find out any more."""
     peer, second = Peer(), Peer()
     write_all(second)
@@ -253,7 +243,7 @@ async def test_who_was_looked_for_is_cancelled(nursery: trio.Nursery) -> None:
 
 
 @pytest.mark.parametrize("when", ["offline", "looking"])
-async def test_all_are_cancelled(when: str, nursery: trio.Nursery) -> None:
+async def test_all_are_cancelled(when, nursery):
     """In one moment: chance decides who of them is first."""
     for _ in range(10):
         peer, second = Peer(), Peer()
@@ -269,7 +259,7 @@ async def test_all_are_cancelled(when: str, nursery: trio.Nursery) -> None:
 
 
 @pytest.mark.parametrize("when", ["offline", "looking"])
-async def test_all_are_out_of_time(when: str, nursery: trio.Nursery) -> None:
+async def test_all_are_out_of_time(when, nursery):
     """Of those behind, nothing was ever sent."""
     peer, second = Peer(), Peer()
     settings = MUCH_LATER if when == "offline" else AT_ONCE
@@ -286,7 +276,7 @@ async def test_all_are_out_of_time(when: str, nursery: trio.Nursery) -> None:
 
 
 @pytest.mark.parametrize("when", ["offline", "looking"])
-async def test_the_block_is_left(when: str, nursery: trio.Nursery) -> None:
+async def test_the_block_is_left(when, nursery):
     for _ in range(10):
         peer, second = Peer(), Peer()
         settings = MUCH_LATER if when == "offline" else AT_ONCE

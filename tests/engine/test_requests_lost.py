@@ -1,9 +1,6 @@
 """What becomes of each kind of request when its session dies: what the next one sends, and what its caller is told."""
 
-from __future__ import annotations
-
 from functools import partial
-from typing import TYPE_CHECKING, Any
 from uuid import UUID
 
 import pytest
@@ -14,7 +11,6 @@ from tests.support.kinds import (
     KINDS,
     NO_STREAM_YET,
     READ_BACKWARD,
-    Kind,
     each,
     each_kind,
     each_page,
@@ -29,13 +25,10 @@ from trio_extreme.engine.pending import RETRY_DELAY
 from trio_extreme.operations.base import Resend
 from trio_extreme.wire.commands import Command
 
-if TYPE_CHECKING:
-    from tests.support.peer import Request
-
 pytestmark = pytest.mark.usefixtures("autojump_clock")
 
 
-async def check_unknown(call: Call, kind: Kind) -> OutcomeUnknown:
+async def check_unknown(call, kind):
     error = await call.error()
     assert isinstance(error, OutcomeUnknown)
     assert kind.writes(error.event_ids)
@@ -46,7 +39,7 @@ async def check_unknown(call: Call, kind: Kind) -> OutcomeUnknown:
 
 
 @each_kind
-async def test_still_queued(kind: Kind, nursery: trio.Nursery) -> None:
+async def test_still_queued(kind, nursery):
     peer, second = Peer(), ready(kind)
     async with open_over(peer, second) as conn:
         await block_writer(peer)
@@ -59,7 +52,7 @@ async def test_still_queued(kind: Kind, nursery: trio.Nursery) -> None:
 
 
 @each_kind
-async def test_still_at_the_door(kind: Kind, nursery: trio.Nursery) -> None:
+async def test_still_at_the_door(kind, nursery):
     peer, second = Peer(), ready(kind)
     async with open_over(peer, second, settings=AT_ONCE.replace(max_in_flight=1)) as conn:
         await block_writer(peer)
@@ -76,7 +69,7 @@ async def test_still_at_the_door(kind: Kind, nursery: trio.Nursery) -> None:
 
 
 @each_kind
-async def test_asked_for_while_there_is_no_connection(kind: Kind, nursery: trio.Nursery) -> None:
+async def test_asked_for_while_there_is_no_connection(kind, nursery):
     peer, second = Peer(), ready(kind)
     settings = AT_ONCE.replace(reconnect_delay=1, max_reconnect_delay=1)
     async with open_over(peer, OSError("not yet"), second, settings=settings) as conn:
@@ -89,7 +82,7 @@ async def test_asked_for_while_there_is_no_connection(kind: Kind, nursery: trio.
 
 
 @each_kind
-async def test_not_handled_and_then_the_session_died(kind: Kind, nursery: trio.Nursery) -> None:
+async def test_not_handled_and_then_the_session_died(kind, nursery):
     """It was not executed: whatever it is, it is sent again, a little after the answer."""
     peer, second = Peer(), ready(kind)
     async with open_over(peer, second) as conn:
@@ -107,7 +100,7 @@ async def test_not_handled_and_then_the_session_died(kind: Kind, nursery: trio.N
 
 
 @each(Resend.AGAIN, Resend.AS_ONCE, Resend.SAME_IDS)
-async def test_sent_again(kind: Kind, nursery: trio.Nursery) -> None:
+async def test_sent_again(kind, nursery):
     """With the same bytes, and so the same event ids, but under a new correlation id."""
     peer, second = Peer(), ready(kind)
     async with open_over(peer, second) as conn:
@@ -121,7 +114,7 @@ async def test_sent_again(kind: Kind, nursery: trio.Nursery) -> None:
 
 
 @each_page
-async def test_a_smaller_page(kind: Kind, nursery: trio.Nursery) -> None:
+async def test_a_smaller_page(kind, nursery):
     """A server may die of the same large page for ever."""
     peer, second = Peer(), ready(kind)
     async with open_over(peer, second) as conn:
@@ -133,12 +126,12 @@ async def test_a_smaller_page(kind: Kind, nursery: trio.Nursery) -> None:
     assert asked_for == [8, 2]
 
 
-def message_of(request: Request) -> Any:
+def message_of(request):
     return request.message
 
 
 @each(Resend.LOOK_UP)
-async def test_looked_for_and_then_sent_again(kind: Kind, nursery: trio.Nursery) -> None:
+async def test_looked_for_and_then_sent_again(kind, nursery):
     peer, second = Peer(), ready(kind)
     answer_all(second, READ_BACKWARD, NO_STREAM_YET)
     async with open_over(peer, second) as conn:
@@ -154,7 +147,7 @@ async def test_looked_for_and_then_sent_again(kind: Kind, nursery: trio.Nursery)
 
 
 @each(Resend.NEVER)
-async def test_not_known(kind: Kind, nursery: trio.Nursery) -> None:
+async def test_not_known(kind, nursery):
     """Told at once: the next session would not find out."""
     peer, second = Peer(), ready(kind)
     async with open_over(peer, second) as conn:
@@ -167,7 +160,7 @@ async def test_not_known(kind: Kind, nursery: trio.Nursery) -> None:
 
 
 @each(Resend.AGAIN, Resend.AS_ONCE, Resend.SAME_IDS)
-async def test_not_handled_and_sent_again_and_then_the_session_died(kind: Kind, nursery: trio.Nursery) -> None:
+async def test_not_handled_and_sent_again_and_then_the_session_died(kind, nursery):
     """The attempt that was not handled is over: only one was in flight."""
     peer, second = Peer(), ready(kind)
     async with open_over(peer, second) as conn:
@@ -180,7 +173,7 @@ async def test_not_handled_and_sent_again_and_then_the_session_died(kind: Kind, 
 
 
 @each(Resend.AGAIN, Resend.AS_ONCE, Resend.SAME_IDS, Resend.LOOK_UP)
-async def test_the_deadline_is_that_of_the_call(kind: Kind, nursery: trio.Nursery) -> None:
+async def test_the_deadline_is_that_of_the_call(kind, nursery):
     """However many attempts it takes, and however long there is no session."""
     peer, second = Peer(), Peer()
     settings = AT_ONCE.replace(operation_timeout=20, attempt_timeout=15)
@@ -198,7 +191,7 @@ async def test_the_deadline_is_that_of_the_call(kind: Kind, nursery: trio.Nurser
 
 
 @each(Resend.AGAIN, Resend.AS_ONCE, Resend.SAME_IDS, Resend.LOOK_UP)
-async def test_two_sessions_died_of_it(kind: Kind, nursery: trio.Nursery) -> None:
+async def test_two_sessions_died_of_it(kind, nursery):
     """It may be what they die of: no third one gets it, and everybody else goes on."""
     peers = peer, second, third = Peer(), Peer(), ready(kind)
     if kind.resend is Resend.LOOK_UP:
@@ -217,7 +210,7 @@ async def test_two_sessions_died_of_it(kind: Kind, nursery: trio.Nursery) -> Non
     assert len(of_kind(third, kind)) == kind.is_feed + (kind.command == Command.PING)
 
 
-async def lose_while_asked(peer: Peer, following: Peer, kind: Kind) -> None:
+async def lose_while_asked(peer, following, kind):
     """The session dies, and the next one has got the request too, and does not answer it."""
     if kind.command == Command.PING:
         following.handlers[Command.PING] = partial(answer_first_ping, following)
@@ -227,14 +220,14 @@ async def lose_while_asked(peer: Peer, following: Peer, kind: Kind) -> None:
     assert (await following.receive()).command == kind.command
 
 
-def answer_first_ping(peer: Peer, request: Request) -> None:
+def answer_first_ping(peer, request):
     """The one of the handshake."""
     del peer.handlers[Command.PING]
     peer.send(Command.PONG, request.correlation)
 
 
 @each_page
-async def test_of_one_event_two_sessions_may_die(kind: Kind, nursery: trio.Nursery) -> None:
+async def test_of_one_event_two_sessions_may_die(kind, nursery):
     peers = [Peer() for _ in range(5)]
     async with open_over(*peers) as conn:
         call = Call(nursery, kind.verb, conn)
@@ -249,7 +242,7 @@ async def test_of_one_event_two_sessions_may_die(kind: Kind, nursery: trio.Nurse
 
 
 @each(Resend.AGAIN, Resend.AS_ONCE, Resend.SAME_IDS, Resend.LOOK_UP)
-async def test_two_sessions_that_died_of_it_not_in_a_row(kind: Kind, nursery: trio.Nursery) -> None:
+async def test_two_sessions_that_died_of_it_not_in_a_row(kind, nursery):
     """The session between them answered, and died of something else."""
     peers = peer, second, third, fourth = Peer(), Peer(), Peer(), ready(kind)
     for follower in (second, third, fourth):
@@ -264,7 +257,7 @@ async def test_two_sessions_that_died_of_it_not_in_a_row(kind: Kind, nursery: tr
         await call.value()
 
 
-async def test_the_delay_of_a_node_that_was_not_ready_is_kept(nursery: trio.Nursery) -> None:
+async def test_the_delay_of_a_node_that_was_not_ready_is_kept(nursery):
     """Over the loss of the session, too, and is no reason to ask twice."""
     kind = next(kind for kind in KINDS if kind.command == Command.READ_EVENT)
     peer, second = Peer(), ready(kind)

@@ -1,9 +1,6 @@
 """Calls over lost sessions, many at a time: their order, the door, and what is never sent."""
 
-from __future__ import annotations
-
 from random import Random
-from typing import TYPE_CHECKING, Any
 
 import pytest
 import trio
@@ -23,14 +20,6 @@ from trio_extreme import (
 )
 from trio_extreme.wire.commands import Command
 
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from trio.testing import MockClock
-
-    from tests.support.peer import Request
-    from trio_extreme import Connection
-
 pytestmark = pytest.mark.usefixtures("autojump_clock")
 
 READ, READ_DONE = Command.READ_EVENT, Command.READ_EVENT_COMPLETED
@@ -40,23 +29,23 @@ FRAME = 1000
 """About the size of a frame whose event has so much data."""
 
 
-def answer_everything(peer: Peer) -> None:
+def answer_everything(peer):
     answer_all(peer, READ, (READ_DONE, event_read()))
     answer_all(peer, WRITE, (WRITE_DONE, written()))
     answer_all(peer, READ_BACKWARD, NO_STREAM_YET)
 
 
-def numbers(peer: Peer) -> list[int]:
+def numbers(peer):
     """What reads and appends of `call_number` came to a peer, in order."""
     found = []
     for request in asked(peer):
         if request.command in {READ, WRITE}:
-            message: Any = request.message
+            message = request.message
             found.append(message.event_number if request.command == READ else message.expected_version)
     return found
 
 
-async def call_number(nursery: trio.Nursery, conn: Connection, number: int) -> Call:
+async def call_number(nursery, conn, number):
     """A read, or an append that a number protects; its request has gone as far as it can."""
     if number % 2:
         call = Call(nursery, conn.append, "s", new_events(1), expected=number)
@@ -66,7 +55,7 @@ async def call_number(nursery: trio.Nursery, conn: Connection, number: int) -> C
     return call
 
 
-async def finish(calls: list[Call]) -> None:
+async def finish(calls):
     for call in calls:
         await call.value()
 
@@ -74,7 +63,7 @@ async def finish(calls: list[Call]) -> None:
 # --- order
 
 
-async def test_hundreds_in_flight(nursery: trio.Nursery) -> None:
+async def test_hundreds_in_flight(nursery):
     peer, second = Peer(), Peer()
     answer_everything(second)
     async with open_over(peer, second) as conn:
@@ -85,7 +74,7 @@ async def test_hundreds_in_flight(nursery: trio.Nursery) -> None:
     assert numbers(peer) == numbers(second) == list(range(400))
 
 
-async def test_first_what_was_sent_then_what_was_queued_then_what_is_new(nursery: trio.Nursery) -> None:
+async def test_first_what_was_sent_then_what_was_queued_then_what_is_new(nursery):
     peer, second = Peer(), Peer()
     answer_everything(second)
     async with open_over(peer, second, settings=SOON) as conn:
@@ -100,7 +89,7 @@ async def test_first_what_was_sent_then_what_was_queued_then_what_is_new(nursery
     assert numbers(second) == list(range(13))
 
 
-async def test_who_waits_at_the_door_comes_after_who_is_inside(nursery: trio.Nursery) -> None:
+async def test_who_waits_at_the_door_comes_after_who_is_inside(nursery):
     peer, second = Peer(), Peer()
     async with open_over(peer, second, settings=SOON.replace(max_in_flight=4)) as conn:
         calls = [await call_number(nursery, conn, number) for number in range(6)]
@@ -117,7 +106,7 @@ async def test_who_waits_at_the_door_comes_after_who_is_inside(nursery: trio.Nur
     assert numbers(second) == list(range(8))
 
 
-async def test_the_order_is_kept_over_sessions_that_came_to_nothing(nursery: trio.Nursery) -> None:
+async def test_the_order_is_kept_over_sessions_that_came_to_nothing(nursery):
     """Each let us in, and took nothing after that."""
     *peers, last = [Peer(mute=[Command.PING]) for _ in range(5)]
     answer_everything(last)
@@ -135,14 +124,14 @@ async def test_the_order_is_kept_over_sessions_that_came_to_nothing(nursery: tri
     assert numbers(last) == list(range(10))
 
 
-async def let_in(peer: Peer) -> None:
+async def let_in(peer):
     """Answer the ping of the handshake."""
     ping = await peer.receive(Command.PING)
     peer.send(Command.PONG, ping.correlation)
     await settle()
 
 
-async def let_in_and_block(peer: Peer) -> None:
+async def let_in_and_block(peer):
     """Answer the ping of the handshake, and take nothing any more."""
     ping = await peer.receive(Command.PING)
     await block_writer(peer)
@@ -150,7 +139,7 @@ async def let_in_and_block(peer: Peer) -> None:
     await settle()
 
 
-async def test_subscriptions_come_before_all_requests(nursery: trio.Nursery) -> None:
+async def test_subscriptions_come_before_all_requests(nursery):
     """They were there before. What has to be looked for comes after what is certain."""
     peer, second = Peer(), Peer()
     answer_everything(second)
@@ -176,11 +165,11 @@ async def test_subscriptions_come_before_all_requests(nursery: trio.Nursery) -> 
 # --- a frame that kills
 
 
-def kill(peer: Peer, command: int) -> None:
+def kill(peer, command):
     """Whoever sends this command to the stream "poison" has its connection cut."""
 
-    def answer(request: Request) -> None:
-        message: Any = request.message
+    def answer(request):
+        message = request.message
         if message.event_stream_id == "poison":
             peer.hang_up()
         elif command == READ:
@@ -191,7 +180,7 @@ def kill(peer: Peer, command: int) -> None:
     peer.handlers[command] = answer
 
 
-POISON: list[tuple[int, Callable[[Connection], Any], type[Exception]]] = [
+POISON = [
     (READ, lambda conn: conn.read_event("poison", 0), ConnectionLost),
     (WRITE, lambda conn: conn.append("poison", new_events(1), expected=3), OutcomeUnknown),
     (WRITE, lambda conn: conn.append("poison", new_events(1)), OutcomeUnknown),
@@ -199,9 +188,7 @@ POISON: list[tuple[int, Callable[[Connection], Any], type[Exception]]] = [
 
 
 @pytest.mark.parametrize(("command", "verb", "error"), POISON)
-async def test_a_poison_frame(
-    command: int, verb: Callable[[Connection], Any], error: type[Exception], nursery: trio.Nursery
-) -> None:
+async def test_a_poison_frame(command, verb, error, nursery):
     """It kills two sessions; whoever asks while there is none, or later, is served."""
     peers = [Peer() for _ in range(3)]
     for peer in peers:
@@ -222,15 +209,15 @@ async def test_a_poison_frame(
     assert [len([request for request in asked(peer) if is_poison(request)]) for peer in peers] == [1, 1, 0]
 
 
-def is_poison(request: Request) -> bool:
-    message: Any = request.message
+def is_poison(request):
+    message = request.message
     return request.command in {READ, WRITE} and message.event_stream_id == "poison"
 
 
 # --- the door
 
 
-async def test_places_and_bytes_while_there_is_no_session(nursery: trio.Nursery) -> None:
+async def test_places_and_bytes_while_there_is_no_session(nursery):
     """What was sent counts again: all of it waits to be sent."""
     peer, second = Peer(), Peer()
     answer_everything(second)
@@ -249,11 +236,11 @@ async def test_places_and_bytes_while_there_is_no_session(nursery: trio.Nursery)
         await finish(calls)
 
 
-def append_of(nursery: trio.Nursery, conn: Connection, size: int) -> Call:
+def append_of(nursery, conn, size):
     return Call(nursery, conn.append, "s", NewEvent("t", bytes(size)), expected=3)
 
 
-async def test_what_is_held_leaves_less_room_at_the_door(nursery: trio.Nursery) -> None:
+async def test_what_is_held_leaves_less_room_at_the_door(nursery):
     peer, second = Peer(), Peer()
     answer_everything(second)
     async with open_over(peer, second, settings=SOON.replace(max_queued_bytes=3 * FRAME)) as conn:
@@ -266,7 +253,7 @@ async def test_what_is_held_leaves_less_room_at_the_door(nursery: trio.Nursery) 
         await finish(calls)
 
 
-async def test_a_lost_session_lets_nobody_in(nursery: trio.Nursery) -> None:
+async def test_a_lost_session_lets_nobody_in(nursery):
     """What was queued is not gone: it waits for the next."""
     *peers, last = [Peer(mute=[Command.PING]) for _ in range(4)]
     answer_everything(last)
@@ -290,7 +277,7 @@ async def test_a_lost_session_lets_nobody_in(nursery: trio.Nursery) -> None:
 
 
 @pytest.mark.parametrize("how", ["cancelled", "out of time"])
-async def test_never_sent(how: str, nursery: trio.Nursery) -> None:
+async def test_never_sent(how, nursery):
     """At the door, behind a blocked writer, and while there is no session."""
     peer, second = Peer(), Peer(mute=[Command.PING])
     answer_everything(second)
@@ -318,9 +305,7 @@ async def test_never_sent(how: str, nursery: trio.Nursery) -> None:
 
 
 @pytest.mark.parametrize("number", [0, 1])
-async def test_out_of_time_in_the_moment_a_session_comes(
-    number: int, nursery: trio.Nursery, autojump_clock: MockClock
-) -> None:
+async def test_out_of_time_in_the_moment_a_session_comes(number, nursery, autojump_clock):
     """Chance decides who of them is first; but what its caller gave up is not sent."""
     settings = AT_ONCE.replace(operation_timeout=8, attempt_timeout=10, heartbeat_interval=100)
     for _ in range(20):
@@ -343,7 +328,7 @@ async def test_out_of_time_in_the_moment_a_session_comes(
             assert numbers(second) == ([number] if came else [])
 
 
-async def test_cancelled_at_random(nursery: trio.Nursery) -> None:
+async def test_cancelled_at_random(nursery):
     """Beside others, over several sessions: nothing of it is left, and nobody else is the worse for it."""
     random = Random(5)
     peers = [Peer() for _ in range(8)]
@@ -364,7 +349,7 @@ async def test_cancelled_at_random(nursery: trio.Nursery) -> None:
 
 
 @pytest.mark.parametrize("number", [0, 1])
-async def test_out_of_time_while_it_waits_for_a_session(number: int, nursery: trio.Nursery) -> None:
+async def test_out_of_time_while_it_waits_for_a_session(number, nursery):
     """A read has changed nothing; a write that was sent may have."""
     peer = Peer()
     async with open_connection(MUCH_LATER, connect=peer.connect) as conn:

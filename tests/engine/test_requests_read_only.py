@@ -1,11 +1,9 @@
 """Connections that cannot write: what could change something is refused before anything is sent."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 
-from tests.support.kinds import KINDS, Kind, of_kind, ready
+from tests.support.kinds import KINDS, of_kind, ready
 from tests.support.lost import MUCH_LATER, lose, open_over
 from tests.support.peer import ANONYMOUS, Peer, open_to
 from trio_extreme import ReadOnly
@@ -20,7 +18,7 @@ OTHERS = [kind for kind in KINDS if kind.command in HARMLESS]
 
 
 @pytest.mark.parametrize("kind", CHANGING, ids=str)
-async def test_what_could_change_something(kind: Kind) -> None:
+async def test_what_could_change_something(kind):
     peer = Peer()
     async with open_to(peer, READ_ONLY) as conn:
         with pytest.raises(ReadOnly, match="nothing was sent"):
@@ -29,7 +27,7 @@ async def test_what_could_change_something(kind: Kind) -> None:
 
 
 @pytest.mark.parametrize("kind", OTHERS, ids=str)
-async def test_what_changes_nothing(kind: Kind) -> None:
+async def test_what_changes_nothing(kind):
     peer = ready(kind)
     async with open_to(peer, READ_ONLY) as conn:
         await kind.verb(conn)
@@ -37,7 +35,7 @@ async def test_what_changes_nothing(kind: Kind) -> None:
 
 
 @pytest.mark.parametrize("kind", CHANGING, ids=str)
-async def test_offline_it_is_not_waited_for(kind: Kind) -> None:
+async def test_offline_it_is_not_waited_for(kind):
     peer = Peer()
     async with open_over(peer, settings=MUCH_LATER.replace(read_only=True)) as conn:
         await lose(peer)
@@ -46,7 +44,7 @@ async def test_offline_it_is_not_waited_for(kind: Kind) -> None:
         assert trio.current_time() == 0
 
 
-async def test_a_transaction_that_was_begun_elsewhere() -> None:
+async def test_a_transaction_that_was_begun_elsewhere():
     """It is not even entered, though entering asks nothing."""
     peer = Peer()
     async with open_to(peer, READ_ONLY) as conn:
@@ -55,7 +53,7 @@ async def test_a_transaction_that_was_begun_elsewhere() -> None:
                 pytest.fail("it was entered")
 
 
-def test_both_are_told_apart() -> None:
+def test_both_are_told_apart():
     """By every request of ours: what changes nothing may be asked again, and hardly anything else."""
     assert {kind.command for kind in OTHERS if kind.resend is not Resend.AGAIN} == set()
     again = {kind.name for kind in CHANGING if kind.resend is Resend.AGAIN}

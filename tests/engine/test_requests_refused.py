@@ -1,9 +1,6 @@
 """A refusal is of one attempt alone: what it means to a write of which an earlier one may have been executed."""
 
-from __future__ import annotations
-
 from contextlib import asynccontextmanager
-from typing import TYPE_CHECKING, Any
 
 import pytest
 import trio
@@ -15,7 +12,6 @@ from tests.support.kinds import (
     KINDS,
     NO_STREAM_YET,
     READ_BACKWARD,
-    Kind,
     each,
     each_kind,
     of_kind,
@@ -46,18 +42,12 @@ from trio_extreme import (
     NotReady,
     OutcomeUnknown,
     StreamDeleted,
-    TrioExtremeError,
     WriteResult,
     WrongExpectedVersion,
     open_connection,
 )
 from trio_extreme.operations.base import Resend
 from trio_extreme.wire.commands import Command
-
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator
-
-    from tests.support.peer import Request
 
 pytestmark = pytest.mark.usefixtures("autojump_clock")
 
@@ -68,7 +58,7 @@ DELETES = [kind for kind in WRITES if kind.command == Command.DELETE_STREAM]
 each_append = pytest.mark.parametrize("kind", [kind for kind in APPENDS if kind.event_ids], ids=str)
 each_delete = pytest.mark.parametrize("kind", DELETES, ids=str)
 
-REFUSALS: list[tuple[Any, type[TrioExtremeError]]] = [
+REFUSALS = [
     (Written.StreamDeleted, StreamDeleted),
     (Written.AccessDenied, AccessDenied),
     (Written.WrongExpectedVersion, WrongExpectedVersion),
@@ -91,18 +81,18 @@ SMALL = AT_ONCE.replace(max_frame_size=10_000)
 class Resent:
     """A write that was sent once, may have been executed, and has been sent again."""
 
-    def __init__(self, call: Call, peer: Peer, request: Request) -> None:
+    def __init__(self, call, peer, request):
         self.call = call
         self.peer = peer
         self._request = request
 
-    def answer(self, kind: Kind, answer: Any) -> None:
+    def answer(self, kind, answer):
         command, payload = answer if isinstance(answer, tuple) else refusing(kind, answer)
         self.peer.send(command, self._request.correlation, payload)
 
 
 @asynccontextmanager
-async def resent(kind: Kind, doubt: str, nursery: trio.Nursery) -> AsyncIterator[Resent]:
+async def resent(kind, doubt, nursery):
     """For each reason to doubt: its session died, nobody answered, or the servers did not agree in time."""
     peer = Peer()
     peers = (peer, Peer()) if doubt == "lost" else (peer,)
@@ -120,9 +110,7 @@ async def resent(kind: Kind, doubt: str, nursery: trio.Nursery) -> AsyncIterator
 @each_doubt
 @each_append
 @each_refusal
-async def test_an_append_that_is_refused_when_sent_again(
-    kind: Kind, doubt: str, answer: Any, error: type[TrioExtremeError], nursery: trio.Nursery
-) -> None:
+async def test_an_append_that_is_refused_when_sent_again(kind, doubt, answer, error, nursery):
     """Whatever the server says now, the first attempt may have been executed before."""
     async with resent(kind, doubt, nursery) as write:
         answer_all(write.peer, READ_BACKWARD, (Command.BAD_REQUEST, b"not now"))
@@ -135,7 +123,7 @@ async def test_an_append_that_is_refused_when_sent_again(
 
 @each_doubt
 @each_append
-async def test_a_wrong_version_and_the_events_are_not_there(kind: Kind, doubt: str, nursery: trio.Nursery) -> None:
+async def test_a_wrong_version_and_the_events_are_not_there(kind, doubt, nursery):
     """No attempt was executed. None can be, where the stream is beyond the number: then it is the truth.
 
     Without a number one may be: NO_STREAM is right again once the stream is deleted softly.
@@ -154,7 +142,7 @@ async def test_a_wrong_version_and_the_events_are_not_there(kind: Kind, doubt: s
 
 @each_doubt
 @each_append
-async def test_a_wrong_version_that_may_come_yet(kind: Kind, doubt: str, nursery: trio.Nursery) -> None:
+async def test_a_wrong_version_that_may_come_yet(kind, doubt, nursery):
     """The first attempt may still lie in the server, behind one that brings the stream to that version."""
     async with resent(kind, doubt, nursery) as write:
         write.answer(kind, Written.WrongExpectedVersion)
@@ -166,7 +154,7 @@ async def test_a_wrong_version_that_may_come_yet(kind: Kind, doubt: str, nursery
 
 @each_doubt
 @each_append
-async def test_a_wrong_version_and_the_events_are_there(kind: Kind, doubt: str, nursery: trio.Nursery) -> None:
+async def test_a_wrong_version_and_the_events_are_there(kind, doubt, nursery):
     """A soft-deleted stream was numbered on; or it was another attempt of ours that made the version a wrong one."""
     async with resent(kind, doubt, nursery) as write:
         stored = page([8, 7, 6], 5, last=8)
@@ -179,7 +167,7 @@ async def test_a_wrong_version_and_the_events_are_there(kind: Kind, doubt: str, 
 
 @each_doubt
 @each_delete
-async def test_a_hard_delete_that_finds_its_own_tombstone(kind: Kind, doubt: str, nursery: trio.Nursery) -> None:
+async def test_a_hard_delete_that_finds_its_own_tombstone(kind, doubt, nursery):
     """The stream is deleted, as was asked for; where the record of it is nobody said."""
     async with resent(kind, doubt, nursery) as write:
         write.answer(kind, Written.StreamDeleted)
@@ -191,9 +179,7 @@ async def test_a_hard_delete_that_finds_its_own_tombstone(kind: Kind, doubt: str
 @pytest.mark.parametrize(
     ("answer", "error"), [case for case in REFUSALS if case[1] not in {StreamDeleted, WrongExpectedVersion}]
 )
-async def test_a_hard_delete_that_is_refused_when_sent_again(
-    kind: Kind, doubt: str, answer: Any, error: type[TrioExtremeError], nursery: trio.Nursery
-) -> None:
+async def test_a_hard_delete_that_is_refused_when_sent_again(kind, doubt, answer, error, nursery):
     async with resent(kind, doubt, nursery) as write:
         write.answer(kind, answer)
         unknown = await write.call.error()
@@ -203,7 +189,7 @@ async def test_a_hard_delete_that_is_refused_when_sent_again(
 
 @each_doubt
 @each_delete
-async def test_a_hard_delete_that_finds_a_wrong_version(kind: Kind, doubt: str, nursery: trio.Nursery) -> None:
+async def test_a_hard_delete_that_finds_a_wrong_version(kind, doubt, nursery):
     """It is that of a stream that is not hard-deleted: no attempt was executed."""
     async with resent(kind, doubt, nursery) as write:
         write.answer(kind, Written.WrongExpectedVersion)
@@ -212,7 +198,7 @@ async def test_a_hard_delete_that_finds_a_wrong_version(kind: Kind, doubt: str, 
 
 @each_doubt
 @each(Resend.SAME_IDS, Resend.LOOK_UP)
-async def test_a_second_attempt_that_never_gets_through(kind: Kind, doubt: str, nursery: trio.Nursery) -> None:
+async def test_a_second_attempt_that_never_gets_through(kind, doubt, nursery):
     """Not ready until the time is over: of the first attempt that tells nothing."""
     async with resent(kind, doubt, nursery) as write:
         answer_all(write.peer, kind.command, (Command.NOT_HANDLED, not_handled(NotHandled.NotReady)))
@@ -224,7 +210,7 @@ async def test_a_second_attempt_that_never_gets_through(kind: Kind, doubt: str, 
 
 @each_doubt
 @each(Resend.SAME_IDS, Resend.LOOK_UP)
-async def test_a_second_answer_too_large(kind: Kind, doubt: str, nursery: trio.Nursery) -> None:
+async def test_a_second_answer_too_large(kind, doubt, nursery):
     async with resent(kind, doubt, nursery) as write:
         write.answer(kind, (kind.answer[0], bytes(SMALL.max_frame_size)))
         unknown = await write.call.error()
@@ -235,9 +221,7 @@ async def test_a_second_answer_too_large(kind: Kind, doubt: str, nursery: trio.N
 @each_doubt
 @each(Resend.SAME_IDS, Resend.LOOK_UP)
 @pytest.mark.parametrize("when", ["waits", "was sent"])
-async def test_the_block_is_left_after_a_first_attempt(
-    kind: Kind, doubt: str, when: str, nursery: trio.Nursery
-) -> None:
+async def test_the_block_is_left_after_a_first_attempt(kind, doubt, when, nursery):
     first, second = Peer(), Peer()
     network = Network(first, second)
     for peer in (first, second):
@@ -262,7 +246,7 @@ async def test_the_block_is_left_after_a_first_attempt(
 
 @each_append
 @pytest.mark.parametrize("turns", range(5))
-async def test_the_block_is_left_when_a_refusal_comes(kind: Kind, turns: int, nursery: trio.Nursery) -> None:
+async def test_the_block_is_left_when_a_refusal_comes(kind, turns, nursery):
     """Before, when and after its caller hears of it: there is no time left to look."""
     peer = Peer()
     async with open_connection(AT_ONCE, connect=Network(peer, second := Peer()).connect) as conn:
@@ -280,7 +264,7 @@ async def test_the_block_is_left_when_a_refusal_comes(kind: Kind, turns: int, nu
 
 
 @each(Resend.SAME_IDS, Resend.LOOK_UP)
-async def test_a_second_attempt_that_was_not_sent(kind: Kind, nursery: trio.Nursery) -> None:
+async def test_a_second_attempt_that_was_not_sent(kind, nursery):
     """The session dies of something else, and there is none any more until its time is over."""
     peer = Peer()
     settings = MUCH_LATER.replace(heartbeat_timeout=100, operation_timeout=20)
@@ -301,7 +285,7 @@ async def test_a_second_attempt_that_was_not_sent(kind: Kind, nursery: trio.Nurs
 
 @each_kind
 @pytest.mark.parametrize("answer", [(Command.BAD_REQUEST, b"what?"), (Command.NOT_AUTHENTICATED, b"who?")])
-async def test_the_only_attempt_is_refused(kind: Kind, answer: Any, nursery: trio.Nursery) -> None:
+async def test_the_only_attempt_is_refused(kind, answer, nursery):
     async with open_over(peer := Peer()) as conn:
         call, request = await send(nursery, conn, peer, kind)
         peer.send(answer[0], request.correlation, answer[1])
@@ -310,9 +294,7 @@ async def test_the_only_attempt_is_refused(kind: Kind, answer: Any, nursery: tri
 
 @pytest.mark.parametrize("kind", [*APPENDS, *DELETES], ids=str)
 @pytest.mark.parametrize(("answer", "error"), REFUSALS)
-async def test_the_first_attempt_was_not_handled(
-    kind: Kind, answer: Any, error: type[TrioExtremeError], nursery: trio.Nursery
-) -> None:
+async def test_the_first_attempt_was_not_handled(kind, answer, error, nursery):
     """It was turned away for certain, and the second too."""
     async with open_over(peer := Peer()) as conn:
         call, request = await send(nursery, conn, peer, kind)
@@ -323,9 +305,7 @@ async def test_the_first_attempt_was_not_handled(
 
 @pytest.mark.parametrize("kind", [*APPENDS, *DELETES], ids=str)
 @pytest.mark.parametrize(("answer", "error"), REFUSALS)
-async def test_the_first_attempt_was_not_sent(
-    kind: Kind, answer: Any, error: type[TrioExtremeError], nursery: trio.Nursery
-) -> None:
+async def test_the_first_attempt_was_not_sent(kind, answer, error, nursery):
     peer, second = Peer(), Peer()
     async with open_over(peer, second) as conn:
         await block_writer(peer)
@@ -336,7 +316,7 @@ async def test_the_first_attempt_was_not_sent(
 
 
 @each_kind
-async def test_not_ready_until_the_deadline(kind: Kind, nursery: trio.Nursery) -> None:
+async def test_not_ready_until_the_deadline(kind, nursery):
     """No attempt was executed, so there is nothing unknown about it."""
     peer = Peer()
     async with open_over(peer, settings=AT_ONCE.replace(operation_timeout=2)) as conn:
@@ -348,7 +328,7 @@ async def test_not_ready_until_the_deadline(kind: Kind, nursery: trio.Nursery) -
 
 @each_kind
 @pytest.mark.parametrize("lost", [False, True])
-async def test_the_block_is_left_after_it_was_not_handled(kind: Kind, lost: bool, nursery: trio.Nursery) -> None:
+async def test_the_block_is_left_after_it_was_not_handled(kind, lost, nursery):
     peer = Peer()
     async with open_connection(MUCH_LATER, connect=peer.connect) as conn:
         call, request = await send(nursery, conn, peer, kind)
@@ -360,7 +340,7 @@ async def test_the_block_is_left_after_it_was_not_handled(kind: Kind, lost: bool
     assert len(of_kind(peer, kind)) == 1
 
 
-async def test_the_last_answer_before_the_end_counts(nursery: trio.Nursery) -> None:
+async def test_the_last_answer_before_the_end_counts(nursery):
     """Sending fails first, and what the peer had said before is still read."""
     peer, second = Peer(), Peer()
     answer_all(second, Command.READ_EVENT, (Command.READ_EVENT_COMPLETED, event_read(7)))
@@ -377,7 +357,7 @@ async def test_the_last_answer_before_the_end_counts(nursery: trio.Nursery) -> N
 
 
 @each(Resend.NEVER)
-async def test_what_is_sent_once_tells_the_errors_cause(kind: Kind, nursery: trio.Nursery) -> None:
+async def test_what_is_sent_once_tells_the_errors_cause(kind, nursery):
     peer, second = Peer(), Peer()
     async with open_over(peer, second) as conn:
         call, _ = await send(nursery, conn, peer, kind)

@@ -1,11 +1,8 @@
 """One connection: answers by id, two lanes, signs of life both ways, and the one cause of its end."""
 
-from __future__ import annotations
-
 import re
 from contextlib import asynccontextmanager
 from random import Random
-from typing import TYPE_CHECKING, Any
 
 import pytest
 import trio
@@ -19,7 +16,7 @@ from trio_extreme.engine.mailbox import Mailbox
 from trio_extreme.engine.outbox import BATCH_SIZE, MAX_URGENT
 from trio_extreme.engine.pending import PendingRequest, PendingSubscription, RequestLimiter, State
 from trio_extreme.engine.session import LAST_WORDS, Session
-from trio_extreme.errors import ConnectionLost, FrameTooLarge, ProtocolError, TrioExtremeError
+from trio_extreme.errors import ConnectionLost, FrameTooLarge, ProtocolError
 from trio_extreme.model.notices import Counters
 from trio_extreme.model.values import Credentials
 from trio_extreme.operations.base import Resend
@@ -27,11 +24,6 @@ from trio_extreme.operations.node import Ping
 from trio_extreme.operations.subscribing import Subscribe
 from trio_extreme.wire.commands import Command
 from trio_extreme.wire.framing import NO_CORRELATION, SKIPPED, encode_credentials
-
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator
-
-    from trio_extreme import Settings
 
 pytestmark = pytest.mark.usefixtures("autojump_clock")
 
@@ -41,12 +33,12 @@ ID = bytes(range(16))
 class Opened(Session):
     """A session, with requests that cannot be asked for again."""
 
-    def __init__(self, peer: Peer, settings: Settings, chance: Random) -> None:
+    def __init__(self, peer, settings, chance):
         self.counters = Counters()
         self.limiter = RequestLimiter()
         super().__init__(peer.stream, settings, self.counters, random_bytes=chance.randbytes)
 
-    def start(self, size: int = 23) -> PendingRequest[None]:
+    def start(self, size=23):
         operation = Sized(size)
         operation.resend = Resend.NEVER
         request = PendingRequest(operation, b"", 30, self.limiter)
@@ -54,7 +46,7 @@ class Opened(Session):
         self.submit(request)
         return request
 
-    def subscribe(self, credentials: bytes = b"") -> PendingSubscription:
+    def subscribe(self, credentials=b""):
         mailbox = Mailbox(10, 1000, lambda: None)
         operation = Subscribe("s", resolve_links=False)
         request = PendingSubscription(operation, credentials, 30, self.limiter, mailbox, lasting=False)
@@ -62,13 +54,13 @@ class Opened(Session):
         self.submit(request)
         return request
 
-    def abandon(self, request: PendingRequest[Any]) -> None:
+    def abandon(self, request):
         self.forget(request)
         request.abandon()
 
 
 @asynccontextmanager
-async def opened(peer: Peer, settings: Settings = ANONYMOUS, chance: Random | None = None) -> AsyncIterator[Opened]:
+async def opened(peer, settings=ANONYMOUS, chance=None):
     session = Opened(peer, settings, chance or Random())
     async with trio.open_nursery() as nursery:
         nursery.start_soon(session.run)
@@ -78,12 +70,12 @@ async def opened(peer: Peer, settings: Settings = ANONYMOUS, chance: Random | No
     assert session.cause is not None
 
 
-def quiet() -> Peer:
+def quiet():
     """It keeps requests for the test; only signs of life are answered."""
     return Peer(mute=[Command.PING, Command.IDENTIFY_CLIENT])
 
 
-async def ended(session: Session) -> TrioExtremeError:
+async def ended(session):
     await session.ended()
     assert session.cause is not None
     return session.cause
@@ -92,7 +84,7 @@ async def ended(session: Session) -> TrioExtremeError:
 # --- answers
 
 
-async def test_answers_find_their_requests_in_any_order() -> None:
+async def test_answers_find_their_requests_in_any_order():
     peer = quiet()
     async with opened(peer) as session:
         slots = [session.start() for _ in range(5)]
@@ -105,7 +97,7 @@ async def test_answers_find_their_requests_in_any_order() -> None:
         assert session.counters.stray_frames == 0
 
 
-async def test_frames_in_one_chunk_are_filed_one_by_one() -> None:
+async def test_frames_in_one_chunk_are_filed_one_by_one():
     peer = quiet()
     async with opened(peer) as session:
         first, second, third = session.start(), session.start(), session.subscribe()
@@ -124,7 +116,7 @@ async def test_frames_in_one_chunk_are_filed_one_by_one() -> None:
         assert len(frames_of(await third.mailbox.take())) == 4
 
 
-async def test_a_chunk_may_be_a_byte() -> None:
+async def test_a_chunk_may_be_a_byte():
     peer = quiet()
     async with opened(peer) as session:
         slot = session.start()
@@ -137,7 +129,7 @@ async def test_a_chunk_may_be_a_byte() -> None:
         assert session.counters.bytes_received == 22
 
 
-async def test_what_nobody_waits_for_is_counted() -> None:
+async def test_what_nobody_waits_for_is_counted():
     peer = quiet()
     async with opened(peer) as session:
         slot = session.start()
@@ -155,7 +147,7 @@ async def test_what_nobody_waits_for_is_counted() -> None:
         assert session.cause is None
 
 
-async def test_what_is_sent_is_counted() -> None:
+async def test_what_is_sent_is_counted():
     peer = quiet()
     async with opened(peer) as session:
         session.start(100)
@@ -165,7 +157,7 @@ async def test_what_is_sent_is_counted() -> None:
         assert (session.counters.bytes_sent, session.counters.frames_sent) == (300, 2)
 
 
-async def test_ids_come_from_the_chance_that_is_given() -> None:
+async def test_ids_come_from_the_chance_that_is_given():
     """So that a simulation is the same again."""
     asked = []
     for _ in range(2):
@@ -176,7 +168,7 @@ async def test_ids_come_from_the_chance_that_is_given() -> None:
     assert asked[0] == asked[1]
 
 
-async def test_each_attempt_has_an_id_of_its_own() -> None:
+async def test_each_attempt_has_an_id_of_its_own():
     peer = quiet()
     async with opened(peer) as session:
         slot = session.start()
@@ -197,7 +189,7 @@ async def test_each_attempt_has_an_id_of_its_own() -> None:
 # --- sending
 
 
-async def test_what_has_gone_before_it_was_sent_never_is() -> None:
+async def test_what_has_gone_before_it_was_sent_never_is():
     peer = quiet()
     peer.hold()
     async with opened(peer) as session:
@@ -214,7 +206,7 @@ async def test_what_has_gone_before_it_was_sent_never_is() -> None:
         assert peer.commands() == []
 
 
-async def test_who_subscribed_and_goes_unsubscribes() -> None:
+async def test_who_subscribed_and_goes_unsubscribes():
     peer = quiet()
     async with opened(peer) as session:
         waiting, confirmed_one, refused = session.subscribe(), session.subscribe(), session.subscribe()
@@ -230,7 +222,7 @@ async def test_who_subscribed_and_goes_unsubscribes() -> None:
         assert session.requests == ()
 
 
-async def test_unsubscribing_carries_no_credentials() -> None:
+async def test_unsubscribing_carries_no_credentials():
     """Nobody looks at them here; and before no payload, some servers take an empty password for a broken frame."""
     peer = quiet()
     async with opened(peer) as session:
@@ -240,7 +232,7 @@ async def test_unsubscribing_carries_no_credentials() -> None:
         assert (await peer.receive()) == Request(Command.UNSUBSCRIBE_FROM_STREAM, slot.correlation, b"", None)
 
 
-async def test_the_urgent_wait_behind_the_one_send_under_way_and_nothing_else() -> None:
+async def test_the_urgent_wait_behind_the_one_send_under_way_and_nothing_else():
     peer = quiet()
     peer.hold()
     async with opened(peer) as session:
@@ -255,7 +247,7 @@ async def test_the_urgent_wait_behind_the_one_send_under_way_and_nothing_else() 
         assert peer.sends == [2 * BATCH_SIZE, 22 + 2 * BATCH_SIZE, 2 * BATCH_SIZE]
 
 
-async def test_flushed_when_all_is_with_the_socket() -> None:
+async def test_flushed_when_all_is_with_the_socket():
     peer = quiet()
     async with opened(peer) as session:
         session.start()
@@ -272,7 +264,7 @@ async def test_flushed_when_all_is_with_the_socket() -> None:
 # --- signs of life
 
 
-async def test_a_heartbeat_is_answered_with_its_id() -> None:
+async def test_a_heartbeat_is_answered_with_its_id():
     peer = quiet()
     async with opened(peer):
         peer.send(Command.HEARTBEAT_REQUEST, ID)
@@ -280,7 +272,7 @@ async def test_a_heartbeat_is_answered_with_its_id() -> None:
         assert answer == Request(Command.HEARTBEAT_RESPONSE, ID, b"", None)
 
 
-async def test_an_idle_connection_lives_by_its_heartbeats() -> None:
+async def test_an_idle_connection_lives_by_its_heartbeats():
     peer = quiet()
     async with opened(peer) as session:
         await trio.sleep(61)
@@ -291,7 +283,7 @@ async def test_an_idle_connection_lives_by_its_heartbeats() -> None:
         assert len({request.correlation for request in asked}) == len(asked)
 
 
-async def test_who_talks_is_not_asked() -> None:
+async def test_who_talks_is_not_asked():
     peer = quiet()
     async with opened(peer):
         for _ in range(100):
@@ -302,7 +294,7 @@ async def test_who_talks_is_not_asked() -> None:
 
 @pytest.mark.parametrize("last_byte", [0, 1, 1.9, 2.1, 3, 3.9])
 @pytest.mark.parametrize(("interval", "patience"), [(2, 3), (3, 1), (0.5, 4.5)])
-async def test_silence_is_noticed_in_time(last_byte: float, interval: float, patience: float) -> None:
+async def test_silence_is_noticed_in_time(last_byte, interval, patience):
     """Within interval and timeout, counted from the last byte; and one byte of a frame is a sign of life."""
     peer = Peer(mute=[Command.HEARTBEAT_REQUEST])
     settings = ANONYMOUS.replace(heartbeat_interval=interval, heartbeat_timeout=patience)
@@ -318,7 +310,7 @@ async def test_silence_is_noticed_in_time(last_byte: float, interval: float, pat
 
 
 @pytest.mark.parametrize(("length", "seconds"), [(60_000_000, 5), (100_000_000, 7)], ids=["stored", "skipped"])
-async def test_a_frame_whose_length_arrived_wrong_does_not_last_for_days(length: int, seconds: float) -> None:
+async def test_a_frame_whose_length_arrived_wrong_does_not_last_for_days(length, seconds):
     """Answers to heartbeats are taken for its rest; that is no life."""
     peer = quiet()
     async with opened(peer) as session:
@@ -332,7 +324,7 @@ async def test_a_frame_whose_length_arrived_wrong_does_not_last_for_days(length:
     assert "sent only 44 bytes of an unfinished frame in 5 s" in str(cause)
 
 
-async def test_a_large_frame_over_a_slow_network_may_take_long() -> None:
+async def test_a_large_frame_over_a_slow_network_may_take_long():
     peer = Peer(mute=[Command.HEARTBEAT_REQUEST])
     async with opened(peer) as session:
         frame = encode(Command.PONG, ID, bytes(100_000))
@@ -342,7 +334,7 @@ async def test_a_large_frame_over_a_slow_network_may_take_long() -> None:
         assert session.cause is None
 
 
-async def test_a_peer_that_answers_at_the_last_moment() -> None:
+async def test_a_peer_that_answers_at_the_last_moment():
     peer = Peer(mute=[Command.HEARTBEAT_REQUEST])
     async with opened(peer) as session:
         for _ in range(10):
@@ -353,9 +345,7 @@ async def test_a_peer_that_answers_at_the_last_moment() -> None:
 
 
 @pytest.mark.parametrize("later", [0, 2.4, 2.5, 2.9, 2.999])
-async def test_a_program_that_stood_still_looks_before_it_gives_up(
-    autojump_clock: trio.testing.MockClock, later: float
-) -> None:
+async def test_a_program_that_stood_still_looks_before_it_gives_up(autojump_clock, later):
     """However little time there was left; and whoever comes first after it, the reader or the watch."""
     for _ in range(10):
         peer = Peer(mute=[Command.HEARTBEAT_REQUEST])
@@ -371,9 +361,7 @@ async def test_a_program_that_stood_still_looks_before_it_gives_up(
 
 @pytest.mark.parametrize("work", [0.1, 0.6, 1.2, 70])
 @pytest.mark.parametrize("pause", [0.01, 1])
-async def test_a_program_that_stands_still_again_and_again_loses_no_peer_that_talks(
-    autojump_clock: trio.testing.MockClock, work: float, pause: float
-) -> None:
+async def test_a_program_that_stands_still_again_and_again_loses_no_peer_that_talks(autojump_clock, work, pause):
     peer = quiet()
     async with opened(peer) as session:
         for _ in range(200):
@@ -383,9 +371,7 @@ async def test_a_program_that_stands_still_again_and_again_loses_no_peer_that_ta
         assert Command.HEARTBEAT_REQUEST in [request.command for request in peer.log]
 
 
-async def test_a_program_that_stood_still_gives_the_peer_as_long_as_it_would_have_had(
-    autojump_clock: trio.testing.MockClock,
-) -> None:
+async def test_a_program_that_stood_still_gives_the_peer_as_long_as_it_would_have_had(autojump_clock):
     peer = Peer(mute=[Command.HEARTBEAT_REQUEST])
     async with opened(peer) as session:
         await peer.receive(Command.HEARTBEAT_REQUEST)
@@ -400,9 +386,7 @@ async def test_a_program_that_stood_still_gives_the_peer_as_long_as_it_would_hav
 
 @pytest.mark.parametrize("work", [0.1, 0.6, 1.2, 7])
 @pytest.mark.parametrize("pause", [0, 0.01, 1])
-async def test_a_program_that_stands_still_again_and_again_notices_silence(
-    autojump_clock: trio.testing.MockClock, work: float, pause: float
-) -> None:
+async def test_a_program_that_stands_still_again_and_again_notices_silence(autojump_clock, work, pause):
     """While it works nobody can tell; what time it leaves between is time in which the peer says nothing."""
     peer = Peer(mute=[Command.HEARTBEAT_REQUEST])
     async with opened(peer) as session:
@@ -417,7 +401,7 @@ async def test_a_program_that_stands_still_again_and_again_notices_silence(
 STOOD_STILL = "this program blocked all tasks for"
 
 
-async def test_who_was_cut_off_for_standing_still_is_told() -> None:
+async def test_who_was_cut_off_for_standing_still_is_told():
     """Whoever looks first after it, the reader or the watch: it is chance."""
     for _ in range(10):
         cause = await cut_off_after(60, 0, "the server closed it; ")
@@ -426,21 +410,21 @@ async def test_who_was_cut_off_for_standing_still_is_told() -> None:
         )
 
 
-async def test_who_is_cut_off_a_little_later_is_told_too() -> None:
+async def test_who_is_cut_off_a_little_later_is_told_too():
     assert STOOD_STILL in str(await cut_off_after(60, 4.9, "the server closed it; "))
 
 
-async def test_once_it_has_gone_well_for_a_while_it_is_no_reason_any_more() -> None:
+async def test_once_it_has_gone_well_for_a_while_it_is_no_reason_any_more():
     cause = await cut_off_after(60, 5.1, "the server closed it")
     assert STOOD_STILL not in str(cause)
 
 
-async def test_a_short_while_is_no_reason() -> None:
+async def test_a_short_while_is_no_reason():
     cause = await cut_off_after(0.49, 0, "the server closed it")
     assert STOOD_STILL not in str(cause)
 
 
-async def test_the_last_time_counts(autojump_clock: trio.testing.MockClock) -> None:
+async def test_the_last_time_counts(autojump_clock):
     peer = quiet()
     async with opened(peer) as session:
         for seconds in (60, 5, 30):
@@ -451,7 +435,7 @@ async def test_the_last_time_counts(autojump_clock: trio.testing.MockClock) -> N
         assert re.search(rf"; {STOOD_STILL} (29\.[5-9]|30\.0) s", str(await ended(session)))
 
 
-async def cut_off_after(seconds: float, later: float, words: str) -> TrioExtremeError:
+async def cut_off_after(seconds, later, words):
     """The cause, where the program stands still for so long and the peer closes so much later."""
     clock = trio.lowlevel.current_clock()
     assert isinstance(clock, trio.testing.MockClock)
@@ -468,7 +452,7 @@ async def cut_off_after(seconds: float, later: float, words: str) -> TrioExtreme
     return cause
 
 
-async def test_answers_to_a_flood_of_heartbeats_are_bounded() -> None:
+async def test_answers_to_a_flood_of_heartbeats_are_bounded():
     peer = quiet()
     peer.hold()
     async with opened(peer) as session:
@@ -490,7 +474,7 @@ async def test_answers_to_a_flood_of_heartbeats_are_bounded() -> None:
 # --- the end
 
 
-async def test_what_waits_fails_when_it_ends() -> None:
+async def test_what_waits_fails_when_it_ends():
     peer = quiet()
     async with opened(peer) as session:
         subscription = session.subscribe()
@@ -515,7 +499,7 @@ async def test_what_waits_fails_when_it_ends() -> None:
         assert "ended: the connection is lost" in repr(session)
 
 
-async def test_it_ends_once() -> None:
+async def test_it_ends_once():
     peer = quiet()
     async with opened(peer) as session:
         assert repr(session) == "<Session: open, 0 requests>"
@@ -525,7 +509,7 @@ async def test_it_ends_once() -> None:
         assert await ended(session) is first
 
 
-async def test_what_was_sent_before_the_end_is_read() -> None:
+async def test_what_was_sent_before_the_end_is_read():
     peer = quiet()
     async with opened(peer) as session:
         slot = session.start()
@@ -540,7 +524,7 @@ async def test_what_was_sent_before_the_end_is_read() -> None:
 @pytest.mark.parametrize(
     "error", [trio.BrokenResourceError(), OSError("the network is unreachable"), trio.ClosedResourceError()]
 )
-async def test_last_words_are_heard_where_sending_fails_first(error: Exception) -> None:
+async def test_last_words_are_heard_where_sending_fails_first(error):
     peer = quiet()
     async with opened(peer) as session:
         slot = session.start()
@@ -555,7 +539,7 @@ async def test_last_words_are_heard_where_sending_fails_first(error: Exception) 
     assert str(cause) == "the connection is lost: the server says: going\ufffd down"
 
 
-async def test_sending_fails_and_the_peer_says_nothing() -> None:
+async def test_sending_fails_and_the_peer_says_nothing():
     peer = quiet()
     peer.break_sending()
     async with opened(peer) as session:
@@ -576,7 +560,7 @@ async def test_sending_fails_and_the_peer_says_nothing() -> None:
         (ConnectionResetError(104, "Connection reset by peer"), "reset by peer"),
     ],
 )
-async def test_reading_fails(error: Exception, words: str) -> None:
+async def test_reading_fails(error, words):
     peer = quiet()
     async with opened(peer) as session:
         await trio.testing.wait_all_tasks_blocked()
@@ -587,7 +571,7 @@ async def test_reading_fails(error: Exception, words: str) -> None:
     assert cause.__cause__ is error
 
 
-async def test_the_systems_own_words() -> None:
+async def test_the_systems_own_words():
     peer = quiet()
     error = trio.BrokenResourceError("socket connection broken: …")
     error.__cause__ = ConnectionResetError(104, "Connection reset by peer")
@@ -599,7 +583,7 @@ async def test_the_systems_own_words() -> None:
         )
 
 
-async def test_a_bug_is_not_taken_for_a_lost_connection() -> None:
+async def test_a_bug_is_not_taken_for_a_lost_connection():
     peer = quiet()
     with pytest.RaisesGroup(ZeroDivisionError):
         async with opened(peer) as session:
@@ -609,7 +593,7 @@ async def test_a_bug_is_not_taken_for_a_lost_connection() -> None:
     assert peer.closed
 
 
-async def test_the_peer_has_closed_before_anybody_of_us_has_looked() -> None:
+async def test_the_peer_has_closed_before_anybody_of_us_has_looked():
     """Whoever looks first, the reader or the watch: it is chance."""
     for _ in range(10):
         peer = quiet()
@@ -618,7 +602,7 @@ async def test_the_peer_has_closed_before_anybody_of_us_has_looked() -> None:
             assert "the server closed it before it sent anything" in str(await ended(session))
 
 
-async def test_cancelled() -> None:
+async def test_cancelled():
     peer = quiet()
     async with opened(peer) as session:
         slot = session.start()
@@ -640,7 +624,7 @@ async def test_cancelled() -> None:
     ],
 )
 @pytest.mark.parametrize("in_pieces", [False, True])
-async def test_what_the_peer_probably_is(first_words: bytes, hint: str, in_pieces: bool) -> None:
+async def test_what_the_peer_probably_is(first_words, hint, in_pieces):
     peer = quiet()
     async with opened(peer) as session:
         size = 1 if in_pieces else len(first_words) or 1
@@ -653,7 +637,7 @@ async def test_what_the_peer_probably_is(first_words: bytes, hint: str, in_piece
         assert hint in str(await ended(session))
 
 
-async def test_it_is_no_frame() -> None:
+async def test_it_is_no_frame():
     peer = quiet()
     async with opened(peer) as session:
         slot = session.start()
@@ -665,7 +649,7 @@ async def test_it_is_no_frame() -> None:
         assert slot.error is cause
 
 
-async def test_what_came_before_it_is_an_answer() -> None:
+async def test_what_came_before_it_is_an_answer():
     peer = quiet()
     async with opened(peer) as session:
         answered, waiting = session.start(), session.start()
@@ -678,7 +662,7 @@ async def test_what_came_before_it_is_an_answer() -> None:
         assert waiting.error is cause
 
 
-async def test_an_answer_above_the_limit_fails_alone() -> None:
+async def test_an_answer_above_the_limit_fails_alone():
     peer = quiet()
     async with opened(peer, ANONYMOUS.replace(max_frame_size=1024)) as session:
         large, small = session.start(), session.start()
@@ -692,7 +676,7 @@ async def test_an_answer_above_the_limit_fails_alone() -> None:
         assert session.counters.stray_frames == 0
 
 
-async def test_an_answer_above_the_limit_whose_caller_has_gone_is_passed_over() -> None:
+async def test_an_answer_above_the_limit_whose_caller_has_gone_is_passed_over():
     peer = quiet()
     async with opened(peer, ANONYMOUS.replace(max_frame_size=1024)) as session:
         session.abandon(session.start())
@@ -707,7 +691,7 @@ async def test_an_answer_above_the_limit_whose_caller_has_gone_is_passed_over() 
         assert session.cause is None
 
 
-async def test_an_event_above_the_limit_has_its_place_in_the_subscription() -> None:
+async def test_an_event_above_the_limit_has_its_place_in_the_subscription():
     peer = quiet()
     async with opened(peer, ANONYMOUS.replace(max_frame_size=1024)) as session:
         subscription, other = session.subscribe(), session.subscribe()
@@ -725,7 +709,7 @@ async def test_an_event_above_the_limit_has_its_place_in_the_subscription() -> N
         assert session.counters.frames_received == 6
 
 
-async def test_a_refusal_to_subscribe_above_the_limit_fails_alone() -> None:
+async def test_a_refusal_to_subscribe_above_the_limit_fails_alone():
     peer = quiet()
     async with opened(peer, ANONYMOUS.replace(max_frame_size=1024)) as session:
         subscription = session.subscribe()
@@ -736,7 +720,7 @@ async def test_a_refusal_to_subscribe_above_the_limit_fails_alone() -> None:
         assert session.cause is None
 
 
-async def test_a_frame_above_the_limit_that_is_to_none_of_our_ids_ends_it() -> None:
+async def test_a_frame_above_the_limit_that_is_to_none_of_our_ids_ends_it():
     peer = quiet()
     async with opened(peer, ANONYMOUS.replace(max_frame_size=1024)) as session:
         session.subscribe()
@@ -748,7 +732,7 @@ async def test_a_frame_above_the_limit_that_is_to_none_of_our_ids_ends_it() -> N
     assert "1,024" in str(cause)
 
 
-async def test_a_ping_is_a_request_like_any_other() -> None:
+async def test_a_ping_is_a_request_like_any_other():
     peer = Peer()
     async with opened(peer) as session:
         await session.ask(Ping(), b"")

@@ -3,10 +3,7 @@
 What a live subscription makes of them is in tests/reading/test_live_reconnecting.py.
 """
 
-from __future__ import annotations
-
 from math import inf
-from typing import Any
 
 import pytest
 import trio
@@ -37,7 +34,7 @@ pytestmark = pytest.mark.usefixtures("autojump_clock")
 
 
 @each_sort
-async def test_open_and_close(lasting: bool, nursery: trio.Nursery) -> None:
+async def test_open_and_close(lasting, nursery):
     peer = Peer()
     async with open_to(peer) as conn:
         nursery.start_soon(confirm, peer, 7)
@@ -56,7 +53,7 @@ async def test_open_and_close(lasting: bool, nursery: trio.Nursery) -> None:
 
 
 @each_sort
-async def test_it_takes_no_place_at_the_door(lasting: bool) -> None:
+async def test_it_takes_no_place_at_the_door(lasting):
     """Only while it is being opened."""
     peer = Peer()
     async with open_to(peer, ANONYMOUS.replace(max_in_flight=1)) as conn, opened(conn, peer, lasting=lasting):
@@ -73,7 +70,7 @@ async def test_it_takes_no_place_at_the_door(lasting: bool) -> None:
         (Command.PONG, b"", ProtocolError),
     ],
 )
-async def test_refused(lasting: bool, command: int, answer: Any, kind: type[Exception]) -> None:
+async def test_refused(lasting, command, answer, kind):
     """Nothing of it is left, and no session opens it again."""
     peer, second = Peer(), Peer()
     answer_all(peer, SUBSCRIBE, (command, answer))
@@ -90,7 +87,7 @@ async def test_refused(lasting: bool, command: int, answer: Any, kind: type[Exce
 
 @each_sort
 @pytest.mark.parametrize("was_sent", [False, True])
-async def test_cancelled_while_it_is_opened(lasting: bool, was_sent: bool, nursery: trio.Nursery) -> None:
+async def test_cancelled_while_it_is_opened(lasting, was_sent, nursery):
     peer, second = Peer(), Peer()
     async with open_over(peer, second) as conn:
         if not was_sent:
@@ -108,7 +105,7 @@ async def test_cancelled_while_it_is_opened(lasting: bool, was_sent: bool, nurse
 
 
 @each_sort
-async def test_its_deadline(lasting: bool, nursery: trio.Nursery) -> None:
+async def test_its_deadline(lasting, nursery):
     """That of a call, unless whoever wants it waits for ever."""
     peer = Peer()
     async with open_to(peer) as conn:
@@ -124,7 +121,7 @@ async def test_its_deadline(lasting: bool, nursery: trio.Nursery) -> None:
 
 
 @each_sort
-async def test_lost_while_it_is_opened(lasting: bool, nursery: trio.Nursery) -> None:
+async def test_lost_while_it_is_opened(lasting, nursery):
     """As often as it takes: a subscription is never too much for a session."""
     *peers, last = [Peer() for _ in range(5)]
     async with open_over(*peers, last) as conn:
@@ -145,7 +142,7 @@ async def test_lost_while_it_is_opened(lasting: bool, nursery: trio.Nursery) -> 
 
 @each_sort
 @pytest.mark.parametrize("offline", [False, True])
-async def test_the_block_is_left(lasting: bool, offline: bool) -> None:
+async def test_the_block_is_left(lasting, offline):
     peer = Peer()
     async with open_connection(MUCH_LATER, connect=peer.connect) as conn:
         async with trio.open_nursery() as nursery:
@@ -159,7 +156,7 @@ async def test_the_block_is_left(lasting: bool, offline: bool) -> None:
     assert_nothing_left(conn)
 
 
-async def test_attempts_are_used_up(nursery: trio.Nursery) -> None:
+async def test_attempts_are_used_up(nursery):
     network = Network(peer := Peer(), OSError("gone"))
     async with open_connection(AT_ONCE.replace(max_attempts=1), connect=network.connect) as conn:
         async with opened(conn, peer) as feed:
@@ -174,5 +171,5 @@ async def test_attempts_are_used_up(nursery: trio.Nursery) -> None:
         assert_nothing_left(conn)
 
 
-def test_they_show_themselves() -> None:
+def test_they_show_themselves():
     assert repr(Engine(ANONYMOUS, Peer().connect).subscriptions) == "<SubscriptionManager: 0 lasting>"

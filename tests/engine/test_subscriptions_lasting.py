@@ -1,9 +1,6 @@
 """Feeds that are opened again, by the next session or because the server wishes, until they are closed."""
 
-from __future__ import annotations
-
 from itertools import pairwise
-from typing import TYPE_CHECKING, Any
 
 import pytest
 import trio
@@ -17,9 +14,6 @@ from trio_extreme import AccessDenied, ProtocolError, StreamDeleted
 from trio_extreme.engine.pending import RETRY_DELAY, Interrupted
 from trio_extreme.wire.commands import Command
 
-if TYPE_CHECKING:
-    from tests.support.peer import Request
-
 pytestmark = pytest.mark.usefixtures("autojump_clock")
 
 SOON = AT_ONCE.replace(reconnect_delay=1, max_reconnect_delay=1)
@@ -28,7 +22,7 @@ SOON = AT_ONCE.replace(reconnect_delay=1, max_reconnect_delay=1)
 # --- the session ends
 
 
-async def test_one_that_does_not_last_ends_with_its_session() -> None:
+async def test_one_that_does_not_last_ends_with_its_session():
     """After what it had; whoever wants it asks anew."""
     peer, second = Peer(), Peer()
     async with open_over(peer, second) as conn, opened(conn, peer, lasting=False) as feed:
@@ -41,7 +35,7 @@ async def test_one_that_does_not_last_ends_with_its_session() -> None:
     assert commands(second) == []
 
 
-async def test_one_that_lasts_is_opened_by_each_session() -> None:
+async def test_one_that_lasts_is_opened_by_each_session():
     """Its consumer finds the confirmations where events may be missing."""
     peers = [Peer() for _ in range(4)]
     async with open_over(*peers) as conn, opened(conn, peers[0]) as feed:
@@ -57,7 +51,7 @@ async def test_one_that_lasts_is_opened_by_each_session() -> None:
     assert len({asked(peer)[0].correlation for peer in peers}) == len(peers)
 
 
-async def test_in_the_order_in_which_they_were_opened(nursery: trio.Nursery) -> None:
+async def test_in_the_order_in_which_they_were_opened(nursery):
     peer, second = Peer(), Peer()
     answer_all(peer, SUBSCRIBE, (CONFIRMATION, confirmed()))
     answer_all(second, SUBSCRIBE, (CONFIRMATION, confirmed()))
@@ -66,13 +60,13 @@ async def test_in_the_order_in_which_they_were_opened(nursery: trio.Nursery) -> 
         feeds.pop(20).close()
         await settle()
         await lose(peer)
-        messages: list[Any] = [request.message for request in asked(second)]
+        messages = [request.message for request in asked(second)]
         assert [message.event_stream_id for message in messages] == [f"s-{n}" for n in range(50) if n != 20]
         for feed in feeds:
             feed.close()
 
 
-async def test_lost_in_the_moment_it_was_confirmed(nursery: trio.Nursery) -> None:
+async def test_lost_in_the_moment_it_was_confirmed(nursery):
     """The last that was read, before its opener had its turn."""
     peer, second = Peer(), Peer()
     async with open_over(peer, second) as conn:
@@ -85,7 +79,7 @@ async def test_lost_in_the_moment_it_was_confirmed(nursery: trio.Nursery) -> Non
         feed.close()
 
 
-async def test_one_that_does_not_last_is_lost_in_the_moment_it_was_confirmed(nursery: trio.Nursery) -> None:
+async def test_one_that_does_not_last_is_lost_in_the_moment_it_was_confirmed(nursery):
     peer, second = Peer(), Peer()
     async with open_over(peer, second) as conn:
         opening = Call(nursery, open_feed, conn, lasting=False)
@@ -99,13 +93,13 @@ async def test_one_that_does_not_last_is_lost_in_the_moment_it_was_confirmed(nur
     assert commands(second) == [Command.PING]
 
 
-def confirm_and_break(peer: Peer, request: Request) -> None:
+def confirm_and_break(peer, request):
     """In one chunk: what ends the session is read together with the confirmation."""
     confirmation = encode(CONFIRMATION, request.correlation, confirmed())
     peer.send_bytes(confirmation + pushed(request, 5) + bytes(4))
 
 
-async def test_lost_again_before_it_is_confirmed() -> None:
+async def test_lost_again_before_it_is_confirmed():
     """By as many sessions as it takes."""
     peers = [Peer() for _ in range(5)]
     async with open_over(*peers) as conn, opened(conn, peers[0]) as feed:
@@ -119,7 +113,7 @@ async def test_lost_again_before_it_is_confirmed() -> None:
         assert commands(peer) == [SUBSCRIBE]
 
 
-async def test_no_attempt_is_the_last() -> None:
+async def test_no_attempt_is_the_last():
     """A server that is not ready, or does not answer, is asked again, whatever `operation_timeout` says."""
     peer, second = Peer(), Peer()
     async with open_over(peer, second) as conn, opened(conn, peer) as feed:
@@ -135,7 +129,7 @@ async def test_no_attempt_is_the_last() -> None:
         assert await feed.take() == [CONFIRMATION]
 
 
-async def test_lost_while_it_waits_to_be_asked_for_again(nursery: trio.Nursery) -> None:
+async def test_lost_while_it_waits_to_be_asked_for_again(nursery):
     """Whoever sees to it goes with the session, wherever it waits; the next one opens it all the same."""
     peer, second, third = Peer(), Peer(), Peer()
     answer_all(third, Command.READ_EVENT, (Command.READ_EVENT_COMPLETED, event_read()))
@@ -156,7 +150,7 @@ async def test_lost_while_it_waits_to_be_asked_for_again(nursery: trio.Nursery) 
         await read.value()
 
 
-async def test_it_is_sent_once_though_the_writer_is_blocked() -> None:
+async def test_it_is_sent_once_though_the_writer_is_blocked():
     """What is not sent yet is not overdue."""
     peer, second = Peer(), Peer(mute=[Command.PING])
     settings = AT_ONCE.replace(heartbeat_timeout=100)
@@ -180,7 +174,7 @@ async def test_it_is_sent_once_though_the_writer_is_blocked() -> None:
         (CONFIRMATION, confirmed(2**63 - 1), StreamDeleted),
     ],
 )
-async def test_a_later_session_refuses_it(command: int, answer: Any, kind: type[Exception]) -> None:
+async def test_a_later_session_refuses_it(command, answer, kind):
     """Its consumer is told after what it had, and no further session is asked."""
     peer, second, third = Peer(), Peer(), Peer()
     answer_all(second, SUBSCRIBE, (command, answer))
@@ -196,7 +190,7 @@ async def test_a_later_session_refuses_it(command: int, answer: Any, kind: type[
     assert commands(third) == [Command.PING]
 
 
-async def test_a_later_session_answers_with_garbage() -> None:
+async def test_a_later_session_answers_with_garbage():
     """That session ends; the feed does, too, for the next one would do the same."""
     peer, second, third = Peer(), Peer(), Peer()
     answer_all(second, SUBSCRIBE, (CONFIRMATION, b"\xff"))
@@ -213,7 +207,7 @@ async def test_a_later_session_answers_with_garbage() -> None:
 # --- the server ends it
 
 
-async def test_a_server_that_stops() -> None:
+async def test_a_server_that_stops():
     """It says Unsubscribed: one that lasts is asked for again, a little later."""
     peer = Peer()
     async with open_to(peer) as conn, opened(conn, peer) as feed:
@@ -231,7 +225,7 @@ async def test_a_server_that_stops() -> None:
         assert conn.statistics().stray_frames == 1
 
 
-async def test_a_server_that_stops_in_the_moment_it_confirmed(nursery: trio.Nursery) -> None:
+async def test_a_server_that_stops_in_the_moment_it_confirmed(nursery):
     """Nobody has it yet; it is asked for again by whoever opens it."""
     peer = Peer()
     async with open_to(peer) as conn:
@@ -248,7 +242,7 @@ async def test_a_server_that_stops_in_the_moment_it_confirmed(nursery: trio.Nurs
     assert commands(peer) == [SUBSCRIBE, SUBSCRIBE, UNSUBSCRIBE]
 
 
-async def test_a_server_that_stops_and_then_closes() -> None:
+async def test_a_server_that_stops_and_then_closes():
     """The next session opens it, and nobody else does."""
     peer, second = Peer(), Peer()
     async with open_over(peer, second) as conn, opened(conn, peer) as feed:
@@ -264,7 +258,7 @@ async def test_a_server_that_stops_and_then_closes() -> None:
 # --- closing
 
 
-async def test_closed_while_there_is_no_session() -> None:
+async def test_closed_while_there_is_no_session():
     peer, second = Peer(), Peer()
     async with open_over(peer, second, settings=SOON) as conn:
         async with opened(conn, peer):
@@ -275,7 +269,7 @@ async def test_closed_while_there_is_no_session() -> None:
 
 
 @pytest.mark.parametrize("answer", ["none", "not ready"])
-async def test_closed_while_it_is_opened_again(answer: str) -> None:
+async def test_closed_while_it_is_opened_again(answer):
     """Nothing is asked for after that."""
     peer, second = Peer(), Peer()
     async with open_over(peer, second) as conn:
@@ -291,7 +285,7 @@ async def test_closed_while_it_is_opened_again(answer: str) -> None:
     assert commands(second) == ([SUBSCRIBE, UNSUBSCRIBE] if answer == "none" else [SUBSCRIBE])
 
 
-async def test_closed_before_it_is_asked_for_again() -> None:
+async def test_closed_before_it_is_asked_for_again():
     peer = Peer()
     async with open_to(peer) as conn:
         async with opened(conn, peer):
@@ -301,7 +295,7 @@ async def test_closed_before_it_is_asked_for_again() -> None:
     assert commands(peer) == [SUBSCRIBE]
 
 
-async def test_closed_twice() -> None:
+async def test_closed_twice():
     peer = Peer()
     async with open_to(peer) as conn:
         async with opened(conn, peer) as feed:
@@ -310,7 +304,7 @@ async def test_closed_twice() -> None:
     assert commands(peer) == [SUBSCRIBE, UNSUBSCRIBE, Command.PING]
 
 
-async def test_closed_in_the_moment_it_was_opened_again() -> None:
+async def test_closed_in_the_moment_it_was_opened_again():
     """Confirmed, and whoever sees to it has not had its turn: the server is told."""
     for _ in range(10):
         peer, second = Peer(), Peer()

@@ -1,10 +1,7 @@
 """A request that is alone is written by its caller's task, as far as the socket takes it."""
 
-from __future__ import annotations
-
 import socket
 from contextlib import asynccontextmanager
-from typing import TYPE_CHECKING
 
 import trio
 import trio.testing
@@ -17,16 +14,13 @@ from trio_extreme.errors import ConnectionLost
 from trio_extreme.model.notices import Counters
 from trio_extreme.wire.framing import FrameBuffer
 
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator
-
 LARGE = 60_000
 
 
 class Connected:
     """A session, and the other end of its socket."""
 
-    def __init__(self) -> None:
+    def __init__(self):
         ours, self.theirs = socket.socketpair()
         ours.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 10_000)
         self.theirs.settimeout(0)
@@ -34,13 +28,13 @@ class Connected:
         self.session = Session(trio.SocketStream(trio.socket.from_stdlib_socket(ours)), ANONYMOUS, self.counters)
         self._limiter = RequestLimiter()
 
-    def start(self, size: int) -> PendingRequest[None]:
+    def start(self, size):
         request = PendingRequest(Sized(size), b"", 30, self._limiter)
         request.wait()
         self.session.submit(request)
         return request
 
-    async def receive(self, frames: int) -> list[int]:
+    async def receive(self, frames):
         """Return the sizes of the next frames."""
         buffer, sizes = FrameBuffer(), []
         while len(sizes) < frames:
@@ -51,7 +45,7 @@ class Connected:
 
 
 @asynccontextmanager
-async def connected() -> AsyncIterator[Connected]:
+async def connected():
     connection = Connected()
     async with trio.open_nursery() as nursery:
         nursery.start_soon(connection.session.run)
@@ -61,14 +55,14 @@ async def connected() -> AsyncIterator[Connected]:
         nursery.cancel_scope.cancel()
 
 
-async def test_it_is_sent_before_another_task_runs() -> None:
+async def test_it_is_sent_before_another_task_runs():
     async with connected() as connection:
         connection.start(30)
         assert len(connection.theirs.recv(1000)) == 30
         assert (connection.counters.frames_sent, connection.counters.bytes_sent) == (1, 30)
 
 
-async def test_others_are_sent_together() -> None:
+async def test_others_are_sent_together():
     async with connected() as connection:
         for size in (30, 40, 50):
             connection.start(size)
@@ -77,7 +71,7 @@ async def test_others_are_sent_together() -> None:
         assert len(connection.theirs.recv(1000)) == 90
 
 
-async def test_a_caller_who_goes_cuts_no_frame() -> None:
+async def test_a_caller_who_goes_cuts_no_frame():
     async with connected() as connection:
         request = connection.start(LARGE)
         assert 0 < connection.counters.bytes_sent < LARGE
@@ -88,7 +82,7 @@ async def test_a_caller_who_goes_cuts_no_frame() -> None:
         assert (connection.counters.frames_sent, connection.counters.bytes_sent) == (2, LARGE + 30)
 
 
-async def test_the_session_ends_if_the_socket_is_broken() -> None:
+async def test_the_session_ends_if_the_socket_is_broken():
     async with connected() as connection:
         connection.theirs.close()
         connection.start(30)

@@ -1,9 +1,6 @@
 """Connection strings of the .NET client: what of them is understood, and what is refused by its name."""
 
-from __future__ import annotations
-
 from contextlib import suppress
-from typing import Any
 
 import pytest
 from hypothesis import given, strategies as st
@@ -51,7 +48,7 @@ from trio_extreme.model.settings import Settings
         ("VerboseLogging=false;RequireMaster=true;ValidateServer=true;CompatibilityMode=", {}),
     ],
 )
-def test_what_is_understood(text: str, found: dict[str, Any]) -> None:
+def test_what_is_understood(text, found):
     assert is_connection_string(text)
     assert parse_connection_string(text) == found
 
@@ -81,14 +78,14 @@ def test_what_is_understood(text: str, found: dict[str, Any]) -> None:
         ("HeartbeatTimeout=5 DefaultUserCredentials=admin:secret", "is the ; after it missing"),
     ],
 )
-def test_what_is_refused_and_never_shown(text: str, words: str) -> None:
+def test_what_is_refused_and_never_shown(text, words):
     with pytest.raises(InvalidArgument, match=words) as caught:
         parse_connection_string(text)
     assert "secret" not in str(caught.value)
 
 
 @given(st.text(st.sampled_from("ConetT=;:'\"/h1, @\x00")))
-def test_any_text_is_understood_or_an_invalid_argument(text: str) -> None:
+def test_any_text_is_understood_or_an_invalid_argument(text):
     with suppress(InvalidArgument):
         parse_connection_string(f"ConnectTo={text}")
 
@@ -101,7 +98,7 @@ def test_a_password_after_a_host_is_not_shown(key):
     assert "secret" not in str(caught.value)
 
 
-def test_settings_take_one_as_a_url() -> None:
+def test_settings_take_one_as_a_url():
     settings = Settings.from_url("ConnectTo=discover://admin:changeit@es.example:2114; HeartbeatTimeout=1500")
     assert settings == Settings(
         cluster_dns="es.example", gossip_port=2114, username="admin", password="changeit", heartbeat_timeout=1.5

@@ -1,10 +1,7 @@
 """Every error says what its handler needs, is caught as what it is, and survives a copy."""
 
-from __future__ import annotations
-
 import copy
 import pickle
-from typing import Any
 from uuid import UUID
 
 import pytest
@@ -37,7 +34,7 @@ from trio_extreme.model.values import Position
 ID = UUID(int=1)
 CAUSE = OSError("refused")
 # Class, arguments, attributes: made in the tests, so that they are what runs the constructors.
-EXAMPLES: list[tuple[type[TrioExtremeError], tuple[Any, ...], dict[str, object]]] = [
+EXAMPLES = [
     (ConnectFailed, ("none", [CAUSE]), {"attempts": (CAUSE,)}),
     (ConnectFailed, ("none",), {"attempts": ()}),
     (OutcomeUnknown, ("?", [ID]), {"event_ids": (ID,)}),
@@ -63,12 +60,12 @@ EXAMPLES: list[tuple[type[TrioExtremeError], tuple[Any, ...], dict[str, object]]
 each_example = pytest.mark.parametrize(("kind", "arguments", "attributes"), EXAMPLES)
 
 
-def all_errors() -> list[type[BaseException]]:
+def all_errors():
     return [value for value in vars(errors).values() if isinstance(value, type) and issubclass(value, BaseException)]
 
 
 @each_example
-def test_attributes(kind: type[TrioExtremeError], arguments: tuple[Any, ...], attributes: dict[str, object]) -> None:
+def test_attributes(kind, arguments, attributes):
     error = kind(*arguments)
     assert {name: getattr(error, name) for name in attributes} == attributes
     assert str(error)
@@ -110,23 +107,23 @@ def test_attributes(kind: type[TrioExtremeError], arguments: tuple[Any, ...], at
         (Unsupported("filters", "20.6"), "this server does not know filters: servers have it since 20.6"),
     ],
 )
-def test_texts(error: TrioExtremeError, text: str) -> None:
+def test_texts(error, text):
     assert str(error).startswith(text)
 
 
 @pytest.mark.parametrize("error", all_errors())
-def test_one_base_catches_all(error: type[BaseException]) -> None:
+def test_one_base_catches_all(error):
     assert issubclass(error, TrioExtremeError)
     assert error.__doc__
 
 
-def test_builtin_bases() -> None:
+def test_builtin_bases():
     """So that code which knows nothing of us catches what it means."""
     assert issubclass(InvalidArgument, ValueError)
     assert issubclass(OperationTimedOut, TimeoutError)
 
 
-def test_families() -> None:
+def test_families():
     assert issubclass(CheckpointBeyondEnd, CheckpointError)
     assert not issubclass(CheckpointError, ServerError)
     answers = {error.__name__ for error in all_errors() if issubclass(error, ServerError)}
@@ -135,7 +132,7 @@ def test_families() -> None:
 
 
 @each_example
-def test_copies(kind: type[TrioExtremeError], arguments: tuple[Any, ...], attributes: dict[str, object]) -> None:
+def test_copies(kind, arguments, attributes):
     """Processes hand errors to each other pickled (pytest-xdist, multiprocessing)."""
     error = kind(*arguments)
     for other in (copy.copy(error), pickle.loads(pickle.dumps(error))):  # noqa: S301 - our own bytes

@@ -1,11 +1,8 @@
 """New events, refused where they cannot be stored; stored ones, as views on the message they came in."""
 
-from __future__ import annotations
-
 import json
 import math
 from datetime import UTC, datetime
-from typing import Any
 from uuid import UUID
 
 import pytest
@@ -32,26 +29,26 @@ OTHER = UUID("11111111-2222-3333-4444-555555555555")
 # What is appended.
 
 
-def test_defaults() -> None:
+def test_defaults():
     event = NewEvent("Created")
     assert (event.type, event.data, event.metadata, event.is_json) == ("Created", b"", b"", False)
     assert event.id == event.id
     assert event.id_bytes == event.id.bytes_le
 
 
-def test_ids_are_random_version_4() -> None:
+def test_ids_are_random_version_4():
     ids = {NewEvent("t").id for _ in range(200)}
     assert len(ids) == 200
     assert {(each.version, each.variant) for each in ids} == {(4, "specified in RFC 4122")}
 
 
-def test_a_given_id_is_in_the_order_of_the_wire() -> None:
+def test_a_given_id_is_in_the_order_of_the_wire():
     event = NewEvent("t", id=ID)
     assert event.id == ID
     assert event.id_bytes.hex() == "67452301ab89efcd0123456789abcdef"
 
 
-def test_json() -> None:
+def test_json():
     event = NewEvent.json("t", {"name": "Pera Peri\u0107", "n": [1, None]}, {"by": "me"}, id=ID)
     assert event.data == '{"name":"Pera Peri\u0107","n":[1,null]}'.encode()
     assert event.metadata == b'{"by":"me"}'
@@ -61,21 +58,21 @@ def test_json() -> None:
     assert NewEvent.json("t", {}).metadata == b""
 
 
-def test_json_of_what_the_caller_converts() -> None:
+def test_json_of_what_the_caller_converts():
     event = NewEvent.json("t", {"at": datetime(2020, 1, 1, tzinfo=UTC)}, {"id": ID}, default=str)
     assert event.data == b'{"at":"2020-01-01 00:00:00+00:00"}'
     assert json.loads(event.metadata) == {"id": str(ID)}
 
 
-def endless() -> list[Any]:
-    value: list[Any] = []
+def endless():
+    value = []
     for _ in range(100_000):
         value = [value]
     return value
 
 
 @pytest.mark.parametrize("value", [math.nan, math.inf, -math.inf, object(), b"", {1, 2}, "\ud800", endless()])
-def test_what_json_cannot_say(value: object) -> None:
+def test_what_json_cannot_say(value):
     with pytest.raises(InvalidArgument, match=r"^data cannot be written as JSON"):
         NewEvent.json("t", {"x": value})
     with pytest.raises(InvalidArgument, match=r"^metadata cannot be written as JSON"):
@@ -98,16 +95,16 @@ def test_what_json_cannot_say(value: object) -> None:
         ({"type": "t", "id": 0}, "^id must be a uuid.UUID"),
     ],
 )
-def test_what_cannot_be_an_event(arguments: dict[str, Any], text: str) -> None:
+def test_what_cannot_be_an_event(arguments, text):
     with pytest.raises(InvalidArgument, match=text):
         NewEvent(**arguments)
 
 
-def test_types_of_any_script() -> None:
+def test_types_of_any_script():
     assert NewEvent("\u0160ta \U0001f600").type == "\u0160ta \U0001f600"
 
 
-def test_the_largest_event() -> None:
+def test_the_largest_event():
     """Data and metadata, and two bytes for each character of the type: 3.1 of docs/protocol.md."""
     largest = MAX_EVENT_SIZE - 2 * len("type") - 10
     assert len(NewEvent("type", bytes(largest), bytes(10)).data) == largest
@@ -116,33 +113,33 @@ def test_the_largest_event() -> None:
             NewEvent("type", data, metadata)
 
 
-def test_link() -> None:
+def test_link():
     event = NewEvent.link(RecordedEvent(record(number=7)), id=ID)
     assert (event.type, event.data, event.is_json, event.id) == (LINK_TYPE, b"7@people", False, ID)
 
 
-def test_repr_of_a_new_event_shows_no_data() -> None:
+def test_repr_of_a_new_event_shows_no_data():
     assert repr(NewEvent("t", b"secret", id=ID)) == f"<NewEvent t {ID}, 6 bytes>"
 
 
 # What is read.
 
 
-def record(number: int = 3, *, id: bytes = ID.bytes_le, **changes: Any) -> schema.EventRecord:
+def record(number=3, *, id=ID.bytes_le, **changes):
     message = schema.EventRecord(event_stream_id="people", event_number=number, event_id=id, event_type="Created")
     for name, value in changes.items():
         setattr(message, name, value)
     return message
 
 
-def test_fields() -> None:
+def test_fields():
     event = RecordedEvent(record(data=b'{"a":1}', metadata=b"m", data_content_type=1))
     assert (event.stream, event.number, event.type, event.data) == ("people", 3, "Created", b'{"a":1}')
     assert (event.metadata, event.id, event.is_json, event.is_system) == (b"m", ID, True, False)
     assert event.json() == {"a": 1}
 
 
-def test_its_id_as_it_came() -> None:
+def test_its_id_as_it_came():
     """In the order of the wire, whatever it is: who compares many builds no UUID for each."""
     event = NewEvent("t", id=ID)
     assert RecordedEvent(record(id=event.id_bytes)).id_bytes == event.id_bytes == ID.bytes_le
@@ -150,20 +147,20 @@ def test_its_id_as_it_came() -> None:
 
 
 @pytest.mark.parametrize(("content", "is_json"), [(0, False), (1, True), (2, False)])
-def test_only_content_type_1_is_json(content: int, is_json: bool) -> None:
+def test_only_content_type_1_is_json(content, is_json):
     assert RecordedEvent(record(data_content_type=content)).is_json is is_json
 
 
-def test_system_events() -> None:
+def test_system_events():
     assert RecordedEvent(record(event_type="$metadata")).is_system
 
 
-def test_json_that_is_none() -> None:
+def test_json_that_is_none():
     with pytest.raises(ValueError, match="Expecting value"):
         RecordedEvent(record(data=b"x", data_content_type=1)).json()
 
 
-def test_json_that_is_nested_too_deeply() -> None:
+def test_json_that_is_nested_too_deeply():
     """Anybody who may write to the stream can write this; who reads looks out for ValueError."""
     with pytest.raises(ValueError, match="the data of event 3 of stream 'people' is nested too deeply") as caught:
         RecordedEvent(record(data=b"[" * 1_000_000)).json()
@@ -181,12 +178,12 @@ def test_json_that_is_nested_too_deeply() -> None:
         (0, 0, datetime(1970, 1, 1, tzinfo=UTC)),
     ],
 )
-def test_created(created: int, epoch: int, expected: datetime) -> None:
+def test_created(created, epoch, expected):
     assert RecordedEvent(record(created=created, created_epoch=epoch)).created == expected
 
 
 @given(st.binary(max_size=20), st.integers(-(2**63), 2**63 - 1), st.integers(-(2**63), 2**63 - 1))
-def test_odd_ids_and_times_are_protocol_errors(id: bytes, created: int, epoch: int) -> None:
+def test_odd_ids_and_times_are_protocol_errors(id, created, epoch):
     event = Event(schema.ResolvedEvent(event=record(id=id, created=created, created_epoch=epoch)))
     assert "people/3" in repr(event) or not id
     for name in ("id", "created", "checkpoint", "position", "link", "resolved", "is_json", "is_system"):
@@ -196,7 +193,7 @@ def test_odd_ids_and_times_are_protocol_errors(id: bytes, created: int, epoch: i
             assert name in {"id", "created"}, error  # noqa: PT017 - most are fine
 
 
-def test_equal_where_stream_number_and_id_are() -> None:
+def test_equal_where_stream_number_and_id_are():
     event = RecordedEvent(record(data=b"1"))
     assert event == RecordedEvent(record(data=b"2"))
     assert hash(event) == hash(RecordedEvent(record(data=b"2")))
@@ -206,20 +203,20 @@ def test_equal_where_stream_number_and_id_are() -> None:
     assert event != "event"
 
 
-def test_repr_shows_no_data() -> None:
+def test_repr_shows_no_data():
     assert repr(RecordedEvent(record(data=b"secret"))) == "<RecordedEvent people/3 Created>"
 
 
-def link(number: int = 9) -> schema.EventRecord:
+def link(number=9):
     return record(number, id=OTHER.bytes_le, event_stream_id="$ce-people", event_type=LINK_TYPE, data=b"3@people")
 
 
-def test_an_event_of_a_stream() -> None:
+def test_an_event_of_a_stream():
     event = Event(schema.ResolvedIndexedEvent(event=record()))
     assert (event.number, event.checkpoint, event.position, event.link, event.resolved) == (3, 3, None, None, True)
 
 
-def test_an_event_through_a_link() -> None:
+def test_an_event_through_a_link():
     """The place is the link's: pitfall 36."""
     event = Event(schema.ResolvedIndexedEvent(event=record(), link=link()))
     assert (event.stream, event.number, event.id, event.resolved) == ("people", 3, ID, True)
@@ -229,20 +226,20 @@ def test_an_event_through_a_link() -> None:
     assert event.id_bytes == ID.bytes_le
 
 
-def test_a_link_whose_target_is_gone() -> None:
+def test_a_link_whose_target_is_gone():
     """Servers leave out the event: pitfall 37."""
     event = Event(schema.ResolvedIndexedEvent(link=link()))
     assert (event.stream, event.number, event.type, event.resolved) == ("$ce-people", 9, LINK_TYPE, False)
     assert event.checkpoint == 9
 
 
-def test_a_pushed_event_of_a_stream() -> None:
+def test_a_pushed_event_of_a_stream():
     event = PushedEvent(schema.ResolvedEvent(event=record(), link=link(), commit_position=50, prepare_position=49))
     assert event.position == Position(50, 49)
     assert event.checkpoint == 9
 
 
-def test_an_event_of_the_log() -> None:
+def test_an_event_of_the_log():
     event = LogEvent(schema.ResolvedEvent(event=record(), commit_position=50, prepare_position=49))
     assert event.position == event.checkpoint == Position(50, 49)
 
@@ -250,11 +247,11 @@ def test_an_event_of_the_log() -> None:
 # Events that came together.
 
 
-def events_read(count: int) -> Events[Event]:
+def events_read(count):
     return Events(Event, [schema.ResolvedIndexedEvent(event=record(number)) for number in range(count)])
 
 
-def test_events_that_came_together_are_a_sequence() -> None:
+def test_events_that_came_together_are_a_sequence():
     events = events_read(5)
     assert len(events) == 5
     assert [event.number for event in events] == [0, 1, 2, 3, 4]
@@ -268,7 +265,7 @@ def test_events_that_came_together_are_a_sequence() -> None:
     assert repr(events) == "<Events: 5>"
 
 
-def test_they_equal_any_sequence_of_the_same() -> None:
+def test_they_equal_any_sequence_of_the_same():
     events = events_read(3)
     assert events == events_read(3)
     assert events == list(events)

@@ -1,18 +1,12 @@
 """Filters: what they say, what is refused, and what Python makes of them."""
 
-from __future__ import annotations
-
 from dataclasses import FrozenInstanceError
-from typing import TYPE_CHECKING, Any
 
 import pytest
 
 from trio_extreme import Filter, InvalidArgument
 
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-SAYINGS: dict[str, Callable[[], Filter]] = {
+SAYINGS = {
     "Filter.by_stream('order-')": lambda: Filter.by_stream("order-"),
     "Filter.by_stream('order-', 'customer-')": lambda: Filter.by_stream("order-", "customer-"),
     "Filter.by_stream(regex='^(a|b)')": lambda: Filter.by_stream(regex="^(a|b)"),
@@ -24,23 +18,23 @@ each = pytest.mark.parametrize("said", SAYINGS)
 
 
 @each
-def test_says_what_it_is(said: str) -> None:
+def test_says_what_it_is(said):
     chosen = SAYINGS[said]()
     assert repr(chosen) == said
     assert eval(said) == chosen  # noqa: S307 - a repr of ours, from above
 
 
 @each
-def test_equal_by_value_and_frozen(said: str) -> None:
+def test_equal_by_value_and_frozen(said):
     chosen = SAYINGS[said]()
     assert chosen == SAYINGS[said]()
     assert hash(chosen) == hash(SAYINGS[said]())
     assert [other for other in SAYINGS if SAYINGS[other]() == chosen] == [said]
     with pytest.raises(FrozenInstanceError):
-        chosen.regex = "another"  # type: ignore[misc]
+        chosen.regex = "another"
 
 
-def test_fields() -> None:
+def test_fields():
     chosen = Filter.by_stream("a", "b")
     assert (chosen.by, chosen.prefixes, chosen.regex) == ("stream", ("a", "b"), None)
     chosen = Filter.by_type(regex="^a")
@@ -49,7 +43,7 @@ def test_fields() -> None:
     assert Filter.exclude_system() == Filter("type", regex=r"^[^\$].*")
 
 
-WRONG: dict[str, tuple[Callable[[], Any], str]] = {
+WRONG = {
     "nothing": (Filter.by_stream, r"^filter: give either prefixes or regex=, not neither"),
     "both": (lambda: Filter.by_type("a", regex="b"), r"^filter: give either prefixes or regex=, not both"),
     "an empty prefix": (lambda: Filter.by_type("a", ""), r"^prefixes: a prefix must be .*, not ''"),
@@ -77,7 +71,7 @@ WRONG: dict[str, tuple[Callable[[], Any], str]] = {
 
 
 @pytest.mark.parametrize("name", WRONG)
-def test_what_cannot_be_meant(name: str) -> None:
+def test_what_cannot_be_meant(name):
     make, message = WRONG[name]
     with pytest.raises(InvalidArgument, match=message):
         make()
@@ -101,12 +95,12 @@ NAMES = ["order-1", "customer-1", "reorder-1", "$ce-order", "", "Order-1", "ord�
         (Filter.exclude_system(), ["order-1", "customer-1", "reorder-1", "Order-1", "ordéř"]),
     ],
 )
-def test_chooses(filter: Filter, chosen: list[str]) -> None:
+def test_chooses(filter, chosen):
     assert [name for name in NAMES if filter.chooser()(name)] == chosen
 
 
 @pytest.mark.parametrize("regex", ["(?<year>[0-9]+)", r"\p{Lu}", "a(", "a{99999999999}"])
-def test_what_only_dotnet_can_compile_is_no_mistake_until_it_is_done_here(regex: str) -> None:
+def test_what_only_dotnet_can_compile_is_no_mistake_until_it_is_done_here(regex):
     chosen = Filter.by_type(regex=regex)
     with pytest.raises(InvalidArgument, match=r"^regex: Python cannot compile .* \(.*older than 20\.6"):
         chosen.chooser()

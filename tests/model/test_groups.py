@@ -1,7 +1,5 @@
 """Settings of groups: the defaults of the .NET client, what is refused, and how an error says so."""
 
-from __future__ import annotations
-
 from dataclasses import fields
 
 import pytest

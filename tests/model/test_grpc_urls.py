@@ -43,11 +43,11 @@ from trio_extreme.model.nodes import Seed
         ),
     ],
 )
-def test_what_it_means(url: str, expected: Settings) -> None:
+def test_what_it_means(url, expected):
     assert Settings.from_url(url) == expected
 
 
-def test_a_server_whose_certificate_is_not_checked() -> None:
+def test_a_server_whose_certificate_is_not_checked():
     tls = Settings.from_url("esdb://h?tlsVerifyCert=false").tls
     assert isinstance(tls, ssl.SSLContext)
     assert (tls.verify_mode, tls.check_hostname) == (ssl.CERT_NONE, False)
@@ -64,7 +64,7 @@ def test_a_server_whose_certificate_is_not_checked() -> None:
         ("esdb://u:secret@h?tlsCaFile=/nothing.pem", "must be files in PEM format"),
     ],
 )
-def test_what_means_nothing(url: str, words: str) -> None:
+def test_what_means_nothing(url, words):
     with pytest.raises(InvalidArgument, match=words) as info:
         Settings.from_url(url)
     assert "secret" not in str(info.value)

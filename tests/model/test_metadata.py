@@ -1,12 +1,9 @@
 """Stream metadata and default rights as values: what is refused, what is stored, and what cannot be read."""
 
-from __future__ import annotations
-
 import base64
 import json
 from datetime import timedelta
 from math import inf, nan
-from typing import Any
 
 import pytest
 from hypothesis import given, strategies as st
@@ -34,7 +31,7 @@ FULL_JSON = (
 # --- what is given
 
 
-def test_nothing_is_said_by_default() -> None:
+def test_nothing_is_said_by_default():
     nothing = StreamMetadata()
     assert (nothing.max_age, nothing.max_count, nothing.truncate_before, nothing.cache_control) == (None,) * 4
     assert (nothing.acl, nothing.custom, nothing.problem) == (Acl(), {}, None)
@@ -73,7 +70,7 @@ def test_values_that_servers_cannot_handle_are_refused(arguments, message):
 
 
 def test_nested_too_deeply():
-    deep: Any = None
+    deep = None
     for _ in range(200_000):
         deep = [deep]
     with pytest.raises(InvalidArgument, match="custom cannot be written as JSON: "):
@@ -92,36 +89,36 @@ def test_a_stored_max_age_that_makes_the_stream_unreadable_can_be_removed():
     assert stored.changed({"max_age": None}) == StreamMetadata(max_count=3)
 
 
-def test_what_was_given_can_change_and_this_does_not() -> None:
+def test_what_was_given_can_change_and_this_does_not():
     custom = {"a": 1}
     metadata = StreamMetadata(custom=custom)
     custom["a"] = 2
     assert metadata.custom == {"a": 1}
     with pytest.raises(AttributeError):
-        metadata.max_count = 3  # type: ignore[misc]
+        metadata.max_count = 3
 
 
 # --- what is stored
 
 
-def test_all_of_it_there_and_back() -> None:
+def test_all_of_it_there_and_back():
     assert FULL.to_json() == FULL_JSON
     assert StreamMetadata.parse(FULL_JSON, version=4) == FULL
     assert StreamMetadata.parse(FULL_JSON, version=4).version == 4
     assert StreamMetadata.parse(FULL_JSON).to_json() == FULL_JSON
 
 
-def test_only_what_is_said_is_shown() -> None:
+def test_only_what_is_said_is_shown():
     assert repr(StreamMetadata.parse(b'{"$tb":0,"a":1}', version=0)) == (
         "StreamMetadata(truncate_before=0, custom={'a': 1}, version=0)"
     )
 
 
-def test_numbers_that_limit_nothing_are_as_good_as_not_there() -> None:
+def test_numbers_that_limit_nothing_are_as_good_as_not_there():
     assert StreamMetadata.parse(b'{"$maxCount":0,"$maxAge":-1,"$cacheControl":0,"$tb":-1}') == StreamMetadata()
 
 
-def test_keys_nobody_here_knows_come_back() -> None:
+def test_keys_nobody_here_knows_come_back():
     data = rb'{"$later":{"$r":1},"\ud800":"\udfff","n":1e-7,"big":%d}' % 10**40
     assert StreamMetadata.parse(data).replace(max_count=3).to_json() == b'{"$maxCount":3,' + data[1:].replace(
         b"1e-7", b"1e-07"
@@ -150,7 +147,7 @@ def test_strings_in_lenient_json():
     assert StreamMetadata.parse(data).custom == {"a\\": 'it\'s "so"', "b": [True, "x"], "c": "tab\t"}
 
 
-UNREADABLE: dict[bytes, str] = {
+UNREADABLE = {
     b"": "no JSON: Expecting value",
     b"not json": "no JSON: Expecting value",
     b'{/* three */"$maxCount":3}': "no JSON: Expecting property name",
@@ -178,7 +175,7 @@ UNREADABLE: dict[bytes, str] = {
 
 
 @pytest.mark.parametrize("data", UNREADABLE, ids=lambda data: repr(data[:16]))
-def test_what_cannot_be_read_is_no_metadata_and_says_why(data: bytes) -> None:
+def test_what_cannot_be_read_is_no_metadata_and_says_why(data):
     metadata = StreamMetadata.parse(data, version=3)
     assert metadata.problem is not None
     assert metadata.problem.startswith(UNREADABLE[data])
@@ -187,12 +184,12 @@ def test_what_cannot_be_read_is_no_metadata_and_says_why(data: bytes) -> None:
     assert metadata != StreamMetadata()
 
 
-def test_what_is_not_marked_as_json_is_no_metadata() -> None:
+def test_what_is_not_marked_as_json_is_no_metadata():
     metadata = StreamMetadata.parse(b'{"$maxCount":3}', is_json=False)
     assert (metadata.max_count, metadata.problem) == (None, "its event is not marked as JSON")
 
 
-def test_what_cannot_be_read_cannot_be_changed_or_written() -> None:
+def test_what_cannot_be_read_cannot_be_changed_or_written():
     metadata = StreamMetadata.parse(b"not json", version=3)
     for attempt in (metadata.to_json, lambda: metadata.replace(max_count=3), lambda: metadata.changed({})):
         with pytest.raises(InvalidArgument, match=r"^metadata: .* a new StreamMetadata\(\) would overwrite it"):
@@ -200,7 +197,7 @@ def test_what_cannot_be_read_cannot_be_changed_or_written() -> None:
 
 
 @pytest.mark.parametrize("version", VERSIONS)
-def test_what_servers_were_seen_to_take(version: str) -> None:
+def test_what_servers_were_seen_to_take(version):
     """The metadata in the recordings, written again as other clients wrote it."""
     stored = [
         event
@@ -223,14 +220,14 @@ def test_what_servers_were_seen_to_take(version: str) -> None:
     assert parsed[3].to_json() == _bytes(stored[3]["data"]).replace(b'["$admins"]', b'"$admins"')
 
 
-def _bytes(text: str) -> bytes:
+def _bytes(text):
     return base64.b64decode(text)
 
 
 # --- what changes
 
 
-def test_changes_keep_remove_and_set() -> None:
+def test_changes_keep_remove_and_set():
     changed = FULL.changed(
         {"max_count": 5, "max_age": None, "truncate_before": KEEP, "custom": {"owner": None, "team": "a"}, "acl": KEEP}
     )
@@ -243,21 +240,21 @@ def test_changes_keep_remove_and_set() -> None:
     assert StreamMetadata(custom={"a": None}).changed({"custom": {"b": 1}}).custom == {"a": None, "b": 1}
 
 
-def test_a_change_nobody_can_mean() -> None:
+def test_a_change_nobody_can_mean():
     with pytest.raises(InvalidArgument, match="max_count must be a whole number"):
         FULL.changed({"max_count": 0})
     with pytest.raises(InvalidArgument, match="custom must be a mapping"):
         FULL.changed({"custom": 3})
 
 
-def test_keep_says_what_it_is() -> None:
+def test_keep_says_what_it_is():
     assert repr(KEEP) == "KEEP"
 
 
 # --- default rights
 
 
-def test_default_rights_there_and_back() -> None:
+def test_default_rights_there_and_back():
     acl = DefaultAcl(user_streams=Acl(read="$all"), system_streams=Acl(read=("$ops", "jane")), custom={"a": 1})
     data = b'{"$userStreamAcl":{"$r":"$all"},"$systemStreamAcl":{"$r":["$ops","jane"]},"a":1}'
     assert acl.to_json() == data
@@ -278,7 +275,7 @@ def test_default_rights_there_and_back() -> None:
     ],
     ids=["empty", "list", "number", "deep"],
 )
-def test_default_rights_that_cannot_be_read(data: bytes, problem: str) -> None:
+def test_default_rights_that_cannot_be_read(data, problem):
     acl = DefaultAcl.parse(data, version=3)
     assert acl.problem is not None
     assert acl.problem.startswith(problem)
@@ -289,9 +286,9 @@ def test_default_rights_that_cannot_be_read(data: bytes, problem: str) -> None:
         acl.to_json()
 
 
-def test_default_rights_that_nobody_means() -> None:
+def test_default_rights_that_nobody_means():
     with pytest.raises(InvalidArgument, match="user_streams must be an Acl, not 'a'"):
-        DefaultAcl(user_streams="a")  # type: ignore[arg-type]
+        DefaultAcl(user_streams="a")
     with pytest.raises(InvalidArgument, match=r"custom: '\$userStreamAcl' has its own argument"):
         DefaultAcl(custom={"$userStreamAcl": {}})
 
@@ -299,7 +296,7 @@ def test_default_rights_that_nobody_means() -> None:
 # --- names
 
 
-def test_names() -> None:
+def test_names():
     assert (metastream("s"), metastream("$all")) == ("$$s", "$$$all")
     assert is_metastream("$$s")
     assert not is_metastream("$s")
@@ -333,12 +330,12 @@ CUSTOM = st.dictionaries(KEYS, VALUES, max_size=3)
         custom=CUSTOM,
     )
 )
-def test_whatever_is_said_comes_back(metadata: StreamMetadata) -> None:
+def test_whatever_is_said_comes_back(metadata):
     assert StreamMetadata.parse(metadata.to_json()) == metadata
 
 
 @given(st.binary() | VALUES.map(lambda value: json.dumps(value).encode()) | CUSTOM.map(dump), st.booleans())
-def test_no_bytes_make_it_fail(data: bytes, is_json: bool) -> None:
+def test_no_bytes_make_it_fail(data, is_json):
     for document in (StreamMetadata.parse(data, is_json=is_json), DefaultAcl.parse(data)):
         # What can be read can be written, and is then the same.
         if document.problem is None:

@@ -1,9 +1,5 @@
 """Addresses of nodes as settings name them, and where nodes are reached that tell another address of themselves."""
 
-from __future__ import annotations
-
-from typing import Any
-
 import pytest
 
 from trio_extreme.errors import InvalidArgument
@@ -25,7 +21,7 @@ from trio_extreme.model.nodes import Seed, map_endpoint, read_seed
         ({"host": "h", "port": 2114}, Seed("h", 2114), "h:2114"),
     ],
 )
-def test_what_names_a_node(value: Any, seed: Seed, text: str) -> None:
+def test_what_names_a_node(value, seed, text):
     assert read_seed(value) == seed
     assert str(seed) == text
 
@@ -51,18 +47,18 @@ def test_what_names_a_node(value: Any, seed: Seed, text: str) -> None:
         ("h", 1, 2, 3),
     ],
 )
-def test_what_names_none(value: Any) -> None:
+def test_what_names_none(value):
     with pytest.raises(InvalidArgument, match=r"^nodes: give the address of a node's gossip as 'host:2113'"):
         read_seed(value)
 
 
-def test_a_password_that_came_here_is_not_shown() -> None:
+def test_a_password_that_came_here_is_not_shown():
     with pytest.raises(InvalidArgument, match="not shown") as caught:
         read_seed("http://u:secret@h:2113")
     assert "secret" not in str(caught.value)
 
 
-def test_tables_and_functions_of_addresses() -> None:
+def test_tables_and_functions_of_addresses():
     table = {("10.0.0.1", 1113): ("localhost", 31113)}
     assert map_endpoint(None, "10.0.0.1", 1113) == ("10.0.0.1", 1113)
     assert map_endpoint(table, "10.0.0.1", 1113) == ("localhost", 31113)
@@ -72,4 +68,4 @@ def test_tables_and_functions_of_addresses() -> None:
         with pytest.raises(
             InvalidArgument, match=r"^endpoint_map must return \(host, port\), not .* for \('n', 1113\)"
         ):
-            map_endpoint(lambda _host, _port, wrong=wrong: wrong, "n", 1113)  # type: ignore[misc]
+            map_endpoint(lambda _host, _port, wrong=wrong: wrong, "n", 1113)

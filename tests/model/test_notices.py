@@ -1,8 +1,6 @@
 """What is told beside events: plain values, that say in their names what happened."""
 
-from __future__ import annotations
-
-from typing import Any, get_args
+from typing import get_args
 
 import pytest
 
@@ -26,7 +24,7 @@ from trio_extreme.model.values import Position
 
 LOST = ConnectionLost("gone")
 
-NOTICES: list[tuple[type[Any], dict[str, Any]]] = [
+NOTICES = [
     (CaughtUp, {}),
     (FellBehind, {}),
     (Reconnected, {"gap_possible": True}),
@@ -35,7 +33,7 @@ NOTICES: list[tuple[type[Any], dict[str, Any]]] = [
     (AheadOfServer, {"ours": Position(5, 5), "servers_last": Position(3, 3)}),
     (Checkpoint, {"position": Position(5, 0, inclusive=True)}),
 ]
-CHANGES: list[tuple[type[Any], dict[str, Any]]] = [
+CHANGES = [
     (Connected, {"host": "h", "port": 1113}),
     (Lost, {"reason": LOST}),
     (Reconnecting, {"attempt": 1, "delay": 0.5, "reason": LOST}),
@@ -46,14 +44,14 @@ each = pytest.mark.parametrize(("kind", "fields"), NOTICES + CHANGES)
 
 
 @each
-def test_equal_by_value(kind: type[Any], fields: dict[str, Any]) -> None:
+def test_equal_by_value(kind, fields):
     notice = kind(**fields)
     assert notice == kind(**fields)
     assert hash(notice) == hash(kind(**fields))
     assert {name: getattr(notice, name) for name in fields} == fields
 
 
-def test_each_is_a_notice_or_a_change() -> None:
+def test_each_is_a_notice_or_a_change():
     """So that `isinstance(item, Notice)` tells."""
     assert set(get_args(Notice)) == {kind for kind, _ in NOTICES}
     assert set(get_args(Change)) == {kind for kind, _ in CHANGES}

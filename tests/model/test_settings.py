@@ -1,7 +1,5 @@
 """Settings: the defaults, what is refused and how errors name it, and which values never show."""
 
-from __future__ import annotations
-
 from dataclasses import FrozenInstanceError, fields
 
 import pytest

@@ -1,7 +1,5 @@
 """Settings of clusters and of TLS, and what the environment says."""
 
-from __future__ import annotations
-
 import ssl
 
 import pytest

@@ -1,7 +1,5 @@
 """Connection URLs taken apart, and what is told to who mistyped one; never the URL itself."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from urllib.parse import quote
 
@@ -37,12 +35,12 @@ OPTIONS = {"connection_name": str, "connect_timeout": float, "page_size": int, "
         ("eventstore://h?connect_timeout=2.5&page_size=10", {"host": "h", "connect_timeout": 2.5, "page_size": 10}),
     ],
 )
-def test_what_a_url_says(url: str, expected: dict[str, object]) -> None:
+def test_what_a_url_says(url, expected):
     assert parse_url(url, OPTIONS) == expected
 
 
 @given(st.text(min_size=1).filter(str.isprintable), st.text())
-def test_any_name_and_password_can_be_said(username: str, password: str) -> None:
+def test_any_name_and_password_can_be_said(username, password):
     url = f"eventstore://{quote(username, safe='')}:{quote(password, safe='')}@h"
     assert parse_url(url, OPTIONS) == {"host": "h", "username": username, "password": password}
 
@@ -82,7 +80,7 @@ def test_any_name_and_password_can_be_said(username: str, password: str) -> None
         ("eventstore://u:secret@h\u2100", "special characters"),
     ],
 )
-def test_mistakes_are_named_and_the_url_is_not_shown(url: str, text: str) -> None:
+def test_mistakes_are_named_and_the_url_is_not_shown(url, text):
     with pytest.raises(InvalidArgument, match=text) as caught:
         parse_url(url, OPTIONS)
     assert str(caught.value).startswith("url: ")
@@ -93,7 +91,7 @@ def test_mistakes_are_named_and_the_url_is_not_shown(url: str, text: str) -> Non
 
 
 @given(st.text(st.sampled_from("eventstorcp:/@[]?#%&=.0123456789aA\u2100 \x00\ud800")))
-def test_any_text_is_a_url_or_an_invalid_argument(text: str) -> None:
+def test_any_text_is_a_url_or_an_invalid_argument(text):
     for url in (text, f"tcp://{text}"):
         with suppress(InvalidArgument):
             parse_url(url, OPTIONS)

@@ -1,9 +1,6 @@
 """Places, their order and their text; credentials; what operations return."""
 
-from __future__ import annotations
-
 import operator
-from typing import Any
 
 import pytest
 from hypothesis import given, strategies as st
@@ -35,26 +32,26 @@ IN_ORDER = [
 ]
 
 
-def test_positions_are_ordered() -> None:
+def test_positions_are_ordered():
     shuffled = IN_ORDER[1::2] + IN_ORDER[::2]
     assert sorted(shuffled) == IN_ORDER
 
 
 @given(positions, positions)
-def test_order_is_one_of_three(first: Position, second: Position) -> None:
+def test_order_is_one_of_three(first, second):
     assert (first < second) + (first > second) + (first == second) == 1
     assert (first <= second) == (not first > second)
     assert (first >= second) == (not first < second)
 
 
 @given(positions)
-def test_positions_come_back_from_their_text(position: Position) -> None:
+def test_positions_come_back_from_their_text(position):
     assert Position.parse(str(position)) == position
     assert hash(Position.parse(str(position))) == hash(position)
 
 
 @pytest.mark.parametrize("other", [5, None, "C:1/P:1", (1, 1, False)])
-def test_what_a_position_cannot_be_compared_with(other: Any) -> None:
+def test_what_a_position_cannot_be_compared_with(other):
     position = Position(1, 1)
     assert position != other
     for compare in (operator.lt, operator.le, operator.gt, operator.ge):
@@ -62,7 +59,7 @@ def test_what_a_position_cannot_be_compared_with(other: Any) -> None:
             compare(position, other)
 
 
-def test_the_text_of_a_position() -> None:
+def test_the_text_of_a_position():
     assert str(Position(1250, 1249)) == "C:1250/P:1249"
     assert str(Position(1250, 1249, inclusive=True)) == "C:1250/P:1249+"
 
@@ -84,12 +81,12 @@ def test_the_text_of_a_position() -> None:
         "C:0/P:" + "9" * 5000,
     ],
 )
-def test_what_is_no_position(text: str) -> None:
+def test_what_is_no_position(text):
     with pytest.raises(InvalidArgument, match="position must look like"):
         Position.parse(text)
 
 
-def test_the_longest_credentials() -> None:
+def test_the_longest_credentials():
     assert len(Credentials("l" * MAX_NAME_SIZE, "\u00e9" * 127 + "p").login) == 255
     assert len(Credentials(token="t" * MAX_TOKEN_SIZE).token) == 32765
 
@@ -111,13 +108,13 @@ def test_the_longest_credentials() -> None:
         ("", "secret", "", "credentials: give a login"),
     ],
 )
-def test_credentials_no_frame_can_carry(login: str, password: str, token: str, text: str) -> None:
+def test_credentials_no_frame_can_carry(login, password, token, text):
     with pytest.raises(InvalidArgument, match=text) as caught:
         Credentials(login, password, token)
     assert "secret" not in str(caught.value)
     assert caught.value.__cause__ is None
 
 
-def test_repr_hides_secrets() -> None:
+def test_repr_hides_secrets():
     assert repr(Credentials("admin", "secret")) == "Credentials('admin', …)"
     assert repr(Credentials(token="secret")) == "Credentials(token=…)"

@@ -1,7 +1,5 @@
 """HTTP over a stream: client and server with each other, and each with invalid peers."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 import pytest

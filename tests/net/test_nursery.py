@@ -1,7 +1,5 @@
 """A nursery that raises a lone error bare, and hides none."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 

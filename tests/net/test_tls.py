@@ -1,7 +1,5 @@
 """TLS: whose certificate is accepted, and what is said of one that is not. In memory, but for the last test."""
 
-from __future__ import annotations
-
 import ssl
 from datetime import UTC, datetime, timedelta
 

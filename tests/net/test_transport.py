@@ -1,7 +1,5 @@
 """TCP streams, over a real port: on the real clock, because waiting for a socket looks idle to a mock one."""
 
-from __future__ import annotations
-
 import socket
 from functools import partial
 
@@ -43,7 +41,7 @@ async def test_what_nobody_could_ever_look_up(host):
 
 async def test_a_name_that_cannot_be_looked_up():
     class Resolver(trio.abc.HostnameResolver):
-        async def getaddrinfo(self, *_):  # type: ignore[override]
+        async def getaddrinfo(self, *_):
             await trio.lowlevel.checkpoint()
             raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
 

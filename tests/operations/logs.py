@@ -1,9 +1,5 @@
 """A server's log, as property tests want it: records at places, with holes between them, shown late or at once."""
 
-from __future__ import annotations
-
-from typing import Any
-
 from hypothesis import strategies as st
 
 from tests.support.answers import record
@@ -81,7 +77,7 @@ class FilteredLog(Log):
         rest = [place for place in self.places[: self.visible] if place >= start]
         seen = rest[: question.max_count]
         following = self._behind(seen[-1]) if seen else start
-        kind: Any = schema.FilteredReadAllEventsCompleted if filters else schema.ReadAllEventsCompleted
+        kind = schema.FilteredReadAllEventsCompleted if filters else schema.ReadAllEventsCompleted
         done = kind(
             events=self.sent_by(*seen, filters=filters),
             next_commit_position=following.commit,
@@ -130,7 +126,7 @@ class Choices:
 
 def some_log(gaps):
     """Records with so many others between them, each a plain event or a transaction of some."""
-    places: list[Position] = []
+    places = []
     position = 0
     for hidden, events in gaps:
         position += SIZE * hidden

@@ -59,7 +59,7 @@ class Server:
     def __init__(self, events, *, gone=(), size=0):
         self.events = [event if isinstance(event, Stored) else Stored(event) for event in events]
         self.gone = set(gone)
-        self.asked: list[schema.ReadStreamEvents] = []
+        self.asked = []
         #: Below it nothing is left.
         self.bound = next((number for number in range(len(events)) if number not in self.gone), len(events))
         self._size = size
@@ -372,7 +372,7 @@ class History(NamedTuple):
 @st.composite
 def histories(draw):
     """A stream into which some of our appends were written, some not, and of some only a part, by somebody else."""
-    events: list[Stored] = []
+    events = []
     now = NOW - draw(st.integers(0, 3000))
 
     def write(*ids):
@@ -383,8 +383,8 @@ def histories(draw):
         now = min(NOW, now + draw(st.sampled_from([0, 1, 290, 310])))
     # Our calls begin now; the server's clock may be behind ours by nearly five minutes.
     now = NOW - draw(st.integers(0, 299))
-    appends: list[list[bytes]] = []
-    whole: list[list[bytes]] = []
+    appends = []
+    whole = []
     for number in range(draw(st.integers(1, 4))):
         # One event may be in an append several times.
         ids = [an_id(10_000 + 10 * number + each) for each in draw(st.lists(st.integers(0, 3), min_size=1, max_size=4))]

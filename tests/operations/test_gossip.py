@@ -1,12 +1,9 @@
 """Gossip: recorded documents, invalid ones, and the choice of a node."""
 
-from __future__ import annotations
-
 import json
 from contextlib import suppress
 from pathlib import Path
 from random import Random
-from typing import Any
 
 import pytest
 from hypothesis import given, strategies as st
@@ -132,7 +129,7 @@ def test_documents_that_are_no_gossip(body):
 
 
 def test_invalid_members():
-    odd: list[Any] = [5, None, {}, {"state": 5, "isAlive": "true", "externalTcpIp": "h", "externalTcpPort": "1113"}]
+    odd = [5, None, {}, {"state": 5, "isAlive": "true", "externalTcpIp": "h", "externalTcpPort": "1113"}]
     odd += [{"state": "Master", "isAlive": True, "externalTcpIp": "", "externalTcpPort": 1}]
     odd += [{"state": "Master\n", "isAlive": True, "externalTcpIp": "h", "externalTcpPort": 1}]
     odd += [{"state": "Master", "isAlive": True, "externalTcpIp": "h\n", "externalTcpPort": 1}]

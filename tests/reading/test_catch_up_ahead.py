@@ -1,10 +1,7 @@
 """Catch-up subscriptions whose place is beyond the server's end: the store was reset, or a replica lags behind."""
 
-from __future__ import annotations
-
 import logging
 from contextlib import asynccontextmanager
-from typing import TYPE_CHECKING, Any
 
 import pytest
 import trio
@@ -34,30 +31,26 @@ from trio_extreme import (
     AheadOfServer,
     CaughtUp,
     CheckpointBeyondEnd,
-    Connection,
     Credentials,
     Position,
     Reconnected,
     StreamMissing,
     open_connection,
 )
-from trio_extreme.embedded import Node, open_node
+from trio_extreme.embedded import open_node
 from trio_extreme.wire import schema
 from trio_extreme.wire.commands import Command
-
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator
 
 pytestmark = pytest.mark.usefixtures("autojump_clock")
 
 BACK = Reconnected(gap_possible=False)
 
 
-def warnings(caplog: pytest.LogCaptureFixture) -> list[str]:
+def warnings(caplog):
     return [entry.getMessage() for entry in caplog.records if "was the store reset" in entry.getMessage()]
 
 
-async def tell_end(peer: Peer, last: int) -> Any:
+async def tell_end(peer, last):
     """Answer the next question for a stream's last event; what was asked."""
     request = await peer.receive(READ_BACK)
     answer = page([last] if last >= 0 else [], -1, end=True, last=last)
@@ -71,7 +64,7 @@ async def tell_end(peer: Peer, last: int) -> Any:
 # --- of a stream
 
 
-async def test_it_is_told_and_waits(caplog: pytest.LogCaptureFixture) -> None:
+async def test_it_is_told_and_waits(caplog):
     peer, ops = Peer(), Credentials("ops", "secret")
     async with open_to_each(peer) as conn, followed(conn.subscribe("s", after=9, credentials=ops)) as consumer:
         await give(peer, following=2, end=True, last=1)
@@ -92,7 +85,7 @@ async def test_it_is_told_and_waits(caplog: pytest.LogCaptureFixture) -> None:
     assert [entry.levelno for entry in caplog.records] == [logging.WARNING]
 
 
-async def test_it_raises_where_that_is_wanted(caplog: pytest.LogCaptureFixture) -> None:
+async def test_it_raises_where_that_is_wanted(caplog):
     peer = Peer()
     async with open_to_each(peer) as conn, followed(conn.subscribe("s", after=9, on_ahead="raise")) as consumer:
         await give(peer, following=2, end=True, last=1)
@@ -105,7 +98,7 @@ async def test_it_raises_where_that_is_wanted(caplog: pytest.LogCaptureFixture) 
 
 
 @pytest.mark.parametrize("on_ahead", ["wait", "raise"])
-async def test_a_replica_that_lags_is_no_reset(on_ahead: Any, caplog: pytest.LogCaptureFixture) -> None:
+async def test_a_replica_that_lags_is_no_reset(on_ahead, caplog):
     """Only the master's word counts. It is asked once a session, however often the replica's end is seen."""
     peer = Peer()
     async with open_to_each(peer) as conn, followed(conn.subscribe("s", after=9, on_ahead=on_ahead)) as consumer:
@@ -129,7 +122,7 @@ async def test_a_replica_that_lags_is_no_reset(on_ahead: Any, caplog: pytest.Log
         (READ_BACK_COMPLETED, schema.ReadStreamEventsCompleted(result=5)),
     ],
 )
-async def test_the_master_does_not_tell(command: int, answer: Any) -> None:
+async def test_the_master_does_not_tell(command, answer):
     """Then nothing is confirmed."""
     peer = Peer()
     peer.handlers[READ_BACK] = answering(command, answer)(peer)
@@ -140,7 +133,7 @@ async def test_the_master_does_not_tell(command: int, answer: Any) -> None:
 
 
 @pytest.mark.parametrize(("last", "after"), [(9, 9), (9, 8), (0, 0)])
-async def test_a_place_that_is_not_beyond_needs_no_asking(last: int, after: int) -> None:
+async def test_a_place_that_is_not_beyond_needs_no_asking(last, after):
     peer = Peer()
     play(peer, last)
     async with open_to_each(peer) as conn, followed(conn.subscribe("s", after=after)) as consumer:
@@ -149,7 +142,7 @@ async def test_a_place_that_is_not_beyond_needs_no_asking(last: int, after: int)
     assert READ_BACK not in peer.commands()
 
 
-async def test_once_in_each_session(caplog: pytest.LogCaptureFixture) -> None:
+async def test_once_in_each_session(caplog):
     peers = [Peer() for _ in range(3)]
     async with open_to_each(*peers) as conn, followed(conn.subscribe("s", after=9)) as consumer:
         for peer in peers:
@@ -162,12 +155,12 @@ async def test_once_in_each_session(caplog: pytest.LogCaptureFixture) -> None:
     assert len(warnings(caplog)) == 3
 
 
-async def test_lost_again_and_again_while_the_master_is_asked() -> None:
+async def test_lost_again_and_again_while_the_master_is_asked():
     """That is no reason to end: it is asked in a later session."""
     peers = [Peer() for _ in range(6)]
     for peer in peers:
         play(peer, 1, then=(10,))
-        peer.handlers[READ_BACK] = lambda request, peer=peer: peer.hang_up()  # type: ignore[misc]
+        peer.handlers[READ_BACK] = lambda request, peer=peer: peer.hang_up()
     async with open_to_each(*peers) as conn, followed(conn.subscribe("s", after=9)) as consumer:
         peers[5].handlers[READ_BACK] = lambda request: peers[5].send(
             READ_BACK_COMPLETED, request.correlation, page([1], -1, end=True, last=1)
@@ -176,7 +169,7 @@ async def test_lost_again_and_again_while_the_master_is_asked() -> None:
         assert consumer.seen[-3:] == [AheadOfServer(9, 1), CaughtUp(), 10]
 
 
-async def test_the_store_was_reset_while_it_was_subscribed_to() -> None:
+async def test_the_store_was_reset_while_it_was_subscribed_to():
     """The confirmation is the first that a later session says; so it is asked for its end before it is live."""
     first, second = Peer(), Peer()
     async with open_to_each(first, second) as conn, followed(conn.subscribe("s", after=9)) as consumer:
@@ -189,7 +182,7 @@ async def test_the_store_was_reset_while_it_was_subscribed_to() -> None:
         assert consumer.seen == [BACK, AheadOfServer(9, 1), CaughtUp()]
 
 
-async def test_a_page_from_before_tells_nothing_of_the_server_after() -> None:
+async def test_a_page_from_before_tells_nothing_of_the_server_after():
     """It was fetched ahead, in the session before the store was reset."""
     first, second = Peer(), Peer()
     async with open_to_each(first, second) as conn, followed(conn.subscribe("s"), pace=1) as consumer:
@@ -207,7 +200,7 @@ async def test_a_page_from_before_tells_nothing_of_the_server_after() -> None:
 # --- of the log
 
 
-async def test_of_the_log(caplog: pytest.LogCaptureFixture) -> None:
+async def test_of_the_log(caplog):
     peer, place = Peer(), Position(900, 900)
     async with open_to_each(peer) as conn, followed(conn.subscribe_all(after=place)) as consumer:
         await answer_log(peer, at=900)
@@ -227,7 +220,7 @@ async def test_of_the_log(caplog: pytest.LogCaptureFixture) -> None:
     assert len(warnings(caplog)) == 1
 
 
-async def answer_log(peer: Peer, *, at: int) -> Any:
+async def answer_log(peer, *, at):
     """Answer the next read of the log with nothing: the place that was asked for is understood as this."""
     request = await peer.receive(READ_LOG)
     peer.send(READ_LOG_COMPLETED, request.correlation, log_page([], at, at))
@@ -235,7 +228,7 @@ async def answer_log(peer: Peer, *, at: int) -> Any:
     return request.message
 
 
-async def test_of_the_log_its_end_is_not_beyond_it(conn: Connection) -> None:
+async def test_of_the_log_its_end_is_not_beyond_it(conn):
     await append(conn, 3)
     async with conn.subscribe_all(after=await conn.head(), on_ahead="raise") as events:
         assert await take(events.with_notices(), 1) == [CaughtUp()]
@@ -245,18 +238,18 @@ async def test_of_the_log_its_end_is_not_beyond_it(conn: Connection) -> None:
 
 
 @asynccontextmanager
-async def moved_between(*nodes: Node) -> AsyncIterator[tuple[Connection, list[Node]]]:
+async def moved_between(*nodes):
     """A connection that each time leads to the first of the nodes that are left."""
     left = list(nodes)
 
-    async def connect(host: str, port: int) -> trio.abc.Stream:
+    async def connect(host, port):
         return await left[0].connect(host, port)
 
     async with open_connection(nodes[0].settings, connect=connect) as conn:
         yield conn, left
 
 
-async def test_the_store_was_reset() -> None:
+async def test_the_store_was_reset():
     async with open_node(port=None) as old, open_node(port=None) as new, moved_between(old, new) as (conn, left):
         await append(conn, 3)
         async with followed(conn.subscribe("s")) as consumer, followed(conn.subscribe_all()) as of_log:
@@ -286,7 +279,7 @@ async def test_the_store_was_reset() -> None:
             assert of_log.numbers[3:] == [place for place in stored if place > last.commit]
 
 
-async def test_truncated_beyond_the_end(conn: Connection, node: Node) -> None:
+async def test_truncated_beyond_the_end(conn, node):
     """Pages go on where the stream is truncated. That is no place that we ever had."""
     await append(conn, 3)
     await set_metadata(conn, tb=100)

@@ -1,9 +1,5 @@
 """Catch-up subscriptions that end: what the server says, and leaving them at any moment."""
 
-from __future__ import annotations
-
-from typing import Any
-
 import pytest
 import trio
 from trio.testing import wait_all_tasks_blocked
@@ -49,7 +45,7 @@ BACK = Reconnected(gap_possible=False)
 
 
 @pytest.mark.parametrize("chunks", [1, 2])
-async def test_a_server_that_stops_says_unsubscribed(chunks: int) -> None:
+async def test_a_server_that_stops_says_unsubscribed(chunks):
     """It goes on from the store, here or in the next session."""
     async with opened("catching up") as subscription:
         peer, items = subscription.peer, subscription.events.with_notices()
@@ -64,7 +60,7 @@ async def test_a_server_that_stops_says_unsubscribed(chunks: int) -> None:
         assert subscription.unsubscribed() == []
 
 
-async def test_unsubscribed_as_soon_as_it_is_confirmed() -> None:
+async def test_unsubscribed_as_soon_as_it_is_confirmed():
     """Again and again, which does not go without a pause; what comes after that trouble has none."""
     peer = Peer()
     async with open_to(peer, ANONYMOUS.replace(buffer_events=2)) as conn, followed(conn.subscribe("s")) as consumer:
@@ -93,7 +89,7 @@ async def test_unsubscribed_as_soon_as_it_is_confirmed() -> None:
         assert consumer.seen[-3:] == [8, BACK, CaughtUp()]
 
 
-async def test_unsubscribed_while_the_rest_is_read() -> None:
+async def test_unsubscribed_while_the_rest_is_read():
     peer = Peer()
     async with open_to_each(peer) as conn, followed(conn.subscribe("s")) as consumer:
         await give(peer, 0, end=True)
@@ -107,7 +103,7 @@ async def test_unsubscribed_while_the_rest_is_read() -> None:
         assert consumer.seen[-3:] == [BACK, 4, CaughtUp()]
 
 
-async def test_unsubscribed_instead_of_a_confirmation() -> None:
+async def test_unsubscribed_instead_of_a_confirmation():
     """It asks again, but not without a pause; and what was never open was not interrupted."""
     peer = Peer()
     play(peer)
@@ -124,7 +120,7 @@ async def test_unsubscribed_instead_of_a_confirmation() -> None:
     ("command", "answer", "kind"),
     [(DROPPED, dropped(Drop.AccessDenied), AccessDenied), (DROPPED, dropped(Drop.NotFound), SubscriptionDropped)],
 )
-async def test_a_refusal(command: int, answer: Any, kind: type[Exception]) -> None:
+async def test_a_refusal(command, answer, kind):
     """What may be read and not subscribed to is handed out before it."""
     peer = Peer()
     async with open_to_each(peer) as conn, followed(conn.subscribe("s")) as consumer:
@@ -141,7 +137,7 @@ async def test_a_refusal(command: int, answer: Any, kind: type[Exception]) -> No
 
 
 @pytest.mark.parametrize("moment", MOMENTS)
-async def test_left_while_another_task_iterates(moment: str, nursery: trio.Nursery) -> None:
+async def test_left_while_another_task_iterates(moment, nursery):
     """It is woken at once: what it waits for may never come."""
     peer = Peer()
     async with open_to_each(peer) as conn:
@@ -162,7 +158,7 @@ async def test_left_while_another_task_iterates(moment: str, nursery: trio.Nurse
 
 
 @pytest.mark.parametrize("moment", ["the first page", "the confirmation"])
-async def test_left_when_the_answer_is_just_there(moment: str, nursery: trio.Nursery) -> None:
+async def test_left_when_the_answer_is_just_there(moment, nursery):
     """Another task iterates, and has not had its turn yet: what it gets then it must not keep open."""
     peer = Peer()
     async with open_to_each(peer) as conn:

@@ -1,9 +1,5 @@
 """Catch-up subscriptions once they are live: slow consumers, numbers that are not the next, streams that change."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING
-
 import pytest
 import trio
 
@@ -32,10 +28,6 @@ from trio_extreme import (
 )
 from trio_extreme.reading.catch_up import PUSH_PATIENCE
 
-if TYPE_CHECKING:
-    from trio_extreme import Settings
-    from trio_extreme.embedded import Node
-
 pytestmark = pytest.mark.usefixtures("autojump_clock")
 
 FEW = ANONYMOUS.replace(buffer_events=3)
@@ -48,7 +40,7 @@ FEW = ANONYMOUS.replace(buffer_events=3)
     ("settings", "data"),
     [pytest.param(FEW, b"", id="events"), pytest.param(ANONYMOUS.replace(buffer_bytes=600), bytes(130), id="bytes")],
 )
-async def test_it_goes_back_to_pages_and_is_live_again(settings: Settings, data: bytes) -> None:
+async def test_it_goes_back_to_pages_and_is_live_again(settings, data):
     async with opened("catching up", settings) as subscription:
         peer, items = subscription.peer, subscription.events.with_notices()
         await subscription.push_each(5, 6, 7, data=data)
@@ -66,12 +58,12 @@ async def test_it_goes_back_to_pages_and_is_live_again(settings: Settings, data:
         assert asked_from(peer) == [5, 8]
 
 
-async def give_the_rest(peer: Peer) -> None:
+async def give_the_rest(peer):
     await give(peer, 8, 9, end=True)
     await confirm_now(peer, 9, then=[10])
 
 
-async def test_too_much_is_pushed_while_the_rest_is_read() -> None:
+async def test_too_much_is_pushed_while_the_rest_is_read():
     """It was not live yet, so it has not fallen behind: it reads on."""
     peer = Peer()
     async with open_to_each(peer, settings=FEW) as conn, followed(conn.subscribe("s")) as consumer:
@@ -88,7 +80,7 @@ async def test_too_much_is_pushed_while_the_rest_is_read() -> None:
 
 
 @pytest.mark.parametrize("last", [0, 1])
-async def test_too_much_comes_with_the_confirmation(last: int) -> None:
+async def test_too_much_comes_with_the_confirmation(last):
     peer = Peer()
     async with open_to_each(peer, settings=FEW) as conn, followed(conn.subscribe("s")) as consumer:
         await give(peer, 0, end=True)
@@ -102,7 +94,7 @@ async def test_too_much_comes_with_the_confirmation(last: int) -> None:
         assert consumer.seen == [0, 1, 2, 3, 4, 5, CaughtUp()]
 
 
-async def test_one_append_may_be_more_than_the_bound(node: Node) -> None:
+async def test_one_append_may_be_more_than_the_bound(node):
     settings = node.settings.replace(buffer_events=10)
     async with open_connection(settings, connect=node.connect) as conn, followed(conn.subscribe("s")) as consumer:
         for first in range(0, 100, 20):
@@ -114,7 +106,7 @@ async def test_one_append_may_be_more_than_the_bound(node: Node) -> None:
 # --- numbers that are not the next
 
 
-async def test_what_was_seen_already_is_left_out() -> None:
+async def test_what_was_seen_already_is_left_out():
     async with opened("catching up") as subscription:
         await subscription.push(3, 4, 5, 6)
         await subscription.push(5, 6, 7)
@@ -122,7 +114,7 @@ async def test_what_was_seen_already_is_left_out() -> None:
         await assert_silent(subscription.events, 5)
 
 
-async def test_a_gap_is_read() -> None:
+async def test_a_gap_is_read():
     """The feed stays open meanwhile, and what it brings beyond the gap comes after it."""
     async with opened("catching up") as subscription:
         peer, items = subscription.peer, subscription.events.with_notices()
@@ -141,7 +133,7 @@ async def test_a_gap_is_read() -> None:
         assert peer.commands().count(SUBSCRIBE) == 1
 
 
-async def test_a_gap_that_can_never_be_read(caplog: pytest.LogCaptureFixture) -> None:
+async def test_a_gap_that_can_never_be_read(caplog):
     """Pages bring neither that nor what was pushed: after a while the latter is handed out, and the log says so."""
     async with opened("catching up") as subscription:
         items = subscription.events.with_notices()
@@ -156,7 +148,7 @@ async def test_a_gap_that_can_never_be_read(caplog: pytest.LogCaptureFixture) ->
         assert await take(items, 1) == [10]
 
 
-async def test_a_gap_in_a_stream_that_is_gone() -> None:
+async def test_a_gap_in_a_stream_that_is_gone():
     async with opened("catching up") as subscription:
         peer, items = subscription.peer, subscription.events.with_notices()
         del peer.handlers[READ]
@@ -168,5 +160,5 @@ async def test_a_gap_in_a_stream_that_is_gone() -> None:
         assert await take(items, 1) == [10]
 
 
-async def give_more(peer: Peer, *numbers: int) -> None:
+async def give_more(peer, *numbers):
     await give(peer, *numbers, end=True)

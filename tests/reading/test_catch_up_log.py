@@ -1,9 +1,6 @@
 """Catch-up subscriptions to the log of all streams, which go by positions."""
 
-from __future__ import annotations
-
 from functools import partial
-from typing import TYPE_CHECKING, Any
 
 import pytest
 import trio
@@ -27,7 +24,6 @@ from tests.support.following import (
 from tests.support.peer import Peer
 from trio_extreme import (
     CaughtUp,
-    Connection,
     Credentials,
     NewEvent,
     Position,
@@ -35,18 +31,15 @@ from trio_extreme import (
 from trio_extreme.reading.catch_up import PATIENCE, PUSH_PATIENCE
 from trio_extreme.wire import schema
 
-if TYPE_CHECKING:
-    from tests.support.peer import Request
-
 pytestmark = pytest.mark.usefixtures("autojump_clock")
 
 
-async def places(conn: Connection) -> list[int]:
+async def places(conn):
     """Where all events are."""
     return [event.position.commit async for event in conn.read_all()]
 
 
-async def confirm_log(peer: Peer, last: int) -> Request:
+async def confirm_log(peer, last):
     """Confirm the next subscription: the log's last record is at this place."""
     request = await peer.receive(SUBSCRIBE)
     confirmation = schema.SubscriptionConfirmation(last_commit_position=last)
@@ -55,22 +48,22 @@ async def confirm_log(peer: Peer, last: int) -> Request:
     return request
 
 
-async def push_log(peer: Peer, request: Request, *at: int) -> None:
+async def push_log(peer, request, *at):
     """In the log, where an event is counts, and not its number."""
     for place in at:
         peer.send(APPEARED, request.correlation, appeared(place))
     await wait_all_tasks_blocked()
 
 
-def asked_from(peer: Peer) -> list[int]:
-    messages: list[Any] = [request.message for request in peer.log if request.command == READ_LOG]
+def asked_from(peer):
+    messages = [request.message for request in peer.log if request.command == READ_LOG]
     return [message.commit_position for message in messages if message.commit_position >= 0]
 
 
 # --- pages, then live
 
 
-async def test_pages_then_live() -> None:
+async def test_pages_then_live():
     peer = Peer()
     async with open_to_each(peer) as conn, followed(conn.subscribe_all(page_size=2)) as consumer:
         await give_log(peer, 10, 20)
@@ -83,7 +76,7 @@ async def test_pages_then_live() -> None:
     assert asked_from(peer) == [0, 25]
 
 
-async def test_written_between_the_last_page_and_the_confirmation() -> None:
+async def test_written_between_the_last_page_and_the_confirmation():
     peer = Peer()
     async with open_to_each(peer) as conn, followed(conn.subscribe_all()) as consumer:
         await give_log(peer, 10)
@@ -95,7 +88,7 @@ async def test_written_between_the_last_page_and_the_confirmation() -> None:
         assert consumer.seen == [10, 20, 30, 40, CaughtUp(), 50, 60]
 
 
-async def test_transactions_lie_within_a_position() -> None:
+async def test_transactions_lie_within_a_position():
     """Their events share a commit position; the prepare position says which."""
     peer = Peer()
     inside = [schema.ResolvedEvent(event=record(0), commit_position=50, prepare_position=at) for at in (10, 20, 30)]
@@ -113,7 +106,7 @@ async def test_transactions_lie_within_a_position() -> None:
         assert consumer.seen == [50, CaughtUp(), 50]
 
 
-async def test_links_stay_links_unless_asked(conn: Connection) -> None:
+async def test_links_stay_links_unless_asked(conn):
     """With projections each event would come again through its links."""
     await append(conn, 1)
     await conn.append("links", NewEvent("$>", b"0@s"))
@@ -128,14 +121,14 @@ async def test_links_stay_links_unless_asked(conn: Connection) -> None:
 # --- where it begins
 
 
-async def test_the_first_event_may_be_at_the_very_beginning() -> None:
+async def test_the_first_event_may_be_at_the_very_beginning():
     peer = Peer()
     async with open_to_each(peer) as conn, followed(conn.subscribe_all()) as consumer:
         await give_log(peer, 0, 10)
         assert consumer.seen == [0, 10]
 
 
-async def test_what_was_said_goes_with_every_request() -> None:
+async def test_what_was_said_goes_with_every_request():
     peer, ops = Peer(), Credentials("ops", "secret")
     async with open_to_each(peer) as conn:
         place = Position(7, 3, inclusive=True)
@@ -155,7 +148,7 @@ async def test_what_was_said_goes_with_every_request() -> None:
 # --- what is counted, and is not shown, or not yet
 
 
-async def test_the_end_cannot_be_read_yet() -> None:
+async def test_the_end_cannot_be_read_yet():
     """What servers count they show a little later (docs/protocol.md, pitfall 32): ask again, with pauses."""
     peer = Peer()
     async with open_to_each(peer) as conn, followed(conn.subscribe_all()) as consumer:
@@ -170,12 +163,12 @@ async def test_the_end_cannot_be_read_yet() -> None:
         assert consumer.seen == [10, 20, 30, CaughtUp(), 40]
 
 
-def show_nothing(peer: Peer, request: Request) -> None:
-    asked: Any = request.message
+def show_nothing(peer, request):
+    asked = request.message
     peer.send(READ_LOG_COMPLETED, request.correlation, log_page([], asked.commit_position, asked.commit_position))
 
 
-async def test_the_last_record_is_never_shown() -> None:
+async def test_the_last_record_is_never_shown():
     """After a while it is live all the same; and then what is pushed is no proof that there was nothing before it."""
     peer = Peer()
     async with open_to_each(peer) as conn, followed(conn.subscribe_all()) as consumer:
@@ -196,7 +189,7 @@ async def test_the_last_record_is_never_shown() -> None:
     assert peer.commands().count(SUBSCRIBE) == 1
 
 
-async def test_what_was_pushed_can_never_be_read() -> None:
+async def test_what_was_pushed_can_never_be_read():
     """It was withheld, for something might have been missing before it; after a while it is handed out."""
     peer = Peer()
     async with open_to_each(peer) as conn, followed(conn.subscribe_all()) as consumer:
@@ -215,7 +208,7 @@ async def test_what_was_pushed_can_never_be_read() -> None:
         assert consumer.seen == [10, CaughtUp(), 40, 50, 60, 70]
 
 
-async def test_a_log_that_ends_with_what_is_no_event(conn: Connection) -> None:
+async def test_a_log_that_ends_with_what_is_no_event(conn):
     """An empty append leaves such a record."""
     await append(conn, 3)
     await conn.append("s", [])

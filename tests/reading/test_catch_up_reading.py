@@ -1,7 +1,5 @@
 """Catch-up subscriptions: where one begins, the pages it reads, and that nothing lies between them and what is live."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 from trio.testing import wait_all_tasks_blocked
@@ -31,7 +29,6 @@ from trio_extreme import (
     END,
     START,
     CaughtUp,
-    Connection,
     Credentials,
     FrameTooLarge,
 )
@@ -44,7 +41,7 @@ pytestmark = pytest.mark.usefixtures("autojump_clock")
 # --- pages, then live
 
 
-async def test_pages_then_live() -> None:
+async def test_pages_then_live():
     peer = Peer()
     async with open_to_each(peer) as conn, followed(conn.subscribe("s", page_size=2)) as consumer:
         await give(peer, 0, 1)
@@ -56,7 +53,7 @@ async def test_pages_then_live() -> None:
     assert asked_from(peer) == [0, 2]
 
 
-async def test_written_between_the_last_page_and_the_confirmation() -> None:
+async def test_written_between_the_last_page_and_the_confirmation():
     """What neither the page nor the server's pushing has is read: the commonest way to lose events."""
     peer = Peer()
     async with open_to_each(peer) as conn, followed(conn.subscribe("s")) as consumer:
@@ -69,7 +66,7 @@ async def test_written_between_the_last_page_and_the_confirmation() -> None:
     assert asked_from(peer) == [0, 2, 4]
 
 
-async def test_pushed_while_the_rest_is_read() -> None:
+async def test_pushed_while_the_rest_is_read():
     """Pages bring some of it too: each comes once."""
     peer = Peer()
     async with open_to_each(peer) as conn, followed(conn.subscribe("s")) as consumer:
@@ -82,7 +79,7 @@ async def test_pushed_while_the_rest_is_read() -> None:
     assert asked_from(peer) == [0, 2]
 
 
-async def test_the_end_cannot_be_read_yet() -> None:
+async def test_the_end_cannot_be_read_yet():
     """Servers count an event a little before they show it: it is asked for again, and not without a pause."""
     peer = Peer()
     async with open_to_each(peer) as conn, followed(conn.subscribe("s")) as consumer:
@@ -99,7 +96,7 @@ async def test_the_end_cannot_be_read_yet() -> None:
         assert consumer.seen == [0, 1, 2, CaughtUp()]
 
 
-async def test_the_end_can_never_be_read() -> None:
+async def test_the_end_can_never_be_read():
     """After a while it is live all the same. Should the event come to light after all, the next one's number tells."""
     peer = Peer()
     nothing = page((), 1, end=True, last=0)
@@ -121,16 +118,16 @@ async def test_the_end_can_never_be_read() -> None:
 # --- where it begins
 
 
-async def test_entering_asks_for_nothing() -> None:
+async def test_entering_asks_for_nothing():
     peer = Peer()
     async with open_to_each(peer) as conn:
         for place in ({}, {"start": 7}, {"start": START}, {"after": 6}, {"after": None}):
-            async with conn.subscribe("s", **place):  # type: ignore[arg-type]
+            async with conn.subscribe("s", **place):
                 await trio.sleep(1)
     assert peer.commands() == []
 
 
-async def test_the_end_is_asked_for_once() -> None:
+async def test_the_end_is_asked_for_once():
     ops = Credentials("ops", "secret")
     peer = Peer()
     peer.handlers[READ_BACK] = lambda request: peer.send(
@@ -153,7 +150,7 @@ async def test_the_end_is_asked_for_once() -> None:
 # --- what is asked, and as whom
 
 
-async def test_what_was_said_goes_with_every_request() -> None:
+async def test_what_was_said_goes_with_every_request():
     peer, ops = Peer(), Credentials("ops", "secret")
     async with open_to_each(peer) as conn:
         events = conn.subscribe("s", resolve_links=False, require_master=True, page_size=7, credentials=ops)
@@ -170,7 +167,7 @@ async def test_what_was_said_goes_with_every_request() -> None:
     assert requests[READ].credentials == requests[SUBSCRIBE].credentials == ops
 
 
-async def test_what_is_asked_where_nothing_was_said() -> None:
+async def test_what_is_asked_where_nothing_was_said():
     peer = Peer()
     async with open_to_each(peer, settings=ANONYMOUS.replace(page_size=3)) as conn, followed(conn.subscribe("s")):
         asked = await give(peer, end=True)
@@ -179,7 +176,7 @@ async def test_what_is_asked_where_nothing_was_said() -> None:
     assert [request.credentials for request in peer.log if request.command == SUBSCRIBE] == [None]
 
 
-async def test_a_page_that_is_too_large_is_asked_for_in_smaller_ones() -> None:
+async def test_a_page_that_is_too_large_is_asked_for_in_smaller_ones():
     peer = Peer()
     async with (
         open_to_each(peer, settings=ANONYMOUS.replace(max_frame_size=1024)) as conn,
@@ -196,7 +193,7 @@ async def test_a_page_that_is_too_large_is_asked_for_in_smaller_ones() -> None:
 # --- the next page
 
 
-async def test_the_next_page_is_under_way_while_the_consumer_works() -> None:
+async def test_the_next_page_is_under_way_while_the_consumer_works():
     peer = Peer()
     async with open_to_each(peer) as conn, followed(conn.subscribe("s"), pace=5) as consumer:
         await give(peer, 0, 1)
@@ -211,7 +208,7 @@ async def test_the_next_page_is_under_way_while_the_consumer_works() -> None:
         assert consumer.seen == [0, 1, 2]
 
 
-async def test_left_with_a_page_under_way() -> None:
+async def test_left_with_a_page_under_way():
     peer = Peer()
     async with open_to_each(peer) as conn:
         async with conn.subscribe("s") as events:
@@ -229,7 +226,7 @@ async def test_left_with_a_page_under_way() -> None:
         assert await take(events, 1) == [1]
 
 
-async def test_no_task_of_its_own(conn: Connection) -> None:
+async def test_no_task_of_its_own(conn):
     await append(conn, 3)
     root = trio.lowlevel.current_root_task()
     assert root is not None
@@ -246,11 +243,11 @@ async def test_no_task_of_its_own(conn: Connection) -> None:
 # --- what can be seen of it
 
 
-async def test_how_far_behind_it_is() -> None:
+async def test_how_far_behind_it_is():
     peer = Peer()
     async with open_to_each(peer) as conn, followed(conn.subscribe("s"), pace=5):
 
-        def now() -> tuple[int, int | None]:
+        def now():
             (statistics,) = conn.statistics().subscriptions
             assert statistics.stream == "s"
             return statistics.buffered_events, statistics.lag

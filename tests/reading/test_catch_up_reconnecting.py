@@ -1,15 +1,12 @@
 """Catch-up subscriptions across reconnects: wherever the connection breaks, each event comes once, and in order."""
 
-from __future__ import annotations
-
 from itertools import count
-from typing import TYPE_CHECKING, Any
 
 import pytest
 import trio
 from trio.testing import wait_all_tasks_blocked
 
-from tests.sessions.streams import CutPoint, CutReceiving, CutSending, Then
+from tests.sessions.streams import CutPoint, CutReceiving, CutSending
 from tests.support.following import (
     MOMENTS,
     SUBSCRIBE,
@@ -41,9 +38,6 @@ from trio_extreme import (
 from trio_extreme.embedded import open_node
 from trio_extreme.wire.commands import Command
 
-if TYPE_CHECKING:
-    from trio_extreme.embedded import Node
-
 pytestmark = pytest.mark.usefixtures("autojump_clock")
 
 BACK = Reconnected(gap_possible=False)
@@ -55,7 +49,7 @@ BACK = Reconnected(gap_possible=False)
 @pytest.mark.parametrize(
     ("moment", "pushed"), [*((moment, False) for moment in MOMENTS), ("the rest", True), ("patience", True)]
 )
-async def test_while_it_waits_for_the_server(moment: str, pushed: bool) -> None:
+async def test_while_it_waits_for_the_server(moment, pushed):
     first, second = Peer(), Peer()
     play(second, 9, then=(10, 11))
     async with open_to_each(first, second) as conn, followed(conn.subscribe("s")) as consumer:
@@ -72,7 +66,7 @@ async def test_while_it_waits_for_the_server(moment: str, pushed: bool) -> None:
     assert second.commands().count(SUBSCRIBE) == 1
 
 
-async def test_what_an_earlier_session_pushed_ends_no_later_one() -> None:
+async def test_what_an_earlier_session_pushed_ends_no_later_one():
     """Garbage that waited in the mailbox until its session was gone: the one there is has nothing to do with it."""
     first, second = Peer(), Peer()
     play(first)
@@ -89,7 +83,7 @@ async def test_what_an_earlier_session_pushed_ends_no_later_one() -> None:
         await subscription.events.__aexit__(None, None, None)
 
 
-async def test_between_two_pages() -> None:
+async def test_between_two_pages():
     """The page ahead was answered in the first session; what comes after it, the second one tells."""
     first, second = Peer(), Peer()
     play(second, 9)
@@ -104,7 +98,7 @@ async def test_between_two_pages() -> None:
 
 
 @pytest.mark.parametrize("held", [(), (5,), (5, 6, 7)])
-async def test_while_it_is_live(held: tuple[int, ...]) -> None:
+async def test_while_it_is_live(held):
     """With events that the consumer has not come to: they are handed out, and not read again."""
     first, second = Peer(), Peer()
     play(first)
@@ -120,7 +114,7 @@ async def test_while_it_is_live(held: tuple[int, ...]) -> None:
         await subscription.events.__aexit__(None, None, None)
 
 
-async def test_a_consumer_that_hears_of_several_breaks_at_once() -> None:
+async def test_a_consumer_that_hears_of_several_breaks_at_once():
     """While it worked the connection broke three times; to it that was one interruption."""
     peers = [Peer() for _ in range(4)]
     for peer in peers:
@@ -144,7 +138,7 @@ async def test_a_consumer_that_hears_of_several_breaks_at_once() -> None:
     ("direction", "then"),
     [("received", "close"), ("received", "reset"), ("received", "silence"), ("sent", "close"), ("sent", "silence")],
 )
-async def test_cut_in_each_frame(direction: str, then: Then, log: bool) -> None:
+async def test_cut_in_each_frame(direction, then, log):
     """The first session is cut there, while somebody else writes; all later ones are sound."""
     async with open_node(port=None) as node:
         # Before that it is not open yet.
@@ -154,12 +148,12 @@ async def test_cut_in_each_frame(direction: str, then: Then, log: bool) -> None:
     assert frame > 15
 
 
-async def see_all(node: Node, stream: str, point: CutPoint, direction: str, then: Then, *, log: bool) -> bool:
+async def see_all(node, stream, point, direction, then, *, log):
     """Whether the cut was reached; nothing of it may be seen."""
     cut = CutReceiving if direction == "received" else CutSending
     first = True
 
-    async def connect(host: str, port: int) -> trio.abc.Stream:
+    async def connect(host, port):
         nonlocal first
         inner = await node.connect(host, port)
         first, is_first = False, first
@@ -171,7 +165,7 @@ async def see_all(node: Node, stream: str, point: CutPoint, direction: str, then
     ):
         start = await writer.head()
         await append(writer, 5, stream=stream)
-        events: Any = conn.subscribe_all(start=start, page_size=2) if log else conn.subscribe(stream, page_size=2)
+        events = conn.subscribe_all(start=start, page_size=2) if log else conn.subscribe(stream, page_size=2)
         async with followed(events) as consumer:
             for number in range(5, 11):
                 await trio.sleep(0.01)
@@ -188,7 +182,7 @@ async def see_all(node: Node, stream: str, point: CutPoint, direction: str, then
 
 
 @pytest.mark.parametrize("moment", [*MOMENTS, "live", "live with events"])
-async def test_the_connections_block_is_left(moment: str, nursery: trio.Nursery) -> None:
+async def test_the_connections_block_is_left(moment, nursery):
     peer = Peer()
     async with open_connection(ANONYMOUS, connect=peer.connect) as conn:
         events = await conn.subscribe("s").__aenter__()
@@ -199,7 +193,7 @@ async def test_the_connections_block_is_left(moment: str, nursery: trio.Nursery)
     assert_nothing_left(conn)
 
 
-async def come_to(peer: Peer, moment: str) -> list[int]:
+async def come_to(peer, moment):
     """The numbers that the consumer has seen then."""
     if moment in MOMENTS:
         await reach(peer, moment)

@@ -1,7 +1,5 @@
 """Catch-up subscriptions to streams that are missing, deleted, truncated, or made of links."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.support.following import (
@@ -22,7 +20,6 @@ from tests.support.peer import Peer
 from trio_extreme import (
     NO_STREAM,
     CaughtUp,
-    Connection,
     NewEvent,
     Reconnected,
     StreamDeleted,
@@ -37,7 +34,7 @@ MISSING = StreamMissing("s")
 # --- streams that are not there, or not all of them
 
 
-async def test_a_stream_that_is_written_just_then() -> None:
+async def test_a_stream_that_is_written_just_then():
     """Missing when it was read, there when it was confirmed."""
     peer = Peer()
     async with open_to_each(peer) as conn, followed(conn.subscribe("s")) as consumer:
@@ -47,7 +44,7 @@ async def test_a_stream_that_is_written_just_then() -> None:
         assert consumer.seen == [MISSING, 0, 1, CaughtUp(), 2]
 
 
-async def test_a_stream_that_is_missing_twice() -> None:
+async def test_a_stream_that_is_missing_twice():
     """It was there between, and pages brought it: so it is told again."""
     first, second = Peer(), Peer()
     async with open_to_each(first, second) as conn, followed(conn.subscribe("s")) as consumer:
@@ -60,7 +57,7 @@ async def test_a_stream_that_is_missing_twice() -> None:
         assert consumer.seen == [MISSING, 0, CaughtUp(), Reconnected(gap_possible=False), MISSING, CaughtUp()]
 
 
-async def test_soft_deleted_and_written_again_after_it_was_confirmed() -> None:
+async def test_soft_deleted_and_written_again_after_it_was_confirmed():
     """The pages say that it is missing, and what is pushed begins beyond all of them."""
     peer = Peer()
     async with open_to_each(peer) as conn, followed(conn.subscribe("s")) as consumer:
@@ -76,7 +73,7 @@ async def test_soft_deleted_and_written_again_after_it_was_confirmed() -> None:
 
 
 @pytest.mark.parametrize(("name", "value"), [("tb", 40), ("maxCount", 10)])
-async def test_a_stream_that_was_truncated(conn: Connection, name: str, value: int) -> None:
+async def test_a_stream_that_was_truncated(conn, name, value):
     """Its first pages are empty, and not its end."""
     await append(conn, 50)
     await set_metadata(conn, **{name: value})
@@ -87,7 +84,7 @@ async def test_a_stream_that_was_truncated(conn: Connection, name: str, value: i
         assert await take(items, 1) == [50]
 
 
-async def test_truncated_to_nothing(conn: Connection) -> None:
+async def test_truncated_to_nothing(conn):
     await append(conn, 50)
     await set_metadata(conn, tb=50)
     async with conn.subscribe("s") as events:
@@ -97,7 +94,7 @@ async def test_truncated_to_nothing(conn: Connection) -> None:
         assert await take(items, 1) == [50]
 
 
-async def test_hard_deleted_just_before_it_is_subscribed_to() -> None:
+async def test_hard_deleted_just_before_it_is_subscribed_to():
     peer = Peer()
     async with open_to_each(peer) as conn, followed(conn.subscribe("s")) as consumer:
         await give(peer, 0, end=True)
@@ -110,7 +107,7 @@ async def test_hard_deleted_just_before_it_is_subscribed_to() -> None:
 # --- links
 
 
-async def make_links(conn: Connection) -> None:
+async def make_links(conn):
     """Events of three streams through links, whose numbers are others; every second of them leads nowhere."""
     await append(conn, 6)
     await conn.append("gone", new_events(3))
@@ -118,7 +115,7 @@ async def make_links(conn: Connection) -> None:
     await conn.append("links", [NewEvent("$>", link.encode()) for link in links], expected=NO_STREAM)
 
 
-async def test_links_count_by_their_own_numbers(conn: Connection) -> None:
+async def test_links_count_by_their_own_numbers(conn):
     await make_links(conn)
     async with conn.subscribe("links", page_size=2) as events:
         seen = [(event.checkpoint, event.number, event.resolved) for event in [await anext(events) for _ in range(6)]]

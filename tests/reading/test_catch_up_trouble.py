@@ -1,9 +1,5 @@
 """Catch-up subscriptions in trouble: servers that stop, stall or do not answer, and what became of the stream."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING
-
 import pytest
 import trio
 
@@ -23,14 +19,10 @@ from tests.support.following import (
 from tests.support.peer import ANONYMOUS, Peer, open_to
 from trio_extreme import (
     CaughtUp,
-    Connection,
     ConnectionLost,
     Reconnected,
 )
 from trio_extreme.wire.commands import Command
-
-if TYPE_CHECKING:
-    from trio_extreme.embedded import Node
 
 pytestmark = pytest.mark.usefixtures("autojump_clock")
 
@@ -40,7 +32,7 @@ BACK = Reconnected(gap_possible=False)
 # --- a server that does not answer
 
 
-async def test_a_page_that_is_not_answered_is_asked_for_in_smaller_ones() -> None:
+async def test_a_page_that_is_not_answered_is_asked_for_in_smaller_ones():
     """A page whose session died, too: a server may fail for ever over the same one."""
     peers = [Peer() for _ in range(3)]
     play(peers[2], 9)
@@ -55,7 +47,7 @@ async def test_a_page_that_is_not_answered_is_asked_for_in_smaller_ones() -> Non
         assert consumer.seen == [*range(10), CaughtUp()]
 
 
-async def test_one_event_of_which_sessions_die_by_chance() -> None:
+async def test_one_event_of_which_sessions_die_by_chance():
     """Fewer than ten in a row are no proof, and what comes makes up for them."""
     peers = [Peer() for _ in range(19)]
     play(peers[-1], 2)
@@ -72,7 +64,7 @@ async def test_one_event_of_which_sessions_die_by_chance() -> None:
         assert [one for one in consumer.seen if one != BACK] == [0, 1, 2, CaughtUp()]
 
 
-async def test_one_event_of_which_ten_sessions_die() -> None:
+async def test_one_event_of_which_ten_sessions_die():
     """Then it is what breaks the server, and everybody else goes on."""
     peers = [Peer() for _ in range(11)]
     async with open_to_each(*peers) as conn, followed(conn.subscribe("s", page_size=1)) as consumer:
@@ -86,7 +78,7 @@ async def test_one_event_of_which_ten_sessions_die() -> None:
         await conn.ping()
 
 
-async def test_sessions_that_die_while_it_waits_behind_the_end(conn: Connection, node: Node) -> None:
+async def test_sessions_that_die_while_it_waits_behind_the_end(conn, node):
     """There is no event to blame, so that may be chance: each answer clears it, and so do five deaths in a row."""
     async with followed(conn.subscribe("s")) as consumer:
         await append(conn, 3)
@@ -100,7 +92,7 @@ async def test_sessions_that_die_while_it_waits_behind_the_end(conn: Connection,
         assert consumer.numbers == [0, 1, 2, 3]
 
 
-async def test_sessions_that_die_of_something_behind_the_end(conn: Connection, node: Node) -> None:
+async def test_sessions_that_die_of_something_behind_the_end(conn, node):
     """Many in a row are no chance any more, and nobody waits for ever."""
     async with followed(conn.subscribe("s")) as consumer:
         await append(conn, 3)
@@ -112,7 +104,7 @@ async def test_sessions_that_die_of_something_behind_the_end(conn: Connection, n
         assert consumer.numbers == [0, 1, 2]
 
 
-async def test_a_confirmation_that_does_not_come() -> None:
+async def test_a_confirmation_that_does_not_come():
     """It is asked for again, for as long as it takes, each time under another id; the earlier ones are taken back."""
     first, second = Peer(), Peer()
     async with open_to_each(first, second) as conn, followed(conn.subscribe("s")) as consumer:
@@ -131,7 +123,7 @@ async def test_a_confirmation_that_does_not_come() -> None:
         assert consumer.seen == [0, BACK, CaughtUp(), 1]
 
 
-async def test_a_node_that_is_not_ready_for_long() -> None:
+async def test_a_node_that_is_not_ready_for_long():
     peer = Peer()
     play(peer)
     play_read = peer.handlers[READ]

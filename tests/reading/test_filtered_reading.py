@@ -1,9 +1,5 @@
 """Reading the log with a filter: by the server, or here where it is older, and from one to the other on the way."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING
-
 import pytest
 import trio
 
@@ -32,10 +28,6 @@ from trio_extreme import (
 from trio_extreme.engine.filter_support import MAX_DEATHS
 from trio_extreme.wire.commands import Command
 
-if TYPE_CHECKING:
-    from tests.support.peer import Request
-    from trio_extreme import LogReader
-
 pytestmark = pytest.mark.usefixtures("autojump_clock")
 
 YES = Filter.by_stream("yes")
@@ -47,7 +39,7 @@ PLACES = [number * 10 for number in range(0, 1001, 100)]
 each_server = pytest.mark.parametrize("filters", [True, False], ids=["filters", "does not"])
 
 
-async def places(reader: LogReader) -> list[int]:
+async def places(reader):
     return [event.position.commit async for event in reader]
 
 
@@ -55,7 +47,7 @@ async def places(reader: LogReader) -> list[int]:
 
 
 @each_server
-async def test_forwards(filters: bool) -> None:
+async def test_forwards(filters):
     server = LogServer(RARE, filters=filters)
     async with open_to(server) as conn:
         assert await places(conn.read_all(filter=YES)) == PLACES
@@ -68,7 +60,7 @@ async def test_forwards(filters: bool) -> None:
 
 @each_server
 @pytest.mark.parametrize("count", [1, 3, 11, 12])
-async def test_count_is_of_what_matches(filters: bool, count: int) -> None:
+async def test_count_is_of_what_matches(filters, count):
     server = LogServer(RARE, filters=filters)
     async with open_to(server) as conn:
         assert await places(conn.read_all(filter=YES, count=count)) == PLACES[:count]
@@ -77,12 +69,12 @@ async def test_count_is_of_what_matches(filters: bool, count: int) -> None:
 # --- what is asked for
 
 
-def asked(start: int, count: int) -> Asked:
+def asked(start, count):
     """As many are wanted as are looked through: docs/protocol.md, 3.7."""
     return Asked(FILTERED, start, count, count)
 
 
-async def test_a_server_that_filters_finds_what_it_can_among_so_many() -> None:
+async def test_a_server_that_filters_finds_what_it_can_among_so_many():
     """However few are wanted: nobody knows how many that takes."""
     server = LogServer(RARE)
     async with open_to(server) as conn:
@@ -92,14 +84,14 @@ async def test_a_server_that_filters_finds_what_it_can_among_so_many() -> None:
 
 @pytest.mark.parametrize("page_size", [3, 500, 4096])
 @each_server
-async def test_no_more_at_a_time_than_a_page_may_have(page_size: int, filters: bool) -> None:
+async def test_no_more_at_a_time_than_a_page_may_have(page_size, filters):
     server = LogServer(RARE, filters=filters)
     async with open_to(server) as conn:
         assert await places(conn.read_all(filter=YES, page_size=page_size)) == PLACES
     assert max(asked.count for asked in server.asked) == page_size
 
 
-async def test_what_is_sifted_here_comes_in_full_pages() -> None:
+async def test_what_is_sifted_here_comes_in_full_pages():
     """However few match; their sizes are those of all that came."""
     server = LogServer(RARE, filters=False)
     async with open_to(server) as conn:
@@ -111,7 +103,7 @@ async def test_what_is_sifted_here_comes_in_full_pages() -> None:
     assert {asked.count for asked in large.asked[1:]} == {10}
 
 
-async def test_pages_of_a_server_that_filters_follow_the_size_of_what_it_sends() -> None:
+async def test_pages_of_a_server_that_filters_follow_the_size_of_what_it_sends():
     """And not only that: should all that follows match, a page is not too large for servers to send."""
     server = LogServer(["yes"] * 50, size=100_000)
     async with open_to(server) as conn:
@@ -126,7 +118,7 @@ async def test_pages_of_a_server_that_filters_follow_the_size_of_what_it_sends()
 # --- whether the server filters
 
 
-async def test_who_asks_first_asks_for_all(nursery: trio.Nursery) -> None:
+async def test_who_asks_first_asks_for_all(nursery):
     server = LogServer(RARE)
     handler = server.handlers.pop(FILTERED)
     async with open_to(server) as conn:
@@ -141,7 +133,7 @@ async def test_who_asks_first_asks_for_all(nursery: trio.Nursery) -> None:
     assert server.questions == 1
 
 
-async def test_who_is_cancelled_leaves_the_question_to_the_next(nursery: trio.Nursery) -> None:
+async def test_who_is_cancelled_leaves_the_question_to_the_next(nursery):
     server = LogServer(RARE)
     handler = server.handlers.pop(FILTERED)
     async with open_to(server) as conn:
@@ -156,11 +148,11 @@ async def test_who_is_cancelled_leaves_the_question_to_the_next(nursery: trio.Nu
         assert calls[0].done
 
 
-async def test_who_is_refused_leaves_the_question_to_the_next() -> None:
+async def test_who_is_refused_leaves_the_question_to_the_next():
     server = LogServer(RARE)
     known = server.handlers[FILTERED]
 
-    def refuse_ops(request: Request) -> None:
+    def refuse_ops(request):
         if request.credentials is None:
             known(request)
         else:
@@ -175,7 +167,7 @@ async def test_who_is_refused_leaves_the_question_to_the_next() -> None:
 
 
 @each_server
-async def test_who_may_not_read_the_log(filters: bool) -> None:
+async def test_who_may_not_read_the_log(filters):
     """What a filtered read is refused with comes as if it had none: docs/protocol.md, pitfall 34."""
     server = LogServer(RARE, filters=filters)
     server.denies = True
@@ -185,7 +177,7 @@ async def test_who_may_not_read_the_log(filters: bool) -> None:
                 await places(conn.read_all(filter=YES, backwards=backwards))
 
 
-async def test_an_older_server_is_told_of_once(caplog: pytest.LogCaptureFixture) -> None:
+async def test_an_older_server_is_told_of_once(caplog):
     first, second = LogServer(RARE, filters=False), LogServer(RARE, filters=False)
     async with open_to_servers(first, second) as conn:
         await places(conn.read_all(filter=YES))
@@ -198,7 +190,7 @@ async def test_an_older_server_is_told_of_once(caplog: pytest.LogCaptureFixture)
     assert (first.questions, second.questions) == (1, 1)
 
 
-async def test_an_expression_that_the_server_cannot_read() -> None:
+async def test_an_expression_that_the_server_cannot_read():
     """That it filters is known, so that what it refuses is the expression."""
     async with open_to(LogServer(RARE)) as conn:
         for _ in range(2):
@@ -207,7 +199,7 @@ async def test_an_expression_that_the_server_cannot_read() -> None:
             assert type(caught.value) is BadRequest
 
 
-async def test_an_expression_that_python_cannot_read() -> None:
+async def test_an_expression_that_python_cannot_read():
     server = LogServer(RARE, filters=False)
     async with open_to(server) as conn:
         reader = conn.read_all(filter=Filter.by_type(regex=r"\p{Lu}"))
@@ -220,7 +212,7 @@ async def test_an_expression_that_python_cannot_read() -> None:
     assert server.asked == []
 
 
-async def test_offline_the_time_counts(nursery: trio.Nursery) -> None:
+async def test_offline_the_time_counts(nursery):
     """Of who asks, and of who waits for the answer."""
     server = LogServer(RARE)
     async with open_to_servers(server, settings=AT_ONCE.replace(operation_timeout=20)) as conn:
@@ -231,7 +223,7 @@ async def test_offline_the_time_counts(nursery: trio.Nursery) -> None:
         assert 20 <= trio.current_time() < 21
 
 
-async def test_sessions_that_die_of_the_question_may_do_so_by_chance() -> None:
+async def test_sessions_that_die_of_the_question_may_do_so_by_chance():
     dying = [LogServer() for _ in range(MAX_DEATHS - 1)]
     for server in dying:
         server.handlers[FILTERED] = lambda _, server=server: server.hang_up()
@@ -239,7 +231,7 @@ async def test_sessions_that_die_of_the_question_may_do_so_by_chance() -> None:
         assert await places(conn.read_all(filter=YES)) == PLACES
 
 
-async def test_sessions_that_always_die_of_the_question() -> None:
+async def test_sessions_that_always_die_of_the_question():
     dying = [LogServer() for _ in range(MAX_DEATHS)]
     for server in dying:
         server.handlers[FILTERED] = lambda _, server=server: server.hang_up()
@@ -250,7 +242,7 @@ async def test_sessions_that_always_die_of_the_question() -> None:
         assert await places(conn.read_all(filter=YES)) == PLACES
 
 
-async def test_what_the_system_said_of_the_last_death_is_the_cause() -> None:
+async def test_what_the_system_said_of_the_last_death_is_the_cause():
     dying = [LogServer() for _ in range(MAX_DEATHS)]
     broken = ConnectionResetError("reset by the peer")
     for server in dying:
@@ -264,7 +256,7 @@ async def test_what_the_system_said_of_the_last_death_is_the_cause() -> None:
         assert lost.value.__suppress_context__
 
 
-async def test_an_answer_that_is_overdue_is_asked_for_again() -> None:
+async def test_an_answer_that_is_overdue_is_asked_for_again():
     server = LogServer(RARE)
     handler = server.handlers.pop(FILTERED)
     async with open_to(server) as conn, trio.open_nursery() as nursery:
@@ -280,7 +272,7 @@ async def test_an_answer_that_is_overdue_is_asked_for_again() -> None:
 # --- pages that cannot be had
 
 
-async def test_a_page_that_is_overdue_is_asked_for_out_of_a_quarter(nursery: trio.Nursery) -> None:
+async def test_a_page_that_is_overdue_is_asked_for_out_of_a_quarter(nursery):
     """Large events that do not match take the server long too."""
     server = LogServer(["no"] * 10_000)
     async with open_to(server) as conn:
@@ -300,7 +292,7 @@ async def test_a_page_that_is_overdue_is_asked_for_out_of_a_quarter(nursery: tri
 
 @pytest.mark.parametrize("backwards", [False, True])
 @each_server
-async def test_the_next_session_is_with_another_server(filters: bool, backwards: bool) -> None:
+async def test_the_next_session_is_with_another_server(filters, backwards):
     """In the middle of a read: what the one was asked for, the other need not know."""
     servers = [LogServer(RARE, filters=filters), LogServer(RARE, filters=not filters), LogServer(RARE, filters=filters)]
     async with open_to_servers(*servers) as conn:
@@ -318,7 +310,7 @@ async def test_the_next_session_is_with_another_server(filters: bool, backwards:
     assert [server.questions for server in servers] == [1, 1, 1]
 
 
-async def test_a_request_that_was_held_comes_to_an_older_server(nursery: trio.Nursery) -> None:
+async def test_a_request_that_was_held_comes_to_an_older_server(nursery):
     """It was made for a server that filters, and sent to the next one."""
     servers = LogServer(RARE), LogServer(RARE, filters=False)
     async with open_to_servers(*servers, settings=ANONYMOUS.replace(reconnect_delay=5)) as conn:

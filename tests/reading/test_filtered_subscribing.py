@@ -1,8 +1,6 @@
 """Following the log with a filter: pages, then live, and places to go on from where nothing matches."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import pytest
 import trio
@@ -36,9 +34,6 @@ from trio_extreme.reading.catch_up import PATIENCE
 from trio_extreme.reading.readers import MAX_DEATHS_LASTING
 from trio_extreme.wire import schema
 
-if TYPE_CHECKING:
-    from trio_extreme import CatchUpSubscription, Connection, LogEvent
-
 pytestmark = pytest.mark.usefixtures("autojump_clock")
 
 YES = Filter.by_stream("yes")
@@ -47,16 +42,16 @@ BACK = Reconnected(gap_possible=False)
 each_server = pytest.mark.parametrize("filters", [True, False], ids=["filters", "does not"])
 
 
-def between(commit: int, prepare: int | None = None) -> Checkpoint:
+def between(commit, prepare=None):
     """A place that is told: behind a record by pages, at one that was pushed by the server's checkpoints."""
     return Checkpoint(Position(commit, commit if prepare is None else prepare, inclusive=True))
 
 
-def subscribe(conn: Connection, **options: Any) -> CatchUpSubscription[LogEvent]:
+def subscribe(conn, **options):
     return conn.subscribe_all(filter=YES, **options)
 
 
-async def write(server: LogServer, *streams: str) -> None:
+async def write(server, *streams):
     """Have it pushed in one chunk, and let all settle."""
     server.write(*streams)
     await settle()
@@ -66,7 +61,7 @@ async def write(server: LogServer, *streams: str) -> None:
 
 
 @each_server
-async def test_pages_then_live(filters: bool) -> None:
+async def test_pages_then_live(filters):
     server = LogServer(["no", "yes", "no", "yes", "no"], filters=filters)
     async with open_to(server) as conn, followed(subscribe(conn)) as consumer:
         await settle()
@@ -80,7 +75,7 @@ async def test_pages_then_live(filters: bool) -> None:
 
 
 @each_server
-async def test_a_log_in_which_nothing_matches(filters: bool) -> None:
+async def test_a_log_in_which_nothing_matches(filters):
     server = LogServer(["no"] * 5, filters=filters)
     async with open_to(server) as conn, followed(subscribe(conn)) as consumer:
         await settle()
@@ -90,15 +85,15 @@ async def test_a_log_in_which_nothing_matches(filters: bool) -> None:
 
 
 @each_server
-async def test_what_was_said_goes_with_every_request(filters: bool) -> None:
+async def test_what_was_said_goes_with_every_request(filters):
     server = LogServer(["yes"], filters=filters)
     options = {"resolve_links": True, "require_master": True, "page_size": 5, "after": Position(0, 0, inclusive=True)}
     async with open_to(server) as conn, followed(subscribe(conn, **options)):
         await settle()
     requests = {request.command: request for request in server.log}
-    page: Any = requests[FILTERED if filters else READ].message
+    page = requests[FILTERED if filters else READ].message
     assert (page.resolve_link_tos, page.require_master, page.max_count) == (True, True, 5)
-    feed: Any = requests[SUBSCRIBE_FILTERED if filters else SUBSCRIBE].message
+    feed = requests[SUBSCRIBE_FILTERED if filters else SUBSCRIBE].message
     assert (feed.event_stream_id, feed.resolve_link_tos) == ("", True)
     if filters:
         assert page.filter == feed.filter == schema.Filter(context=0, type=1, data=["yes"])
@@ -109,7 +104,7 @@ async def test_what_was_said_goes_with_every_request(filters: bool) -> None:
 
 
 @each_server
-async def test_while_nothing_matches_the_place_is_told_now_and_then(filters: bool) -> None:
+async def test_while_nothing_matches_the_place_is_told_now_and_then(filters):
     """Not with each page, but at least about every so many events."""
     server = LogServer(["no"] * 45_000, filters=filters)
     async with open_to(server) as conn, followed(subscribe(conn)) as consumer:
@@ -122,7 +117,7 @@ async def test_while_nothing_matches_the_place_is_told_now_and_then(filters: boo
     assert all(CHECKPOINT_INTERVAL <= distance < CHECKPOINT_INTERVAL + 500 for distance in distances[:-1])
 
 
-async def test_the_end_is_a_place_for_who_begins_there() -> None:
+async def test_the_end_is_a_place_for_who_begins_there():
     server = LogServer(["yes", "no"])
     async with open_to(server) as conn, followed(subscribe(conn, start=END)) as consumer:
         await settle()
@@ -132,7 +127,7 @@ async def test_the_end_is_a_place_for_who_begins_there() -> None:
 
 
 @each_server
-async def test_a_place_that_an_event_comes_to_be_at(filters: bool) -> None:
+async def test_a_place_that_an_event_comes_to_be_at(filters):
     """The end of the log, when it was told: going on after it loses nothing, and it was told before."""
     server = LogServer(["yes", "no"], filters=filters)
     async with open_to(server) as conn:
@@ -149,7 +144,7 @@ async def test_a_place_that_an_event_comes_to_be_at(filters: bool) -> None:
 # --- places between events, live
 
 
-async def test_the_server_says_how_far_it_has_looked() -> None:
+async def test_the_server_says_how_far_it_has_looked():
     server = LogServer(["yes"])
     async with open_to(server) as conn, followed(subscribe(conn)) as consumer:
         await settle()
@@ -165,7 +160,7 @@ async def test_the_server_says_how_far_it_has_looked() -> None:
         assert consumer.seen[4:] == [30]
 
 
-async def test_events_and_places_in_one_chunk() -> None:
+async def test_events_and_places_in_one_chunk():
     """Of several places the last, behind the events before it."""
     server = LogServer(["yes"])
     async with open_to(server) as conn, followed(subscribe(conn)) as consumer:
@@ -177,7 +172,7 @@ async def test_events_and_places_in_one_chunk() -> None:
         assert consumer.seen[5:] == [80, between(120)]
 
 
-async def test_what_is_sifted_here_tells_places_too(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_what_is_sifted_here_tells_places_too(monkeypatch):
     monkeypatch.setattr("trio_extreme.reading.filtered.CHECKPOINT_INTERVAL", 5)
     server = LogServer(["yes"], filters=False)
     async with open_to(server) as conn, followed(subscribe(conn)) as consumer:
@@ -191,7 +186,7 @@ async def test_what_is_sifted_here_tells_places_too(monkeypatch: pytest.MonkeyPa
         assert consumer.seen[5:] == [150]
 
 
-async def test_a_lost_session_goes_on_behind_what_was_looked_through() -> None:
+async def test_a_lost_session_goes_on_behind_what_was_looked_through():
     servers = LogServer(["yes"]), LogServer(["yes", *["no"] * 50])
     async with open_to_servers(*servers) as conn, followed(subscribe(conn)) as consumer:
         await settle()
@@ -203,7 +198,7 @@ async def test_a_lost_session_goes_on_behind_what_was_looked_through() -> None:
     assert servers[1].asked[0].start == 400
 
 
-async def test_a_place_that_is_none() -> None:
+async def test_a_place_that_is_none():
     server = LogServer(["yes"])
     async with open_to_servers(server, LogServer(["yes"])) as conn, followed(subscribe(conn)) as consumer:
         await settle()
@@ -213,7 +208,7 @@ async def test_a_place_that_is_none() -> None:
     assert server.closed
 
 
-async def test_a_place_that_is_none_and_came_in_an_earlier_session_ends_no_later_one() -> None:
+async def test_a_place_that_is_none_and_came_in_an_earlier_session_ends_no_later_one():
     first, second = LogServer(["yes"]), LogServer(["yes"])
     async with open_to_servers(first, second) as conn, subscribe(conn) as events:
         items = events.with_notices()
@@ -231,12 +226,12 @@ async def test_a_place_that_is_none_and_came_in_an_earlier_session_ends_no_later
 class Anything:
     """Whatever is asked for."""
 
-    def __contains__(self, _: object) -> bool:
+    def __contains__(self, _):
         return True
 
 
 @each_server
-async def test_one_event_of_which_sessions_die_by_chance(filters: bool) -> None:
+async def test_one_event_of_which_sessions_die_by_chance(filters):
     """Where a reader has long given up."""
     dying = [LogServer(["yes"], filters=filters, dies_of=Anything()) for _ in range(MAX_DEATHS_LASTING - 1)]
     async with (
@@ -252,7 +247,7 @@ async def test_one_event_of_which_sessions_die_by_chance(filters: bool) -> None:
 
 
 @each_server
-async def test_after_what_was_never_shown_pages_must_come_as_far_as_what_is_pushed(filters: bool) -> None:
+async def test_after_what_was_never_shown_pages_must_come_as_far_as_what_is_pushed(filters):
     """Whether it matches, or does not: something that does may have been missing before it."""
     server = LogServer(["yes", "yes"], filters=filters)
     server.visible = 1
@@ -275,7 +270,7 @@ async def test_after_what_was_never_shown_pages_must_come_as_far_as_what_is_push
 
 @each_server
 @pytest.mark.parametrize("moment", ["reading", "live"])
-async def test_the_next_session_is_with_another_server(moment: str, filters: bool) -> None:
+async def test_the_next_session_is_with_another_server(moment, filters):
     """What the one was asked for the other need not know; it goes on where it was, without a gap or a repetition."""
     streams = ["no", "yes", "no"] * 30
     servers = [
@@ -309,7 +304,7 @@ async def test_the_next_session_is_with_another_server(moment: str, filters: boo
 
 
 @each_server
-async def test_a_place_beyond_the_end(filters: bool) -> None:
+async def test_a_place_beyond_the_end(filters):
     server = LogServer(["no"] * 5, filters=filters)
     place = Position(500, 0, inclusive=True)
     async with open_to(server) as conn:
@@ -326,7 +321,7 @@ async def test_a_place_beyond_the_end(filters: bool) -> None:
 
 @each_server
 @pytest.mark.parametrize("moment", [FILTERED, SUBSCRIBE_FILTERED, READ])
-async def test_the_block_is_left_while_it_waits(moment: int, filters: bool, nursery: trio.Nursery) -> None:
+async def test_the_block_is_left_while_it_waits(moment, filters, nursery):
     server = LogServer(["yes", "no"], filters=filters)
     server.handlers.pop(moment)
     async with open_to(server) as conn:

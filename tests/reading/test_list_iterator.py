@@ -1,9 +1,6 @@
 """Lists, handed out one by one: none lost, none twice, and others get their turn."""
 
-from __future__ import annotations
-
 from itertools import chain
-from typing import TYPE_CHECKING
 
 import pytest
 import trio
@@ -11,19 +8,16 @@ import trio.testing
 
 from trio_extreme.reading.readers import ITEMS_PER_TURN, TURN, Batches, ListIterator
 
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-
 
 class Lists(ListIterator[int]):
     """Brings these lists, then waits or ends."""
 
-    def __init__(self, *lists: Sequence[int], endless: bool = False) -> None:
+    def __init__(self, *lists, endless=False):
         super().__init__()
         self.left = list(lists)
         self.endless = endless
 
-    async def _take(self) -> Sequence[int]:
+    async def _take(self):
         await trio.lowlevel.checkpoint()
         if self.left:
             return self.left.pop(0)
@@ -35,7 +29,7 @@ class Lists(ListIterator[int]):
 MANY = list(range(3 * ITEMS_PER_TURN + 5))
 
 
-async def test_an_exhausted_iterator_stays_exhausted() -> None:
+async def test_an_exhausted_iterator_stays_exhausted():
     items = Lists([1])
     assert [item async for item in items] == [1]
     for _ in range(2):
@@ -48,7 +42,7 @@ async def test_an_exhausted_iterator_stays_exhausted() -> None:
 @pytest.mark.parametrize(
     "before", [1, ITEMS_PER_TURN - 1, ITEMS_PER_TURN, ITEMS_PER_TURN + 1, 3 * ITEMS_PER_TURN, len(MANY)]
 )
-async def test_in_lists_after_some_one_by_one(before: int) -> None:
+async def test_in_lists_after_some_one_by_one(before):
     items = Lists(MANY, [-1])
     first = [await anext(items) for _ in range(before)]
     rest = [list(batch) async for batch in Batches(items)]
@@ -56,7 +50,7 @@ async def test_in_lists_after_some_one_by_one(before: int) -> None:
     assert len(rest) == (2 if before < len(MANY) else 1)
 
 
-async def test_nothing_of_a_list_is_handed_out_twice() -> None:
+async def test_nothing_of_a_list_is_handed_out_twice():
     """A batch is the list itself: what the consumer does with it must not come back."""
     items = Lists([1, 2], [3])
     batch = await items.next_list()
@@ -67,9 +61,9 @@ async def test_nothing_of_a_list_is_handed_out_twice() -> None:
 # --- cancelling
 
 
-async def test_cancellation_is_noticed_before_each_item_and_loses_none() -> None:
+async def test_cancellation_is_noticed_before_each_item_and_loses_none():
     items = Lists(MANY, [-1])
-    got: list[int] = []
+    got = []
     while len(got) <= len(MANY):
         with trio.CancelScope() as scope:
             got.append(await anext(items))
@@ -87,14 +81,12 @@ async def test_cancellation_is_noticed_before_each_item_and_loses_none() -> None
 
 
 @pytest.mark.parametrize("together", [1, 2])
-async def test_two_tasks_lose_nothing_between_them(
-    together: int, mock_clock: trio.testing.MockClock, nursery: trio.Nursery
-) -> None:
+async def test_two_tasks_lose_nothing_between_them(together, mock_clock, nursery):
     """Where other tasks get their turn, a second one finds the iterator busy, and takes nothing from the first."""
     items = Lists(MANY)
-    got: list[int] = []
+    got = []
 
-    async def consume(first: bool) -> None:
+    async def consume(first):
         try:
             while True:
                 # At each list both want to go on in the same turn.
@@ -113,12 +105,12 @@ async def test_two_tasks_lose_nothing_between_them(
 # --- turns
 
 
-async def run_beside(items: ListIterator[int], clock: trio.testing.MockClock, seconds: float) -> list[int]:
+async def run_beside(items, clock, seconds):
     """How many turns another task had before each item, where each takes its consumer so long."""
     turns = 0
     seen = []
 
-    async def count_turns() -> None:
+    async def count_turns():
         nonlocal turns
         while True:
             await trio.lowlevel.checkpoint()
@@ -133,13 +125,13 @@ async def run_beside(items: ListIterator[int], clock: trio.testing.MockClock, se
     return seen
 
 
-async def test_others_get_their_turn_in_a_loop_that_never_waits(mock_clock: trio.testing.MockClock) -> None:
+async def test_others_get_their_turn_in_a_loop_that_never_waits(mock_clock):
     seen = await run_beside(Lists(MANY), mock_clock, TURN / ITEMS_PER_TURN * 1.5)
     # One turn a run; whether the other task comes before or after this one in it is chance.
     assert seen[0] < seen[2 * ITEMS_PER_TURN]
     assert seen[ITEMS_PER_TURN] < seen[-1]
 
 
-async def test_a_fast_loop_is_not_stopped_at_each_run(mock_clock: trio.testing.MockClock) -> None:
+async def test_a_fast_loop_is_not_stopped_at_each_run(mock_clock):
     seen = await run_beside(Lists(MANY), mock_clock, TURN / len(MANY) / 2)
     assert seen[0] == seen[-1]

@@ -1,9 +1,5 @@
 """Live subscriptions: entering, and what is pushed from then on. Reconnecting is in test_live_reconnecting.py."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Any
-
 import pytest
 import trio
 import trio.testing
@@ -47,9 +43,6 @@ from trio_extreme import (
 from trio_extreme.wire import schema
 from trio_extreme.wire.commands import Command
 
-if TYPE_CHECKING:
-    from trio_extreme import Settings
-
 pytestmark = pytest.mark.usefixtures("autojump_clock")
 
 GAP = Reconnected(gap_possible=True)
@@ -58,7 +51,7 @@ GAP = Reconnected(gap_possible=True)
 # --- entering
 
 
-async def test_what_is_sent() -> None:
+async def test_what_is_sent():
     peer = Peer()
     play(peer)
     ops = Credentials("ops", "secret")
@@ -82,9 +75,7 @@ async def test_what_is_sent() -> None:
         (Command.BAD_REQUEST, b"no", BadRequest),
     ],
 )
-async def test_a_refusal_is_raised_at_entering(
-    command: int, answer: Any, kind: type[Exception], nursery: trio.Nursery
-) -> None:
+async def test_a_refusal_is_raised_at_entering(command, answer, kind, nursery):
     peer = Peer()
     async with open_to(peer) as conn:
         entering = Call(nursery, conn.subscribe_live("s").__aenter__)
@@ -95,7 +86,7 @@ async def test_a_refusal_is_raised_at_entering(
     assert peer.commands() == [SUBSCRIBE]
 
 
-async def test_a_node_that_is_not_ready_is_asked_again(nursery: trio.Nursery) -> None:
+async def test_a_node_that_is_not_ready_is_asked_again(nursery):
     peer = Peer()
     async with open_to(peer, ANONYMOUS.replace(operation_timeout=2)) as conn:
         events = conn.subscribe_live("s")
@@ -112,7 +103,7 @@ async def test_a_node_that_is_not_ready_is_asked_again(nursery: trio.Nursery) ->
     assert peer.commands().count(UNSUBSCRIBE) == 1
 
 
-async def test_a_server_that_stops_is_asked_again(nursery: trio.Nursery) -> None:
+async def test_a_server_that_stops_is_asked_again(nursery):
     """It says Unsubscribed, to who subscribes too."""
     peer = Peer()
     async with open_to(peer, ANONYMOUS.replace(operation_timeout=2)) as conn:
@@ -128,7 +119,7 @@ async def test_a_server_that_stops_is_asked_again(nursery: trio.Nursery) -> None
         await events.__aexit__(None, None, None)
 
 
-async def test_a_confirmation_that_is_none(nursery: trio.Nursery) -> None:
+async def test_a_confirmation_that_is_none(nursery):
     peer = Peer()
     async with open_to_each(peer) as conn:
         entering = Call(nursery, conn.subscribe_live("s").__aenter__)
@@ -137,7 +128,7 @@ async def test_a_confirmation_that_is_none(nursery: trio.Nursery) -> None:
         assert isinstance(await entering.error(), ProtocolError)
 
 
-async def test_an_event_before_any_confirmation(nursery: trio.Nursery) -> None:
+async def test_an_event_before_any_confirmation(nursery):
     peer = Peer()
     async with open_to_each(peer) as conn:
         entering = Call(nursery, conn.subscribe_live("s").__aenter__)
@@ -147,7 +138,7 @@ async def test_an_event_before_any_confirmation(nursery: trio.Nursery) -> None:
 
 
 @pytest.mark.parametrize("sent", [False, True])
-async def test_cancelled_while_entering(sent: bool, nursery: trio.Nursery) -> None:
+async def test_cancelled_while_entering(sent, nursery):
     """The server is told where it may have heard of it, and only there."""
     peer = Peer()
     async with open_to(peer) as conn:
@@ -175,7 +166,7 @@ async def test_cancelled_while_entering(sent: bool, nursery: trio.Nursery) -> No
 
 
 @pytest.mark.parametrize("how", ["cancelled", "refused", "at the same time"])
-async def test_entered_once_however_that_ended(how: str, nursery: trio.Nursery) -> None:
+async def test_entered_once_however_that_ended(how, nursery):
     """What came too late for the first time is not taken for the second's."""
     peer = Peer()
     peer.handlers[UNSUBSCRIBE] = ignore
@@ -200,7 +191,7 @@ async def test_entered_once_however_that_ended(how: str, nursery: trio.Nursery) 
 
 
 @pytest.mark.parametrize("last_number", [-1, 4])
-async def test_a_stream_that_is_missing_and_one_that_is_there(last_number: int) -> None:
+async def test_a_stream_that_is_missing_and_one_that_is_there(last_number):
     peer = Peer()
     play(peer, last_number, then=(last_number + 1,))
     async with open_to(peer) as conn:
@@ -223,7 +214,7 @@ async def test_a_stream_that_is_missing_and_one_that_is_there(last_number: int) 
         pytest.param(ANONYMOUS.replace(live_buffer_bytes=600), bytes(130), id="bytes"),
     ],
 )
-async def test_a_consumer_that_is_too_slow(settings: Settings, data: bytes) -> None:
+async def test_a_consumer_that_is_too_slow(settings, data):
     async with opened("live", settings) as live:
         other = await open_on(live.peer, live.conn, "live")
         await live.push_each(5, 6, 7, data=data)
@@ -243,14 +234,14 @@ async def test_a_consumer_that_is_too_slow(settings: Settings, data: bytes) -> N
         await other.events.__aexit__(None, None, None)
 
 
-async def test_too_many_events_with_the_confirmation() -> None:
+async def test_too_many_events_with_the_confirmation():
     async with opened("live", ANONYMOUS.replace(live_buffer_events=2), then=(5, 6, 7)) as live:
         await wait_all_tasks_blocked()
         assert live.unsubscribed() == [live.request.correlation]
         assert (await live.end()).reason is DropReason.OVERFLOW
 
 
-async def test_an_event_above_the_limit_comes_with_the_confirmation() -> None:
+async def test_an_event_above_the_limit_comes_with_the_confirmation():
     peer = Peer()
     play(peer)
     peer.handlers[SUBSCRIBE] = lambda request: peer.send_bytes(

@@ -1,17 +1,10 @@
 """Live subscriptions to a node that breaks: what is written once they are back comes, after the gap was told."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Any
-
 import pytest
 import trio
 
 from tests.support.following import append, assert_silent, take
-from trio_extreme import Connection, Reconnected
-
-if TYPE_CHECKING:
-    from trio_extreme.embedded import Node
+from trio_extreme import Reconnected
 
 pytestmark = pytest.mark.usefixtures("autojump_clock")
 
@@ -29,7 +22,7 @@ GAP = Reconnected(gap_possible=True)
         ("pause", {"seconds": 100}),
     ],
 )
-async def test_after_each_fault(conn: Connection, node: Node, fault: str, options: dict[str, Any]) -> None:
+async def test_after_each_fault(conn, node, fault, options):
     """For as long as it lasts; and told once."""
     await append(conn, 1)
     async with conn.subscribe_live("s") as events:
@@ -43,7 +36,7 @@ async def test_after_each_fault(conn: Connection, node: Node, fault: str, option
         await assert_silent(items)
 
 
-async def test_a_node_that_is_not_ready_for_long(conn: Connection, node: Node) -> None:
+async def test_a_node_that_is_not_ready_for_long(conn, node):
     await append(conn, 1)
     async with conn.subscribe_live("s") as events:
         node.faults.not_ready(100)

@@ -1,9 +1,5 @@
 """Live subscriptions across reconnects: what is told of the gap, and what the next session may say."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Any
-
 import pytest
 import trio
 import trio.testing
@@ -15,7 +11,6 @@ from tests.support.following import (
     DROPPED,
     SUBSCRIBE,
     UNSUBSCRIBE,
-    Open,
     assert_silent,
     followed,
     open_on,
@@ -26,7 +21,7 @@ from tests.support.following import (
     take,
     unsubscribed,
 )
-from tests.support.peer import ANONYMOUS, Call, Peer, Request, encode
+from tests.support.peer import ANONYMOUS, Call, Peer, encode
 from trio_extreme import (
     AccessDenied,
     BadRequest,
@@ -36,9 +31,6 @@ from trio_extreme import (
 )
 from trio_extreme.wire.commands import Command
 
-if TYPE_CHECKING:
-    from tests.support.following import Consumer
-
 pytestmark = pytest.mark.usefixtures("autojump_clock")
 
 GAP = Reconnected(gap_possible=True)
@@ -47,12 +39,12 @@ GAP = Reconnected(gap_possible=True)
 # --- the connection is lost, and comes back
 
 
-async def open_live(peer: Peer, conn: Any) -> Open:
+async def open_live(peer, conn):
     play(peer)
     return await open_on(peer, conn, "live")
 
 
-async def test_it_goes_on_in_the_next_session(caplog: pytest.LogCaptureFixture) -> None:
+async def test_it_goes_on_in_the_next_session(caplog):
     """What came before the gap, the gap, what comes after it: whenever the consumer looks."""
     first, second = Peer(), Peer()
     play(second, 8, then=(9,))
@@ -70,7 +62,7 @@ async def test_it_goes_on_in_the_next_session(caplog: pytest.LogCaptureFixture) 
     assert first.log[-1].correlation != second.log[-2].correlation
 
 
-async def test_it_comes_before_all_requests(nursery: trio.Nursery) -> None:
+async def test_it_comes_before_all_requests(nursery):
     """Of requests that waited, too: who appends to see the event come back must see it."""
     first, second = Peer(), Peer()
     async with open_to_each(first, second) as conn:
@@ -91,7 +83,7 @@ async def test_it_comes_before_all_requests(nursery: trio.Nursery) -> None:
             await live.events.__aexit__(None, None, None)
 
 
-async def test_each_gap_is_told_where_it_is() -> None:
+async def test_each_gap_is_told_where_it_is():
     peers = [Peer() for _ in range(4)]
     for number, peer in enumerate(peers):
         # The third session brings nothing.
@@ -109,7 +101,7 @@ async def test_each_gap_is_told_where_it_is() -> None:
         await live.events.__aexit__(None, None, None)
 
 
-async def test_lost_while_entering(nursery: trio.Nursery) -> None:
+async def test_lost_while_entering(nursery):
     """Whoever has seen no confirmation has missed nothing: there is no gap."""
     first, second = Peer(), Peer()
     play(second, then=(7,))
@@ -123,7 +115,7 @@ async def test_lost_while_entering(nursery: trio.Nursery) -> None:
         await events.__aexit__(None, None, None)
 
 
-async def test_lost_right_after_it_was_confirmed(nursery: trio.Nursery) -> None:
+async def test_lost_right_after_it_was_confirmed(nursery):
     """In the same chunk, so that whoever enters did not know of it yet."""
     first, second = Peer(), Peer()
     play(second, then=(7,))
@@ -138,7 +130,7 @@ async def test_lost_right_after_it_was_confirmed(nursery: trio.Nursery) -> None:
 
 
 @pytest.mark.parametrize("chunks", [1, 2])
-async def test_a_server_that_stops_says_unsubscribed(chunks: int) -> None:
+async def test_a_server_that_stops_says_unsubscribed(chunks):
     """That is no end: the next session goes on, or this one, if the server does not stop after all."""
     async with opened("live", ANONYMOUS) as live:
         drop = encode(DROPPED, live.request.correlation, dropped(Drop.Unsubscribed))
@@ -153,7 +145,7 @@ async def test_a_server_that_stops_says_unsubscribed(chunks: int) -> None:
         assert live.unsubscribed() == []
 
 
-async def test_unsubscribed_in_one_chunk_with_a_later_confirmation() -> None:
+async def test_unsubscribed_in_one_chunk_with_a_later_confirmation():
     first, second = Peer(), Peer()
     async with open_to_each(first, second) as conn:
         live = await open_live(first, conn)
@@ -170,7 +162,7 @@ async def test_unsubscribed_in_one_chunk_with_a_later_confirmation() -> None:
 # --- the next session does not confirm it at once
 
 
-async def lose(first: Peer, second: Peer, consumer: Consumer) -> Request:
+async def lose(first, second, consumer):
     """The connection is lost; the request by which it is opened anew."""
     first.hang_up()
     request = await second.receive(SUBSCRIBE)
@@ -178,7 +170,7 @@ async def lose(first: Peer, second: Peer, consumer: Consumer) -> Request:
     return request
 
 
-async def test_a_next_session_that_is_not_ready() -> None:
+async def test_a_next_session_that_is_not_ready():
     first, second = Peer(), Peer()
     play(first)
     async with open_to_each(first, second) as conn, followed(conn.subscribe_live("s")) as consumer:
@@ -190,7 +182,7 @@ async def test_a_next_session_that_is_not_ready() -> None:
         assert unsubscribed(second) == []
 
 
-async def test_a_next_session_that_does_not_answer() -> None:
+async def test_a_next_session_that_does_not_answer():
     """It is asked again, under another id; what comes late, under the first, is nobody's."""
     first, second = Peer(), Peer()
     play(first)
@@ -211,7 +203,7 @@ async def test_a_next_session_that_does_not_answer() -> None:
         (Command.BAD_REQUEST, b"no", BadRequest),
     ],
 )
-async def test_a_next_session_that_refuses(command: int, answer: Any, kind: type[Exception]) -> None:
+async def test_a_next_session_that_refuses(command, answer, kind):
     first, second = Peer(), Peer()
     play(first)
     async with open_to_each(first, second) as conn, followed(conn.subscribe_live("s")) as consumer:
@@ -223,7 +215,7 @@ async def test_a_next_session_that_refuses(command: int, answer: Any, kind: type
     assert second.commands() == [SUBSCRIBE]
 
 
-async def test_a_next_session_whose_confirmation_is_none() -> None:
+async def test_a_next_session_whose_confirmation_is_none():
     """It ends this one and that session; the connection goes on with another."""
     first, second, third = Peer(), Peer(), Peer()
     play(first)
@@ -236,7 +228,7 @@ async def test_a_next_session_whose_confirmation_is_none() -> None:
     assert third.commands() == []
 
 
-async def test_what_an_earlier_session_pushed_ends_no_later_one() -> None:
+async def test_what_an_earlier_session_pushed_ends_no_later_one():
     """Garbage that waited in the mailbox until its session was gone: the one there is has nothing to do with it."""
     first, second = Peer(), Peer()
     play(second)
@@ -253,7 +245,7 @@ async def test_what_an_earlier_session_pushed_ends_no_later_one() -> None:
         await live.events.__aexit__(None, None, None)
 
 
-async def test_lost_again_when_it_was_just_confirmed() -> None:
+async def test_lost_again_when_it_was_just_confirmed():
     """In the same chunk, so that nobody here had seen the confirmation."""
     peers = [Peer() for _ in range(3)]
     play(peers[0])
@@ -268,7 +260,7 @@ async def test_lost_again_when_it_was_just_confirmed() -> None:
 # --- leaving it, or the connection, meanwhile
 
 
-async def test_left_while_it_is_opened_again() -> None:
+async def test_left_while_it_is_opened_again():
     first, second = Peer(), Peer()
     async with open_to_each(first, second) as conn:
         live = await open_live(first, conn)
@@ -283,7 +275,7 @@ async def test_left_while_it_is_opened_again() -> None:
     assert second.commands() == [SUBSCRIBE, UNSUBSCRIBE]
 
 
-async def test_overflow_while_offline_and_after() -> None:
+async def test_overflow_while_offline_and_after():
     """What was buffered when the connection was lost counts on; the mark of the gap has its place among it."""
     first, second = Peer(), Peer()
     play(second, then=(8, 9, 10))

@@ -1,7 +1,5 @@
 """Reading the whole log from 20.10, which skips events of explicit transactions unless there is a filter."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.support.answers import log_page

@@ -1,8 +1,5 @@
 """Persistent subscriptions: entering, and what is handed out, to one consumer or several."""
 
-from __future__ import annotations
-
-from typing import Any
 from uuid import UUID, uuid4
 
 import pytest
@@ -53,7 +50,7 @@ OPS = Credentials("ops", "secret")
 # --- entering
 
 
-async def test_what_is_sent() -> None:
+async def test_what_is_sent():
     """The group's name to connect, the confirmed id to ack: pitfall 38. Credentials on all but the unsubscribing."""
     peer = Peer()
     play(peer, subscription_id="s::g, as the server calls it", then=(7,))
@@ -85,9 +82,7 @@ async def test_what_is_sent() -> None:
         (Command.NOT_HANDLED, not_handled(NotHandled.NotMaster), NotMaster),
     ],
 )
-async def test_a_refusal_is_raised_at_entering(
-    command: int, answer: Any, kind: type[Exception], nursery: trio.Nursery
-) -> None:
+async def test_a_refusal_is_raised_at_entering(command, answer, kind, nursery):
     """At once: nobody has been there yet who could have been cut off."""
     peer = Peer()
     async with open_to(peer) as conn:
@@ -100,7 +95,7 @@ async def test_a_refusal_is_raised_at_entering(
     assert peer.commands() == [CONNECT]
 
 
-async def test_a_node_that_is_not_ready_is_asked_again(nursery: trio.Nursery) -> None:
+async def test_a_node_that_is_not_ready_is_asked_again(nursery):
     peer = Peer()
     async with open_to(peer, ANONYMOUS.replace(operation_timeout=2)) as conn:
         events = conn.subscribe_persistent("s", "g")
@@ -118,7 +113,7 @@ async def test_a_node_that_is_not_ready_is_asked_again(nursery: trio.Nursery) ->
             await conn.subscribe_persistent("s", "g").__aenter__()
 
 
-async def test_a_server_that_does_not_answer_yet_is_asked_again(nursery: trio.Nursery) -> None:
+async def test_a_server_that_does_not_answer_yet_is_asked_again(nursery):
     """It has just become the master: pitfall 45. Should it answer late, it is told that nobody is there."""
     peer = Peer()
     peer.handlers[UNSUBSCRIBE] = ignore
@@ -140,7 +135,7 @@ async def test_a_server_that_does_not_answer_yet_is_asked_again(nursery: trio.Nu
     ]
 
 
-async def test_events_before_the_confirmation_are_kept(nursery: trio.Nursery) -> None:
+async def test_events_before_the_confirmation_are_kept(nursery):
     peer = Peer()
     peer.handlers[UNSUBSCRIBE] = peer.handlers[ACK] = ignore
     async with open_to(peer) as conn:
@@ -160,7 +155,7 @@ async def test_events_before_the_confirmation_are_kept(nursery: trio.Nursery) ->
 
 
 @pytest.mark.parametrize("last", [2**63 - 1, 2**31 - 1])
-async def test_a_stream_that_was_hard_deleted_before(last: int) -> None:
+async def test_a_stream_that_was_hard_deleted_before(last):
     """The server confirms, and is silent for ever."""
     peer = Peer()
     play(peer, last=last)
@@ -171,7 +166,7 @@ async def test_a_stream_that_was_hard_deleted_before(last: int) -> None:
 
 
 @pytest.mark.parametrize("payload", [b"\xff\xff", b"\x12\x01\xff"])
-async def test_a_confirmation_that_is_none(payload: bytes, nursery: trio.Nursery) -> None:
+async def test_a_confirmation_that_is_none(payload, nursery):
     """Neither bytes that are no message, nor an id that is no text."""
     peer = Peer()
     async with open_to_each(peer) as conn:
@@ -182,7 +177,7 @@ async def test_a_confirmation_that_is_none(payload: bytes, nursery: trio.Nursery
 
 
 @pytest.mark.parametrize("sent", [False, True])
-async def test_cancelled_while_entering(sent: bool, nursery: trio.Nursery) -> None:
+async def test_cancelled_while_entering(sent, nursery):
     """The server is told where it may have heard of it, and only there."""
     peer = Peer()
     peer.handlers[UNSUBSCRIBE] = ignore
@@ -201,7 +196,7 @@ async def test_cancelled_while_entering(sent: bool, nursery: trio.Nursery) -> No
 # --- what is handed out
 
 
-async def test_events_as_they_came() -> None:
+async def test_events_as_they_came():
     async with opened(then=(5,)) as group:
         await group.push(6, retry=3)
         await group.push(7, retry=None)
@@ -213,7 +208,7 @@ async def test_events_as_they_came() -> None:
         assert first.resolved
 
 
-async def test_servers_that_leave_out_zeros() -> None:
+async def test_servers_that_leave_out_zeros():
     """From 22.6: the first delivery has no count, later ones have, also within one chunk."""
     async with opened() as group:
         early, late = frames(group.correlation, 1, retry=None), frames(group.correlation, 2, retry=1)
@@ -221,7 +216,7 @@ async def test_servers_that_leave_out_zeros() -> None:
         assert [event.retry_count for event in await group.take(3)] == [None, 1, None]
 
 
-async def test_what_came_through_a_link() -> None:
+async def test_what_came_through_a_link():
     """The link's id is to be acked, and its number is the event's place in the stream: pitfall 36."""
     async with opened() as group:
         await group.push(70, link=7)
@@ -234,7 +229,7 @@ async def test_what_came_through_a_link() -> None:
         assert acked(group.peer) == [7]
 
 
-async def test_a_link_whose_target_is_gone() -> None:
+async def test_a_link_whose_target_is_gone():
     """Servers leave out the event: pitfall 37."""
     async with opened() as group:
         pushed = handed(70, link=7)
@@ -247,7 +242,7 @@ async def test_a_link_whose_target_is_gone() -> None:
         assert acked(group.peer) == [7]
 
 
-async def test_lists_as_they_came() -> None:
+async def test_lists_as_they_came():
     async with opened(in_flight=200, then=range(100)) as group:
         batches = group.events.batches()
         with trio.testing.assert_checkpoints():
@@ -259,7 +254,7 @@ async def test_lists_as_they_came() -> None:
         assert [event.number for event in await anext(batches)] == [101, 102]
 
 
-async def test_a_cancelled_step_loses_nothing() -> None:
+async def test_a_cancelled_step_loses_nothing():
     async with opened(then=(1, 2, 3)) as group:
         for ask in (group.events.__anext__, group.events.next_list, group.events.next_with_notices):
             with trio.CancelScope() as scope:
@@ -278,12 +273,12 @@ async def test_a_cancelled_step_loses_nothing() -> None:
         assert await group.numbers(1) == [4]
 
 
-async def test_a_loop_that_never_waits_lets_others_run(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_loop_that_never_waits_lets_others_run(monkeypatch):
     """Every so many steps, if it is time for it; under the mock clock no time passes in a loop."""
     monkeypatch.setattr("trio_extreme.reading.persistent.TURN", -1.0)
     turns = 0
 
-    async def other() -> None:
+    async def other():
         nonlocal turns
         while True:
             await trio.lowlevel.checkpoint()
@@ -298,7 +293,7 @@ async def test_a_loop_that_never_waits_lets_others_run(monkeypatch: pytest.Monke
     assert turns > 15
 
 
-async def test_the_tombstone_ends_it_and_is_not_acked() -> None:
+async def test_the_tombstone_ends_it_and_is_not_acked():
     """So that each consumer of the group gets to know. What came before it is handed out first."""
     async with opened(auto_ack=True) as group:
         tombstone = handed(2**63 - 1, id=id_of(9))
@@ -319,7 +314,7 @@ async def test_the_tombstone_ends_it_and_is_not_acked() -> None:
 
 
 @pytest.mark.parametrize("how", ["type", "number", "stream"])
-async def test_what_only_looks_like_a_tombstone(how: str) -> None:
+async def test_what_only_looks_like_a_tombstone(how):
     async with opened() as group:
         pushed = handed(2**31 - 1, id=id_of(9))
         event = pushed.event.event
@@ -330,7 +325,7 @@ async def test_what_only_looks_like_a_tombstone(how: str) -> None:
         assert (await group.take(1))[0].number == event.event_number
 
 
-async def test_an_event_above_the_limit_of_a_frame() -> None:
+async def test_an_event_above_the_limit_of_a_frame():
     async with opened(ANONYMOUS.replace(max_frame_size=1024)) as group:
         await group.push(5)
         await group.push(6, data=bytes(2000))
@@ -351,7 +346,7 @@ async def test_an_event_above_the_limit_of_a_frame() -> None:
     ],
     ids=["no message", "nothing", "an event that is none", "an id that is none", "two at a time"],
 )
-async def test_a_frame_that_is_no_event(payload: bytes) -> None:
+async def test_a_frame_that_is_no_event(payload):
     """The session ends with it, and so does the subscription: what it had is not handed out any more."""
     peer = Peer()
     play(peer, then=(1,))
@@ -365,7 +360,7 @@ async def test_a_frame_that_is_no_event(payload: bytes) -> None:
         await group.events.__aexit__(None, None, None)
 
 
-async def test_two_events_of_one_id() -> None:
+async def test_two_events_of_one_id():
     """Streams may have them. Both are handed out; the server tracks one of them only: pitfall 53."""
     async with opened() as group:
         await group.push(1, id=id_of(9))
@@ -382,7 +377,7 @@ async def test_two_events_of_one_id() -> None:
 # --- delivered again
 
 
-async def test_a_copy_that_nobody_took_is_replaced() -> None:
+async def test_a_copy_that_nobody_took_is_replaced():
     async with opened() as group:
         await group.push(1, 2, 3)
         await group.push(2, 4, retry=1)
@@ -392,7 +387,7 @@ async def test_a_copy_that_nobody_took_is_replaced() -> None:
         assert group.held == (0, 4, 0)
 
 
-async def test_what_was_taken_comes_again() -> None:
+async def test_what_was_taken_comes_again():
     """Whoever has the first delivery may have given up; the ack of either is the server's."""
     async with opened() as group:
         await group.push(1)
@@ -407,7 +402,7 @@ async def test_what_was_taken_comes_again() -> None:
         assert group.held == (0, 0, 1)
 
 
-async def test_an_ack_of_an_earlier_delivery_is_sent_too() -> None:
+async def test_an_ack_of_an_earlier_delivery_is_sent_too():
     """The server knows events by their ids, and the event was handled. What has arrived again is handed out again."""
     async with opened() as group:
         await group.push(1)
@@ -422,11 +417,11 @@ async def test_an_ack_of_an_earlier_delivery_is_sent_too() -> None:
 # --- several consumers
 
 
-async def test_several_tasks_share_the_events(nursery: trio.Nursery) -> None:
+async def test_several_tasks_share_the_events(nursery):
     async with opened(in_flight=100) as group:
-        seen: list[tuple[int, int]] = []
+        seen = []
 
-        async def work(name: int) -> None:
+        async def work(name):
             async for event in group.events:
                 await trio.sleep(1)
                 seen.append((name, event.number))
@@ -448,7 +443,7 @@ async def test_several_tasks_share_the_events(nursery: trio.Nursery) -> None:
         assert sorted(acked(group.peer)) == list(range(15))
 
 
-async def test_an_end_is_told_to_each(nursery: trio.Nursery) -> None:
+async def test_an_end_is_told_to_each(nursery):
     async with opened() as group:
         waiting = [Call(nursery, group.events.__anext__) for _ in range(3)]
         await settle()

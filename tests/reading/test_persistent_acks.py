@@ -1,9 +1,6 @@
 """Persistent subscriptions: what is said of events, by whom, and what of it leaves when the block is left."""
 
-from __future__ import annotations
-
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any
 
 import pytest
 import trio
@@ -38,10 +35,6 @@ from trio_extreme import (
 from trio_extreme.reading.persistent import MAX_UNSENT
 from trio_extreme.wire.commands import Command
 
-if TYPE_CHECKING:
-    from tests.support.grouping import Group
-    from trio_extreme import PersistentEvent, PersistentSubscription
-
 pytestmark = pytest.mark.usefixtures("autojump_clock")
 
 OPS = Credentials("ops", "secret")
@@ -50,7 +43,7 @@ OPS = Credentials("ops", "secret")
 # --- saying what became of events
 
 
-async def test_acks_are_joined_until_the_next_write() -> None:
+async def test_acks_are_joined_until_the_next_write():
     async with opened(in_flight=100, then=range(20)) as group:
         for _ in range(10):
             await group.events.ack(await anext(group.events))
@@ -63,7 +56,7 @@ async def test_acks_are_joined_until_the_next_write() -> None:
         assert group.held == (0, 0, 0)
 
 
-async def test_a_part_of_a_list_and_the_rest() -> None:
+async def test_a_part_of_a_list_and_the_rest():
     async with opened(in_flight=10, then=range(6)) as group:
         batch = await anext(group.events.batches())
         await group.events.ack(batch[1:3])
@@ -75,7 +68,7 @@ async def test_a_part_of_a_list_and_the_rest() -> None:
         assert group.held == (0, 0, 4)
 
 
-async def test_a_list_in_which_two_have_one_id() -> None:
+async def test_a_list_in_which_two_have_one_id():
     """A stream may hold an id twice. The server knows them by their ids alone, and so one ack is for both."""
     async with opened(in_flight=10) as group:
         await group.push(1)
@@ -88,7 +81,7 @@ async def test_a_list_in_which_two_have_one_id() -> None:
         assert group.held == (0, 0, 1)
 
 
-async def test_naks_go_with_what_they_say() -> None:
+async def test_naks_go_with_what_they_say():
     async with opened(then=range(5)) as group:
         zero, one, two, three, four = await group.take(5)
         await group.events.nak(zero)
@@ -105,7 +98,7 @@ async def test_naks_go_with_what_they_say() -> None:
         ]
 
 
-async def test_never_more_than_2000_ids_in_a_frame() -> None:
+async def test_never_more_than_2000_ids_in_a_frame():
     async with opened(in_flight=5000, then=range(4500)) as group:
         await settle()
         await group.events.ack(*await anext(group.events.batches()), *await anext(group.events.batches()))
@@ -114,7 +107,7 @@ async def test_never_more_than_2000_ids_in_a_frame() -> None:
         assert acked(group.peer) == list(range(4500))
 
 
-async def test_by_id() -> None:
+async def test_by_id():
     async with opened() as group:
         await group.push(70, link=7)
         (event,) = await group.take(1)
@@ -127,7 +120,7 @@ async def test_by_id() -> None:
         assert group.held == (0, 0, 1)
 
 
-async def test_twice() -> None:
+async def test_twice():
     """Of one event one thing is said."""
     async with opened(then=(1, 2)) as group:
         first, second = await group.take(2)
@@ -140,17 +133,17 @@ async def test_twice() -> None:
         assert group.held == (0, 0, 3)
 
 
-async def as_one(group: Group, *events: PersistentEvent) -> None:
+async def as_one(group, *events):
     for event in events:
         await group.events.ack(event)
 
 
-async def as_some(group: Group, *events: PersistentEvent) -> None:
+async def as_some(group, *events):
     await group.events.ack(*events)
 
 
 @pytest.mark.parametrize("ack", [as_one, as_some])
-async def test_an_ack_of_what_was_naked_is_not_meant_for_its_next_delivery(ack: Any) -> None:
+async def test_an_ack_of_what_was_naked_is_not_meant_for_its_next_delivery(ack):
     async with opened(then=(1, 2)) as group:
         naked, handled = await group.take(2)
         await group.events.nak(naked)
@@ -169,7 +162,7 @@ async def test_an_ack_of_what_was_naked_is_not_meant_for_its_next_delivery(ack: 
         assert said(group.peer)[2:] == [(NakAction.PARK, "", [1]), ("ack", [1])]
 
 
-async def test_who_had_it_longer_and_handled_it_acks_though_another_naked_it(nursery: trio.Nursery) -> None:
+async def test_who_had_it_longer_and_handled_it_acks_though_another_naked_it(nursery):
     """That it was handled is true."""
     async with opened(then=(1,)) as group:
         (first,) = await group.take(1)
@@ -183,7 +176,7 @@ async def test_who_had_it_longer_and_handled_it_acks_though_another_naked_it(nur
         assert said(group.peer) == [(NakAction.RETRY, "", [1]), ("ack", [1])]
 
 
-async def test_what_was_naked_is_not_remembered_for_ever() -> None:
+async def test_what_was_naked_is_not_remembered_for_ever():
     async with opened(in_flight=2) as group:
         for number in range(20):
             await group.push(number)
@@ -193,7 +186,7 @@ async def test_what_was_naked_is_not_remembered_for_ever() -> None:
         assert len(connection.nacked) == 4
 
 
-async def test_nothing() -> None:
+async def test_nothing():
     """An empty ack would be an error to servers up to 21: pitfall 39."""
     async with opened() as group:
         await group.events.ack()
@@ -203,7 +196,7 @@ async def test_nothing() -> None:
 
 
 @pytest.mark.parametrize("event", [7, None, {}, [7], "1"])
-async def test_what_is_no_event(event: Any) -> None:
+async def test_what_is_no_event(event):
     async with opened(then=(1,)) as group:
         (mine,) = await group.take(1)
         for say in (group.events.ack, group.events.nak):
@@ -222,7 +215,7 @@ async def test_what_is_no_event(event: Any) -> None:
         ({"message": "\ud800"}, "message: half of a surrogate pair"),
     ],
 )
-async def test_what_cannot_be_said(options: dict[str, Any], message: str) -> None:
+async def test_what_cannot_be_said(options, message):
     async with opened(then=(1,)) as group:
         (event,) = await group.take(1)
         with pytest.raises(InvalidArgument, match=message):
@@ -230,7 +223,7 @@ async def test_what_cannot_be_said(options: dict[str, Any], message: str) -> Non
         assert group.held == (0, 1, 0)
 
 
-async def test_an_event_of_another_subscription() -> None:
+async def test_an_event_of_another_subscription():
     async with opened(then=(1,)) as group, opened(then=(1,)) as other:
         (event,) = await other.take(1)
         await group.take(1)
@@ -239,7 +232,7 @@ async def test_an_event_of_another_subscription() -> None:
         assert group.held == (0, 1, 0)
 
 
-async def test_said_is_said_even_by_who_is_cancelled() -> None:
+async def test_said_is_said_even_by_who_is_cancelled():
     """The event was handled."""
     async with opened(then=(1, 2)) as group:
         first, second = await group.take(2)
@@ -251,7 +244,7 @@ async def test_said_is_said_even_by_who_is_cancelled() -> None:
         assert said(group.peer) == [("ack", [1]), (NakAction.RETRY, "", [2])]
 
 
-async def test_acks_never_wait_behind_requests(nursery: trio.Nursery) -> None:
+async def test_acks_never_wait_behind_requests(nursery):
     """Only behind the one send that is under way, with what was joined to that."""
     async with opened(then=(1, 2, 3)) as group:
         events = await group.take(3)
@@ -268,7 +261,7 @@ async def test_acks_never_wait_behind_requests(nursery: trio.Nursery) -> None:
         nursery.cancel_scope.cancel()
 
 
-async def test_who_says_too_much_waits_for_the_writer() -> None:
+async def test_who_says_too_much_waits_for_the_writer():
     """So that a peer that reads nothing cannot make us keep ever more."""
     async with opened(in_flight=20_000) as group, trio.open_nursery() as nursery:
         for first in range(0, MAX_UNSENT + 100, 4000):
@@ -288,7 +281,7 @@ async def test_who_says_too_much_waits_for_the_writer() -> None:
 
 
 @pytest.mark.parametrize("how", ["left", "lost"])
-async def test_who_waits_for_the_writer_does_not_wait_for_ever(how: str) -> None:
+async def test_who_waits_for_the_writer_does_not_wait_for_ever(how):
     peer = Peer()
     play(peer)
     async with open_to_each(peer) as conn, trio.open_nursery() as nursery:
@@ -313,7 +306,7 @@ async def test_who_waits_for_the_writer_does_not_wait_for_ever(how: str) -> None
 # --- auto_ack
 
 
-async def test_asking_for_the_next_acks() -> None:
+async def test_asking_for_the_next_acks():
     async with opened(auto_ack=True, then=(1, 2, 3)) as group:
         assert await group.numbers(1) == [1]
         await settle()
@@ -329,7 +322,7 @@ async def test_asking_for_the_next_acks() -> None:
     assert acked(group.peer) == [1, 2, 3]
 
 
-async def test_a_list_is_acked_as_a_whole() -> None:
+async def test_a_list_is_acked_as_a_whole():
     async with opened(auto_ack=True, then=(1, 2, 3)) as group:
         batches = group.events.batches()
         await anext(batches)
@@ -340,18 +333,18 @@ async def test_a_list_is_acked_as_a_whole() -> None:
     assert acked(group.peer) == [1, 2, 3, 4]
 
 
-async def test_a_notice_between_acks_nothing_twice() -> None:
+async def test_a_notice_between_acks_nothing_twice():
     peer = Peer()
     play(peer, last=-1, then=(0, 1))
     async with open_to(peer) as conn, conn.subscribe_persistent("s", "g", auto_ack=True) as events:
         items = events.with_notices()
         assert await anext(items) == StreamMissing("s")
-        assert [(await anext(items)).number for _ in range(2)] == [0, 1]  # type: ignore[union-attr]
+        assert [(await anext(items)).number for _ in range(2)] == [0, 1]
         await settle()
         assert acked(peer) == [0]
 
 
-async def fail(how: str, scope: trio.CancelScope) -> None:
+async def fail(how, scope):
     """End the body that awaits this."""
     if how == "cancelled":
         scope.cancel()
@@ -362,7 +355,7 @@ async def fail(how: str, scope: trio.CancelScope) -> None:
         raise ZeroDivisionError
 
 
-async def run_failing(events: PersistentSubscription, how: str, taken: int = 0) -> None:
+async def run_failing(events, how, taken=0):
     """Take so many events, and fail; what it fails with is done with."""
     with trio.CancelScope() as scope, suppress(ZeroDivisionError, KeyboardInterrupt):
         async with events:
@@ -372,7 +365,7 @@ async def run_failing(events: PersistentSubscription, how: str, taken: int = 0) 
 
 
 @pytest.mark.parametrize("how", ["an error", "cancelled"])
-async def test_never_on_an_exception(how: str) -> None:
+async def test_never_on_an_exception(how):
     peer = Peer()
     play(peer, then=(1, 2))
     async with open_to(peer) as conn:
@@ -381,7 +374,7 @@ async def test_never_on_an_exception(how: str) -> None:
     assert said(peer) == [("ack", [1])]
 
 
-async def test_what_the_body_said_itself_stays_so() -> None:
+async def test_what_the_body_said_itself_stays_so():
     async with opened(auto_ack=True, then=(1, 2, 3)) as group:
         one, two = await anext(group.events), await anext(group.events)
         await group.events.nak(two, action=NakAction.PARK)
@@ -392,11 +385,11 @@ async def test_what_the_body_said_itself_stays_so() -> None:
         assert group.held == (0, 1, 2)
 
 
-async def test_with_it_nobody_acks_what_another_task_is_handling(nursery: trio.Nursery) -> None:
+async def test_with_it_nobody_acks_what_another_task_is_handling(nursery):
     async with opened(auto_ack=True, then=(1, 2, 3)) as group:
         holding = trio.Event()
 
-        async def hold() -> None:
+        async def hold():
             await group.take(1)
             await holding.wait()
 
@@ -418,7 +411,7 @@ async def test_with_it_nobody_acks_what_another_task_is_handling(nursery: trio.N
 
 
 @pytest.mark.parametrize("auto_ack", [False, True])
-async def test_a_body_that_fails_naks_what_it_had_where_it_was_asked_to(auto_ack: bool) -> None:
+async def test_a_body_that_fails_naks_what_it_had_where_it_was_asked_to(auto_ack):
     """Not what was acked, and not what it never saw."""
     peer = Peer()
     play(peer, then=(1, 2, 3, 4))
@@ -433,7 +426,7 @@ async def test_a_body_that_fails_naks_what_it_had_where_it_was_asked_to(auto_ack
 
 
 @pytest.mark.parametrize("how", ["cancelled", "interrupted", "normally"])
-async def test_a_body_that_was_interrupted_naks_nothing(how: str) -> None:
+async def test_a_body_that_was_interrupted_naks_nothing(how):
     """It is not the event's fault."""
     peer = Peer()
     play(peer, then=(1,))
@@ -443,12 +436,12 @@ async def test_a_body_that_was_interrupted_naks_nothing(how: str) -> None:
     assert said(peer) == []
 
 
-async def test_one_of_two_workers_fails() -> None:
+async def test_one_of_two_workers_fails():
     """What the other one had is naked too: it was cancelled, and cannot tell."""
     peer = Peer()
     play(peer, then=(1, 2))
 
-    async def work(events: Any) -> None:
+    async def work(events):
         event = await anext(events)
         await trio.sleep(event.number)
         raise ZeroDivisionError
@@ -466,7 +459,7 @@ async def test_one_of_two_workers_fails() -> None:
 # --- leaving
 
 
-async def test_what_was_said_leaves_before_the_unsubscribing() -> None:
+async def test_what_was_said_leaves_before_the_unsubscribing():
     async with opened(then=(1, 2)) as group:
         await block_writer(group.peer)
         await group.events.ack(*await group.take(2))
@@ -479,7 +472,7 @@ async def test_what_was_said_leaves_before_the_unsubscribing() -> None:
 
 
 @pytest.mark.parametrize("how", ["normally", "an error", "cancelled", "interrupted"])
-async def test_what_was_said_leaves_with_the_connection(how: str) -> None:
+async def test_what_was_said_leaves_with_the_connection(how):
     """Both blocks are left at once: kurrentdbclient#7."""
     peer = Peer()
     play(peer, then=(1, 2))
@@ -494,7 +487,7 @@ async def test_what_was_said_leaves_with_the_connection(how: str) -> None:
     assert peer.commands() == [CONNECT, ACK, UNSUBSCRIBE]
 
 
-async def test_nothing_is_held_for_who_left() -> None:
+async def test_nothing_is_held_for_who_left():
     async with opened(then=(1, 2, 3)) as group:
         (event,) = await group.take(1)
         await group.events.__aexit__(None, None, None)
@@ -509,7 +502,7 @@ async def test_nothing_is_held_for_who_left() -> None:
                 await say(event)
 
 
-async def test_statistics_of_a_connection_know_it() -> None:
+async def test_statistics_of_a_connection_know_it():
     async with opened(in_flight=5, then=(1, 2, 3)) as group:
         await group.take(1)
         (now,) = group.conn.statistics().subscriptions

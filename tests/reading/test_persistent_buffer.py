@@ -1,7 +1,5 @@
 """A group's buffer by itself: whatever is pushed, taken, acked, nacked and interrupted, in any order."""
 
-from __future__ import annotations
-
 from hypothesis import given, strategies as st
 
 from tests.support.grouping import APPEARED, CONFIRMATION, confirmed, handed

@@ -1,9 +1,5 @@
 """Persistent subscriptions across the ends of sessions, updates and deletions of the group, and full buffers."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Any
-
 import pytest
 import trio
 import trio.testing
@@ -14,7 +10,6 @@ from tests.support.grouping import (
     ACK,
     CONFIRMATION,
     CONNECT,
-    Group,
     acked,
     block_writer,
     confirmed,
@@ -39,21 +34,18 @@ from trio_extreme import (
 )
 from trio_extreme.wire.commands import Command
 
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator
-
 pytestmark = pytest.mark.usefixtures("autojump_clock")
 
 BACK = Reconnected(gap_possible=False)
 
 
-async def numbers(items: AsyncIterator[Any], count: int) -> list[Any]:
+async def numbers(items, count):
     """The next ones: events by their numbers, notices as they are."""
     found = [await anext(items) for _ in range(count)]
     return [getattr(item, "number", item) for item in found]
 
 
-async def lose(peer: Peer) -> None:
+async def lose(peer):
     """The session ends, and the next one is there."""
     peer.hang_up()
     await trio.sleep(1)
@@ -62,7 +54,7 @@ async def lose(peer: Peer) -> None:
 # --- the connection is lost, and comes back
 
 
-async def test_it_goes_on_in_the_next_session() -> None:
+async def test_it_goes_on_in_the_next_session():
     """What nobody had taken is dropped: the server delivers it again, perhaps to others."""
     first, second = Peer(), Peer()
     play(first, then=(1, 2, 3))
@@ -82,7 +74,7 @@ async def test_it_goes_on_in_the_next_session() -> None:
 
 
 @pytest.mark.parametrize("back", [False, True])
-async def test_the_ack_of_one_still_held_is_ignored_and_counted(back: bool) -> None:
+async def test_the_ack_of_one_still_held_is_ignored_and_counted(back):
     """It says nothing in the new session, where somebody else may have the event now, or we ourselves again."""
     first, second = Peer(), Peer()
     play(first, then=(1, 2))
@@ -106,7 +98,7 @@ async def test_the_ack_of_one_still_held_is_ignored_and_counted(back: bool) -> N
     assert said(first) == []
 
 
-async def test_what_was_not_sent_when_the_session_ended_is_counted_too() -> None:
+async def test_what_was_not_sent_when_the_session_ended_is_counted_too():
     first, second = Peer(), Peer()
     play(first, then=(1, 2, 3))
     play(second)
@@ -122,7 +114,7 @@ async def test_what_was_not_sent_when_the_session_ended_is_counted_too() -> None
     assert said(first) == said(second) == []
 
 
-async def test_each_interruption_is_told_once() -> None:
+async def test_each_interruption_is_told_once():
     peers = [Peer() for _ in range(4)]
     for number, peer in enumerate(peers):
         # The third session brings nothing.
@@ -139,7 +131,7 @@ async def test_each_interruption_is_told_once() -> None:
         await group.events.__aexit__(None, None, None)
 
 
-async def test_lost_while_entering(nursery: trio.Nursery) -> None:
+async def test_lost_while_entering(nursery):
     """Whoever was not confirmed was not interrupted."""
     first, second = Peer(), Peer()
     play(second, then=(7,))
@@ -155,7 +147,7 @@ async def test_lost_while_entering(nursery: trio.Nursery) -> None:
         await events.__aexit__(None, None, None)
 
 
-async def test_events_before_a_later_confirmation_are_kept() -> None:
+async def test_events_before_a_later_confirmation_are_kept():
     first, second = Peer(), Peer()
     play(first, then=(1,))
     play(second)
@@ -174,7 +166,7 @@ async def test_events_before_a_later_confirmation_are_kept() -> None:
         await group.events.ack(*events)
         await settle()
         (ack,) = [request for request in second.log if request.command == ACK]
-        assert ack.message.subscription_id == "s::g, later"  # type: ignore[attr-defined]
+        assert ack.message.subscription_id == "s::g, later"
         assert ack.correlation == request.correlation
         await group.events.__aexit__(None, None, None)
 
@@ -187,9 +179,7 @@ async def test_events_before_a_later_confirmation_are_kept() -> None:
         ((CONFIRMATION, confirmed(2**63 - 1)), StreamDeleted),
     ],
 )
-async def test_what_the_next_session_refuses_is_raised_where_it_is_iterated_over(
-    answer: tuple[int, Any], error: type[Exception]
-) -> None:
+async def test_what_the_next_session_refuses_is_raised_where_it_is_iterated_over(answer, error):
     first, second = Peer(), Peer()
     play(first, then=(1, 2))
     second.handlers[CONNECT] = answering(*answer)(second)
@@ -204,7 +194,7 @@ async def test_what_the_next_session_refuses_is_raised_where_it_is_iterated_over
         await group.events.__aexit__(None, None, None)
 
 
-async def test_in_the_next_session_it_comes_before_all_requests(nursery: trio.Nursery) -> None:
+async def test_in_the_next_session_it_comes_before_all_requests(nursery):
     first, second = Peer(), Peer()
     play(first)
     play(second)
@@ -221,7 +211,7 @@ async def test_in_the_next_session_it_comes_before_all_requests(nursery: trio.Nu
 # --- the server ends it
 
 
-async def test_an_update_of_the_group() -> None:
+async def test_an_update_of_the_group():
     """The server says Unsubscribed, as it does to who unsubscribes: pitfall 43. The same session goes on."""
     async with opened(then=(1, 2, 3)) as group:
         (event,) = await group.take(1)
@@ -240,7 +230,7 @@ async def test_an_update_of_the_group() -> None:
         assert said(group.peer) == []
 
 
-async def test_what_was_not_sent_when_the_server_ended_it_is_not_said_any_more() -> None:
+async def test_what_was_not_sent_when_the_server_ended_it_is_not_said_any_more():
     async with opened(then=(1, 2)) as group:
         await block_writer(group.peer)
         one, two = await group.take(2)
@@ -255,7 +245,7 @@ async def test_what_was_not_sent_when_the_server_ended_it_is_not_said_any_more()
 
 
 @pytest.mark.parametrize("then", ["dropped", "closed", "nothing"])
-async def test_a_server_that_stops_does_not_handle_acks(then: str) -> None:
+async def test_a_server_that_stops_does_not_handle_acks(then):
     """It says so under the id of the subscription, for each ack. The events come again."""
     first, second = Peer(), Peer()
     play(first, then=(1, 2))
@@ -280,12 +270,12 @@ async def test_a_server_that_stops_does_not_handle_acks(then: str) -> None:
         await group.events.__aexit__(None, None, None)
 
 
-async def test_a_server_that_ends_it_each_time_is_asked_ever_less_often() -> None:
+async def test_a_server_that_ends_it_each_time_is_asked_ever_less_often():
     """As one that cannot read its store: it confirms, and then ends it."""
     async with opened() as group:
         times = []
 
-        def confirm_and_drop(request: Any) -> None:
+        def confirm_and_drop(request):
             times.append(trio.current_time())
             group.peer.send(CONFIRMATION, request.correlation, confirmed())
             group.peer.send(DROPPED, request.correlation)
@@ -311,7 +301,7 @@ async def test_a_server_that_ends_it_each_time_is_asked_ever_less_often() -> Non
     ],
 )
 @pytest.mark.parametrize("seconds", [2, 1000])
-async def test_what_may_pass_is_waited_for(seconds: float, answer: tuple[int, Any], error: type[Exception]) -> None:
+async def test_what_may_pass_is_waited_for(seconds, answer, error):
     """The connection that died may still count as a consumer; an election takes its time: pitfall 44.
 
     For as long as a call would wait.
@@ -333,7 +323,7 @@ async def test_what_may_pass_is_waited_for(seconds: float, answer: tuple[int, An
         await group.events.__aexit__(None, None, None)
 
 
-async def test_lost_while_it_waits_for_what_may_pass() -> None:
+async def test_lost_while_it_waits_for_what_may_pass():
     """The next session begins anew."""
     first, second, third = Peer(), Peer(), Peer()
     play(first)
@@ -350,7 +340,7 @@ async def test_lost_while_it_waits_for_what_may_pass() -> None:
 # --- a consumer that is too slow
 
 
-async def test_more_than_twice_as_many_as_were_asked_for(caplog: pytest.LogCaptureFixture) -> None:
+async def test_more_than_twice_as_many_as_were_asked_for(caplog):
     """A server that keeps to the window does so only after it gave up waiting for earlier ones."""
     async with opened(in_flight=2, then=(1,)) as group:
         (event,) = await group.take(1)
@@ -370,12 +360,12 @@ async def test_more_than_twice_as_many_as_were_asked_for(caplog: pytest.LogCaptu
         await group.events.ack(event)
         play(group.peer, then=(2,), retry=1)
         assert await numbers(group.events.with_notices(), 2) == [FellBehind(), 2]
-        assert [request.message.allowed_in_flight_messages for request in connects(group.peer)] == [2, 2]  # type: ignore[attr-defined]
+        assert [request.message.allowed_in_flight_messages for request in connects(group.peer)] == [2, 2]
         assert group.held == (0, 1, 1)
         assert said(group.peer) == []
 
 
-async def test_what_was_said_before_is_sent() -> None:
+async def test_what_was_said_before_is_sent():
     async with opened(in_flight=1) as group:
         await group.push(1)
         await block_writer(group.peer)
@@ -388,7 +378,7 @@ async def test_what_was_said_before_is_sent() -> None:
         assert acked(group.peer) == [1]
 
 
-async def test_the_same_events_again_are_no_more() -> None:
+async def test_the_same_events_again_are_no_more():
     """A redelivery replaces its own copy, so a consumer may be slower than the server's patience for long."""
     async with opened(in_flight=3, then=(1, 2, 3)) as group:
         (event,) = await group.take(1)
@@ -404,13 +394,13 @@ async def test_the_same_events_again_are_no_more() -> None:
         assert set(acked(group.peer)) == {1, 2, 3}
 
 
-async def test_more_bytes_than_are_kept() -> None:
+async def test_more_bytes_than_are_kept():
     """They are what was asked for: with fewer at a time there is an end of that."""
     settings = ANONYMOUS.replace(buffer_bytes=10_000)
     async with opened(settings, in_flight=5) as group:
         asked = []
         for _ in range(3):
-            asked.append(connects(group.peer)[-1].message.allowed_in_flight_messages)  # type: ignore[attr-defined]
+            asked.append(connects(group.peer)[-1].message.allowed_in_flight_messages)
             await group.push_each(1, 2, 3, data=bytes(4000))
             with trio.move_on_after(1):
                 await anext(group.events)
@@ -418,7 +408,7 @@ async def test_more_bytes_than_are_kept() -> None:
         assert len(group.unsubscribed()) == 3
 
 
-async def test_one_event_larger_than_all_that_is_kept() -> None:
+async def test_one_event_larger_than_all_that_is_kept():
     """It alone is let in, or nobody would ever get it."""
     async with opened(ANONYMOUS.replace(buffer_bytes=10_000), in_flight=5) as group:
         await group.push(1, data=bytes(50_000))
@@ -428,7 +418,7 @@ async def test_one_event_larger_than_all_that_is_kept() -> None:
         assert group.unsubscribed() == []
 
 
-async def test_too_many_with_the_confirmation() -> None:
+async def test_too_many_with_the_confirmation():
     async with opened(in_flight=1, then=(1, 2, 3)) as group:
         await settle()
         assert group.unsubscribed() == [group.correlation]
@@ -436,7 +426,7 @@ async def test_too_many_with_the_confirmation() -> None:
         assert await numbers(group.events.with_notices(), 2) == [FellBehind(), 4]
 
 
-async def test_too_many_before_the_confirmation(nursery: trio.Nursery) -> None:
+async def test_too_many_before_the_confirmation(nursery):
     peer = Peer()
     peer.handlers[UNSUBSCRIBE] = ignore
     async with open_to(peer) as conn:
@@ -451,7 +441,7 @@ async def test_too_many_before_the_confirmation(nursery: trio.Nursery) -> None:
         await events.__aexit__(None, None, None)
 
 
-async def overflowed(group: Group, *, answered: bool = False) -> None:
+async def overflowed(group, *, answered=False):
     """A consumer that has to connect again."""
     await group.push(*range(50))
     assert len(group.unsubscribed()) == 1
@@ -459,7 +449,7 @@ async def overflowed(group: Group, *, answered: bool = False) -> None:
         del group.peer.handlers[CONNECT]
 
 
-async def test_of_several_who_ask_one_connects(nursery: trio.Nursery) -> None:
+async def test_of_several_who_ask_one_connects(nursery):
     async with opened() as group:
         await overflowed(group)
         waiting = [Call(nursery, group.events.__anext__) for _ in range(3)]
@@ -472,7 +462,7 @@ async def test_of_several_who_ask_one_connects(nursery: trio.Nursery) -> None:
         assert sorted([(await call.value()).number for call in waiting]) == [1, 2, 3]
 
 
-async def test_another_takes_over_from_who_was_cancelled_while_it_connected(nursery: trio.Nursery) -> None:
+async def test_another_takes_over_from_who_was_cancelled_while_it_connected(nursery):
     async with opened() as group:
         await overflowed(group)
         first = Call(nursery, group.events.__anext__)
@@ -487,7 +477,7 @@ async def test_another_takes_over_from_who_was_cancelled_while_it_connected(nurs
         assert len(group.unsubscribed()) == 2
 
 
-async def test_what_came_for_who_was_cancelled_is_not_given_to_another(nursery: trio.Nursery) -> None:
+async def test_what_came_for_who_was_cancelled_is_not_given_to_another(nursery):
     """With the confirmation came events, and the connection that they came through has been left."""
     async with opened() as group:
         await overflowed(group)
@@ -507,7 +497,7 @@ async def test_what_came_for_who_was_cancelled_is_not_given_to_another(nursery: 
         assert (await second.value()).number == 9
 
 
-async def test_offline_while_it_has_to_connect_again(nursery: trio.Nursery) -> None:
+async def test_offline_while_it_has_to_connect_again(nursery):
     first, second = Peer(), Peer()
     play(first)
     play(second, then=(7,))

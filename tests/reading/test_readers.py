@@ -1,13 +1,10 @@
 """Pages: how large, how many, and that nothing of them is lost."""
 
-from __future__ import annotations
-
 import gc
 from contextlib import suppress
 from functools import partial
 from math import inf
 from threading import Thread
-from typing import TYPE_CHECKING, Any
 
 import pytest
 import trio
@@ -15,7 +12,7 @@ import trio.testing
 
 from tests.support.answers import log_page, not_handled, page
 from tests.support.lost import lose, open_over, settle
-from tests.support.peer import ANONYMOUS, Call, Peer, Request, open_to
+from tests.support.peer import ANONYMOUS, Call, Peer, open_to
 from trio_extreme import (
     ConnectionLost,
     FrameTooLarge,
@@ -27,11 +24,6 @@ from trio_extreme.operations.reading import ReadStream
 from trio_extreme.reading.readers import Pager
 from trio_extreme.wire.commands import Command
 
-if TYPE_CHECKING:
-    from collections.abc import Callable, Container, Iterable
-
-    from trio_extreme import Connection, StreamReader
-
 pytestmark = pytest.mark.usefixtures("autojump_clock")
 
 FORWARD = Command.READ_STREAM_EVENTS_FORWARD
@@ -41,33 +33,33 @@ BACKWARD = Command.READ_STREAM_EVENTS_BACKWARD
 class Library(Peer):
     """A peer with one stream of `length` events, each of so many bytes. It dies of pages with certain counts."""
 
-    def __init__(self, length: int, size: Callable[[int], int] = lambda _: 10, *, dies_of: Container[int] = ()) -> None:
+    def __init__(self, length, size=lambda _: 10, *, dies_of=()):
         super().__init__()
         self.length = length
         self.size = size
         self.dies_of = dies_of
         #: Number and count of each request.
-        self.asked: list[tuple[int, int]] = []
+        self.asked = []
         self.handlers[FORWARD] = self.forward
         self.handlers[BACKWARD] = self.backward
 
-    def forward(self, request: Request) -> None:
+    def forward(self, request):
         start, count = self.note(request)
         numbers = range(start, min(start + count, self.length))
         self.give(request, numbers, min(start + count, self.length), start + count >= self.length)
 
-    def backward(self, request: Request) -> None:
+    def backward(self, request):
         start, count = self.note(request)
         start = self.length - 1 if start == -1 else start
         numbers = range(start, max(start - count, -1), -1)
         self.give(request, numbers, start - count, start - count < 0)
 
-    def note(self, request: Request) -> tuple[int, int]:
-        message: Any = request.message
+    def note(self, request):
+        message = request.message
         self.asked.append((message.from_event_number, message.max_count))
         return self.asked[-1]
 
-    def give(self, request: Request, numbers: Iterable[int], following: int, end: bool) -> None:
+    def give(self, request, numbers, following, end):
         if self.asked[-1][1] in self.dies_of:
             self.hang_up()
             return
@@ -77,11 +69,11 @@ class Library(Peer):
         self.send(request.command + 1, request.correlation, answer)
 
 
-async def numbers(reader: StreamReader) -> list[int]:
+async def numbers(reader):
     return [event.number async for event in reader]
 
 
-async def goes_on_elsewhere(conn: Connection, peer: Peer) -> None:
+async def goes_on_elsewhere(conn, peer):
     """Who says what no server says is not listened to any more; the next session is another."""
     await conn.ping()
     assert peer.closed
@@ -91,7 +83,7 @@ async def goes_on_elsewhere(conn: Connection, peer: Peer) -> None:
 
 
 @pytest.mark.parametrize("count", [1, 7, 8, 9, 72, 73])
-async def test_so_many_in_all(count: int) -> None:
+async def test_so_many_in_all(count):
     peer = Library(100)
     async with open_to(peer) as conn:
         reader = conn.read_stream("s", count=count)
@@ -101,7 +93,7 @@ async def test_so_many_in_all(count: int) -> None:
     assert sum(asked for _, asked in peer.asked) == count
 
 
-async def test_a_server_that_gives_more_than_was_asked_for() -> None:
+async def test_a_server_that_gives_more_than_was_asked_for():
     peer = Peer()
     peer.handlers[FORWARD] = lambda request: peer.send(FORWARD + 1, request.correlation, page(range(5), 5))
     async with open_over(peer, Peer()) as conn:
@@ -110,7 +102,7 @@ async def test_a_server_that_gives_more_than_was_asked_for() -> None:
         await goes_on_elsewhere(conn, peer)
 
 
-async def test_pages_in_lists() -> None:
+async def test_pages_in_lists():
     peer = Library(20)
     async with open_to(peer) as conn:
         reader = conn.read_stream("s")
@@ -119,7 +111,7 @@ async def test_pages_in_lists() -> None:
     assert pages == [list(range(1, 8)), list(range(8, 20))]
 
 
-async def test_an_empty_page_is_not_the_end() -> None:
+async def test_an_empty_page_is_not_the_end():
     """What was truncated or scavenged away leaves pages without events."""
     peer = Peer()
     answers = iter([page([], 50), page([], 90), page([90], 91, end=True)])
@@ -128,7 +120,7 @@ async def test_an_empty_page_is_not_the_end() -> None:
         assert [list(map(len, [events])) async for events in conn.read_stream("s").pages()] == [[1]]
 
 
-async def test_a_page_that_makes_no_progress() -> None:
+async def test_a_page_that_makes_no_progress():
     peer = Peer()
     peer.handlers[FORWARD] = lambda request: peer.send(FORWARD + 1, request.correlation, page([0], 0))
     async with open_over(peer, Peer()) as conn:
@@ -145,7 +137,7 @@ async def test_a_page_that_makes_no_progress() -> None:
         pytest.param(True, 100, log_page([150], 200, 100), id="backwards"),
     ],
 )
-async def test_a_log_page_that_makes_no_progress(backwards: bool, start: int, answer: Any) -> None:
+async def test_a_log_page_that_makes_no_progress(backwards, start, answer):
     """It goes on behind where the peer says it began, and not behind where we asked: the same would come again."""
     peer = Peer()
     command = Command.READ_ALL_EVENTS_BACKWARD if backwards else Command.READ_ALL_EVENTS_FORWARD
@@ -156,14 +148,14 @@ async def test_a_log_page_that_makes_no_progress(backwards: bool, start: int, an
         await goes_on_elsewhere(conn, peer)
 
 
-async def test_of_the_log() -> None:
+async def test_of_the_log():
     peer = Peer()
     command = Command.READ_ALL_EVENTS_FORWARD
     answers = iter([log_page([0, 10], 0, 20), log_page([20], 20, 30), log_page([], 30, 30)])
-    asked: list[tuple[int, int]] = []
+    asked = []
 
-    def answer(request: Request) -> None:
-        message: Any = request.message
+    def answer(request):
+        message = request.message
         asked.append((message.commit_position, message.prepare_position))
         peer.send(command + 1, request.correlation, next(answers))
 
@@ -179,7 +171,7 @@ async def test_of_the_log() -> None:
 # --- the last number
 
 
-async def test_the_last_number_is_of_the_last_page() -> None:
+async def test_the_last_number_is_of_the_last_page():
     peer = Library(20)
     async with open_to(peer) as conn:
         reader = conn.read_stream("s")
@@ -195,7 +187,7 @@ async def test_the_last_number_is_of_the_last_page() -> None:
 # --- pages too large to take
 
 
-async def test_a_page_too_large_is_asked_for_in_quarters() -> None:
+async def test_a_page_too_large_is_asked_for_in_quarters():
     peer = Library(40, size=lambda number: 10 if number < 8 else 1000)
     async with open_to(peer, ANONYMOUS.replace(max_frame_size=7000)) as conn:
         assert await numbers(conn.read_stream("s")) == list(range(40))
@@ -203,7 +195,7 @@ async def test_a_page_too_large_is_asked_for_in_quarters() -> None:
     assert peer.asked[:4] == [(0, 8), (8, 64), (8, 16), (8, 4)]
 
 
-async def test_one_event_too_large() -> None:
+async def test_one_event_too_large():
     peer = Library(40, size=lambda number: 10 if number < 8 else 9000)
     async with open_to(peer, ANONYMOUS.replace(max_frame_size=7000)) as conn:
         reader = conn.read_stream("s")
@@ -222,7 +214,7 @@ async def test_one_event_too_large() -> None:
 # --- ahead
 
 
-async def test_a_plain_loop_reads_ahead_from_its_second_page_on() -> None:
+async def test_a_plain_loop_reads_ahead_from_its_second_page_on():
     """One that looks at a few events only does not ask for more."""
     peer = Library(100)
     async with open_to(peer) as conn:
@@ -239,7 +231,7 @@ async def test_a_plain_loop_reads_ahead_from_its_second_page_on() -> None:
 
 
 @pytest.mark.parametrize("answered", [False, True])
-async def test_a_loop_that_is_left_early_leaves_no_request(answered: bool) -> None:
+async def test_a_loop_that_is_left_early_leaves_no_request(answered):
     peer = Library(100)
     async with open_to(peer) as conn:
         async for event in conn.read_stream("s"):
@@ -253,15 +245,15 @@ async def test_a_loop_that_is_left_early_leaves_no_request(answered: bool) -> No
         assert conn.statistics().in_flight == 0
 
 
-def answer_once(peer: Library, request: Request) -> None:
+def answer_once(peer, request):
     peer.forward(request)
     del peer.handlers[FORWARD]
 
 
-async def test_an_iterator_that_another_thread_collects_leaves_no_request() -> None:
+async def test_an_iterator_that_another_thread_collects_leaves_no_request():
     peer = Library(100)
     async with open_to(peer) as conn:
-        cycle: list[Any] = [conn.read_stream("s")]
+        cycle = [conn.read_stream("s")]
         cycle.append(cycle)
         for _ in range(7):
             await anext(cycle[0])
@@ -277,10 +269,10 @@ async def test_an_iterator_that_another_thread_collects_leaves_no_request() -> N
         assert conn.statistics().in_flight == 0
 
 
-async def test_an_iterator_can_outlive_trio() -> None:
+async def test_an_iterator_can_outlive_trio():
     """Its page is dropped with the connection."""
 
-    async def read() -> StreamReader:
+    async def read():
         async with open_to(Library(100)) as conn:
             reader = conn.read_stream("s")
             for _ in range(9):
@@ -291,7 +283,7 @@ async def test_an_iterator_can_outlive_trio() -> None:
     del reader
 
 
-async def test_under_async_with_the_next_page_is_under_way() -> None:
+async def test_under_async_with_the_next_page_is_under_way():
     peer = Library(100)
     async with open_to(peer) as conn:
         async with conn.read_stream("s") as reader:
@@ -307,7 +299,7 @@ async def test_under_async_with_the_next_page_is_under_way() -> None:
         assert conn.statistics().in_flight == 0
 
 
-async def test_the_next_page_is_asked_for_before_a_body_that_never_waits() -> None:
+async def test_the_next_page_is_asked_for_before_a_body_that_never_waits():
     peer = Library(100)
     async with open_to(peer) as conn, conn.read_stream("s") as reader:
         await anext(reader)
@@ -317,7 +309,7 @@ async def test_the_next_page_is_asked_for_before_a_body_that_never_waits() -> No
         assert peer.asked == [(0, 8), (8, 64)]
 
 
-async def test_what_is_ahead_is_abandoned_when_the_block_is_left() -> None:
+async def test_what_is_ahead_is_abandoned_when_the_block_is_left():
     peer = Library(100)
     async with open_to(peer) as conn:
         reader = conn.read_stream("s")
@@ -329,7 +321,7 @@ async def test_what_is_ahead_is_abandoned_when_the_block_is_left() -> None:
         assert peer.asked == [(0, 8), (8, 64), (8, 64), (72, 500)]
 
 
-async def test_where_the_door_is_shut_nothing_is_ahead(nursery: trio.Nursery) -> None:
+async def test_where_the_door_is_shut_nothing_is_ahead(nursery):
     peer = Library(100)
     async with open_to(peer, ANONYMOUS.replace(max_in_flight=1)) as conn, conn.read_stream("s") as reader:
         peer.handlers[FORWARD] = partial(answer_and_then_fill_the_door, peer, conn, nursery)
@@ -337,13 +329,13 @@ async def test_where_the_door_is_shut_nothing_is_ahead(nursery: trio.Nursery) ->
         assert await numbers(reader) == list(range(1, 100))
 
 
-def answer_and_then_fill_the_door(peer: Library, conn: Connection, nursery: trio.Nursery, request: Request) -> None:
+def answer_and_then_fill_the_door(peer, conn, nursery, request):
     """Another caller waits at the door whenever a page arrives."""
     peer.forward(request)
     Call(nursery, conn.ping)
 
 
-async def test_who_reads_ahead_keeps_nobody_from_the_door() -> None:
+async def test_who_reads_ahead_keeps_nobody_from_the_door():
     """Not even itself: what is done with each event needs a place too."""
     peer = Library(100)
     async with open_to(peer, ANONYMOUS.replace(max_in_flight=1)) as conn, conn.read_stream("s") as reader:
@@ -355,7 +347,7 @@ async def test_who_reads_ahead_keeps_nobody_from_the_door() -> None:
     assert trio.current_time() == 0
 
 
-async def test_a_page_ahead_is_fetched_late(nursery: trio.Nursery) -> None:
+async def test_a_page_ahead_is_fetched_late(nursery):
     """Its time counts from when somebody wants it; what came of it before is mended then."""
     peer = Library(100)
     async with open_to(peer) as conn, conn.read_stream("s") as reader:
@@ -369,7 +361,7 @@ async def test_a_page_ahead_is_fetched_late(nursery: trio.Nursery) -> None:
         assert got + await numbers(reader) == list(range(100))
 
 
-async def test_a_page_ahead_that_cannot_be_sent(nursery: trio.Nursery) -> None:
+async def test_a_page_ahead_that_cannot_be_sent(nursery):
     """It waits in the queue, and its time runs all the same once it is wanted."""
     peer = Library(100)
     del peer.handlers[FORWARD]
@@ -393,10 +385,10 @@ async def test_a_page_ahead_that_cannot_be_sent(nursery: trio.Nursery) -> None:
 # --- the session is lost
 
 
-async def test_a_page_that_arrived_is_handed_out_although_its_session_is_lost() -> None:
+async def test_a_page_that_arrived_is_handed_out_although_its_session_is_lost():
     first, second = Library(100), Library(100)
 
-    def answer_and_hang_up(request: Request) -> None:
+    def answer_and_hang_up(request):
         first.forward(request)
         first.hang_up()
 
@@ -407,7 +399,7 @@ async def test_a_page_that_arrived_is_handed_out_although_its_session_is_lost() 
 
 
 @pytest.mark.parametrize("ahead", [False, True])
-async def test_a_page_whose_session_died_is_asked_for_with_a_quarter(ahead: bool) -> None:
+async def test_a_page_whose_session_died_is_asked_for_with_a_quarter(ahead):
     first, second = Library(300, dies_of=[64]), Library(300)
     async with open_over(first, second) as conn:
         reader = conn.read_stream("s")
@@ -421,7 +413,7 @@ async def test_a_page_whose_session_died_is_asked_for_with_a_quarter(ahead: bool
     assert second.asked == [(8, 16), (24, 128), (152, 500)]
 
 
-async def test_a_page_ahead_whose_session_died_while_nobody_looked() -> None:
+async def test_a_page_ahead_whose_session_died_while_nobody_looked():
     first, second = Library(100, dies_of=[64]), Library(100)
     async with open_over(first, second) as conn, conn.read_stream("s") as reader:
         assert (await anext(reader)).number == 0
@@ -433,7 +425,7 @@ async def test_a_page_ahead_whose_session_died_while_nobody_looked() -> None:
     assert second.asked == [(8, 16), (24, 128)]
 
 
-async def test_a_page_that_was_never_sent_is_asked_for_as_it_is() -> None:
+async def test_a_page_that_was_never_sent_is_asked_for_as_it_is():
     first, second = Library(100), Library(100)
     async with open_over(first, second) as conn:
         reader = conn.read_stream("s")
@@ -443,7 +435,7 @@ async def test_a_page_that_was_never_sent_is_asked_for_as_it_is() -> None:
     assert second.asked == [(8, 64), (72, 500)]
 
 
-async def test_whether_a_page_is_of_the_present_session() -> None:
+async def test_whether_a_page_is_of_the_present_session():
     """One that was fetched ahead in an earlier session tells nothing of what the server has now."""
     first, second = Library(100), Library(100)
     async with open_over(first, second) as conn:
@@ -464,14 +456,14 @@ async def test_whether_a_page_is_of_the_present_session() -> None:
         pager.drop()
 
 
-def first_page(count: int) -> ReadStream:
+def first_page(count):
     return ReadStream("s", 0, count, backwards=False, resolve_links=False, require_master=False)
 
 
 EVERYTHING = range(1, 5000)
 
 
-async def test_of_one_event_two_sessions_may_die_and_no_third() -> None:
+async def test_of_one_event_two_sessions_may_die_and_no_third():
     dying = [Library(100, dies_of=range(9, 5000)), *[Library(100, dies_of=EVERYTHING) for _ in range(4)]]
     async with open_over(*dying, last := Library(100)) as conn:
         reader = conn.read_stream("s")
@@ -490,7 +482,7 @@ async def test_of_one_event_two_sessions_may_die_and_no_third() -> None:
     assert last.asked[0] == (8, 1)
 
 
-async def test_what_the_system_said_of_the_loss_is_its_cause() -> None:
+async def test_what_the_system_said_of_the_loss_is_its_cause():
     peers = [Peer(), Peer()]
     async with open_over(*peers, Peer()) as conn, trio.open_nursery() as nursery:
         reading = Call(nursery, numbers, conn.read_stream("s", page_size=1))
@@ -503,7 +495,7 @@ async def test_what_the_system_said_of_the_loss_is_its_cause() -> None:
         assert error.__cause__ is broken
 
 
-async def test_garbage_of_a_session_that_has_ended_ends_no_other() -> None:
+async def test_garbage_of_a_session_that_has_ended_ends_no_other():
     """The page was fetched ahead, and is looked at in the next session."""
     first, second = Library(100), Library(100)
     async with open_over(first, second) as conn, conn.read_stream("s") as reader:
@@ -520,7 +512,7 @@ async def test_garbage_of_a_session_that_has_ended_ends_no_other() -> None:
         assert conn.statistics().reconnects == 1
 
 
-def answer_garbage_later(peer: Library, request: Request) -> None:
+def answer_garbage_later(peer, request):
     """The first page is one, and what comes after it is none."""
     if peer.asked:
         peer.send(FORWARD + 1, request.correlation, b"\xff\xff")
@@ -528,7 +520,7 @@ def answer_garbage_later(peer: Library, request: Request) -> None:
         peer.forward(request)
 
 
-async def test_one_session_that_died_of_an_event_may_have_died_of_something_else() -> None:
+async def test_one_session_that_died_of_an_event_may_have_died_of_something_else():
     dying = [Library(30, dies_of=EVERYTHING) for _ in range(3)]
     async with open_over(*dying, last := Library(30)) as conn:
         assert await numbers(conn.read_stream("s")) == list(range(30))
@@ -539,7 +531,7 @@ async def test_one_session_that_died_of_an_event_may_have_died_of_something_else
 # --- a page is overdue
 
 
-async def test_an_overdue_page_is_asked_for_with_a_quarter() -> None:
+async def test_an_overdue_page_is_asked_for_with_a_quarter():
     """On the session that lives: the server answers, but not this."""
     peer = Library(100)
     async with open_to(peer) as conn:
@@ -551,14 +543,14 @@ async def test_an_overdue_page_is_asked_for_with_a_quarter() -> None:
     assert peer.asked == [(0, 8), (8, 16), (24, 128)]
 
 
-async def numbers_late(peer: Library, reader: StreamReader) -> list[int]:
+async def numbers_late(peer, reader):
     """The peer answers the second time it is asked, and the first answer comes too late."""
     async with trio.open_nursery() as nursery:
         reading = Call(nursery, numbers, reader)
         late = await peer.receive(FORWARD)
         peer.handlers[FORWARD] = peer.forward
         began = trio.current_time()
-        got: list[int] = await reading.value()
+        got = await reading.value()
         assert trio.current_time() - began == pytest.approx(ANONYMOUS.attempt_timeout)
         peer.send(FORWARD + 1, late.correlation, page(range(8, 72), 72))
     return got
@@ -567,29 +559,29 @@ async def numbers_late(peer: Library, reader: StreamReader) -> list[int]:
 # --- cancelled
 
 
-async def test_cancelled_when_a_page_is_there_and_the_next_is_asked_for() -> None:
+async def test_cancelled_when_a_page_is_there_and_the_next_is_asked_for():
     peer = Library(20)
     async with open_to(peer) as conn, conn.read_stream("s") as reader:
         calls = reader._requests
         begin = calls.begin
 
-        def cancel_and_begin(*args: Any) -> Any:
+        def cancel_and_begin(*args):
             scope.cancel()
             return begin(*args)
 
-        calls.begin = cancel_and_begin  # type: ignore[method-assign,assignment]
-        got: list[int] = []
+        calls.begin = cancel_and_begin
+        got = []
         with trio.CancelScope() as scope:
             while True:
                 got.append((await anext(reader)).number)
-        calls.begin = begin  # type: ignore[method-assign]
+        calls.begin = begin
         assert scope.cancelled_caught
         assert got + await numbers(reader) == list(range(20))
 
 
-async def read_with_interruptions(peer: Library, reader: StreamReader) -> list[int]:
+async def read_with_interruptions(peer, reader):
     """Cancelled again and again while it waits for a page."""
-    got: list[int] = []
+    got = []
     with suppress(StopAsyncIteration):
         while True:
             peer.handlers.pop(FORWARD, None)
@@ -605,7 +597,7 @@ async def read_with_interruptions(peer: Library, reader: StreamReader) -> list[i
     return got
 
 
-async def test_a_cancelled_iteration_loses_nothing() -> None:
+async def test_a_cancelled_iteration_loses_nothing():
     peer = Library(100)
     async with open_to(peer) as conn:
         reader = conn.read_stream("s", page_size=4)

@@ -3,8 +3,6 @@
 What only the live ones do is in test_live.py, what only those that catch up do in test_catching_up_*.py.
 """
 
-from __future__ import annotations
-
 import pytest
 import trio
 import trio.testing
@@ -15,7 +13,6 @@ from tests.support.following import (
     APPEARED,
     DROPPED,
     READ_COMPLETED,
-    Kind,
     open_on,
     open_to_each,
     opened,
@@ -47,7 +44,7 @@ pytestmark = [
 # --- its block
 
 
-async def test_what_was_fetched_is_still_there_after_leaving(kind: Kind) -> None:
+async def test_what_was_fetched_is_still_there_after_leaving(kind):
     async with opened(kind) as subscription:
         await subscription.push(5, 6, 7)
         assert await subscription.take(1) == [5]
@@ -56,7 +53,7 @@ async def test_what_was_fetched_is_still_there_after_leaving(kind: Kind) -> None
         assert (await subscription.end()).reason is DropReason.LEFT
 
 
-async def test_left_while_another_task_waits_for_events(kind: Kind, nursery: trio.Nursery) -> None:
+async def test_left_while_another_task_waits_for_events(kind, nursery):
     async with opened(kind) as subscription:
         waiting = Call(nursery, subscription.events.__anext__)
         await wait_all_tasks_blocked()
@@ -68,7 +65,7 @@ async def test_left_while_another_task_waits_for_events(kind: Kind, nursery: tri
 # --- what comes
 
 
-async def test_in_lists(kind: Kind) -> None:
+async def test_in_lists(kind):
     async with opened(kind) as subscription:
         await subscription.push(5, 6)
         await subscription.push(7)
@@ -80,7 +77,7 @@ async def test_in_lists(kind: Kind) -> None:
         assert [event.number for event in await anext(batches)] == [9]
 
 
-async def test_with_notices_and_without_in_turns(kind: Kind) -> None:
+async def test_with_notices_and_without_in_turns(kind):
     async with opened(kind) as subscription:
         items = subscription.events.with_notices()
         assert aiter(items) is items
@@ -90,7 +87,7 @@ async def test_with_notices_and_without_in_turns(kind: Kind) -> None:
         assert await take(items, 1) == [7]
 
 
-async def test_a_task_that_was_refused_takes_no_notice_away(kind: Kind, nursery: trio.Nursery) -> None:
+async def test_a_task_that_was_refused_takes_no_notice_away(kind, nursery):
     """Whoever waits for notices gets them, whoever else has asked meanwhile."""
     first, second = Peer(), Peer()
     play(first)
@@ -107,7 +104,7 @@ async def test_a_task_that_was_refused_takes_no_notice_away(kind: Kind, nursery:
         await subscription.events.__aexit__(None, None, None)
 
 
-async def test_what_is_buffered_is_counted(kind: Kind) -> None:
+async def test_what_is_buffered_is_counted(kind):
     async with opened(kind) as subscription:
         await subscription.push(5, 6)
         (box,) = subscription.conn.statistics().subscriptions
@@ -119,7 +116,7 @@ async def test_what_is_buffered_is_counted(kind: Kind) -> None:
         assert (box.buffered_events, box.buffered_bytes) == (0, 0)
 
 
-async def test_a_link_to_a_tombstone_is_an_event_like_others(kind: Kind) -> None:
+async def test_a_link_to_a_tombstone_is_an_event_like_others(kind):
     async with opened(kind) as subscription:
         tombstone = record(2**63 - 1, stream="gone", type=TOMBSTONE_TYPE)
         linked = schema.ResolvedEvent(event=tombstone, link=record(5), commit_position=1)
@@ -128,7 +125,7 @@ async def test_a_link_to_a_tombstone_is_an_event_like_others(kind: Kind) -> None
         assert (event.type, event.checkpoint) == (TOMBSTONE_TYPE, 5)
 
 
-async def test_a_link_to_nothing(kind: Kind) -> None:
+async def test_a_link_to_nothing(kind):
     async with opened(kind) as subscription:
         linked = schema.ResolvedEvent(link=record(5, type="$>"), commit_position=1)
         subscription.send(APPEARED, schema.StreamEventAppeared(event=linked))
@@ -139,7 +136,7 @@ async def test_a_link_to_nothing(kind: Kind) -> None:
 # --- how it ends
 
 
-async def test_the_server_ends_it(kind: Kind) -> None:
+async def test_the_server_ends_it(kind):
     async with opened(kind) as subscription:
         drop = encode(DROPPED, subscription.request.correlation, dropped(Drop.AccessDenied))
         events = pushed(subscription.request, 5, 6), pushed(subscription.request, 7)
@@ -148,7 +145,7 @@ async def test_the_server_ends_it(kind: Kind) -> None:
         assert isinstance(await subscription.end(), AccessDenied)
 
 
-async def test_the_server_ends_it_for_a_reason_that_no_server_has(kind: Kind) -> None:
+async def test_the_server_ends_it_for_a_reason_that_no_server_has(kind):
     async with opened(kind) as subscription:
         subscription.send(DROPPED, dropped(Drop.NotFound))
         error = await subscription.end()
@@ -156,7 +153,7 @@ async def test_the_server_ends_it_for_a_reason_that_no_server_has(kind: Kind) ->
         assert error.reason is DropReason.OTHER
 
 
-async def test_the_connections_block_is_left(kind: Kind, nursery: trio.Nursery) -> None:
+async def test_the_connections_block_is_left(kind, nursery):
     peer = Peer()
     play(peer)
     async with open_connection(ANONYMOUS, connect=peer.connect) as conn:
@@ -172,7 +169,7 @@ async def test_the_connections_block_is_left(kind: Kind, nursery: trio.Nursery) 
     assert_nothing_left(conn)
 
 
-async def test_an_end_is_a_checkpoint_and_an_error_of_its_own_each_time(kind: Kind) -> None:
+async def test_an_end_is_a_checkpoint_and_an_error_of_its_own_each_time(kind):
     async with opened(kind) as subscription:
         subscription.send(DROPPED, dropped(Drop.AccessDenied))
         errors = []
@@ -198,9 +195,7 @@ GARBAGE = [
 
 @pytest.mark.parametrize("before", [(), (5, 6)])
 @pytest.mark.parametrize(("command", "body"), GARBAGE)
-async def test_events_before_garbage_are_handed_out(
-    kind: Kind, command: int, body: bytes, before: tuple[int, ...]
-) -> None:
+async def test_events_before_garbage_are_handed_out(kind, command, body, before):
     """It ends with an error, and so does the session: who sends one such frame cannot be trusted with the next."""
     first, second = Peer(), Peer()
     play(first)

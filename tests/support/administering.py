@@ -1,23 +1,16 @@
 """A server's web interface that gives the answers it is told to."""
 
-from __future__ import annotations
-
 import json
 from contextlib import suppress
-from typing import TYPE_CHECKING
 
 import trio
 import trio.testing
 
 from trio_extreme.embedded.network.memory import memory_connection
-from trio_extreme.net.http import Request, Response, serve
-
-if TYPE_CHECKING:
-    from trio_extreme import Settings
-    from trio_extreme.net.transport import Connect
+from trio_extreme.net.http import Response, serve
 
 
-def told(document: object, status: int = 200) -> Response:
+def told(document, status=200):
     """An answer in JSON."""
     return Response(status, (("content-type", "application/json"),), json.dumps(document).encode())
 
@@ -25,14 +18,14 @@ def told(document: object, status: int = 200) -> Response:
 class Office:
     """Answers each connection with the next of these: a response, the bytes of one, or nothing at all for None."""
 
-    def __init__(self, nursery: trio.Nursery, *answers: Response | bytes | None) -> None:
+    def __init__(self, nursery, *answers):
         self._nursery = nursery
         self._answers = list(answers)
-        self.requests: list[Request] = []
-        self.addresses: list[tuple[str, int]] = []
-        self.streams: list[trio.abc.Stream] = []
+        self.requests = []
+        self.addresses = []
+        self.streams = []
 
-    async def connect(self, host: str, port: int) -> trio.abc.Stream:
+    async def connect(self, host, port):
         await trio.lowlevel.checkpoint()
         self.addresses.append((host, port))
         ours, theirs = memory_connection()
@@ -44,15 +37,15 @@ class Office:
             self._nursery.start_soon(self._say, theirs, answer)
         return ours
 
-    async def _serve(self, stream: trio.abc.Stream, answer: Response) -> None:
-        async def handler(request: Request) -> Response:
+    async def _serve(self, stream, answer):
+        async def handler(request):
             await trio.lowlevel.checkpoint()
             self.requests.append(request)
             return answer
 
         await serve(stream, handler)
 
-    async def _say(self, stream: trio.abc.Stream, said: bytes | None) -> None:
+    async def _say(self, stream, said):
         async with stream:
             await stream.receive_some()
             if said is None:
@@ -60,7 +53,7 @@ class Office:
             with suppress(trio.BrokenResourceError):
                 await stream.send_all(said or b"")
 
-    async def assert_all_closed(self) -> None:
+    async def assert_all_closed(self):
         """No call has left a connection open."""
         for stream in self.streams:
             with suppress(trio.ClosedResourceError):
@@ -68,10 +61,10 @@ class Office:
                 raise AssertionError
 
 
-def refusing(settings: Settings) -> Connect:
+def refusing(settings):
     """A network where nothing listens."""
 
-    async def connect(host: str, port: int) -> trio.abc.Stream:
+    async def connect(host, port):
         await trio.lowlevel.checkpoint()
         msg = f"{host}:{port}, {settings.host}"
         raise ConnectionRefusedError(msg)
@@ -79,7 +72,7 @@ def refusing(settings: Settings) -> Connect:
     return connect
 
 
-def text_of(error: BaseException | None) -> str:
+def text_of(error):
     """Return everything that an error shows, with its causes."""
     if error is None:
         return ""

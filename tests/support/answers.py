@@ -1,17 +1,8 @@
 """Short names for the answers of a server."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING
-
 from tests.support.peer import encode
 from trio_extreme.wire import schema
 from trio_extreme.wire.commands import Command
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable
-
-    from tests.support.peer import Peer, Request
 
 Written = schema.OperationResult
 Read = schema.ReadStreamEventsCompleted.ReadStreamResult
@@ -20,23 +11,23 @@ Drop = schema.SubscriptionDropped.SubscriptionDropReason
 NotHandled = schema.NotHandled.NotHandledReason
 
 
-def record(number: int, *, stream: str = "s", type: str = "happened", data: bytes = b"") -> schema.EventRecord:
+def record(number, *, stream="s", type="happened", data=b""):
     return schema.EventRecord(
         event_stream_id=stream, event_number=number, event_id=bytes([number % 256]) * 16, event_type=type, data=data
     )
 
 
-def written(first: int = 0, last: int = 0) -> schema.WriteEventsCompleted:
+def written(first=0, last=0):
     return schema.WriteEventsCompleted(
         result=Written.Success, first_event_number=first, last_event_number=last, commit_position=9, prepare_position=9
     )
 
 
-def not_written(result: int) -> schema.WriteEventsCompleted:
+def not_written(result):
     return schema.WriteEventsCompleted(result=result, first_event_number=-1, last_event_number=-1)
 
 
-def committed(first: int = 0, last: int = 0) -> schema.TransactionCommitCompleted:
+def committed(first=0, last=0):
     return schema.TransactionCommitCompleted(
         transaction_id=7,
         result=Written.Success,
@@ -47,20 +38,18 @@ def committed(first: int = 0, last: int = 0) -> schema.TransactionCommitComplete
     )
 
 
-def not_committed(result: int) -> schema.TransactionCommitCompleted:
+def not_committed(result):
     return schema.TransactionCommitCompleted(
         transaction_id=7, result=result, first_event_number=-1, last_event_number=-1
     )
 
 
-def event_read(number: int = 0, data: bytes = b"") -> schema.ReadEventCompleted:
+def event_read(number=0, data=b""):
     event = schema.ResolvedIndexedEvent(event=record(number, data=data))
     return schema.ReadEventCompleted(result=ReadOne.Success, event=event)
 
 
-def page(
-    numbers: Iterable[int], following: int, *, end: bool = False, last: int = 999, size: int = 0
-) -> schema.ReadStreamEventsCompleted:
+def page(numbers, following, *, end=False, last=999, size=0):
     """A page of a stream, of events with `size` bytes of data."""
     return schema.ReadStreamEventsCompleted(
         events=[schema.ResolvedIndexedEvent(event=record(number, data=bytes(size))) for number in numbers],
@@ -72,7 +61,7 @@ def page(
     )
 
 
-def log_page(places: Iterable[int], at: int, following: int) -> schema.ReadAllEventsCompleted:
+def log_page(places, at, following):
     return schema.ReadAllEventsCompleted(
         commit_position=at,
         prepare_position=at,
@@ -85,35 +74,33 @@ def log_page(places: Iterable[int], at: int, following: int) -> schema.ReadAllEv
     )
 
 
-def confirmed(last_number: int = 4) -> schema.SubscriptionConfirmation:
+def confirmed(last_number=4):
     return schema.SubscriptionConfirmation(last_commit_position=100, last_event_number=last_number)
 
 
-def appeared(
-    number: int, *, stream: str = "s", type: str = "happened", data: bytes = b""
-) -> schema.StreamEventAppeared:
+def appeared(number, *, stream="s", type="happened", data=b""):
     event = record(number, stream=stream, type=type, data=data)
     return schema.StreamEventAppeared(
         event=schema.ResolvedEvent(event=event, commit_position=number, prepare_position=number)
     )
 
 
-def pushed(request: Request, *numbers: int, data: bytes = b"") -> bytes:
+def pushed(request, *numbers, data=b""):
     """The frames of these events, in one piece."""
     return b"".join(
         encode(Command.STREAM_EVENT_APPEARED, request.correlation, appeared(number, data=data)) for number in numbers
     )
 
 
-def dropped(reason: int) -> schema.SubscriptionDropped:
+def dropped(reason):
     return schema.SubscriptionDropped(reason=reason)
 
 
-def not_handled(reason: int, info: bytes = b"") -> schema.NotHandled:
+def not_handled(reason, info=b""):
     return schema.NotHandled(reason=reason, additional_info=info)
 
 
-async def confirm(peer: Peer, last_number: int = 4, *, then: Iterable[int] = ()) -> Request:
+async def confirm(peer, last_number=4, *, then=()):
     """Confirm the next subscription; `then` events come in the same chunk."""
     request = await peer.receive(Command.SUBSCRIBE_TO_STREAM)
     confirmation = encode(Command.SUBSCRIPTION_CONFIRMATION, request.correlation, confirmed(last_number))

@@ -1,9 +1,6 @@
 """Feeds, as the tests of them open them."""
 
-from __future__ import annotations
-
 from contextlib import asynccontextmanager
-from typing import TYPE_CHECKING, Any
 
 import pytest
 import trio
@@ -15,13 +12,6 @@ from trio_extreme.engine.mailbox import Mailbox
 from trio_extreme.operations.subscribing import Subscribe
 from trio_extreme.wire.commands import Command
 
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Callable
-
-    from tests.support.peer import Peer
-    from trio_extreme import Connection
-    from trio_extreme.operations.subscribing import Confirmation
-
 SUBSCRIBE, UNSUBSCRIBE = Command.SUBSCRIBE_TO_STREAM, Command.UNSUBSCRIBE_FROM_STREAM
 CONFIRMATION = Command.SUBSCRIPTION_CONFIRMATION
 APPEARED = Command.STREAM_EVENT_APPEARED
@@ -32,17 +22,17 @@ each_sort = pytest.mark.parametrize("lasting", [False, True], ids=["once", "last
 class Feed:
     """An open feed."""
 
-    def __init__(self, mailbox: Mailbox, confirmation: Confirmation, close: Callable[[], None]) -> None:
+    def __init__(self, mailbox, confirmation, close):
         self.mailbox = mailbox
         self.confirmation = confirmation
         self.close = close
 
-    async def take(self) -> list[int]:
+    async def take(self):
         """The commands of the frames that came."""
         return [frame[0] for frame in frames_of(await self.mailbox.take())]
 
 
-async def open_feed(conn: Connection, *, lasting: bool = True, stream: str = "s", **options: Any) -> Feed:
+async def open_feed(conn, *, lasting=True, stream="s", **options):
     """Wait for its confirmation."""
     mailbox = Mailbox(100, 100_000, lambda: pytest.fail("it overflowed"))
     operation = Subscribe(stream, resolve_links=False)
@@ -52,7 +42,7 @@ async def open_feed(conn: Connection, *, lasting: bool = True, stream: str = "s"
 
 
 @asynccontextmanager
-async def opened(conn: Connection, peer: Peer, *, lasting: bool = True) -> AsyncIterator[Feed]:
+async def opened(conn, peer, *, lasting=True):
     """A feed that this peer has confirmed."""
     async with trio.open_nursery() as nursery:
         nursery.start_soon(confirm, peer)
@@ -61,6 +51,6 @@ async def opened(conn: Connection, peer: Peer, *, lasting: bool = True) -> Async
     feed.close()
 
 
-def commands(peer: Peer) -> list[int]:
+def commands(peer):
     """Return all requests after the handshake."""
     return [request.command for request in asked(peer)]

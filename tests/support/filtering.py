@@ -6,7 +6,7 @@ import re
 from bisect import bisect_left
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 import trio
 from trio.testing import wait_all_tasks_blocked
@@ -15,15 +15,14 @@ from tests.support.answers import record
 from tests.support.following import LONG_ENOUGH
 from tests.support.helpers import assert_nothing_left
 from tests.support.lost import AT_ONCE
-from tests.support.peer import Network, Peer, Request, encode
+from tests.support.peer import Network, Peer, encode
 from trio_extreme import open_connection
 from trio_extreme.wire import schema
 from trio_extreme.wire.commands import Command
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Callable, Container, Iterable
+    from collections.abc import Callable
 
-    from trio_extreme import Connection, Settings
 
 READ, READ_BACK = Command.READ_ALL_EVENTS_FORWARD, Command.READ_ALL_EVENTS_BACKWARD
 FILTERED, FILTERED_BACK = Command.FILTERED_READ_ALL_EVENTS_FORWARD, Command.FILTERED_READ_ALL_EVENTS_BACKWARD
@@ -63,20 +62,18 @@ class _Feed:
 class LogServer(Peer):
     """A peer with a log of events, each the only one of its stream; it dies of certain pages."""
 
-    def __init__(
-        self, streams: Iterable[str] = (), *, filters: bool = True, dies_of: Container[Asked] = (), size: int = 0
-    ) -> None:
+    def __init__(self, streams=(), *, filters=True, dies_of=(), size=0):
         super().__init__()
-        self.events: list[schema.ResolvedEvent] = []
-        self.asked: list[Asked] = []
+        self.events = []
+        self.asked = []
         #: Questions whether it filters.
         self.questions = 0
         #: How many events it returns; None is all.
-        self.visible: int | None = None
+        self.visible = None
         self.dies_of = dies_of
         self.denies = False
         self._size = size
-        self._feeds: dict[bytes, _Feed] = {}
+        self._feeds = {}
         self.handlers[READ] = self.handlers[READ_BACK] = self._read
         self.handlers[SUBSCRIBE] = self._subscribe
         self.handlers[UNSUBSCRIBE] = self._unsubscribe
@@ -85,19 +82,19 @@ class LogServer(Peer):
         for stream in streams:
             self._append(stream)
 
-    def _append(self, stream: str) -> schema.ResolvedEvent:
+    def _append(self, stream):
         place = SIZE * len(self.events)
         event = record(0, stream=stream, type=f"type of {stream}", data=bytes(self._size))
         self.events.append(schema.ResolvedEvent(event=event, commit_position=place, prepare_position=place))
         return self.events[-1]
 
-    def write(self, *streams: str) -> None:
+    def write(self, *streams):
         """Events that are pushed, those of one call in one chunk."""
         written = [self._append(stream) for stream in streams]
         for feed in list(self._feeds.values()):
             self.send_bytes(b"".join(self._push(feed, event) for event in written))
 
-    def _push(self, feed: _Feed, event: schema.ResolvedEvent) -> bytes:
+    def _push(self, feed, event):
         sent = b""
         if feed.chooses(event):
             sent = encode(APPEARED, feed.correlation, schema.StreamEventAppeared(event=event))
@@ -108,38 +105,38 @@ class LogServer(Peer):
         return sent
 
     @staticmethod
-    def checkpoint(correlation: bytes, place: int) -> bytes:
+    def checkpoint(correlation, place):
         return encode(CHECKPOINT, correlation, schema.CheckpointReached(commit_position=place, prepare_position=place))
 
-    def hang_up(self) -> None:
+    def hang_up(self):
         super().hang_up()
         self._feeds.clear()
 
-    def forget(self) -> bytes:
+    def forget(self):
         """End the open subscription without telling the client."""
         (feed,) = self._feeds
         self._feeds.clear()
         return feed
 
-    def set_interval(self, events: int) -> None:
+    def set_interval(self, events):
         """Checkpoints come more often than was asked for."""
         for feed in self._feeds.values():
             feed.interval = events
 
     @property
-    def feeds(self) -> list[bytes]:
+    def feeds(self):
         """The subscriptions that are open, by correlation id."""
         return list(self._feeds)
 
     # --- requests
 
-    def _unknown(self, request: Request) -> None:
+    def _unknown(self, request):
         self._note(request)
         text = f"Could not unwrap network package for command {request.command}.\n"
         self.send(Command.BAD_REQUEST, request.correlation, text.encode())
 
-    def _filtered(self, request: Request) -> None:
-        message: Any = request.message
+    def _filtered(self, request):
+        message = request.message
         try:
             chooses = _chooser(message.filter)
         except re.error as error:
@@ -151,12 +148,12 @@ class LogServer(Peer):
         else:
             self._page(request, chooses)
 
-    def _read(self, request: Request) -> None:
+    def _read(self, request):
         self._page(request, lambda _: True)
 
-    def _note(self, request: Request) -> bool:
+    def _note(self, request):
         """Return whether this requests a page."""
-        message: Any = request.message
+        message = request.message
         if request.command == FILTERED and list(message.filter.data) == ["$"]:
             self.questions += 1
             return False
@@ -165,7 +162,7 @@ class LogServer(Peer):
             self.asked.append(Asked(request.command, message.commit_position, message.max_count, window))
         return True
 
-    def _page(self, request: Request, chooses: Callable[[schema.ResolvedEvent], bool]) -> None:
+    def _page(self, request, chooses):
         if self._note(request) and self.asked[-1] in self.dies_of:
             self.hang_up()
         elif self.denies:
@@ -177,8 +174,8 @@ class LogServer(Peer):
         else:
             self.send(_ANSWERS[request.command], request.correlation, self._answer(request, chooses))
 
-    def _answer(self, request: Request, chooses: Callable[[schema.ResolvedEvent], bool]) -> Any:
-        message: Any = request.message
+    def _answer(self, request, chooses):
+        message = request.message
         backwards = request.command in (READ_BACK, FILTERED_BACK)
         filtered = request.command in (FILTERED, FILTERED_BACK)
         shown = self.events[: self.visible]
@@ -194,7 +191,7 @@ class LogServer(Peer):
             following = _place(each) if backwards else (each.commit_position + SIZE, 0)
             if chooses(each):
                 found.append(each)
-        kind: Any = schema.FilteredReadAllEventsCompleted if filtered else schema.ReadAllEventsCompleted
+        kind = schema.FilteredReadAllEventsCompleted if filtered else schema.ReadAllEventsCompleted
         done = kind(
             commit_position=start[0],
             prepare_position=start[1],
@@ -206,25 +203,25 @@ class LogServer(Peer):
             done.is_end_of_stream = is_end
         return done
 
-    def _subscribe(self, request: Request) -> None:
+    def _subscribe(self, request):
         self._open(_Feed(request.correlation, lambda _: True))
 
-    def _unsubscribe(self, request: Request) -> None:
+    def _unsubscribe(self, request):
         # Only the test knows that it was never opened, because it took the request.
         self._feeds.pop(request.correlation, None)
 
-    def _open(self, feed: _Feed) -> None:
+    def _open(self, feed):
         self._feeds[feed.correlation] = feed
         last = SIZE * (len(self.events) - 1)
         confirmation = schema.SubscriptionConfirmation(last_commit_position=last)
         self.send(Command.SUBSCRIPTION_CONFIRMATION, feed.correlation, confirmation)
 
 
-def _place(event: schema.ResolvedEvent) -> tuple[int, int]:
+def _place(event):
     return event.commit_position, event.prepare_position
 
 
-def _chooser(filter: Any) -> Callable[[schema.ResolvedEvent], bool]:
+def _chooser(filter):
     name = "event_stream_id" if filter.context == 0 else "event_type"
     data = tuple(filter.data)
     if filter.type == 0:
@@ -234,7 +231,7 @@ def _chooser(filter: Any) -> Callable[[schema.ResolvedEvent], bool]:
 
 
 @asynccontextmanager
-async def open_to_servers(*servers: LogServer, settings: Settings = AT_ONCE) -> AsyncIterator[Connection]:
+async def open_to_servers(*servers, settings=AT_ONCE):
     """Connect to one peer after another, then fail."""
     network = Network(*servers, None)
     async with open_connection(settings, connect=network.connect) as conn:

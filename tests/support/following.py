@@ -1,11 +1,9 @@
 """Subscriptions in tests: consumers that record their events, and a server that answers page by page."""
 
-from __future__ import annotations
-
 import json
 from contextlib import asynccontextmanager
 from itertools import pairwise
-from typing import TYPE_CHECKING, Any, Literal, TypeAlias
+from typing import Literal
 
 import pytest
 import trio
@@ -13,16 +11,10 @@ from trio.testing import wait_all_tasks_blocked
 
 from tests.support.answers import confirm, confirmed, log_page, page, pushed
 from tests.support.helpers import assert_nothing_left, new_events
-from tests.support.peer import ANONYMOUS, Network, Peer, Request, encode, open_to
+from tests.support.peer import ANONYMOUS, Network, Peer, encode, open_to
 from trio_extreme import CaughtUp, LogEvent, NewEvent, Notice, TrioExtremeError, open_connection
 from trio_extreme.wire import schema
 from trio_extreme.wire.commands import Command
-
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Iterable
-
-    from trio_extreme import Connection, Settings
-    from trio_extreme.reading.subscription import Subscription
 
 READ, READ_COMPLETED = Command.READ_STREAM_EVENTS_FORWARD, Command.READ_STREAM_EVENTS_FORWARD_COMPLETED
 READ_LOG, READ_LOG_COMPLETED = Command.READ_ALL_EVENTS_FORWARD, Command.READ_ALL_EVENTS_FORWARD_COMPLETED
@@ -35,18 +27,18 @@ NO_STREAM = schema.ReadStreamEventsCompleted.ReadStreamResult.NoStream
 #: Mock seconds; a test that waits for longer waits for ever.
 LONG_ENOUGH = 10_000
 
-Kind: TypeAlias = Literal["live", "catching up"]
+Kind = Literal["live", "catching up"]
 
 
-def ignore(request: Request) -> None:
+def ignore(request):
     """No answer."""
 
 
-async def append(conn: Connection, count: int, first: int = 0, *, stream: str = "s") -> None:
+async def append(conn, count, first=0, *, stream="s"):
     await conn.append(stream, new_events(count, first))
 
 
-async def set_metadata(conn: Connection, **metadata: int) -> None:
+async def set_metadata(conn, **metadata):
     """Of stream "s": `tb=3` sets `$tb`."""
     data = json.dumps({f"${name}": value for name, value in metadata.items()}).encode()
     await conn.append("$$s", NewEvent("$metadata", data, is_json=True))
@@ -55,27 +47,27 @@ async def set_metadata(conn: Connection, **metadata: int) -> None:
 # --- consumers
 
 
-def place_of(item: Any) -> Any:
+def place_of(item):
     """Of an event its place: its number, a link's where there is one; in the log its position. A notice as it is."""
     if isinstance(item, Notice):
         return item
     return item.position.commit if isinstance(item, LogEvent) else item.checkpoint
 
 
-async def take(items: AsyncIterator[Any], count: int) -> list[Any]:
+async def take(items, count):
     """The next ones, by their places."""
     return [place_of(await anext(items)) for _ in range(count)]
 
 
-async def take_until(items: AsyncIterator[Any], last: Any) -> list[Any]:
+async def take_until(items, last):
     """The next ones up to this, by their places."""
-    seen: list[Any] = []
+    seen = []
     while not seen or seen[-1] != last:
         seen += await take(items, 1)
     return seen
 
 
-async def assert_silent(items: AsyncIterator[Any], seconds: float = 60) -> None:
+async def assert_silent(items, seconds=60):
     with trio.move_on_after(seconds) as scope:
         item = await anext(items)
         pytest.fail(f"{item} was not expected")
@@ -85,14 +77,14 @@ async def assert_silent(items: AsyncIterator[Any], seconds: float = 60) -> None:
 class Consumer:
     """A task that iterates over a subscription until it ends, and records events by number or position."""
 
-    def __init__(self, nursery: trio.Nursery, items: AsyncIterator[Any]) -> None:
-        self.seen: list[Any] = []
-        self.error: Any = None
+    def __init__(self, nursery, items):
+        self.seen = []
+        self.error = None
         #: Seconds that each item takes.
         self.pace = 0.0
         nursery.start_soon(self._run, items)
 
-    async def _run(self, items: AsyncIterator[Any]) -> None:
+    async def _run(self, items):
         try:
             async for item in items:
                 self.seen.append(place_of(item))
@@ -102,16 +94,16 @@ class Consumer:
             self.error = error
 
     @property
-    def numbers(self) -> list[int]:
+    def numbers(self):
         """The events among it."""
         return [item for item in self.seen if isinstance(item, int)]
 
     @property
-    def notices(self) -> list[Notice]:
+    def notices(self):
         return [item for item in self.seen if isinstance(item, Notice)]
 
 
-def assert_caught_up_in_turns(consumer: Consumer, point: object) -> None:
+def assert_caught_up_in_turns(consumer, point):
     """At the end it has caught up, and never twice in a row."""
     notices = consumer.notices
     assert notices[-1] == CaughtUp(), point
@@ -119,7 +111,7 @@ def assert_caught_up_in_turns(consumer: Consumer, point: object) -> None:
 
 
 @asynccontextmanager
-async def followed(events: Subscription[Any], *, pace: float = 0.0) -> AsyncIterator[Consumer]:
+async def followed(events, *, pace=0.0):
     """Enter a subscription, and record its events and notices."""
     async with events, trio.open_nursery() as nursery:
         consumer = Consumer(nursery, events.with_notices())
@@ -132,7 +124,7 @@ async def followed(events: Subscription[Any], *, pace: float = 0.0) -> AsyncIter
 
 
 @asynccontextmanager
-async def open_to_each(*outcomes: Peer | None, settings: Settings = ANONYMOUS) -> AsyncIterator[Connection]:
+async def open_to_each(*outcomes, settings=ANONYMOUS):
     """Connect to one peer after another, without delay, then fail. None stands for a failed attempt.
 
     An unsubscribe gets no answer.
@@ -148,12 +140,10 @@ async def open_to_each(*outcomes: Peer | None, settings: Settings = ANONYMOUS) -
         assert_nothing_left(conn)
 
 
-async def give(
-    peer: Peer, *numbers: int, end: bool = False, following: int | None = None, last: int | None = None, size: int = 0
-) -> Any:
+async def give(peer, *numbers, end=False, following=None, last=None, size=0):
     """Answer the next read with these events of stream "s", and return the request."""
     request = await peer.receive(READ)
-    asked: Any = request.message
+    asked = request.message
     onwards = following if following is not None else numbers[-1] + 1 if numbers else asked.from_event_number
     highest = last if last is not None else onwards - 1 if end else 999
     peer.send(READ_COMPLETED, request.correlation, page(numbers, onwards, end=end, last=highest, size=size))
@@ -161,17 +151,17 @@ async def give(
     return asked
 
 
-async def give_log(peer: Peer, *places: int, following: int | None = None) -> Any:
+async def give_log(peer, *places, following=None):
     """Answer the next read of the log with events at these positions, and return the request."""
     request = await peer.receive(READ_LOG)
-    asked: Any = request.message
+    asked = request.message
     onwards = following if following is not None else places[-1] + 5 if places else asked.commit_position
     peer.send(READ_LOG_COMPLETED, request.correlation, log_page(places, asked.commit_position, onwards))
     await wait_all_tasks_blocked()
     return asked
 
 
-async def miss(peer: Peer, last: int = -1) -> None:
+async def miss(peer, last=-1):
     """Answer the next read with NoStream. `last` is the last number of a deleted stream."""
     request = await peer.receive(READ)
     answer = page((), -1, end=True, last=last)
@@ -180,7 +170,7 @@ async def miss(peer: Peer, last: int = -1) -> None:
     await wait_all_tasks_blocked()
 
 
-async def reach(peer: Peer, moment: str) -> Request:
+async def reach(peer, moment):
     """Bring a subscription to a moment at which its consumer waits for the server; the request it waits for."""
     if moment == "the first page":
         return await peer.receive(READ)
@@ -200,26 +190,26 @@ async def reach(peer: Peer, moment: str) -> Request:
 MOMENTS = ["the first page", "a page ahead", "the confirmation", "the rest", "patience"]
 
 
-async def confirm_now(peer: Peer, last_number: int, *, then: Iterable[int] = ()) -> Request:
+async def confirm_now(peer, last_number, *, then=()):
     """Confirm the next subscription, and let all settle."""
     request = await confirm(peer, last_number, then=then)
     await wait_all_tasks_blocked()
     return request
 
 
-async def push(peer: Peer, request: Request, *numbers: int, data: bytes = b"") -> None:
+async def push(peer, request, *numbers, data=b""):
     """Push events in one chunk, and return after they were dispatched."""
     peer.send_bytes(pushed(request, *numbers, data=data))
     await wait_all_tasks_blocked()
 
 
-def asked_from(peer: Peer) -> list[int]:
+def asked_from(peer):
     """The number that each page of a stream was to begin with, in order."""
-    messages: list[Any] = [request.message for request in peer.log if request.command == READ]
+    messages = [request.message for request in peer.log if request.command == READ]
     return [message.from_event_number for message in messages]
 
 
-def unsubscribed(peer: Peer) -> list[bytes]:
+def unsubscribed(peer):
     return [request.correlation for request in peer.log if request.command == UNSUBSCRIBE]
 
 
@@ -229,26 +219,26 @@ def unsubscribed(peer: Peer) -> list[bytes]:
 class Open:
     """A subscription to stream "s" whose next event has number 5, and the request that opened it."""
 
-    def __init__(self, peer: Peer, conn: Connection, events: Any, request: Request) -> None:
+    def __init__(self, peer, conn, events, request):
         self.peer = peer
         self.conn = conn
         self.events = events
         self.request = request
 
-    async def push(self, *numbers: int, data: bytes = b"") -> None:
+    async def push(self, *numbers, data=b""):
         await push(self.peer, self.request, *numbers, data=data)
 
-    async def push_each(self, *numbers: int, data: bytes = b"") -> None:
+    async def push_each(self, *numbers, data=b""):
         for number in numbers:
             await self.push(number, data=data)
 
-    def send(self, command: int, message: Any = b"") -> None:
+    def send(self, command, message=b""):
         self.peer.send(command, self.request.correlation, message)
 
-    async def take(self, count: int) -> list[Any]:
+    async def take(self, count):
         return await take(self.events, count)
 
-    async def end(self) -> Any:
+    async def end(self):
         """The error that the iteration ends with, now and ever after."""
         with pytest.raises(TrioExtremeError) as first:
             await anext(self.events)
@@ -256,15 +246,15 @@ class Open:
             await anext(self.events)
         return first.value
 
-    def unsubscribed(self) -> list[bytes]:
+    def unsubscribed(self):
         return unsubscribed(self.peer)
 
 
-def play(peer: Peer, last: int = 4, *, then: tuple[int, ...] = ()) -> None:
+def play(peer, last=4, *, then=()):
     """Let the server have a stream "s" that ends with this number, and push `then` to each subscriber."""
 
-    def read(request: Request) -> None:
-        asked: Any = request.message
+    def read(request):
+        asked = request.message
         numbers = range(asked.from_event_number, min(asked.from_event_number + asked.max_count, last + 1))
         following = numbers[-1] + 1 if numbers else last + 1
         answer = page(numbers, following, end=following > last, last=last)
@@ -277,13 +267,13 @@ def play(peer: Peer, last: int = 4, *, then: tuple[int, ...] = ()) -> None:
     peer.handlers[UNSUBSCRIBE] = ignore
 
 
-def subscribe(conn: Connection, kind: Kind) -> Any:
+def subscribe(conn, kind):
     """A subscription to the events after number 4."""
     return conn.subscribe_live("s") if kind == "live" else conn.subscribe("s", after=4)
 
 
 @asynccontextmanager
-async def opened(kind: Kind, settings: Settings = ANONYMOUS, *, then: tuple[int, ...] = ()) -> AsyncIterator[Open]:
+async def opened(kind, settings=ANONYMOUS, *, then=()):
     """A subscription that is open, to a peer that plays; `then` come with the confirmation."""
     peer = Peer()
     async with open_to(peer, settings) as conn:
@@ -294,7 +284,7 @@ async def opened(kind: Kind, settings: Settings = ANONYMOUS, *, then: tuple[int,
         await subscription.events.__aexit__(None, None, None)
 
 
-async def open_on(peer: Peer, conn: Connection, kind: Kind) -> Open:
+async def open_on(peer, conn, kind):
     """Like `opened`, on an existing connection to a scripted peer. The caller leaves the block."""
     events = await subscribe(conn, kind).__aenter__()
     if kind == "catching up":

@@ -41,12 +41,9 @@ from trio_extreme.wire import schema
 from trio_extreme.wire.commands import Command
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Iterator
+    from collections.abc import Awaitable, Callable
     from uuid import UUID
 
-    import trio
-
-    from tests.support.peer import Request
 
 EVENTS = new_events(2)
 """What every append here appends."""
@@ -75,11 +72,11 @@ class Kind:
     #: Servers take long over it by its nature.
     is_slow: bool = False
 
-    def __str__(self) -> str:
+    def __str__(self):
         return self.name
 
     @property
-    def patience(self) -> float | None:
+    def patience(self):
         """After how long without an answer a server has ignored it, as it does until it has loaded its groups."""
         return {
             Command.CONNECT_TO_PERSISTENT_SUBSCRIPTION: 1.0,
@@ -88,35 +85,35 @@ class Kind:
             Command.DELETE_PERSISTENT_SUBSCRIPTION: 2.0,
         }.get(Command(self.command))
 
-    def writes(self, event_ids: tuple[UUID, ...]) -> bool:
+    def writes(self, event_ids):
         """Return whether these are the ids of its events."""
         return len(event_ids) == 1 if self.makes_event else event_ids == self.event_ids
 
 
-async def ping(conn: Connection) -> None:
+async def ping(conn):
     await conn.ping()
 
 
-async def subscribe(conn: Connection) -> None:
+async def subscribe(conn):
     async with conn.subscribe_live("s"):
         pass
 
 
-async def subscribe_to_all(conn: Connection) -> None:
+async def subscribe_to_all(conn):
     async with conn.subscribe_all_live():
         pass
 
 
-async def connect(conn: Connection) -> None:
+async def connect(conn):
     async with conn.subscribe_persistent("s", "g"):
         pass
 
 
-async def read_stream(conn: Connection, **options: Any) -> list[int]:
+async def read_stream(conn, **options):
     return [event.number async for event in conn.read_stream("s", **options)]
 
 
-async def read_all(conn: Connection, **options: Any) -> int:
+async def read_all(conn, **options):
     return len([event async for event in conn.read_all(**options)])
 
 
@@ -127,45 +124,45 @@ class _Filters:
     skips_events = False
 
 
-async def read_filtered(conn: Connection, **options: Any) -> int:
-    conn._engine.filter_support = _Filters()  # type: ignore[assignment]
+async def read_filtered(conn, **options):
+    conn._engine.filter_support = _Filters()
     return await read_all(conn, filter=Filter.by_stream("s"), **options)
 
 
-def append(expected: int) -> Callable[[Connection], Awaitable[Any]]:
+def append(expected):
     return lambda conn: conn.append("s", EVENTS, expected=expected)
 
 
-def delete(expected: int, *, hard: bool) -> Callable[[Connection], Awaitable[Any]]:
+def delete(expected, *, hard):
     return lambda conn: conn.delete_stream("s", expected=expected, hard=hard)
 
 
-async def ensure(conn: Connection, *, update: bool) -> bool:
+async def ensure(conn, *, update):
     return await conn.ensure_persistent("s", "g", update=update)
 
 
-def set_metadata(expected: int) -> Callable[[Connection], Awaitable[Any]]:
+def set_metadata(expected):
     return lambda conn: conn.set_metadata("s", StreamMetadata(max_count=3), expected=expected)
 
 
-def set_default_acl(expected: int) -> Callable[[Connection], Awaitable[Any]]:
+def set_default_acl(expected):
     return lambda conn: conn.set_default_acl(DefaultAcl(), expected=expected)
 
 
-def execute(message: Any, command: int | None = None) -> Callable[[Connection], Awaitable[Any]]:
+def execute(message, command=None):
     return lambda conn: conn.execute(message, command=command)
 
 
-async def begin(conn: Connection) -> None:
+async def begin(conn):
     await conn.transaction("s", expected=3).__aenter__()
 
 
-async def write(conn: Connection) -> None:
+async def write(conn):
     transaction = await conn.continue_transaction(7).__aenter__()
     await transaction.write(EVENTS)
 
 
-def commit(expected: int | None) -> Callable[[Connection], Awaitable[Any]]:
+def commit(expected):
     """Return the request at the end of a transaction's block, or None if it was begun elsewhere."""
     begun = None if expected is None else TransactionOrigin("s", expected)
     operation = CommitTransaction(7, begun, _IDS, require_master=True)
@@ -173,45 +170,45 @@ def commit(expected: int | None) -> Callable[[Connection], Awaitable[Any]]:
 
 
 READ_BACKWARD = Command.READ_STREAM_EVENTS_BACKWARD
-NO_STREAM_YET: Answer = (
+NO_STREAM_YET = (
     READ_BACKWARD + 1,
     schema.ReadStreamEventsCompleted(result=Read.NoStream, last_event_number=-1),
 )
 """What a look-up is told where nothing was ever written."""
 
-CONFIRMED: Answer = (Command.SUBSCRIPTION_CONFIRMATION, confirmed())
-STREAM_PAGE: Answer = (Command.READ_STREAM_EVENTS_FORWARD_COMPLETED, page([0], 1, end=True))
+CONFIRMED = (Command.SUBSCRIPTION_CONFIRMATION, confirmed())
+STREAM_PAGE = (Command.READ_STREAM_EVENTS_FORWARD_COMPLETED, page([0], 1, end=True))
 LOG_PAGE = log_page([], 9, 9)
 FILTERED_PAGE = schema.FilteredReadAllEventsCompleted(
     next_commit_position=9, next_prepare_position=9, is_end_of_stream=True
 )
-APPENDED: Answer = (Command.WRITE_EVENTS_COMPLETED, written(4, 5))
-DELETED: Answer = (Command.DELETE_STREAM_COMPLETED, schema.DeleteStreamCompleted(result=Written.Success))
+APPENDED = (Command.WRITE_EVENTS_COMPLETED, written(4, 5))
+DELETED = (Command.DELETE_STREAM_COMPLETED, schema.DeleteStreamCompleted(result=Written.Success))
 
 CREATE_GROUP = Command.CREATE_PERSISTENT_SUBSCRIPTION
 GroupResult = schema.CreatePersistentSubscriptionCompleted.CreatePersistentSubscriptionResult
 
 
-def group_created(result: int, reason: str = "") -> Answer:
+def group_created(result, reason=""):
     return CREATE_GROUP + 1, schema.CreatePersistentSubscriptionCompleted(result=result, reason=reason)
 
 
-STARTED: Answer = (
+STARTED = (
     Command.TRANSACTION_START_COMPLETED,
     schema.TransactionStartCompleted(transaction_id=7, result=Written.Success),
 )
-ADDED: Answer = (
+ADDED = (
     Command.TRANSACTION_WRITE_COMPLETED,
     schema.TransactionWriteCompleted(transaction_id=7, result=Written.Success),
 )
-COMMITTED: Answer = (Command.TRANSACTION_COMMIT_COMPLETED, committed(4, 5))
+COMMITTED = (Command.TRANSACTION_COMMIT_COMPLETED, committed(4, 5))
 
 _EVENT = messages.ReadEvent(event_stream_id="s", event_number=0)
 _WRITE = messages.WriteEvents(event_stream_id="s", expected_version=3)
 _DELETE = messages.DeleteStream(event_stream_id="s", expected_version=3, hard_delete=True)
 
 
-def _kinds() -> Iterator[Kind]:
+def _kinds():
     again = partial(Kind, resend=Resend.AGAIN)
     yield again("ping", verb=ping, command=Command.PING, answer=(Command.PONG, b""))
     read = (Command.READ_EVENT, (Command.READ_EVENT_COMPLETED, event_read()))
@@ -245,7 +242,7 @@ def _kinds() -> Iterator[Kind]:
     yield from _never()
 
 
-def _pages() -> Iterator[Kind]:
+def _pages():
     """Of several events, so that there is a smaller page to ask for."""
     reading = partial(Kind, resend=Resend.AGAIN, is_page=True)
     yield reading("read a stream", verb=read_stream, command=Command.READ_STREAM_EVENTS_FORWARD, answer=STREAM_PAGE)
@@ -268,7 +265,7 @@ def _pages() -> Iterator[Kind]:
         yield reading(name, verb=verb, command=command, answer=(reply, FILTERED_PAGE))
 
 
-def _as_once() -> Iterator[Kind]:
+def _as_once():
     """Requests that can be repeated because they set a state."""
     ensuring = partial(Kind, resend=Resend.AS_ONCE, command=CREATE_GROUP)
     for result, update in ((GroupResult.Success, True), (GroupResult.AlreadyExists, False)):
@@ -276,7 +273,7 @@ def _as_once() -> Iterator[Kind]:
         yield ensuring(f"ensure a group: {result.name}", verb=verb, answer=group_created(result))
 
 
-def _protected() -> Iterator[Kind]:
+def _protected():
     """Requests that are protected by an expected version, or write nothing."""
     appending = partial(Kind, resend=Resend.SAME_IDS, command=Command.WRITE_EVENTS, answer=APPENDED, event_ids=_IDS)
     yield appending("append at a number", verb=append(3))
@@ -291,7 +288,7 @@ def _protected() -> Iterator[Kind]:
     yield _committing(Resend.SAME_IDS, "commit at a number", 3)
 
 
-def _looked_for() -> Iterator[Kind]:
+def _looked_for():
     appending = partial(Kind, resend=Resend.LOOK_UP, command=Command.WRITE_EVENTS, answer=APPENDED, event_ids=_IDS)
     yield appending("append at any", verb=append(ANY))
     yield appending("append to an existing", verb=append(STREAM_EXISTS))
@@ -302,12 +299,12 @@ def _looked_for() -> Iterator[Kind]:
     yield _committing(Resend.LOOK_UP, "commit to no stream", NO_STREAM)
 
 
-def _committing(resend: Resend, name: str, expected: int | None) -> Kind:
+def _committing(resend, name, expected):
     command = Command.TRANSACTION_COMMIT
     return Kind(name, resend, commit(expected), command, COMMITTED, event_ids=_IDS)
 
 
-def _never() -> Iterator[Kind]:
+def _never():
     never = partial(Kind, resend=Resend.NEVER)
     deleting = partial(never, command=Command.DELETE_STREAM, answer=DELETED)
     yield deleting("soft delete at a number", verb=delete(3, hard=False))
@@ -366,7 +363,7 @@ def _never() -> Iterator[Kind]:
         )
 
 
-def _screaming(name: str) -> str:
+def _screaming(name):
     """`WriteEvents` as `WRITE_EVENTS`."""
     return "".join(f"_{letter}" if letter.isupper() else letter.upper() for letter in name).strip("_")
 
@@ -376,32 +373,32 @@ each_kind = pytest.mark.parametrize("kind", KINDS, ids=str)
 each_page = pytest.mark.parametrize("kind", [kind for kind in KINDS if kind.is_page], ids=str)
 
 
-def each(*resends: Resend) -> pytest.MarkDecorator:
+def each(*resends):
     """Over the kinds of which `Resend` says this; without pages, which are not asked for again as they were."""
     chosen = [kind for kind in KINDS if kind.resend in resends and not kind.is_page]
     return pytest.mark.parametrize("kind", chosen, ids=str)
 
 
-def ready(kind: Kind) -> Peer:
+def ready(kind):
     """A peer that carries out requests."""
     peer = Peer()
     answer_all(peer, kind.command, kind.answer)
     return peer
 
 
-async def send(nursery: trio.Nursery, conn: Connection, peer: Peer, kind: Kind) -> tuple[Call, Request]:
+async def send(nursery, conn, peer, kind):
     """Start a call whose request reaches the peer and gets no answer."""
     peer.handlers.pop(kind.command, None)
     call = Call(nursery, kind.verb, conn)
     return call, await peer.receive(kind.command)
 
 
-def of_kind(peer: Peer, kind: Kind) -> list[Request]:
+def of_kind(peer, kind):
     """The requests of this kind that came to a peer after its handshake."""
     return [request for request in asked(peer) if request.command == kind.command]
 
 
-def refusing(kind: Kind, result: int) -> Answer:
+def refusing(kind, result):
     """The answer of a server that refuses a write with this result."""
     if kind.command == Command.DELETE_STREAM:
         return kind.answer[0], schema.DeleteStreamCompleted(result=result)

@@ -1,20 +1,14 @@
 """The proof, at the end of every test, that no task of this library and no socket is left."""
 
-from __future__ import annotations
-
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
 
 import trio
-
-if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Iterator
 
 FILE_DESCRIPTORS = Path("/proc/self/fd")
 
 
-def run_watched(test: Callable[[], Awaitable[object]], **options: Any) -> None:
+def run_watched(test, **options):
     """`trio.run` that fails where something is left."""
     before = open_sockets()
     trio.run(partial(run_and_count_tasks, test), **options)
@@ -22,7 +16,7 @@ def run_watched(test: Callable[[], Awaitable[object]], **options: Any) -> None:
     assert not left, f"sockets are still open: {left}"
 
 
-async def run_and_count_tasks(test: Callable[[], Awaitable[object]]) -> None:
+async def run_and_count_tasks(test):
     await test()
     root = trio.lowlevel.current_root_task()
     assert root is not None
@@ -30,14 +24,14 @@ async def run_and_count_tasks(test: Callable[[], Awaitable[object]]) -> None:
     assert not left, f"tasks are still running: {left}"
 
 
-def tasks_below(task: trio.lowlevel.Task) -> Iterator[trio.lowlevel.Task]:
+def tasks_below(task):
     for nursery in task.child_nurseries:
         for child in nursery.child_tasks:
             yield child
             yield from tasks_below(child)
 
 
-def open_sockets() -> set[str]:
+def open_sockets():
     """The sockets this process has open; none where the system has no /proc to tell."""
     if not FILE_DESCRIPTORS.exists():
         return set()

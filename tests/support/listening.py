@@ -1,32 +1,24 @@
 """Listeners in tests: handlers that record their events, and listeners that run beside a test."""
 
-from __future__ import annotations
-
 from contextlib import asynccontextmanager
-from typing import TYPE_CHECKING, Any
 
 import trio
 
 from trio_extreme import STOP, Listener, MemoryCheckpoints
 
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Callable
-
-    from trio_extreme import Connection, Event
-
 
 class Seen:
     """A handler that records event numbers or positions."""
 
-    def __init__(self, *, seconds: Callable[[Event], float] = lambda event: 0, stop_at: object = None) -> None:
-        self.places: list[Any] = []
+    def __init__(self, *, seconds=lambda event: 0, stop_at=None):
+        self.places = []
         self._seconds = seconds
         self._moved = trio.lowlevel.ParkingLot()
         self.stop_at = stop_at
         #: The checkpoints that are not handled: each time they are given, one of these errors is raised.
-        self.errors: dict[Any, list[Exception]] = {}
+        self.errors = {}
 
-    async def __call__(self, event: Event, *_: object) -> object:
+    async def __call__(self, event, *_):
         errors = self.errors.get(event.checkpoint)
         if errors:
             raise errors.pop(0)
@@ -37,7 +29,7 @@ class Seen:
         self._moved.unpark_all()
         return None
 
-    async def come_to(self, count: int) -> list[Any]:
+    async def come_to(self, count):
         """Return all events, once there are this many."""
         with trio.fail_after(100):  # noqa: ASYNC912 - it waits where there are too few
             while len(self.places) < count:
@@ -46,7 +38,7 @@ class Seen:
 
 
 @asynccontextmanager
-async def running(listener: Any) -> AsyncIterator[trio.Nursery]:
+async def running(listener):
     """A listener that runs while the block does."""
     async with trio.open_nursery() as nursery:
         with trio.fail_after(1000):  # noqa: ASYNC100 - the test waits
@@ -55,7 +47,7 @@ async def running(listener: Any) -> AsyncIterator[trio.Nursery]:
         nursery.cancel_scope.cancel()
 
 
-def listen(conn: Connection, handle: Any, stream: str = "people", **options: Any) -> Listener:
+def listen(conn, handle, stream="people", **options):
     """A listener that remembers nothing, unless it is told."""
     options.setdefault("checkpoints", MemoryCheckpoints())
     return Listener(conn, stream, handle, **options)

@@ -9,7 +9,7 @@ from __future__ import annotations
 from contextlib import asynccontextmanager
 from functools import partial
 from math import inf
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import NamedTuple
 
 import trio
 import trio.testing
@@ -18,13 +18,6 @@ from tests.support.helpers import assert_nothing_left
 from trio_extreme import Credentials, Settings, open_connection
 from trio_extreme.wire.commands import Command, decode_payload
 from trio_extreme.wire.framing import AUTHENTICATED, FrameBuffer, decode_credentials, encode_frame
-
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
-
-    from google.protobuf.message import Message
-
-    from trio_extreme import Connection
 
 ANONYMOUS = Settings()
 """Without credentials a connection is open once it has identified itself."""
@@ -50,19 +43,19 @@ class Request(NamedTuple):
     credentials: Credentials | None
 
     @property
-    def message(self) -> Message:
+    def message(self):
         return decode_payload(self.command, self.payload)
 
     @property
-    def asks_for_filters(self) -> bool:
+    def asks_for_filters(self):
         """Whether this is the question whether the server knows filters, which is no read."""
-        return self.command == _FILTERED and self.message.filter.data == ["$"]  # type: ignore[attr-defined]
+        return self.command == _FILTERED and self.message.filter.data == ["$"]
 
 
 class Peer:
     """One connection: give `connect` to `open_connection`, or the peer to a `Network`."""
 
-    def __init__(self, *, mute: Iterable[int] = ()) -> None:
+    def __init__(self, *, mute=()):
         self.stream, _ = trio.testing.memory_stream_pair()
         self._from_client = self.stream.send_stream
         self._to_client = self.stream.receive_stream
@@ -73,44 +66,42 @@ class Peer:
         self._put, self._queue = trio.open_memory_channel[Request](inf)
         self._gate = trio.Event()
         self._gate.set()
-        self._sending_broken: BaseException | None = None
-        self._reading_broken: BaseException | None = None
+        self._sending_broken = None
+        self._reading_broken = None
         #: Answers by command. Other requests wait for `receive`.
-        self.handlers: dict[int, Callable[[Request], None]] = {
-            asked: self._answer_with(answer) for asked, answer in ANSWERS.items() if asked not in mute
-        }
+        self.handlers = {asked: self._answer_with(answer) for asked, answer in ANSWERS.items() if asked not in mute}
         if _FILTERED not in mute:
             self.handlers[_FILTERED] = self._take_filtered
         #: All received frames, in order.
-        self.log: list[Request] = []
+        self.log = []
         #: The number of bytes in each `send_all`.
-        self.sends: list[int] = []
+        self.sends = []
         self.closed = False
 
-    async def connect(self, host: str, port: int) -> trio.abc.Stream:
+    async def connect(self, host, port):
         await trio.lowlevel.checkpoint()
         return self.stream
 
     # --- requests
 
-    async def receive(self, command: int | None = None) -> Request:
+    async def receive(self, command=None):
         """Return the next request that was not answered automatically."""
         request = await self._queue.receive()
         assert command is None or request.command == command
         return request
 
-    def unanswered(self) -> list[Request]:
+    def unanswered(self):
         """Return the requests that wait for `receive`."""
         found = []
         while self._queue.statistics().current_buffer_used:
             found.append(self._queue.receive_nowait())
         return found
 
-    def commands(self) -> list[int]:
+    def commands(self):
         """Return all received commands, without heartbeats, the handshake and the question for filters."""
         return [r.command for r in self.log if r.command not in ANSWERS and not r.asks_for_filters]
 
-    async def _arrived(self) -> None:
+    async def _arrived(self):
         await self._gate.wait()
         if self._sending_broken is not None:
             raise self._sending_broken
@@ -124,13 +115,13 @@ class Peer:
             credentials, payload = decode_credentials(body, tokens=True) if flags & AUTHENTICATED else (None, body)
             self._take(Request(command, correlation, payload, credentials))
 
-    def _take(self, request: Request) -> None:
+    def _take(self, request):
         self.log.append(request)
         handler = self.handlers.get(request.command, self._put.send_nowait)
         if not self.closed:
             handler(request)
 
-    def _take_filtered(self, request: Request) -> None:
+    def _take_filtered(self, request):
         """Answer the question for filters like an old server. A real filtered read waits for `receive`."""
         if request.asks_for_filters:
             self.send(Command.BAD_REQUEST, request.correlation)
@@ -139,48 +130,48 @@ class Peer:
 
     # --- answers
 
-    def send(self, command: int, correlation: bytes, message: Message | bytes = b"") -> None:
+    def send(self, command, correlation, message=b""):
         self.send_bytes(encode(command, correlation, message))
 
-    def send_bytes(self, data: bytes) -> None:
+    def send_bytes(self, data):
         """Frames that are sent without a pause arrive in one chunk."""
         self._to_client.put_data(data)
 
-    def _answer_with(self, command: int) -> Callable[[Request], None]:
+    def _answer_with(self, command):
         return lambda request: self.send(command, request.correlation)
 
     # --- faults
 
-    def hang_up(self) -> None:
+    def hang_up(self):
         """Close the connection: the client reads all sent data, then the end. It can still write."""
         self._to_client.put_eof()
         self.handlers = dict.fromkeys(ANSWERS, self._ignore)
 
-    def _ignore(self, request: Request) -> None:
+    def _ignore(self, request):
         pass
 
-    def hold(self) -> None:
+    def hold(self):
         """From now on the client's `send_all` does not return."""
         self._gate = trio.Event()
 
-    def release(self) -> None:
+    def release(self):
         self._gate.set()
 
-    def break_sending(self, error: BaseException | None = None) -> None:
+    def break_sending(self, error=None):
         """From now on everything the client sends fails, while it can still receive."""
         self._sending_broken = error or trio.BrokenResourceError("the network is gone")
         self._gate.set()
 
-    def break_reading(self, error: BaseException) -> None:
+    def break_reading(self, error):
         """Break the connection after the client has read one more chunk."""
         self._reading_broken = error
         self.send(Command.HEARTBEAT_RESPONSE, bytes(range(16)))
 
-    async def _reading(self) -> None:
+    async def _reading(self):
         if self._reading_broken is not None:
             raise self._reading_broken
 
-    def _on_close(self) -> None:
+    def _on_close(self):
         self.closed = True
 
 
@@ -189,12 +180,12 @@ class Network:
     None. The last one repeats.
     """
 
-    def __init__(self, *outcomes: Peer | BaseException | None) -> None:
+    def __init__(self, *outcomes):
         self._outcomes = list(outcomes)
         #: When it was tried.
-        self.times: list[float] = []
+        self.times = []
 
-    async def connect(self, host: str, port: int) -> trio.abc.Stream:
+    async def connect(self, host, port):
         self.times.append(trio.current_time())
         outcome = self._outcomes.pop(0) if len(self._outcomes) > 1 else self._outcomes[0]
         if outcome is None:
@@ -209,17 +200,15 @@ class Network:
 class Call:
     """A call that runs beside the test."""
 
-    def __init__(
-        self, nursery: trio.Nursery, function: Callable[..., Awaitable[Any]], *args: Any, **options: Any
-    ) -> None:
+    def __init__(self, nursery, function, *args, **options):
         self._function = partial(function, *args, **options)
-        self._value: Any = None
-        self._error: Exception | None = None
+        self._value = None
+        self._error = None
         self._done = trio.Event()
         self.scope = trio.CancelScope()
         nursery.start_soon(self._run)
 
-    async def _run(self) -> None:
+    async def _run(self):
         with self.scope:
             try:
                 self._value = await self._function()
@@ -228,16 +217,16 @@ class Call:
         self._done.set()
 
     @property
-    def done(self) -> bool:
+    def done(self):
         return self._done.is_set()
 
-    async def value(self) -> Any:
+    async def value(self):
         await self._done.wait()
         if self._error is not None:
             raise self._error
         return self._value
 
-    async def error(self) -> Any:
+    async def error(self):
         """The error it ended with."""
         await self._done.wait()
         assert self._error is not None, f"it returned {self._value!r}"
@@ -245,7 +234,7 @@ class Call:
 
 
 @asynccontextmanager
-async def open_to(peer: Peer, settings: Settings = ANONYMOUS) -> AsyncIterator[Connection]:
+async def open_to(peer, settings=ANONYMOUS):
     """A connection to this peer, of which nothing may be left."""
     async with open_connection(settings, connect=peer.connect) as conn:
         yield conn
@@ -254,12 +243,12 @@ async def open_to(peer: Peer, settings: Settings = ANONYMOUS) -> AsyncIterator[C
     assert peer.closed
 
 
-def encode(command: int, correlation: bytes, message: Message | bytes = b"") -> bytes:
+def encode(command, correlation, message=b""):
     """Encode one frame. A message is sent as it is, without the fields that a real server fills in."""
     payload = message if isinstance(message, bytes) else message.SerializePartialToString()
     return encode_frame(command, correlation, payload)
 
 
-def answering(command: int, payload: bytes | Any = b"") -> Callable[[Peer], Callable[[Request], None]]:
+def answering(command, payload=b""):
     """Makes handlers that answer every request with this."""
     return lambda peer: lambda request: peer.send(command, request.correlation, payload)

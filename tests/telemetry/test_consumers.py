@@ -1,7 +1,3 @@
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Any
-
 import pytest
 import trio
 from opentelemetry import trace
@@ -11,27 +7,19 @@ from tests.support.grouping import play
 from tests.support.helpers import new_events
 from tests.support.peer import Peer, open_to
 from trio_extreme import CaughtUp, Event, Filter
-from trio_extreme.telemetry import TracedConnection, instrument
+from trio_extreme.telemetry import instrument
 from trio_extreme.testing import recorded
 
-if TYPE_CHECKING:
-    from collections.abc import Sequence
 
-    from opentelemetry.sdk.trace import ReadableSpan
-
-    from tests.telemetry.conftest import Recorder
-    from trio_extreme import Connection
-
-
-def ids(spans: Sequence[ReadableSpan]) -> list[int]:
+def ids(spans):
     return [span.context.span_id for span in spans]
 
 
-def present() -> int:
+def present():
     return trace.get_current_span().get_span_context().span_id
 
 
-async def test_an_event_is_handled_in_the_trace_of_its_append(traced: TracedConnection, spans: Recorder) -> None:
+async def test_an_event_is_handled_in_the_trace_of_its_append(traced, spans):
     first = await traced.append("people", new_events(1))
     (append,) = spans.take()
     with spans.tracer.start_as_current_span("worker") as worker:
@@ -65,9 +53,7 @@ async def test_an_event_is_handled_in_the_trace_of_its_append(traced: TracedConn
     assert below.parent.span_id == handled.context.span_id
 
 
-async def test_an_event_of_others_is_below_the_present_span(
-    event_store_connection: Connection, traced: TracedConnection, spans: Recorder
-) -> None:
+async def test_an_event_of_others_is_below_the_present_span(event_store_connection, traced, spans):
     await event_store_connection.append("people", new_events(2))
     with spans.tracer.start_as_current_span("worker") as worker:
         async with traced.subscribe("people") as events:
@@ -81,13 +67,13 @@ async def test_an_event_of_others_is_below_the_present_span(
     assert one.end_time <= other.start_time
 
 
-async def fail(traced: TracedConnection) -> None:
+async def fail(traced):
     async with traced.subscribe("people") as events:
         async for event in events:
             raise KeyError(event.data)
 
 
-async def test_what_the_body_fails_with_is_told_by_its_kind(traced: TracedConnection, spans: Recorder) -> None:
+async def test_what_the_body_fails_with_is_told_by_its_kind(traced, spans):
     await traced.append("people", new_events(1))
     spans.take()
     with pytest.raises(KeyError):
@@ -99,9 +85,9 @@ async def test_what_the_body_fails_with_is_told_by_its_kind(traced: TracedConnec
     assert present() == 0
 
 
-async def test_every_kind_of_subscription_is_traced(traced: TracedConnection, spans: Recorder) -> None:
+async def test_every_kind_of_subscription_is_traced(traced, spans):
     """And every way to iterate."""
-    subscriptions: list[Any] = [
+    subscriptions = [
         traced.subscribe("people"),
         traced.subscribe_all(filter=Filter.by_stream("people")),
         traced.subscribe_live("people"),
@@ -119,7 +105,7 @@ async def test_every_kind_of_subscription_is_traced(traced: TracedConnection, sp
         assert present() == 0
 
 
-async def test_a_list_is_one_span_with_a_link_to_each_append(traced: TracedConnection, spans: Recorder) -> None:
+async def test_a_list_is_one_span_with_a_link_to_each_append(traced, spans):
     await traced.append("people", new_events(2))
     await traced.append("people", new_events(1))
     appends = spans.take()
@@ -134,10 +120,10 @@ async def test_a_list_is_one_span_with_a_link_to_each_append(traced: TracedConne
     assert (handled.attributes or {})["db.kurrentdb.stream"] == "people"
 
 
-async def test_a_handler_is_called_within_a_span(traced: TracedConnection, spans: Recorder) -> None:
-    seen: list[tuple[object, int]] = []
+async def test_a_handler_is_called_within_a_span(traced, spans):
+    seen = []
 
-    async def handle(given: Event | list[Event], extra: str) -> str:
+    async def handle(given, extra):
         await trio.lowlevel.checkpoint()
         seen.append((given, present()))
         return extra
@@ -155,9 +141,7 @@ async def test_a_handler_is_called_within_a_span(traced: TracedConnection, spans
     assert "db.kurrentdb.stream" not in (both.attributes or {})
 
 
-async def test_a_span_of_the_users_that_ended_meanwhile_is_not_brought_back(
-    traced: TracedConnection, spans: Recorder
-) -> None:
+async def test_a_span_of_the_users_that_ended_meanwhile_is_not_brought_back(traced, spans):
     await traced.append("people", new_events(2))
     async with traced.subscribe("people") as events:
         with spans.tracer.start_as_current_span("mine"):
@@ -167,12 +151,12 @@ async def test_a_span_of_the_users_that_ended_meanwhile_is_not_brought_back(
     assert present() == 0
 
 
-async def test_tasks_that_share_a_group_have_spans_of_their_own(spans: Recorder, autojump_clock: object) -> None:
+async def test_tasks_that_share_a_group_have_spans_of_their_own(spans, autojump_clock):
     peer = Peer()
     play(peer, then=(0, 1, 2))
-    inside: dict[int, int] = {}
+    inside = {}
 
-    async def work(events: Any, count: int) -> None:
+    async def work(events, count):
         for _ in range(count):
             event = await anext(events)
             await trio.sleep(1)
@@ -194,7 +178,7 @@ async def test_tasks_that_share_a_group_have_spans_of_their_own(spans: Recorder,
     assert trace.get_current_span().get_span_context().is_valid is False
 
 
-async def test_notices_are_no_events(traced: TracedConnection, spans: Recorder) -> None:
+async def test_notices_are_no_events(traced, spans):
     await traced.append("people", new_events(1))
     spans.take()
     async with traced.subscribe("people") as events:

@@ -1,5 +1,3 @@
-from __future__ import annotations
-
 import json
 from uuid import UUID
 
@@ -15,7 +13,7 @@ CONTEXT = SpanContext(0xABC, 0xDEF, is_remote=False, trace_flags=TraceFlags(1))
 NAMED = {"$traceId": "00000000000000000000000000000abc", "$spanId": "0000000000000def"}
 
 
-def event(metadata: bytes, data: bytes = b"data") -> NewEvent:
+def event(metadata, data=b"data"):
     return NewEvent("PersonCreated", data, metadata, id=UUID(int=7), is_json=True)
 
 
@@ -28,7 +26,7 @@ def event(metadata: bytes, data: bytes = b"data") -> NewEvent:
     ],
     ids=["none", "empty", "some"],
 )
-def test_it_is_added_to_json_and_the_rest_stays_as_it_was(before: bytes, after: bytes) -> None:
+def test_it_is_added_to_json_and_the_rest_stays_as_it_was(before, after):
     given = event(before)
     carried = carrying(given, CONTEXT)
     assert carried.metadata == after
@@ -44,17 +42,17 @@ def test_it_is_added_to_json_and_the_rest_stays_as_it_was(before: bytes, after: 
     [b"\x00\xff", b"[1]", b"{", b"{1}", "{}".encode("utf-16"), json.dumps(NAMED).encode(), b"{" + b'"a":[' * 100_000],
     ids=["binary", "list", "torn", "no JSON", "UTF-16", "named", "deep"],
 )
-def test_what_cannot_carry_it_stays_as_it_is(metadata: bytes) -> None:
+def test_what_cannot_carry_it_stays_as_it_is(metadata):
     given = event(metadata)
     assert carrying(given, CONTEXT) is given
 
 
-def test_what_has_no_room_stays_as_it_is() -> None:
+def test_what_has_no_room_stays_as_it_is():
     given = event(b"{}", bytes(MAX_EVENT_SIZE - 2 * len("PersonCreated") - 10))
     assert carrying(given, CONTEXT) is given
 
 
-def test_without_a_trace_there_is_nothing_to_carry() -> None:
+def test_without_a_trace_there_is_nothing_to_carry():
     given = event(b"{}")
     assert carrying(given, SpanContext(0, 0, is_remote=False)) is given
 
@@ -73,5 +71,5 @@ def test_without_a_trace_there_is_nothing_to_carry() -> None:
     ],
     ids=["empty", "half", "number", "text", "zero", "too long", "list", "torn"],
 )
-def test_what_names_no_context_has_none(metadata: object) -> None:
+def test_what_names_no_context_has_none(metadata):
     assert context_of(recorded("PersonCreated", metadata=metadata)) is None

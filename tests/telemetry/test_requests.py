@@ -1,10 +1,7 @@
-from __future__ import annotations
-
 import inspect
 import sys
 from contextlib import suppress
 from importlib import import_module
-from typing import TYPE_CHECKING, Any
 
 import pytest
 import trio
@@ -29,16 +26,12 @@ from trio_extreme import (
     messages,
     open_connection,
 )
-from trio_extreme.telemetry import TracedConnection, instrument
-
-if TYPE_CHECKING:
-    from tests.telemetry.conftest import Recorder
-    from trio_extreme.embedded import Node
+from trio_extreme.telemetry import instrument
 
 COMMON = {"db.system": "kurrentdb", "db.user": "admin", "server.address": "in-memory.invalid", "server.port": 1113}
 
 
-async def test_an_append_is_a_span_that_its_events_name(traced: TracedConnection, spans: Recorder) -> None:
+async def test_an_append_is_a_span_that_its_events_name(traced, spans):
     with spans.tracer.start_as_current_span("mine"):
         await traced.append("people", [NewEvent.json("PersonCreated", {}, {"by": "anna"}), NewEvent("PersonCreated")])
     append, mine = spans.take()
@@ -60,7 +53,7 @@ async def test_an_append_is_a_span_that_its_events_name(traced: TracedConnection
 
 
 OPS = Credentials("ops", "changeit")
-CALLS: dict[str, tuple[str, str | None, tuple[Any, ...], dict[str, Any]]] = {
+CALLS = {
     "append": ("streams.append", "people", ("people", new_events(1)), {}),
     "execute": ("execute", None, (messages.ReadEvent(event_stream_id="people", event_number=0),), {}),
     "ping": ("ping", None, (), {}),
@@ -81,7 +74,7 @@ CALLS: dict[str, tuple[str, str | None, tuple[Any, ...], dict[str, Any]]] = {
 }
 
 
-async def test_every_call_is_a_span(traced: TracedConnection, spans: Recorder) -> None:
+async def test_every_call_is_a_span(traced, spans):
     verbs = {name for name, verb in inspect.getmembers(Connection, inspect.iscoroutinefunction) if name[0] != "_"}
     assert verbs == CALLS.keys()
     for verb, (name, stream, arguments, options) in CALLS.items():
@@ -93,7 +86,7 @@ async def test_every_call_is_a_span(traced: TracedConnection, spans: Recorder) -
         assert (span.name, attributes.get("db.kurrentdb.stream"), attributes["db.user"]) == (name, stream, "ops"), verb
 
 
-async def test_an_error_is_told_by_its_kind_alone(traced: TracedConnection, spans: Recorder) -> None:
+async def test_an_error_is_told_by_its_kind_alone(traced, spans):
     with pytest.raises(WrongExpectedVersion):
         await traced.append("people", new_events(1), expected=7)
     (span,) = spans.take()
@@ -103,7 +96,7 @@ async def test_an_error_is_told_by_its_kind_alone(traced: TracedConnection, span
     assert (name, attributes) == ("exception", {"exception.type": "trio_extreme.errors.WrongExpectedVersion"})
 
 
-async def test_who_is_cancelled_did_not_fail(traced: TracedConnection, spans: Recorder) -> None:
+async def test_who_is_cancelled_did_not_fail(traced, spans):
     with trio.CancelScope() as scope:
         scope.cancel()
         await traced.append("people", new_events(1))
@@ -113,7 +106,7 @@ async def test_who_is_cancelled_did_not_fail(traced: TracedConnection, spans: Re
     assert await traced.last_number("people") is None
 
 
-async def test_each_page_is_a_span(traced: TracedConnection, spans: Recorder) -> None:
+async def test_each_page_is_a_span(traced, spans):
     await traced.append("people", new_events(5))
     spans.take()
     readers = {
@@ -135,7 +128,7 @@ async def test_each_page_is_a_span(traced: TracedConnection, spans: Recorder) ->
     assert span.status.status_code is StatusCode.ERROR
 
 
-async def test_a_transaction_is_a_span_for_each_request(traced: TracedConnection, spans: Recorder) -> None:
+async def test_a_transaction_is_a_span_for_each_request(traced, spans):
     async with traced.transaction("people", expected=NO_STREAM) as tx:
         await tx.write(new_events(2))
         await tx.write(NewEvent("PersonCreated"))
@@ -149,9 +142,7 @@ async def test_a_transaction_is_a_span_for_each_request(traced: TracedConnection
     assert b"$traceId" in (await traced.read_event("people", 2)).metadata
 
 
-async def test_spans_tell_the_node_that_is_connected(
-    event_store: Node, spans: Recorder, autojump_clock: object
-) -> None:
+async def test_spans_tell_the_node_that_is_connected(event_store, spans, autojump_clock):
     settings = event_store.settings.replace(host="elsewhere", username="", password="")
     async with open_connection(settings, connect=event_store.connect) as conn:
         await instrument(conn, tracer_provider=spans.provider).ping()
@@ -160,7 +151,7 @@ async def test_spans_tell_the_node_that_is_connected(
     assert (span.attributes or {})["server.address"] == "elsewhere"
 
 
-async def test_what_is_not_traced_is_what_it_was(event_store_connection: Connection, traced: TracedConnection) -> None:
+async def test_what_is_not_traced_is_what_it_was(event_store_connection, traced):
     conn = event_store_connection
     assert type(conn.subscribe("people")) is CatchUpSubscription
     await conn.append("people", new_events(1))
@@ -168,14 +159,14 @@ async def test_what_is_not_traced_is_what_it_was(event_store_connection: Connect
     assert repr(traced) == repr(conn)
 
 
-async def test_without_a_provider_nothing_is_recorded_or_carried(event_store_connection: Connection) -> None:
+async def test_without_a_provider_nothing_is_recorded_or_carried(event_store_connection):
     conn = instrument(event_store_connection)
     await conn.append("people", new_events(1))
     async with conn.subscribe("people") as events:
         assert (await anext(events)).metadata == b""
 
 
-def test_without_opentelemetry_it_says_what_to_install(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_without_opentelemetry_it_says_what_to_install(monkeypatch):
     monkeypatch.setitem(sys.modules, "opentelemetry.trace", None)
     monkeypatch.delitem(sys.modules, "trio_extreme.telemetry")
     with pytest.raises(ImportError, match="pip install opentelemetry-api"):

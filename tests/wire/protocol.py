@@ -15,9 +15,9 @@ class Field(NamedTuple):
     label: str
 
 
-def _sections() -> dict[str, list[list[str]]]:
-    found: dict[str, list[list[str]]] = {}
-    rows: list[list[str]] = []
+def _sections():
+    found = {}
+    rows = []
     for line in _TEXT.splitlines():
         if line.startswith("["):
             rows = found.setdefault(line.strip("[]"), [])
@@ -26,22 +26,22 @@ def _sections() -> dict[str, list[list[str]]]:
     return found
 
 
-def _field(number: str, names: str, types: str, label: str) -> Field:
+def _field(number, names, types, label):
     return Field(int(number), tuple(names.split("|")), tuple(types.split("|")), label)
 
 
 _found = _sections()
 
-COMMANDS: list[tuple[int, str, str | None]] = [
+COMMANDS = [
     (int(code, 16), name, None if message == "-" else message) for code, name, message in _found.pop("commands")
 ]
 """Code, name, message."""
 
-ENUMS: dict[str, dict[int, tuple[str, ...]]] = {
+ENUMS = {
     name: {int(number): tuple(names.split("|")) for names, number in (value.split("=") for value in values)}
     for name, *values in _found.pop("enums")
 }
 """Values of each enumeration and the names they had."""
 
-MESSAGES: dict[str, list[Field]] = {name: [_field(*row) for row in rows] for name, rows in _found.items()}
+MESSAGES = {name: [_field(*row) for row in rows] for name, rows in _found.items()}
 """Fields of each message; a name with a dot is nested."""

@@ -1,7 +1,5 @@
 """Every command, what it carries, and payloads that are none."""
 
-from __future__ import annotations
-
 from uuid import UUID
 
 import pytest

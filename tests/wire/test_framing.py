@@ -1,7 +1,5 @@
 """Frames: the vectors of the protocol, any split of the bytes, any bytes at all, and what they may cost."""
 
-from __future__ import annotations
-
 import os
 import struct
 import tracemalloc
@@ -19,7 +17,6 @@ from trio_extreme.wire.framing import (
     LENGTH_SIZE,
     MAX_FRAME_SIZE,
     SKIPPED,
-    Frame,
     FrameBuffer,
     decode_credentials,
     encode_credentials,
@@ -44,7 +41,7 @@ def splits(data, cuts):
 
 def reference(data, limit):
     """The frames of `data`, and whether a length that none may have follows them: as simply as it can be said."""
-    frames: list[Frame] = []
+    frames = []
     while len(data) >= LENGTH_SIZE:
         length = int.from_bytes(data[:4], "little", signed=True)
         # A frame above the limit is refused when its header is there, for the header says whom it concerns.
@@ -151,7 +148,7 @@ def test_damaged_frames_are_frames_or_a_protocol_error(data, cuts):
 def check_against_reference(data, cuts, limit):
     expected, broken = reference(data, limit)
     buffer = FrameBuffer(limit)
-    got: list[Frame] = []
+    got = []
     try:
         for chunk in splits(data, cuts):
             got += buffer.feed(chunk)
@@ -214,7 +211,7 @@ class Oversize:
     """Takes every frame that is too large, and remembers it."""
 
     def __init__(self):
-        self.seen: list[tuple[bytes, int]] = []
+        self.seen = []
 
     def __call__(self, correlation, length):
         self.seen.append((correlation, length))
@@ -229,7 +226,7 @@ def test_frames_above_the_limit_are_skipped_whatever_the_split(parts, cuts):
     data = b"".join(encode_frame(3, correlation, b"\xff" * size) for correlation, size in parts)
     oversize = Oversize()
     buffer = FrameBuffer(limit, oversize)
-    got: list[Frame] = []
+    got = []
     for chunk in splits(data, cuts):
         got += buffer.feed(chunk)
         assert buffer.buffered < LENGTH_SIZE + limit

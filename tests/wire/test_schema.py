@@ -1,12 +1,9 @@
 """Every message and enumeration against the servers' own definitions, and what is written and read of them."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys
 from operator import attrgetter
-from typing import TYPE_CHECKING, Any
 
 import pytest
 from google.protobuf import descriptor_pool
@@ -15,9 +12,6 @@ from google.protobuf.descriptor import FieldDescriptor
 from tests.wire.protocol import ENUMS, MESSAGES
 from trio_extreme.wire import schema
 from trio_extreme.wire.descriptor import REQUIRED
-
-if TYPE_CHECKING:
-    from google.protobuf.message import Message
 
 TYPES = {
     FieldDescriptor.TYPE_BYTES: "bytes",
@@ -37,8 +31,7 @@ VARINT, BYTES = 0, 2
 
 
 def message_class(name):
-    found: type[Message] = attrgetter(OLD_MESSAGES.get(name, name))(schema)
-    return found
+    return attrgetter(OLD_MESSAGES.get(name, name))(schema)
 
 
 def type_name(field):
@@ -48,11 +41,11 @@ def type_name(field):
 
 def fields_on_the_wire(data):
     """What is written, read without our schema."""
-    found: dict[int, list[bytes | int]] = {}
+    found = {}
     while data:
         tag, data = varint(data)
         size, data = varint(data)
-        value: bytes | int = size
+        value = size
         if tag & 7 == BYTES:
             value, data = data[:size], data[size:]
         else:
@@ -105,7 +98,7 @@ def test_there_is_no_other_message():
 
 @pytest.mark.parametrize("name", ENUMS)
 def test_enumerations_are_those_of_the_servers(name):
-    enum: Any = attrgetter(name)(schema)
+    enum = attrgetter(name)(schema)
     assert {member.value: member.name for member in enum} == {value: names[0] for value, names in ENUMS[name].items()}
 
 
@@ -171,7 +164,7 @@ def test_an_empty_payload_is_a_message_of_zeros(name):
 def test_an_unknown_result_is_not_taken_for_success(name):
     number = next(field.number for field in MESSAGES[name] if "Result" in field.types[-1])
     data = bytes([number << 3, 99])
-    message: Any = message_class(name).FromString(data)
+    message = message_class(name).FromString(data)
     assert message.result == 99
     assert message.SerializeToString() == data
 
