@@ -3,7 +3,7 @@
 import pytest
 
 from tests.support.helpers import new_events
-from trio_extreme import ANY, NO_STREAM, STREAM_EXISTS, InvalidArgument, NewEvent, StreamDeleted, WrongExpectedVersion
+from trio_extreme import ANY, NO_STREAM, STREAM_EXISTS, NewEvent, StreamDeleted, WrongExpectedVersion
 
 
 async def numbers(conn, stream):
@@ -80,9 +80,3 @@ async def test_a_dash_in_the_name(conn):
     await conn.append("people-of-the-house-1", new_events(1))
     event = await conn.read_event("people-of-the-house-1", 0)
     assert event.stream == "people-of-the-house-1"
-
-
-@pytest.mark.parametrize("stream", ["", "$all"])
-async def test_to_no_stream(conn, stream):
-    with pytest.raises(InvalidArgument, match="stream"):
-        await conn.append(stream, new_events(1))

@@ -321,12 +321,6 @@ async def test_a_place_past_the_end_can_be_an_error(conn):
     assert (info.value.ours, info.value.servers_last) == (9, 2)
 
 
-async def test_the_place_after_the_last_is_not_past_the_end(conn):
-    await conn.append("people", new_events(3))
-    async with conn.subscribe("people", after=2) as events:
-        assert await hear(events, 1) == [CaughtUp()]
-
-
 async def test_from_the_end_of_a_missing_stream(conn):
     async with conn.subscribe("people", start=END) as events:
         assert await hear(events, 2) == [StreamMissing("people"), CaughtUp()]

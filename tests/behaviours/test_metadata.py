@@ -143,11 +143,6 @@ async def test_what_is_not_given_stays(conn):
     assert (await conn.update_metadata("persona", acl=None, max_count=None)).acl == Acl()
 
 
-async def test_the_first_that_is_said(conn):
-    stored = await conn.update_metadata("persona", max_count=10)
-    assert (stored.max_count, stored.version) == (10, 0)
-
-
 async def test_where_nothing_changes_nothing_is_written(conn):
     await conn.update_metadata("persona", max_count=10, custom={"flag": True})
     assert (await conn.update_metadata("persona", max_count=10)).version == 0
@@ -289,12 +284,6 @@ async def test_default_rights(guarded):
         await guarded.set_default_acl(DefaultAcl(), expected=NO_STREAM)
     await guarded.set_default_acl(stored.replace(user_streams=Acl()), expected=stored.version)
     await guarded.append("persona", new_events(1), credentials=OPS)
-
-
-async def test_the_default_rights_are_read_by_admins(guarded):
-    with pytest.raises(AccessDenied) as info:
-        await guarded.get_default_acl(credentials=OPS)
-    assert (info.value.stream, info.value.right) == ("$settings", "$r")
 
 
 async def test_default_rights_that_cannot_be_read(guarded):

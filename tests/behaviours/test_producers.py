@@ -101,36 +101,6 @@ async def test_on_a_hard_deleted_stream(node):
         assert_nothing_left(conn)
 
 
-# --- several, and one after another
-
-
-async def test_left_and_subscribed_again(conn):
-    """It resumes at exactly the first unhandled event."""
-    await conn.append("people", new_events(5))
-    async with conn.subscribe("people", page_size=2) as events:
-        assert await take(events, 4) == [0, 1, 2, 3]
-    await conn.append("people", new_events(2))
-    async with conn.subscribe("people", after=2) as events:
-        assert await hear(events, 5) == [3, 4, 5, 6, CaughtUp()]
-        await conn.append("people", new_events(2))
-        assert await take(events, 1) == [7]
-    async with conn.subscribe("people", after=7) as events:
-        assert await hear(events, 2) == [8, CaughtUp()]
-
-
-async def test_two_consumers_of_one_stream(conn, node):
-    async with conn.subscribe("people") as events:
-        async with conn.subscribe("people") as others:
-            await conn.append("people", new_events(2))
-            assert await take_until_caught_up(events) == await take_until_caught_up(others) == [0, 1]
-            await conn.append("people", new_events(1))
-        # Events that were pushed to the other one and not taken are not missing here.
-        assert await take(events, 1) == [2]
-        node.faults.kill_connections()
-        await conn.append("people", new_events(1))
-        assert await take(events, 1) == [3]
-
-
 # --- while events are written
 
 

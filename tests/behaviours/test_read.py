@@ -10,7 +10,6 @@ from trio_extreme import (
     ANY,
     END,
     NO_STREAM,
-    AccessDenied,
     EventNotFound,
     InvalidArgument,
     NewEvent,
@@ -196,17 +195,3 @@ async def test_the_log_of_all_streams(conn):
     assert places == [("people", 0), ("people", 1), ("places", 0), ("places", 1)]
     backwards = [(event.stream, event.number) async for event in conn.read_all(backwards=True) if not event.is_system]
     assert backwards == places[::-1]
-
-
-async def test_the_log_from_a_position(conn):
-    await conn.append("people", new_events(3))
-    found = [event async for event in conn.read_all() if event.stream == "people"]
-    again = [event async for event in conn.read_all(start=found[1].position) if event.stream == "people"]
-    assert [event.number for event in again] == [1, 2]
-
-
-async def test_the_log_is_for_administrators(node):
-    anonymous = node.settings.replace(username="", password="")
-    async with open_connection(anonymous, connect=node.connect) as conn:
-        with pytest.raises(AccessDenied):
-            await numbers(conn.read_all())

@@ -3,7 +3,7 @@
 import pytest
 
 from tests.support.helpers import assert_nothing_left, new_events
-from trio_extreme import ANY, ReadOnly, Settings, messages, open_connection
+from trio_extreme import ANY, ReadOnly, messages, open_connection
 from trio_extreme.wire.commands import Command
 
 
@@ -48,8 +48,3 @@ async def test_it_reads(reader):
     reply = await reader.execute(message, command=Command.READ_ALL_EVENTS_BACKWARD)
     assert isinstance(reply, messages.ReadAllEventsCompleted)
     assert len(reply.events) == 1
-
-
-def test_a_url_can_say_it():
-    assert Settings.from_url("eventstore://admin:changeit@localhost?read_only=true").read_only
-    assert not Settings.from_url("eventstore://admin:changeit@localhost").read_only

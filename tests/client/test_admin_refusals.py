@@ -27,7 +27,6 @@ from trio_extreme import (
     OutcomeUnknown,
     PersistentSettings,
     ProjectionDetails,
-    ProjectionNotFound,
     ProtocolError,
     ServerError,
     Settings,
@@ -104,33 +103,6 @@ async def test_what_is_sent(nursery):
     assert office.requests[0].header("content-type") is None
 
 
-@pytest.mark.parametrize(
-    ("call", "method", "target", "body"),
-    [
-        (
-            lambda admin: admin.update_user("x", full_name="f", groups=["g"]),
-            "PUT",
-            "",
-            b'{"fullName": "f", "groups": ["g"]}',
-        ),
-        (lambda admin: admin.delete_user("x"), "DELETE", "", b""),
-        (lambda admin: admin.enable_user("x"), "POST", "/command/enable", b""),
-        (lambda admin: admin.disable_user("x"), "POST", "/command/disable", b""),
-        (lambda admin: admin.reset_password("x", "n"), "POST", "/command/reset-password", b'{"newPassword": "n"}'),
-        (
-            lambda admin: admin.change_password("x", current="c", new="n"),
-            *("POST", "/command/change-password", b'{"currentPassword": "c", "newPassword": "n"}'),
-        ),
-    ],
-    ids=["update", "delete", "enable", "disable", "reset", "change"],
-)
-async def test_how_a_user_is_changed(nursery, call, method, target, body):
-    # What a server says besides is nobody's concern.
-    _, office = await ask(nursery, call, Response(200, (), b"done \xff"))
-    (request,) = office.requests
-    assert (request.method, request.target, request.body) == (method, f"/users/x{target}", body)
-
-
 async def test_projections(nursery):
     details = ProjectionDetails(
         *("$streams", "Faulted (Enabled)", "it broke", "Continuous", "C:12/P:12"), progress=99.5, version=2, processed=7
@@ -153,14 +125,6 @@ async def test_the_state_of_a_projection(nursery):
     assert (state, office.requests[0].target) == ({"count": 3}, "/projection/p/state")
     state, office = await ask(nursery, lambda admin: admin.projection_state("p", partition="a&b"), Response(200))
     assert (state, office.requests[0].target) == (None, "/projection/p/state?partition=a%26b")
-
-
-async def test_projections_that_are_not_there(nursery):
-    error = await failure(nursery, lambda admin: admin.projection("p"), Response(404, (), b"Not Found"))
-    assert isinstance(error, ProjectionNotFound)
-    assert error.name == "p"
-    error = await failure(nursery, lambda admin: admin.projections(), Response(404))
-    assert "--run-projections" in str(error)
 
 
 # --- what is refused

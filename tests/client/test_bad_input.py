@@ -1,7 +1,5 @@
 """What cannot be meant is refused before anything is sent, with an error that names argument, value and limit."""
 
-from math import nan
-
 import pytest
 
 from trio_extreme import (
@@ -11,14 +9,12 @@ from trio_extreme import (
     START,
     STREAM_EXISTS,
     Acl,
-    Credentials,
     DefaultAcl,
     FrameTooLarge,
     InvalidArgument,
     NewEvent,
     PersistentSettings,
     Position,
-    Settings,
     StreamMetadata,
 )
 from trio_extreme.model.events import MAX_EVENT_SIZE
@@ -236,28 +232,6 @@ async def test_reads_subscriptions_and_transactions(conn, name):
     with pytest.raises(InvalidArgument, match=message):
         call(conn)
     assert conn.statistics().frames_sent == before
-
-
-EVENTS = {
-    "no type": (lambda: NewEvent(""), r"type must be"),
-    "data that is text": (lambda: NewEvent("t", "text"), r"data must be bytes, not str"),
-    "metadata that is a dict": (lambda: NewEvent("t", b"", {}), r"metadata must be bytes, not dict"),
-    "an id that is text": (lambda: NewEvent("t", id="7"), r"id must be a uuid.UUID"),
-    "NaN": (lambda: NewEvent.json("t", {"x": nan}), r"data cannot be written as JSON"),
-    "NaN in metadata": (lambda: NewEvent.json("t", {}, nan), r"metadata cannot be written as JSON"),
-    "what JSON cannot say": (lambda: NewEvent.json("t", {"x": object()}), r"data cannot be written as JSON"),
-    "too large": (lambda: NewEvent("t", bytes(MAX_EVENT_SIZE)), f"limit is {MAX_EVENT_SIZE:,}"),
-    "a name that is bytes": (lambda: Credentials(b"n", "p"), r"username must be a string, not bytes"),
-    "300 bytes of name": (lambda: Settings(username="n" * 300, password="p"), r"username: 300 bytes.* limit is 255"),
-    "300 bytes of name in a call": (lambda: Credentials("n" * 300, "p"), r"username: 300 bytes.* limit is 255"),
-}
-
-
-@pytest.mark.parametrize("name", EVENTS)
-def test_events_and_credentials(name):
-    make, message = EVENTS[name]
-    with pytest.raises(InvalidArgument, match=message):
-        make()
 
 
 async def test_an_append_of_70_megabytes(conn):

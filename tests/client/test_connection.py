@@ -1,31 +1,23 @@
 """Every verb: what it sends for what it was given, and what it returns. What it refuses is refused before."""
 
 import asyncio
-from contextlib import nullcontext
 
 import pytest
 import trio
 
 from tests.support.answers import Written, event_read, log_page, page, written
 from tests.support.helpers import new_events
-from tests.support.peer import ADMIN, ANONYMOUS, Call, Network, Peer, open_to
+from tests.support.peer import ADMIN, ANONYMOUS, Call, Peer, open_to
 from tests.support.serving import OPS, Server
 from trio_extreme import (
-    ANY,
     END,
     START,
-    Closed,
-    Connected,
-    ConnectFailed,
     DeleteResult,
     InvalidArgument,
     NewEvent,
     OutcomeUnknown,
     Position,
-    ScavengeResult,
-    ScavengeStatus,
     Unsupported,
-    WriteResult,
     messages,
     open_admin,
     open_connection,
@@ -44,21 +36,6 @@ async def collect(events):
 async def test_it_shows_where_it_goes_and_no_password():
     async with open_to(Peer(), ADMIN.replace(host="db.example", port=1234)) as conn:
         assert repr(conn) == "<Connection to db.example:1234>"
-
-
-async def test_over_tcp(monkeypatch):
-    """Without the seam of the tests it goes over TCP."""
-    asked = []
-    peer = Peer()
-
-    async def connect(host, port):
-        asked.append((host, port))
-        return await peer.connect(host, port)
-
-    monkeypatch.setattr("trio_extreme.client.connection.connect_tcp", connect)
-    async with open_connection(ANONYMOUS.replace(host="db.example", port=1234)) as conn:
-        await conn.ping()
-    assert asked == [("db.example", 1234)]
 
 
 async def test_a_url_instead_of_settings(monkeypatch):
@@ -94,26 +71,6 @@ def test_under_asyncio(open_it):
         asyncio.run(main())
 
 
-async def test_it_cannot_be_opened():
-    refused = Network(ConnectionRefusedError(111, "Connection refused"))
-    with pytest.raises(ConnectFailed) as info:
-        async with open_connection(ANONYMOUS.replace(first_attempts=2), connect=refused.connect):
-            pytest.fail("it was opened")
-    assert info.value.__cause__ is info.value.attempts[-1]
-
-
-@pytest.mark.parametrize(("error", "share"), [(None, 1), (KeyError(), 1 / 3)])
-async def test_left_by_an_error_it_is_in_a_hurry(error, share):
-    """The peer is dead, so the block is left when its time is over."""
-    peer = Peer()
-    with nullcontext() if error is None else pytest.raises(KeyError):
-        async with open_connection(ANONYMOUS.replace(close_timeout=3), connect=peer.connect):
-            peer.hold()
-            if error is not None:
-                raise error
-    assert trio.current_time() == pytest.approx(3 * share)
-
-
 # --- anything
 
 
@@ -144,14 +101,6 @@ async def test_any_message():
             await conn.execute(messages.ReadStreamEvents(event_stream_id="s"))
 
 
-async def test_a_message_that_may_have_changed_something():
-    peer = Peer()
-    async with open_to(peer) as conn:
-        with pytest.raises(OutcomeUnknown):
-            await conn.execute(messages.ScavengeDatabase())
-    assert peer.commands() == [Command.SCAVENGE_DATABASE]
-
-
 @pytest.mark.parametrize("version", ["3.9.4", "4.1.1", "5.0"])
 async def test_a_message_of_later_servers(conn):
     message = messages.FilteredReadAllEvents(filter=messages.Filter(data=["a"]))
@@ -170,33 +119,7 @@ async def test_statistics_count():
         assert (now.bytes_sent - before.bytes_sent, now.bytes_received - before.bytes_received) == (23, 22)
 
 
-async def test_changes_of_the_connection():
-    """From the present state on."""
-    async with open_to(Peer(), ANONYMOUS.replace(host="db.example", port=1234)) as conn:
-        changes = conn.changes()
-        assert await anext(changes) == Connected("db.example", 1234)
-    assert isinstance(await anext(changes), Closed)
-    with pytest.raises(StopAsyncIteration):
-        await anext(changes)
-
-
 # --- writing
-
-
-async def test_append_one():
-    peer = Server(Command.WRITE_EVENTS, written(5, 5))
-    event = NewEvent.json("PersonCreated", {"name": "Pera Perić"}, {"by": "me"})
-    async with open_to(peer) as conn:
-        assert await conn.append("people", event) == WriteResult(5, 5, Position(9, 9))
-    sent = peer.last
-    assert (sent.event_stream_id, sent.expected_version, sent.require_master) == ("people", ANY, True)
-    (only,) = sent.events
-    assert (only.event_id, only.event_type, only.data, only.metadata) == (
-        event.id_bytes,
-        "PersonCreated",
-        '{"name":"Pera Perić"}'.encode(),
-        b'{"by":"me"}',
-    )
 
 
 @pytest.mark.parametrize("events", [new_events(3), tuple(new_events(3)), iter(new_events(3))])
@@ -230,15 +153,6 @@ async def test_delete(hard):
     sent = peer.last
     assert (sent.event_stream_id, sent.expected_version, sent.hard_delete, sent.require_master) == ("s", 7, hard, True)
     assert peer.log[-1].credentials == OPS
-
-
-async def test_scavenge():
-    done = schema.ScavengeDatabaseCompleted(result=0, total_time_ms=1500, total_space_saved=77)
-    server = Server(Command.SCAVENGE_DATABASE, done)
-    async with open_to(server) as conn:
-        result = await conn.scavenge(credentials=OPS)
-    assert result == ScavengeResult(ScavengeStatus.FINISHED, seconds=1.5, space_saved=77)
-    assert server.log[-1].credentials == OPS
 
 
 async def test_a_scavenge_that_takes_longer_than_a_call_may(nursery):

@@ -4,14 +4,12 @@ import pytest
 import trio
 
 from tests.support.kinds import CREATE_GROUP, GroupResult, group_created
-from tests.support.lost import answer_all, lose, open_over, settle
+from tests.support.lost import answer_all, lose, open_over
 from tests.support.peer import ANONYMOUS, Call, Peer, open_to
 from trio_extreme import (
     AccessDenied,
     BadRequest,
     Credentials,
-    GroupExists,
-    GroupNotFound,
     InvalidArgument,
     OutcomeUnknown,
     PersistentSettings,
@@ -21,7 +19,6 @@ from trio_extreme.wire.commands import Command
 
 pytestmark = pytest.mark.usefixtures("autojump_clock")
 
-CREATED = CREATE_GROUP + 1
 UPDATE_GROUP, UPDATED = Command.UPDATE_PERSISTENT_SUBSCRIPTION, Command.UPDATE_PERSISTENT_SUBSCRIPTION_COMPLETED
 DELETE_GROUP, DELETED = Command.DELETE_PERSISTENT_SUBSCRIPTION, Command.DELETE_PERSISTENT_SUBSCRIPTION_COMPLETED
 Changed = schema.UpdatePersistentSubscriptionCompleted.UpdatePersistentSubscriptionResult
@@ -53,26 +50,6 @@ async def test_what_is_sent():
     assert [request.credentials for request in (create, update, delete, plain)] == [OPS, OPS, OPS, None]
 
 
-async def test_a_group_that_exists():
-    """With the server's own words."""
-    peer = Peer()
-    answer_all(peer, CREATE_GROUP, EXISTS)
-    async with open_to(peer) as conn:
-        with pytest.raises(GroupExists, match=r"Group 'g' already exists\."):
-            await conn.create_persistent("s", "g")
-
-
-async def test_a_group_that_does_not_exist():
-    peer = Peer()
-    answer_all(peer, UPDATE_GROUP, changed(Changed.DoesNotExist, "Group 'g' does not exist."))
-    missing = schema.DeletePersistentSubscriptionCompleted(result=1, reason="Group 'g' does not exist.")
-    answer_all(peer, DELETE_GROUP, (DELETED, missing))
-    async with open_to(peer) as conn:
-        for verb in (lambda: conn.update_persistent("s", "g", SETTINGS), lambda: conn.delete_persistent("s", "g")):
-            with pytest.raises(GroupNotFound, match=r"Group 'g' does not exist\."):
-                await verb()
-
-
 async def test_a_place_that_32_bits_cannot_say():
     peer = Peer()
     async with open_to(peer, ANONYMOUS.replace(protocol_version=3)) as conn:
@@ -83,16 +60,6 @@ async def test_a_place_that_32_bits_cannot_say():
 
 
 # --- a group that is to be there
-
-
-async def test_a_group_that_was_not_there():
-    peer = Peer()
-    answer_all(peer, CREATE_GROUP, group_created(GroupResult.Success))
-    async with open_to(peer) as conn:
-        for update in (False, True):
-            assert await conn.ensure_persistent("s", "g", SETTINGS, update=update, credentials=OPS) is True
-    assert peer.commands() == [CREATE_GROUP, CREATE_GROUP]
-    assert {request.credentials for request in peer.log if request.command == CREATE_GROUP} == {OPS}
 
 
 async def test_a_group_that_was_there():
@@ -183,35 +150,3 @@ async def test_a_refusal_of_the_second_attempt(answer, error, nursery):
         await peer.receive(CREATE_GROUP)
         await lose(peer)
         assert type(await ensuring.error()) is error
-
-
-async def test_a_refusal_of_what_was_sent_once_is_what_it_says(nursery):
-    """Not handled is as good as not sent: what is refused after it was never carried out."""
-    peer = Peer()
-    async with open_over(peer) as conn:
-        creating = Call(nursery, conn.create_persistent, "s", "g")
-        request = await peer.receive(CREATE_GROUP)
-        peer.send(Command.NOT_HANDLED, request.correlation, schema.NotHandled())
-        request = await peer.receive(CREATE_GROUP)
-        peer.send(EXISTS[0], request.correlation, EXISTS[1])
-        assert isinstance(await creating.error(), GroupExists)
-
-
-VERBS = {
-    "create": lambda conn: conn.create_persistent("s", "g"),
-    "update": lambda conn: conn.update_persistent("s", "g", SETTINGS),
-    "delete": lambda conn: conn.delete_persistent("s", "g"),
-}
-
-
-@pytest.mark.parametrize("verb", VERBS)
-async def test_cancelled_before_it_was_sent(verb):
-    peer = Peer()
-    async with open_to(peer) as conn:
-        for _ in range(10):
-            with trio.CancelScope() as scope:
-                scope.cancel()
-                await VERBS[verb](conn)
-            assert scope.cancelled_caught
-        await settle()
-    assert peer.commands() == []

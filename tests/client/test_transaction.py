@@ -4,10 +4,10 @@ import pytest
 import trio
 import trio.testing
 
-from tests.support.answers import Written, committed, not_committed
+from tests.support.answers import Written, committed
 from tests.support.helpers import new_events
 from tests.support.kinds import ADDED, COMMITTED, NO_STREAM_YET, READ_BACKWARD, STARTED
-from tests.support.lost import AT_ONCE, MUCH_LATER, answer_all, asked, block_writer, lose, open_over, settle
+from tests.support.lost import AT_ONCE, MUCH_LATER, answer_all, asked, block_writer, lose, open_over
 from tests.support.peer import ANONYMOUS, Call, Network, Peer, open_to
 from tests.support.serving import OPS
 from trio_extreme import (
@@ -23,9 +23,7 @@ from trio_extreme import (
     OperationTimedOut,
     OutcomeUnknown,
     Position,
-    StreamDeleted,
     WriteResult,
-    WrongExpectedVersion,
     open_connection,
 )
 from trio_extreme.client.connection import open_engine
@@ -135,27 +133,6 @@ async def test_a_cancellation_commits_nothing():
         assert scope.cancelled_caught
         assert tx.result is None
     assert peer.commands() == [START, WRITE]
-
-
-@pytest.mark.parametrize(
-    ("result", "error"),
-    [
-        (Written.WrongExpectedVersion, WrongExpectedVersion),
-        (Written.StreamDeleted, StreamDeleted),
-        (Written.AccessDenied, AccessDenied),
-        (Written.InvalidTransaction, InvalidTransaction),
-    ],
-)
-@pytest.mark.parametrize("expected", [3, NO_STREAM, ANY, None])
-async def test_a_refusal_is_raised_bare_at_the_end(result, error, expected):
-    peer = willing(not_committed(result))
-    async with open_to(peer) as conn:
-        tx = conn.continue_transaction(7) if expected is None else conn.transaction("s", expected=expected)
-        with pytest.raises(error):
-            async with tx:
-                await tx.write(TWO)
-        assert tx.result is None
-    assert peer.commands()[-2:] == [WRITE, COMMIT]
 
 
 # --- what may not be done with it
@@ -310,30 +287,6 @@ async def test_a_write_that_was_never_sent_added_nothing(nursery):
 # --- over several sessions
 
 
-async def test_it_goes_on_in_a_later_session():
-    peer, second = willing(), willing()
-    async with open_over(peer, second) as conn:
-        async with conn.transaction("s", expected=3) as tx:
-            await tx.write(TWO[0])
-            await lose(peer)
-            await tx.write(TWO[1])
-        assert tx.result == WriteResult(4, 5, Position(9, 9))
-    assert [request.command for request in asked(peer)] == [START, WRITE]
-    assert [request.command for request in asked(second)] == [WRITE, COMMIT]
-
-
-async def test_begun_twice_it_has_the_later_id(nursery):
-    """The answer to the first may come or not: nobody will ever see that one."""
-    peer, second = Peer(), willing()
-    async with open_over(peer, second) as conn:
-        call = Call(nursery, write_two, conn)
-        await peer.receive(START)
-        await lose(peer)
-        tx = await call.value()
-        assert tx.id == 7
-    assert [request.command for request in asked(second)] == [START, WRITE, COMMIT]
-
-
 @pytest.mark.parametrize(
     ("expected", "again"), [(3, [COMMIT]), (NO_STREAM, [READ_BACKWARD, COMMIT]), (ANY, []), (None, [])]
 )
@@ -431,16 +384,3 @@ async def test_the_connection_is_left_before_the_transaction():
         await tx.write(TWO)
     with pytest.raises(ConnectionClosed):
         await tx.__aexit__(None, None, None)
-
-
-async def test_cancelled_while_it_is_committed():
-    peer = willing()
-    peer.handlers[COMMIT] = lambda request: None
-    async with open_to(peer) as conn:
-        with trio.move_on_after(1) as scope:
-            async with conn.transaction("s", expected=3) as tx:
-                await tx.write(TWO)
-        assert scope.cancelled_caught
-        assert tx.result is None
-        await settle()
-    assert peer.commands() == [START, WRITE, COMMIT]

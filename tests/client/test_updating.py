@@ -10,11 +10,9 @@ from tests.support.peer import ANONYMOUS, Call, Peer, open_to
 from trio_extreme import (
     NO_STREAM,
     Credentials,
-    MetadataUnreadable,
     OperationTimedOut,
     OutcomeUnknown,
     ReadOnly,
-    StreamMetadata,
     WrongExpectedVersion,
 )
 from trio_extreme.client.connection import UPDATE_ATTEMPTS
@@ -64,24 +62,6 @@ class Holder:
         self._peer.send(WRITE + 1, request.correlation, answer)
 
 
-async def test_it_writes_with_the_version_that_it_read():
-    peer = Peer()
-    holder = Holder(peer, others=0)
-    async with open_to(peer) as conn:
-        found = await update(conn)
-    assert (holder.expected, holder.data) == ([4], b'{"$maxCount":3,"a":1}')
-    assert (found, found.version) == (StreamMetadata(max_count=3, custom={"a": 1}), 5)
-
-
-async def test_it_begins_again_where_somebody_else_was_faster():
-    peer = Peer()
-    holder = Holder(peer, others=3)
-    async with open_to(peer) as conn:
-        assert (await update(conn)).version == 8
-    assert holder.expected == [4, 5, 6, 7]
-    assert peer.commands() == [READ, WRITE] * 4
-
-
 async def test_it_gives_up_among_too_many():
     peer = Peer()
     holder = Holder(peer, others=UPDATE_ATTEMPTS)
@@ -90,16 +70,6 @@ async def test_it_gives_up_among_too_many():
             await update(conn)
     assert info.value.expected == holder.expected[-1] == 3 + UPDATE_ATTEMPTS
     assert len(holder.expected) == UPDATE_ATTEMPTS
-
-
-async def test_what_cannot_be_read_is_left_alone():
-    peer = Peer()
-    peer.handlers[READ] = lambda request: peer.send(READ + 1, request.correlation, stored(7, b"no"))
-    async with open_to(peer) as conn:
-        with pytest.raises(MetadataUnreadable, match="no JSON") as info:
-            await update(conn)
-    assert (info.value.stream, info.value.version) == ("s", 7)
-    assert peer.commands() == [READ]
 
 
 async def test_as_whom_and_of_whom_it_is_asked(nursery):

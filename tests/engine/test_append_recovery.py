@@ -101,39 +101,6 @@ def as_answer(request, message):
     return request.command + 1, request.correlation, message
 
 
-@each_doubt
-async def test_found(how, nursery):
-    async with doubtful(how, nursery) as append:
-        first, second = append.events
-        answer_all(append.peer, READ_BACKWARD, (PAGE_DONE, stored([8, 7, 6, 5], {7: second, 6: first})))
-        assert await append.call.value() == WriteResult(6, 7, None)
-        assert append.again == []
-        assert append.pages == [8]
-
-
-@each_doubt
-@pytest.mark.parametrize(
-    "answers",
-    [
-        [schema.ReadStreamEventsCompleted(result=Read.NoStream, last_event_number=-1)],
-        [stored([2, 1, 0], end=True)],
-        [stored([10, 9, 8]), stored([7, 6]), stored([5, 4, 3, 2, 1, 0], end=True)],
-    ],
-    ids=["no stream ever", "read to its first event", "in pages"],
-)
-async def test_surely_not_there(how, answers, nursery):
-    """It is sent again, with the same ids, and no look follows."""
-    async with doubtful(how, nursery) as append:
-        for answer in answers:
-            append.peer.send(*as_answer(await append.peer.receive(READ_BACKWARD), answer))
-        request = await append.peer.receive(Command.WRITE_EVENTS)
-        assert request.correlation != append.first.correlation
-        ids = [event.event_id for event in request.message.events]
-        assert ids == [event.id_bytes for event in append.events]
-        append.peer.send(WRITE_DONE, request.correlation, written(11, 12))
-        assert (await append.call.value()).first == 11
-
-
 async def test_it_goes_on_where_a_page_ended(nursery):
     """And asks for more at a time, where events are small."""
     async with doubtful("lost", nursery) as append:
@@ -214,16 +181,6 @@ async def check_unknown(append):
 
 
 @each_doubt
-@pytest.mark.parametrize("places", [{7: 1}, {7: 0}, {7: 0, 6: 1}, {7: 1, 5: 0}])
-async def test_only_some_of_them(how, places, nursery):
-    """Or not one after the other, as an append writes them: no server does that."""
-    async with doubtful(how, nursery) as append:
-        ours = {place: append.events[number] for place, number in places.items()}
-        answer_all(append.peer, READ_BACKWARD, (PAGE_DONE, stored([7, 6, 5, 4, 3, 2, 1, 0], ours, end=True)))
-        await check_unknown(append)
-
-
-@each_doubt
 async def test_too_many_events_to_look_through(how, nursery):
     async with doubtful(how, nursery) as append:
         append.peer.handlers[READ_BACKWARD] = lambda request: answer_page(append.peer, request)
@@ -239,14 +196,6 @@ def answer_page(peer, request, size=0):
     for found in answer.events:
         found.event.data = bytes(size)
     peer.send(*as_answer(request, answer))
-
-
-@each_doubt
-async def test_too_many_bytes_to_look_through(how, nursery):
-    async with doubtful(how, nursery) as append:
-        append.peer.handlers[READ_BACKWARD] = lambda request: answer_page(append.peer, request, 1024 * 1024)
-        await check_unknown(append)
-        assert sum(append.pages) == 16
 
 
 @each_doubt

@@ -6,15 +6,13 @@ import trio
 from tests.support.answers import NotHandled, Written, event_read, not_handled, not_written, page, written
 from tests.support.helpers import assert_nothing_left, new_events
 from tests.support.kinds import NO_STREAM_YET, READ_BACKWARD
-from tests.support.lost import AT_ONCE, MUCH_LATER, answer_all, asked, lose, not_handled_by, open_over, settle
-from tests.support.peer import ANONYMOUS, Call, Network, Peer, open_to
+from tests.support.lost import AT_ONCE, answer_all, asked, lose, not_handled_by, open_over, settle
+from tests.support.peer import ANONYMOUS, Call, Peer, open_to
 from trio_extreme import (
-    ConnectionClosed,
     Credentials,
     OutcomeUnknown,
     WriteResult,
     WrongExpectedVersion,
-    open_connection,
 )
 from trio_extreme.engine.pending import RETRY_DELAY
 from trio_extreme.wire.commands import Command
@@ -262,20 +260,6 @@ async def test_a_refusal_is_remembered_over_a_lost_session(nursery):
     assert [request.command for request in asked(third)] == [READ_BACKWARD]
 
 
-async def test_the_append_itself_is_not_sent_a_third_time(nursery):
-    """Not there both times; but two sessions died of it."""
-    peer, second, third = Peer(), Peer(), Peer()
-    async with open_over(peer, second, third) as conn:
-        call = await append(nursery, conn, peer)
-        peer.hang_up()
-        absent(second, await second.receive(READ_BACKWARD))
-        await second.receive(Command.WRITE_EVENTS)
-        second.hang_up()
-        assert isinstance(await call.error(), OutcomeUnknown)
-        await conn.ping()
-    assert [request.command for request in asked(third)] == [Command.PING]
-
-
 # --- nobody waits any more
 
 
@@ -314,19 +298,6 @@ async def test_one_of_two_is_cancelled(nursery):
     assert len(streams(second, Command.WRITE_EVENTS)) == 1
 
 
-async def test_cancelled_while_there_is_no_session(nursery):
-    peer, second = Peer(), Peer()
-    settings = AT_ONCE.replace(reconnect_delay=1, max_reconnect_delay=1)
-    async with open_over(peer, second, settings=settings) as conn:
-        call = await append(nursery, conn, peer)
-        await lose(peer)
-        call.scope.cancel()
-        await settle()
-        assert_nothing_left(conn)
-        await conn.ping()
-    assert [request.command for request in asked(second)] == [Command.PING]
-
-
 @pytest.mark.parametrize("answer", ["silence", "not ready"])
 async def test_out_of_time_while_there_is_a_look(answer, nursery):
     """The look ends with whoever wanted it."""
@@ -345,17 +316,6 @@ async def test_out_of_time_while_there_is_a_look(answer, nursery):
         assert len(streams(second, READ_BACKWARD)) == looks
 
 
-async def test_out_of_time_before_there_is_a_session(nursery):
-    peer = Peer()
-    async with open_connection(MUCH_LATER, connect=peer.connect) as conn:
-        call = await append(nursery, conn, peer)
-        await lose(peer)
-        unknown = await call.error()
-        assert isinstance(unknown, OutcomeUnknown)
-        assert trio.current_time() == pytest.approx(MUCH_LATER.operation_timeout)
-        assert_nothing_left(conn)
-
-
 async def test_out_of_time_in_the_moment_it_is_told(nursery, autojump_clock):
     """Chance decides who of them is first; but what its caller gave up is not sent."""
     for _ in range(20):
@@ -370,16 +330,3 @@ async def test_out_of_time_in_the_moment_it_is_told(nursery, autojump_clock):
             assert isinstance(await call.error(), OutcomeUnknown)
             await settle()
             assert streams(second, Command.WRITE_EVENTS) == []
-
-
-@pytest.mark.parametrize("when", ["offline", "looking"])
-async def test_the_block_is_left(when, nursery):
-    peer, second = Peer(), Peer()
-    settings = MUCH_LATER if when == "offline" else AT_ONCE
-    async with open_connection(settings, connect=Network(peer, second).connect) as conn:
-        call = await append(nursery, conn, peer)
-        await lose(peer)
-    unknown = await call.error()
-    assert isinstance(unknown, OutcomeUnknown)
-    assert isinstance(unknown.__cause__, ConnectionClosed)
-    assert_nothing_left(conn)

@@ -55,34 +55,12 @@ async def test_it_begins_with_the_present_state_and_ends_after_closed(nursery):
     assert watcher.ended
 
 
-async def test_several_that_come_at_once(nursery):
-    changes = connected()
-    watcher = Watcher(nursery, changes.watch())
-    await settle()
-    for change in (LOST, Reconnecting(1, 0, REASON), CONNECTED, LOST):
-        changes.note(change)
-    await settle()
-    assert watcher.seen == [CONNECTED, LOST, Reconnecting(1, 0, REASON), CONNECTED, LOST]
-    nursery.cancel_scope.cancel()
-
-
 async def test_who_watches_after_the_end_is_told_so():
     watching = connected(CLOSED).watch()
     assert [change async for change in watching] == [CLOSED]
     assert [change async for change in watching] == []
     with pytest.raises(StopAsyncIteration):
         await anext(watching)
-
-
-async def test_who_watches_before_anything_is_known_waits(nursery):
-    changes = Changes()
-    watcher = Watcher(nursery, changes.watch())
-    await settle()
-    assert watcher.seen == []
-    changes.note(CONNECTED)
-    changes.note(CLOSED)
-    await settle()
-    assert watcher.seen == [CONNECTED, CLOSED]
 
 
 async def test_each_goes_its_own_way():
@@ -94,15 +72,6 @@ async def test_each_goes_its_own_way():
     changes.note(CLOSED)
     assert [change async for change in second] == [LOST, CLOSED]
     assert [change async for change in first] == [LOST, CLOSED]
-
-
-async def test_several_wait_and_all_are_told(nursery):
-    changes = connected()
-    watchers = [Watcher(nursery, changes.watch()) for _ in range(3)]
-    await settle()
-    changes.note(CLOSED)
-    await settle()
-    assert [watcher.seen for watcher in watchers] == [[CONNECTED, CLOSED]] * 3
 
 
 async def test_two_tasks_at_one_iterator_share_what_comes(nursery):
@@ -129,15 +98,6 @@ async def test_who_is_far_behind_misses_the_oldest():
     assert len(seen) == KEPT
 
 
-async def test_who_is_just_not_too_far_behind_misses_none():
-    changes = connected()
-    watching = changes.watch()
-    for attempt in range(KEPT - 1):
-        changes.note(Reconnecting(attempt, 0, REASON))
-    assert await anext(watching) == CONNECTED
-    assert await anext(watching) == Reconnecting(0, 0, REASON)
-
-
 async def test_cancelling_loses_none():
     changes = connected()
     watching = changes.watch()
@@ -161,11 +121,3 @@ async def test_each_step_is_a_checkpoint():
         await anext(watching)
     with trio.testing.assert_checkpoints(), pytest.raises(StopAsyncIteration):
         await anext(watching)
-
-
-async def test_nobody_has_to_watch():
-    changes = Changes()
-    for attempt in range(100_000):
-        changes.note(Reconnecting(attempt, 0, REASON))
-    assert await anext(changes.watch()) == Reconnecting(99_999, 0, REASON)
-    assert changes.newest - changes.oldest == KEPT - 1

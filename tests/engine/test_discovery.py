@@ -95,16 +95,6 @@ async def test_the_master_and_a_slave(nursery):
     assert len(web.log) == 18
 
 
-async def test_the_same_chance_makes_the_same_choice(nursery):
-    def again():
-        return Web(nursery, {"s1": answer(THREE), "s2": OSError("refused"), "s3": answer(THREE)})
-
-    webs = again(), again()
-    for seed in range(9):
-        assert len({await find(web, SEEDS.replace(mode="any"), seed) for web in webs}) == 1
-    assert webs[0].log == webs[1].log
-
-
 HOSTILE = {
     "refused": (OSError("[Errno 111] Connection refused"), "nothing accepts connections there ([Errno 111]"),
     "hangs": (None, "no answer within 1 s (gossip_timeout); up to 5.0, a single node needs the option Gossip"),

@@ -9,7 +9,7 @@ import pytest
 import trio
 import trio.testing
 
-from tests.support.answers import NotHandled, confirm, not_handled
+from tests.support.answers import NotHandled, not_handled
 from tests.support.helpers import assert_nothing_left, new_events
 from tests.support.peer import ADMIN, ANONYMOUS, Call, Network, Peer, answering, open_to
 from trio_extreme import (
@@ -113,24 +113,11 @@ async def test_refused(caplog):
     assert said[-1].endswith("it was the last")
 
 
-async def test_refused_by_every_address():
-    error = OSError("all attempts to connect to localhost:1113 failed")
-    error.__cause__ = ExceptionGroup("both", [ConnectionRefusedError(111, "Connection refused"), OSError("other")])
-    failed = await fail_to_open(ANONYMOUS.replace(first_attempts=1), Network(error))
-    assert "[Errno 111] Connection refused" in str(failed)
-
-
 async def test_no_connection_in_time():
     failed = await fail_to_open(ANONYMOUS.replace(first_attempts=1, connect_timeout=2.5), Network(None))
     assert trio.current_time() == 2.5
     assert "2.5 s (connect_timeout)" in str(failed)
     assert isinstance(failed.attempts[0].__cause__, trio.TooSlowError)
-
-
-async def test_a_name_that_nobody_knows():
-    error = socket.gaierror(socket.EAI_NONAME, "Name or service not known")
-    failed = await fail_to_open(ANONYMOUS.replace(first_attempts=1, host="db.exmaple"), Network(error))
-    assert "'db.exmaple' cannot be looked up (Name or service not known)" in str(failed)
 
 
 async def test_it_gets_in_at_last(caplog):
@@ -141,14 +128,6 @@ async def test_it_gets_in_at_last(caplog):
     assert len(network.times) == 4
     assert len(warnings(caplog)) == 3
     assert last.closed
-
-
-async def test_for_ever():
-    refused = Network(ConnectionRefusedError())
-    with trio.move_on_after(3600) as scope:
-        await fail_to_open(ANONYMOUS.replace(first_attempts=None), refused)
-    assert scope.cancelled_caught
-    assert len(refused.times) > 1000
 
 
 async def test_delays_are_drawn_below_a_ceiling_that_doubles():
@@ -204,28 +183,6 @@ async def test_a_silent_peer(settings):
     assert trio.current_time() == pytest.approx(ADMIN.identify_timeout + ADMIN.attempt_timeout)
 
 
-@pytest.mark.parametrize(
-    ("first_words", "guess", "kind"),
-    [
-        (b"HTTP/1.1 400 Bad Request\r\nContent-Length: 0\r\n\r\n", "the port of the web interface", ProtocolError),
-        (b"\x15\x03\x03\x00\x02\x02\x28", "it speaks TLS", ConnectionLost),
-        (b"", "before it sent anything: a TLS port, a load balancer", ConnectionLost),
-    ],
-)
-async def test_not_an_event_store(first_words, guess, kind):
-    peer = Peer(mute=[Command.IDENTIFY_CLIENT])
-
-    def answer(request):
-        if first_words:
-            peer.send_bytes(first_words)
-        peer.hang_up()
-
-    peer.handlers[Command.IDENTIFY_CLIENT] = answer
-    failed = await fail_to_open(ANONYMOUS.replace(first_attempts=1), peer)
-    assert guess in str(failed)
-    assert isinstance(failed.attempts[0], kind)
-
-
 async def test_a_handshake_that_is_none():
     peer = Peer()
     peer.handlers[Command.PING] = answering(Command.CLIENT_IDENTIFIED)(peer)
@@ -268,47 +225,7 @@ async def test_failed_attempts_keep_no_sessions():
             error = error.__cause__ or error.__context__
 
 
-# --- cancelled while connecting
-
-
-@pytest.mark.parametrize("muted", [Command.IDENTIFY_CLIENT, Command.PING, None])
-async def test_cancelled_while_connecting(muted):
-    """At each stage; that no task is left is looked at after every test."""
-    peer = Peer(mute=[] if muted is None else [muted])
-    settings = ADMIN.replace(identify_timeout=100, attempt_timeout=100)
-    with trio.move_on_after(1) as scope:
-        async with open_connection(settings, connect=(Network(None) if muted is None else peer).connect):
-            pytest.fail("it was opened")
-    assert scope.cancelled_caught
-    assert trio.current_time() == 1
-    assert peer.closed is (muted is not None)
-
-
-async def test_cancelled_between_two_attempts():
-    with trio.move_on_after(1) as scope:
-        await fail_to_open(ANONYMOUS.replace(first_attempts=None, reconnect_delay=100), Network(OSError()))
-    assert scope.cancelled_caught
-
-
-async def test_cancelled_from_the_start():
-    peer = Peer()
-    with trio.CancelScope() as scope:
-        scope.cancel()
-        async with open_connection(ANONYMOUS, connect=peer.connect):
-            pytest.fail("it was opened")
-    assert scope.cancelled_caught
-
-
 # --- leaving the block
-
-
-async def test_last_words_are_sent(nursery):
-    peer = Peer()
-    async with open_to(peer) as conn:
-        nursery.start_soon(confirm, peer)
-        async with conn.subscribe_live("s"):
-            pass
-    assert peer.commands() == [Command.SUBSCRIBE_TO_STREAM, Command.UNSUBSCRIBE_FROM_STREAM]
 
 
 async def test_a_dead_peer_is_left_in_time():

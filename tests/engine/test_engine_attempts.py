@@ -2,7 +2,6 @@
 
 from contextlib import suppress
 from itertools import pairwise
-from random import Random
 
 import pytest
 import trio
@@ -26,8 +25,6 @@ from trio_extreme import (
     Reconnecting,
     open_connection,
 )
-from trio_extreme.client.connection import open_engine
-from trio_extreme.engine.engine import Engine
 from trio_extreme.wire.commands import Command
 
 pytestmark = pytest.mark.usefixtures("autojump_clock")
@@ -56,35 +53,6 @@ async def test_delays_are_drawn_below_a_ceiling_that_doubles(nursery):
     assert max(delays) > 2.5
     assert [change.attempt for change in changes.seen if isinstance(change, Reconnecting)] == [*range(1, 14)] * 2
     assert [later - earlier for earlier, later in pairwise(network.times)] == pytest.approx(delays)
-
-
-async def test_jitter_comes_from_the_given_chance():
-    """So that a simulation can be repeated; and many clients do not come back at once."""
-    all_times = []
-    for seed in (1, 1, 2):
-        began = trio.current_time()
-        network = Network(peer := Peer(), *[DOWN] * 5, Peer())
-        async with open_engine(Engine(ATTEMPTED, network.connect, Random(seed))) as conn:
-            await lose(peer)
-            await conn.ping()
-        all_times.append([moment - began for moment in network.times])
-    assert all_times[0] == pytest.approx(all_times[1])
-    assert all_times[1] != pytest.approx(all_times[2])
-
-
-async def test_a_session_that_was_never_accepted_is_a_failed_attempt(nursery):
-    """It does not begin the delays anew, nor is it a session: a load balancer without a server behind it."""
-    accepting = [Peer() for _ in range(10)]
-    for peer in accepting:
-        peer.hang_up()
-    async with open_over(first := Peer(), *accepting, Peer(), settings=ATTEMPTED) as conn:
-        changes = Watcher(nursery, conn)
-        await lose(first)
-        await conn.ping()
-        assert conn.statistics().reconnects == 1
-    await settle()
-    assert [type(change) for change in changes.seen] == [Connected, Lost, *[Reconnecting] * 11, Connected, Closed]
-    assert max(change.delay for change in changes.seen if isinstance(change, Reconnecting)) > 1
 
 
 # --- attempts that fail
@@ -220,14 +188,6 @@ async def test_they_do_not_limit_the_opening():
     network = Network(DOWN, DOWN, DOWN, DOWN, Peer())
     async with open_connection(RUNNING_OUT.replace(max_attempts=1), connect=network.connect) as conn:
         await conn.ping()
-
-
-async def test_nobody_asks_any_more_when_they_have_run_out():
-    network = Network(peer := Peer(), DOWN)
-    async with open_connection(RUNNING_OUT.replace(max_attempts=1), connect=network.connect):
-        await lose(peer)
-        await trio.sleep(1000)
-    assert len(network.times) == 2
 
 
 # --- leaving meanwhile

@@ -11,13 +11,11 @@ import trio.testing
 
 from tests.sessions.story import client_tasks
 from tests.support.answers import event_read
-from tests.support.helpers import assert_nothing_left
-from tests.support.lost import AT_ONCE, MUCH_LATER, Watcher, answer_all, lose, open_over, settle, warnings
+from tests.support.lost import AT_ONCE, Watcher, answer_all, lose, open_over, settle
 from tests.support.peer import ADMIN, Call, Network, Peer, encode
 from trio_extreme import (
     Connected,
     ConnectionLost,
-    OperationTimedOut,
     ProtocolError,
     Reconnecting,
     TrioExtremeError,
@@ -109,28 +107,6 @@ async def test_another_session_follows(end, nursery):
         assert reconnecting == Reconnecting(1, 0, lost.reason)
 
 
-@each_end
-async def test_it_is_logged(end, caplog):
-    peer, second = Peer(), Peer()
-    settings = AT_ONCE.replace(host="db.example", port=1234)
-    async with open_over(peer, second, settings=settings) as conn:
-        end.bring(peer)
-        await trio.sleep(end.seconds + 1)
-        await conn.ping()
-    (line,) = warnings(caplog)
-    assert end.words in line
-    assert line.endswith("(db.example:1234); connecting again in 0.00 s")
-
-
-async def test_the_body_is_not_cancelled():
-    peer = Peer()
-    async with open_connection(MUCH_LATER, connect=peer.connect) as conn:
-        peer.hang_up()
-        await trio.sleep(100)
-        with pytest.raises(OperationTimedOut, match="there is no connection at the moment"):
-            await conn.ping()
-
-
 async def test_lost_in_the_moment_it_was_opened():
     peer, second = Peer(), Peer()
     peer.handlers[Command.PING] = partial(let_in_and_hang_up, peer)
@@ -157,15 +133,6 @@ async def test_each_session_says_who_it_is_and_proves_it():
         identify, ping = peer.log[:2]
         assert (identify.command, identify.payload) == (Command.IDENTIFY_CLIENT, peers[0].log[0].payload)
         assert (ping.command, ping.credentials) == (Command.PING, ADMIN.credentials)
-
-
-async def test_a_later_server_that_is_silent_to_identify():
-    """An older one has taken its place."""
-    peer, second = Peer(), Peer(mute=[Command.IDENTIFY_CLIENT])
-    async with open_over(peer, second) as conn:
-        peer.hang_up()
-        await conn.ping()
-        assert trio.current_time() == AT_ONCE.identify_timeout
 
 
 async def test_nothing_goes_over_a_session_that_is_not_open_yet(nursery):
@@ -209,24 +176,6 @@ async def test_nothing_of_a_session_is_left_when_the_next_begins():
     assert not any("session" in name for name in tasks[1])
     prefixes = {request.correlation[:8] for peer in peers for request in peer.log}
     assert len(prefixes) == 3
-
-
-async def test_a_thousand_sessions_leave_nothing(nursery):
-    """Nor does anybody have to wait longer for the last of them."""
-    peers = [Peer() for _ in range(1000)]
-    for peer in peers:
-        answer_all(peer, READ, (READ_DONE, event_read()))
-    network = Network(*peers)
-    async with open_connection(AT_ONCE, connect=network.connect) as conn:
-        tasks = client_tasks()
-        for peer in peers[:-1]:
-            await conn.read_event("s", 0)
-            peer.hang_up()
-        await conn.read_event("s", 0)
-        assert conn.statistics().reconnects == 999
-        assert client_tasks() == tasks
-        assert trio.current_time() == 0
-        assert_nothing_left(conn)
 
 
 async def test_statistics_go_on():

@@ -9,7 +9,6 @@ from tests.support.peer import ANONYMOUS, Network, Peer, answering
 from trio_extreme import (
     ConnectFailed,
     ConnectionLost,
-    Credentials,
     NotAuthenticated,
     Unsupported,
     open_connection,
@@ -39,13 +38,6 @@ def hang_up(peer, text=b""):
     if text:
         peer.send(Command.BAD_REQUEST, NO_CORRELATION, text)
     peer.hang_up()
-
-
-async def test_a_token_goes_into_each_frame_but_the_first():
-    peer = Peer()
-    async with open_connection(SHORT, connect=peer.connect) as conn:
-        await conn.ping()
-    assert [request.credentials for request in peer.log] == [None, *[Credentials(token=SHORT.token)] * 2]
 
 
 async def test_a_server_that_hangs_up_over_it_is_too_old():

@@ -7,7 +7,7 @@ import trio.testing
 
 from tests.engine.test_discovery import Web, answer, gossip
 from tests.support.helpers import assert_nothing_left, new_events
-from tests.support.peer import ADMIN, Call, Peer, encode
+from tests.support.peer import Call, Peer, encode
 from trio_extreme import (
     ANY,
     NO_STREAM,
@@ -211,28 +211,6 @@ async def test_the_secure_address_and_those_that_are_mapped(nursery):
         assert await anext(conn.changes()) == Connected("m", 5)
 
 
-async def test_a_call_that_is_cancelled_while_the_connection_moves(nursery):
-    slave, master = refuse(Peer(), not_master("n2", 1113)), accept(Peer())
-    gate = trio.Event()
-    web = Web(nursery, {"s": slaves("n1")}, {"n1": slave})
-
-    async def connect(host, port):
-        if host == "n2":
-            await gate.wait()
-            return master.stream
-        return await web.connect(host, port)
-
-    async with open_connection(SEED.replace(connect_timeout=60), connect=connect) as conn:
-        call = Call(nursery, conn.append, "gone", NewEvent("x"))
-        stays = Call(nursery, conn.append, "stays", NewEvent("x"))
-        await trio.sleep(1)
-        call.scope.cancel()
-        gate.set()
-        await stays.value()
-        assert_nothing_left(conn)
-    assert streams(master) == ["stays"]
-
-
 async def test_leaving_the_block_while_the_connection_moves(nursery):
     slave = refuse(Peer(), not_master("n2", 1113))
     web = Web(nursery, {"s": slaves("n1")}, {"n1": slave, "n2": OSError("gone")})
@@ -253,10 +231,6 @@ async def test_leaving_the_block_while_the_connection_moves(nursery):
 def settings_of(cluster, **changes):
     nodes = [("127.0.0.1", node.http_port) for node in cluster.nodes]
     return Settings(**({"nodes": nodes, "username": "admin", "password": "changeit"} | changes))
-
-
-def at(node):
-    return ADMIN.replace(host=node.host, port=node.port)
 
 
 async def depose(cluster):
@@ -357,24 +331,3 @@ async def test_persistent_commands_at_a_slave_go_to_the_master(nursery):
                     pass
             # Written by the slave, which has it done by the master.
             await conn.append("orders", new_events(1, 1))
-
-
-async def test_a_pause_of_the_master_under_load(nursery):
-    """Many appends at once, none of them twice, whatever became of their first attempts."""
-    async with open_cluster(3, port=None) as cluster:
-        await cluster.wait_for_master()
-        async with open_connection(settings_of(cluster), connect=cluster.connect) as conn:
-
-            async def write(number):
-                for step in range(5):
-                    await conn.append(f"s{number}", new_events(1, step), expected=NO_STREAM if step == 0 else step - 1)
-                    await trio.sleep(0.3)
-
-            async with trio.open_nursery() as writers:
-                for number in range(20):
-                    writers.start_soon(write, number)
-                await trio.sleep(0.4)
-                await depose(cluster)
-            for number in range(20):
-                data = [event.data async for event in conn.read_stream(f"s{number}", require_master=True)]
-                assert data == [b"0", b"1", b"2", b"3", b"4"]

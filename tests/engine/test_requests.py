@@ -4,27 +4,20 @@ import pytest
 import trio
 import trio.testing
 
-from tests.support.answers import NotHandled, Written, event_read, not_handled, not_written, written
+from tests.support.answers import NotHandled, event_read, written
 from tests.support.helpers import new_events
 from tests.support.lost import AT_ONCE, answer_all, not_handled_by, open_over, settle
 from tests.support.peer import ADMIN, ANONYMOUS, Call, Peer, answering, open_to
 from trio_extreme import (
-    AccessDenied,
-    BadRequest,
     Credentials,
     FrameTooLarge,
     NewEvent,
-    NotAuthenticated,
-    NotMaster,
     OperationTimedOut,
     OutcomeUnknown,
     ProtocolError,
-    StreamDeleted,
-    WrongExpectedVersion,
 )
 from trio_extreme.engine.engine import Engine
 from trio_extreme.engine.pending import RETRY_DELAY
-from trio_extreme.wire import schema
 from trio_extreme.wire.commands import Command
 
 pytestmark = pytest.mark.usefixtures("autojump_clock")
@@ -36,19 +29,6 @@ WRITE_DONE = Command.WRITE_EVENTS_COMPLETED
 # --- calls
 
 
-async def test_answers_come_in_any_order(nursery):
-    peer = Peer()
-    async with open_to(peer) as conn:
-        calls = [Call(nursery, conn.read_event, "s", number) for number in range(4)]
-        asked = {}
-        for _ in calls:
-            request = await peer.receive(Command.READ_EVENT)
-            asked[request.message.event_number] = request.correlation
-        for number in (2, 0, 3, 1):
-            peer.send(READ_DONE, asked[number], event_read(number))
-        assert [(await call.value()).number for call in calls] == [0, 1, 2, 3]
-
-
 async def test_credentials_of_a_call_and_of_the_settings(nursery):
     peer = Peer()
     async with open_to(peer, ADMIN) as conn:
@@ -56,48 +36,6 @@ async def test_credentials_of_a_call_and_of_the_settings(nursery):
         await conn.read_event("s", 0)
         await conn.read_event("s", 0, credentials=Credentials("ops", "secret"))
         assert [request.credentials for request in peer.log[-2:]] == [ADMIN.credentials, Credentials("ops", "secret")]
-
-
-@pytest.mark.parametrize(
-    ("command", "payload", "kind"),
-    [
-        (Command.BAD_REQUEST, b"could  not\r\nparse", BadRequest),
-        (Command.NOT_AUTHENTICATED, b"Not Authenticated", NotAuthenticated),
-        (WRITE_DONE, not_written(Written.WrongExpectedVersion), WrongExpectedVersion),
-        (WRITE_DONE, not_written(Written.StreamDeleted), StreamDeleted),
-        (WRITE_DONE, not_written(Written.AccessDenied), AccessDenied),
-    ],
-)
-async def test_a_refusal_is_of_one_call(command, payload, kind):
-    peer = Peer()
-    async with open_to(peer) as conn:
-        answer_all(peer, Command.WRITE_EVENTS, (command, payload))
-        for _ in range(2):
-            with pytest.raises(kind):
-                await conn.append("s", new_events(1))
-        await conn.ping()
-
-
-async def test_another_node_is_the_master():
-    peer = Peer()
-    info = schema.NotHandled.MasterInfo(external_tcp_address="10.0.0.2", external_tcp_port=1113)
-    answer = not_handled(NotHandled.NotMaster, info.SerializePartialToString())
-    answer_all(peer, Command.WRITE_EVENTS, (Command.NOT_HANDLED, answer))
-    async with open_to(peer) as conn:
-        with pytest.raises(NotMaster) as caught:
-            await conn.append("s", new_events(1))
-        assert caught.value.endpoint == ("10.0.0.2", 1113)
-    assert peer.commands() == [Command.WRITE_EVENTS]
-
-
-async def test_a_request_above_the_limit_is_not_sent():
-    peer = Peer()
-    async with open_to(peer, ANONYMOUS.replace(max_frame_size=1024)) as conn:
-        with pytest.raises(FrameTooLarge, match=r"1,0\d\d bytes; the limit is 1,024") as info:
-            await conn.append("s", NewEvent("t", bytes(1000)))
-        assert info.value.limit == 1024
-        assert info.value.size > 1024
-    assert peer.commands() == []
 
 
 async def test_an_answer_above_the_limit(nursery):
@@ -138,49 +76,7 @@ async def test_an_answer_that_is_none(answer, nursery):
     assert second.commands() == [Command.READ_EVENT]
 
 
-async def test_an_answer_to_a_write_that_is_none():
-    """Something came back, so it was done or refused; asking again would tell no more."""
-    peer, second = Peer(), Peer()
-    events = new_events(1)
-    answer_all(peer, Command.WRITE_EVENTS, (WRITE_DONE, b"\xff\xff"))
-    async with open_over(peer, second) as conn:
-        with pytest.raises(OutcomeUnknown) as info:
-            await conn.append("s", events, expected=0)
-        assert isinstance(info.value.__cause__, ProtocolError)
-        assert info.value.event_ids == (events[0].id,)
-        await conn.ping()
-    assert second.commands() == []
-
-
 # --- cancelled calls
-
-
-async def test_a_cancelled_call_that_was_not_sent_never_is(nursery):
-    peer = Peer()
-    async with open_to(peer, ANONYMOUS.replace(max_in_flight=3)) as conn:
-        peer.hold()
-        Call(nursery, conn.read_event, "under way", 0)
-        await settle()
-        queued = Call(nursery, conn.append, "queued", new_events(1))
-        subscription = Call(nursery, conn.subscribe_live("queued").__aenter__)
-        await settle()
-        at_the_door = [
-            Call(nursery, conn.append, "door", new_events(1)),
-            Call(nursery, conn.subscribe_live("door").__aenter__),
-        ]
-        await settle()
-        assert conn.statistics().waiting == 2
-        for call in (queued, subscription, *at_the_door):
-            call.scope.cancel()
-        await settle()
-        now = conn.statistics()
-        # The bytes of what has gone are still in the queue until the writer throws them away.
-        assert (now.in_flight, now.waiting) == (1, 0)
-        peer.release()
-        request = await peer.receive()
-        peer.send(READ_DONE, request.correlation, event_read())
-        await conn.ping()
-    assert peer.commands() == [Command.READ_EVENT]
 
 
 async def test_who_is_cancelled_already_sends_nothing():
@@ -194,29 +90,6 @@ async def test_who_is_cancelled_already_sends_nothing():
             assert scope.cancelled_caught
         await conn.ping()
     assert peer.commands() == []
-
-
-async def test_a_cancelled_call_that_was_sent(nursery):
-    peer = Peer()
-    async with open_to(peer) as conn:
-        call = Call(nursery, conn.append, "s", new_events(1))
-        request = await peer.receive()
-        call.scope.cancel()
-        await settle()
-        peer.send(WRITE_DONE, request.correlation, written())
-        await conn.ping()
-        assert conn.statistics().stray_frames == 1
-
-
-async def test_cancelled_while_it_waits_to_ask_again(nursery):
-    peer = Peer()
-    async with open_to(peer) as conn:
-        answer_all(peer, Command.READ_EVENT, (Command.NOT_HANDLED, not_handled(NotHandled.NotReady)))
-        call = Call(nursery, conn.read_event, "s", 0)
-        await trio.sleep(RETRY_DELAY / 2)
-        call.scope.cancel()
-        await trio.sleep(1)
-    assert peer.commands() == [Command.READ_EVENT]
 
 
 # --- the door

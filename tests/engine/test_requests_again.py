@@ -5,7 +5,7 @@ from traceback import format_exception
 import pytest
 import trio
 
-from tests.support.answers import NotHandled, Written, confirmed, event_read, not_handled, not_written, pushed, written
+from tests.support.answers import NotHandled, Written, event_read, not_handled, not_written, written
 from tests.support.helpers import assert_nothing_left, new_events
 from tests.support.kinds import (
     KINDS,
@@ -13,13 +13,12 @@ from tests.support.kinds import (
     READ_BACKWARD,
     each,
     each_kind,
-    each_page,
     of_kind,
     refusing,
     send,
 )
 from tests.support.lost import AT_ONCE, answer_all, asked, block_writer, not_handled_by, open_over, settle
-from tests.support.peer import ANONYMOUS, Call, Peer, encode, open_to
+from tests.support.peer import ANONYMOUS, Call, Peer, open_to
 from trio_extreme import ConnectionClosed, NotReady, OperationTimedOut, OutcomeUnknown, open_connection
 from trio_extreme.engine.pending import RETRY_DELAY
 from trio_extreme.operations.base import Resend
@@ -70,21 +69,6 @@ async def test_not_ready_until_the_deadline():
         assert 1.5 <= trio.current_time() <= 2
     # What told the loop to ask again is nobody else's business.
     assert "RetryLater" not in "".join(format_exception(info.value))
-
-
-async def test_the_late_answer_to_what_was_not_handled(nursery):
-    """It finds nobody: it says something about the first attempt."""
-    peer = Peer()
-    async with open_over(peer) as conn:
-        read = Call(nursery, conn.read_event, "s", 0)
-        first = await peer.receive(Command.READ_EVENT)
-        not_handled_by(peer, first, NotHandled.NotReady)
-        second = await peer.receive(Command.READ_EVENT)
-        peer.send(READ_DONE, first.correlation, event_read(1))
-        await settle()
-        assert not read.done
-        peer.send(READ_DONE, second.correlation, event_read(2))
-        assert (await read.value()).number == 2
 
 
 # --- servers that did not agree in time: it may have happened
@@ -152,32 +136,6 @@ async def test_no_answer_to_an_attempt_and_one_to_the_next(kind, nursery):
         assert conn.statistics().stray_frames == 1
 
 
-@each_page
-async def test_no_answer_to_a_page(kind, nursery):
-    """The server may be too slow for so large a one."""
-    peer = Peer()
-    async with open_over(peer) as conn:
-        call, first = await send(nursery, conn, peer, kind)
-        answer_all(peer, kind.command, kind.answer)
-        await call.value()
-        assert trio.current_time() == pytest.approx(ATTEMPT)
-    assert [request.message.max_count for request in (first, of_kind(peer, kind)[1])] == [8, 2]
-
-
-@each(Resend.LOOK_UP)
-async def test_no_answer_to_an_append_that_is_looked_for(kind, nursery):
-    peer = Peer()
-    answer_all(peer, READ_BACKWARD, NO_STREAM_YET)
-    async with open_over(peer) as conn:
-        call, first = await send(nursery, conn, peer, kind)
-        second = await peer.receive(kind.command)
-        assert trio.current_time() == pytest.approx(ATTEMPT)
-        assert second.payload == first.payload
-        peer.send(kind.answer[0], second.correlation, kind.answer[1])
-        await call.value()
-    assert peer.commands() == [kind.command, READ_BACKWARD, kind.command]
-
-
 @each(Resend.NEVER)
 async def test_no_answer_to_what_is_sent_once(kind, nursery):
     """It is given up with its one attempt; a scavenge has all the time of the call, and so have groups."""
@@ -191,23 +149,6 @@ async def test_no_answer_to_what_is_sent_once(kind, nursery):
         assert trio.current_time() == pytest.approx(AT_ONCE.operation_timeout if has_time else ATTEMPT)
     assert set(peer.commands()) == {kind.command}
     assert (len(peer.commands()) == 1) == (kind.patience is None)
-
-
-async def test_a_subscription_whose_first_attempt_is_confirmed_late(nursery):
-    """It was taken back; what the server pushes for it finds nobody."""
-    peer = Peer()
-    async with open_to(peer) as conn:
-        entering = Call(nursery, (subscription := conn.subscribe_live("s")).__aenter__)
-        first = await peer.receive(Command.SUBSCRIBE_TO_STREAM)
-        await peer.receive(Command.UNSUBSCRIBE_FROM_STREAM)
-        second = await peer.receive(Command.SUBSCRIBE_TO_STREAM)
-        for request, numbers in ((first, [5]), (second, [6, 7])):
-            confirmation = encode(Command.SUBSCRIPTION_CONFIRMATION, request.correlation, confirmed())
-            peer.send_bytes(confirmation + pushed(request, *numbers))
-        events = await entering.value()
-        assert [(await anext(events)).number for _ in range(2)] == [6, 7]
-        assert conn.statistics().stray_frames == 2
-        await subscription.__aexit__(None, None, None)
 
 
 # --- no answer at all

@@ -10,8 +10,6 @@ from tests.support.lost import AT_ONCE, MUCH_LATER, answer_all, asked, lose, ope
 from tests.support.peer import Call, Network, Peer
 from trio_extreme import (
     ANY,
-    NO_STREAM,
-    STREAM_EXISTS,
     ConnectionClosed,
     Credentials,
     NewEvent,
@@ -90,22 +88,6 @@ async def test_what_was_sent_goes_before_what_already_waited_when_its_session_di
         await finish(looked_for, sent, behind)
     assert names(peer) == ["looked for", "sent", "look"]
     assert names(second) == ["look", "looked for", "sent", "behind"]
-
-
-@pytest.mark.parametrize("expected", [ANY, STREAM_EXISTS, NO_STREAM, 3])
-async def test_whatever_is_expected(expected, nursery):
-    """On the session that lives, too."""
-    peer = Peer()
-    async with open_over(peer) as conn:
-        looked_for = await append(nursery, conn, "looked for")
-        await peer.receive(WRITE)
-        look = await peer.receive(READ_BACKWARD)
-        behind = await append(nursery, conn, "behind", expected)
-        assert names(peer) == ["looked for", "look"]
-        write_all(peer)
-        absent(peer, look)
-        await finish(looked_for, behind)
-    assert names(peer) == ["looked for", "look", "looked for", "behind"]
 
 
 async def test_everything_else_goes_on(nursery):

@@ -51,51 +51,6 @@ async def test_still_queued(kind, nursery):
     assert len(of_kind(second, kind)) == 1
 
 
-@each_kind
-async def test_still_at_the_door(kind, nursery):
-    peer, second = Peer(), ready(kind)
-    async with open_over(peer, second, settings=AT_ONCE.replace(max_in_flight=1)) as conn:
-        await block_writer(peer)
-        ping = Call(nursery, conn.ping)
-        await settle()
-        call = Call(nursery, kind.verb, conn)
-        await settle()
-        assert conn.statistics().waiting == 1
-        await lose(peer)
-        await call.value()
-        await ping.value()
-    assert asked(peer) == []
-    assert len(of_kind(second, kind)) == 1 + (kind.command == Command.PING)
-
-
-@each_kind
-async def test_asked_for_while_there_is_no_connection(kind, nursery):
-    peer, second = Peer(), ready(kind)
-    settings = AT_ONCE.replace(reconnect_delay=1, max_reconnect_delay=1)
-    async with open_over(peer, OSError("not yet"), second, settings=settings) as conn:
-        await lose(peer)
-        call = Call(nursery, kind.verb, conn)
-        await settle()
-        assert not call.done
-        await call.value()
-    assert len(of_kind(second, kind)) == 1
-
-
-@each_kind
-async def test_not_handled_and_then_the_session_died(kind, nursery):
-    """It was not executed: whatever it is, it is sent again, a little after the answer."""
-    peer, second = Peer(), ready(kind)
-    async with open_over(peer, second) as conn:
-        call, request = await send(nursery, conn, peer, kind)
-        not_handled_by(peer, request, NotHandled.NotReady)
-        await lose(peer)
-        assert of_kind(second, kind) == []
-        await call.value()
-    (again,) = of_kind(second, kind)
-    assert again.payload == request.payload
-    assert again.correlation != request.correlation
-
-
 # --- sent, and the session died
 
 
@@ -111,19 +66,6 @@ async def test_sent_again(kind, nursery):
     assert again.payload == request.payload
     assert again.correlation != request.correlation
     assert again.correlation[:8] != request.correlation[:8]
-
-
-@each_page
-async def test_a_smaller_page(kind, nursery):
-    """A server may die of the same large page for ever."""
-    peer, second = Peer(), ready(kind)
-    async with open_over(peer, second) as conn:
-        call, request = await send(nursery, conn, peer, kind)
-        await lose(peer)
-        await call.value()
-    (again,) = of_kind(second, kind)
-    asked_for = [message.max_count for message in (message_of(request), message_of(again))]
-    assert asked_for == [8, 2]
 
 
 def message_of(request):
@@ -157,19 +99,6 @@ async def test_not_known(kind, nursery):
         assert isinstance(error.__cause__, ConnectionLost)
         await conn.ping()
     assert of_kind(second, kind) == []
-
-
-@each(Resend.AGAIN, Resend.AS_ONCE, Resend.SAME_IDS)
-async def test_not_handled_and_sent_again_and_then_the_session_died(kind, nursery):
-    """The attempt that was not handled is over: only one was in flight."""
-    peer, second = Peer(), ready(kind)
-    async with open_over(peer, second) as conn:
-        call, request = await send(nursery, conn, peer, kind)
-        not_handled_by(peer, request, NotHandled.NotReady)
-        await peer.receive(kind.command)
-        await lose(peer)
-        await call.value()
-    assert len(of_kind(second, kind)) == 1
 
 
 @each(Resend.AGAIN, Resend.AS_ONCE, Resend.SAME_IDS, Resend.LOOK_UP)

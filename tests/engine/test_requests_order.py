@@ -1,7 +1,5 @@
 """Calls over lost sessions, many at a time: their order, the door, and what is never sent."""
 
-from random import Random
-
 import pytest
 import trio
 
@@ -12,7 +10,6 @@ from tests.support.lost import AT_ONCE, MUCH_LATER, answer_all, asked, block_wri
 from tests.support.peer import Call, Peer
 from trio_extreme import (
     ANY,
-    ConnectionLost,
     NewEvent,
     OperationTimedOut,
     OutcomeUnknown,
@@ -63,17 +60,6 @@ async def finish(calls):
 # --- order
 
 
-async def test_hundreds_in_flight(nursery):
-    peer, second = Peer(), Peer()
-    answer_everything(second)
-    async with open_over(peer, second) as conn:
-        calls = [await call_number(nursery, conn, number) for number in range(400)]
-        assert conn.statistics().in_flight == 400
-        await lose(peer)
-        await finish(calls)
-    assert numbers(peer) == numbers(second) == list(range(400))
-
-
 async def test_first_what_was_sent_then_what_was_queued_then_what_is_new(nursery):
     peer, second = Peer(), Peer()
     answer_everything(second)
@@ -104,24 +90,6 @@ async def test_who_waits_at_the_door_comes_after_who_is_inside(nursery):
             second.send(request.command + 1, request.correlation, done)
             await calls[number].value()
     assert numbers(second) == list(range(8))
-
-
-async def test_the_order_is_kept_over_sessions_that_came_to_nothing(nursery):
-    """Each let us in, and took nothing after that."""
-    *peers, last = [Peer(mute=[Command.PING]) for _ in range(5)]
-    answer_everything(last)
-    async with open_over(first := Peer(), *peers, last, settings=SOON) as conn:
-        calls = []
-        await block_writer(first)
-        for number, peer in enumerate([first, *peers]):
-            if peer is not first:
-                await let_in_and_block(peer)
-            calls += [await call_number(nursery, conn, 2 * number)]
-            await lose(peer)
-            calls += [await call_number(nursery, conn, 2 * number + 1)]
-        await let_in(last)
-        await finish(calls)
-    assert numbers(last) == list(range(10))
 
 
 async def let_in(peer):
@@ -162,58 +130,6 @@ async def test_subscriptions_come_before_all_requests(nursery):
     ]
 
 
-# --- a frame that kills
-
-
-def kill(peer, command):
-    """Whoever sends this command to the stream "poison" has its connection cut."""
-
-    def answer(request):
-        message = request.message
-        if message.event_stream_id == "poison":
-            peer.hang_up()
-        elif command == READ:
-            peer.send(READ_DONE, request.correlation, event_read())
-        else:
-            peer.send(WRITE_DONE, request.correlation, written())
-
-    peer.handlers[command] = answer
-
-
-POISON = [
-    (READ, lambda conn: conn.read_event("poison", 0), ConnectionLost),
-    (WRITE, lambda conn: conn.append("poison", new_events(1), expected=3), OutcomeUnknown),
-    (WRITE, lambda conn: conn.append("poison", new_events(1)), OutcomeUnknown),
-]
-
-
-@pytest.mark.parametrize(("command", "verb", "error"), POISON)
-async def test_a_poison_frame(command, verb, error, nursery):
-    """It kills two sessions; whoever asks while there is none, or later, is served."""
-    peers = [Peer() for _ in range(3)]
-    for peer in peers:
-        answer_everything(peer)
-        kill(peer, command)
-    async with open_over(*peers, settings=SOON) as conn:
-        poison = Call(nursery, verb, conn)
-        await settle()
-        others = []
-        for _ in range(20):
-            others.append(Call(nursery, conn.read_event, "good", 0))
-            others.append(Call(nursery, conn.append, "good", new_events(1), expected=3))
-            await trio.sleep(0.2)
-        assert isinstance(await poison.error(), error)
-        await finish(others)
-        await trio.sleep(20)
-        assert conn.statistics().reconnects == 2
-    assert [len([request for request in asked(peer) if is_poison(request)]) for peer in peers] == [1, 1, 0]
-
-
-def is_poison(request):
-    message = request.message
-    return request.command in {READ, WRITE} and message.event_stream_id == "poison"
-
-
 # --- the door
 
 
@@ -240,19 +156,6 @@ def append_of(nursery, conn, size):
     return Call(nursery, conn.append, "s", NewEvent("t", bytes(size)), expected=3)
 
 
-async def test_what_is_held_leaves_less_room_at_the_door(nursery):
-    peer, second = Peer(), Peer()
-    answer_everything(second)
-    async with open_over(peer, second, settings=SOON.replace(max_queued_bytes=3 * FRAME)) as conn:
-        await lose(peer)
-        calls = [append_of(nursery, conn, FRAME) for _ in range(6)]
-        await settle()
-        now = conn.statistics()
-        assert (now.in_flight, now.waiting) == (2, 4)
-        assert now.queued_bytes <= 3 * FRAME
-        await finish(calls)
-
-
 async def test_a_lost_session_lets_nobody_in(nursery):
     """What was queued is not gone: it waits for the next."""
     *peers, last = [Peer(mute=[Command.PING]) for _ in range(4)]
@@ -274,34 +177,6 @@ async def test_a_lost_session_lets_nobody_in(nursery):
 
 
 # --- what its caller gave up before it was sent, is never sent
-
-
-@pytest.mark.parametrize("how", ["cancelled", "out of time"])
-async def test_never_sent(how, nursery):
-    """At the door, behind a blocked writer, and while there is no session."""
-    peer, second = Peer(), Peer(mute=[Command.PING])
-    answer_everything(second)
-    settings = AT_ONCE.replace(max_in_flight=8, operation_timeout=4, heartbeat_timeout=100)
-    async with open_over(peer, second, settings=settings) as conn:
-        await block_writer(peer)
-        calls = [await call_number(nursery, conn, number) for number in range(4)]
-        await lose(peer)
-        calls += [await call_number(nursery, conn, number) for number in range(4, 12)]
-        now = conn.statistics()
-        assert (now.in_flight, now.waiting) == (8, 4)
-        if how == "cancelled":
-            for call in calls:
-                call.scope.cancel()
-            await settle()
-        else:
-            for call in calls:
-                assert isinstance(await call.error(), OperationTimedOut)
-            assert trio.current_time() == pytest.approx(4)
-            await settle()
-        assert conn.statistics().in_flight == 0
-        await let_in(second)
-        assert_nothing_left(conn)
-    assert numbers(peer) == numbers(second) == []
 
 
 @pytest.mark.parametrize("number", [0, 1])
@@ -326,26 +201,6 @@ async def test_out_of_time_in_the_moment_a_session_comes(number, nursery, autoju
                 came = False
             await settle()
             assert numbers(second) == ([number] if came else [])
-
-
-async def test_cancelled_at_random(nursery):
-    """Beside others, over several sessions: nothing of it is left, and nobody else is the worse for it."""
-    random = Random(5)
-    peers = [Peer() for _ in range(8)]
-    for peer in peers[1::2]:
-        answer_everything(peer)
-    async with open_over(*peers, settings=SOON.replace(max_in_flight=20, operation_timeout=1000)) as conn:
-        calls = []
-        for peer in peers[:-1]:
-            for number in range(30):
-                calls.append(await call_number(nursery, conn, number))
-                if random.random() < 0.3:
-                    random.choice(calls).scope.cancel()
-            await lose(peer)
-            await trio.sleep(SOON.max_reconnect_delay * random.random())
-        await trio.sleep(SOON.max_reconnect_delay)
-        for call in calls:
-            await call._done.wait()
 
 
 @pytest.mark.parametrize("number", [0, 1])

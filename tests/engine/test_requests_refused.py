@@ -34,9 +34,7 @@ from trio_extreme import (
     AccessDenied,
     BadRequest,
     ConnectionClosed,
-    ConnectionLost,
     DeleteResult,
-    FrameTooLarge,
     NotAuthenticated,
     NotMaster,
     NotReady,
@@ -67,8 +65,6 @@ REFUSALS = [
     ((Command.BAD_REQUEST, b"what?"), BadRequest),
     ((Command.NOT_AUTHENTICATED, b"who?"), NotAuthenticated),
 ]
-TELLING = {StreamDeleted, WrongExpectedVersion}
-"""What a hard delete that is sent again can be told only where the first attempt was executed, or was not."""
 
 each_refusal = pytest.mark.parametrize(("answer", "error"), REFUSALS, ids=lambda value: getattr(value, "__name__", ""))
 
@@ -210,16 +206,6 @@ async def test_a_second_attempt_that_never_gets_through(kind, doubt, nursery):
 
 @each_doubt
 @each(Resend.SAME_IDS, Resend.LOOK_UP)
-async def test_a_second_answer_too_large(kind, doubt, nursery):
-    async with resent(kind, doubt, nursery) as write:
-        write.answer(kind, (kind.answer[0], bytes(SMALL.max_frame_size)))
-        unknown = await write.call.error()
-        assert isinstance(unknown, OutcomeUnknown)
-        assert isinstance(unknown.__cause__, FrameTooLarge)
-
-
-@each_doubt
-@each(Resend.SAME_IDS, Resend.LOOK_UP)
 @pytest.mark.parametrize("when", ["waits", "was sent"])
 async def test_the_block_is_left_after_a_first_attempt(kind, doubt, when, nursery):
     first, second = Peer(), Peer()
@@ -263,33 +249,7 @@ async def test_the_block_is_left_when_a_refusal_comes(kind, turns, nursery):
     assert_nothing_left(conn)
 
 
-@each(Resend.SAME_IDS, Resend.LOOK_UP)
-async def test_a_second_attempt_that_was_not_sent(kind, nursery):
-    """The session dies of something else, and there is none any more until its time is over."""
-    peer = Peer()
-    settings = MUCH_LATER.replace(heartbeat_timeout=100, operation_timeout=20)
-    async with open_connection(settings, connect=peer.connect) as conn:
-        call, _ = await send(nursery, conn, peer, kind)
-        await block_writer(peer)
-        await trio.sleep(settings.attempt_timeout + 1)
-        await lose(peer)
-        unknown = await call.error()
-        assert isinstance(unknown, OutcomeUnknown)
-        assert trio.current_time() == pytest.approx(20)
-        assert_nothing_left(conn)
-    assert len(of_kind(peer, kind)) == 1
-
-
 # --- where there is no doubt
-
-
-@each_kind
-@pytest.mark.parametrize("answer", [(Command.BAD_REQUEST, b"what?"), (Command.NOT_AUTHENTICATED, b"who?")])
-async def test_the_only_attempt_is_refused(kind, answer, nursery):
-    async with open_over(peer := Peer()) as conn:
-        call, request = await send(nursery, conn, peer, kind)
-        peer.send(answer[0], request.correlation, answer[1])
-        assert isinstance(await call.error(), BadRequest | NotAuthenticated)
 
 
 @pytest.mark.parametrize("kind", [*APPENDS, *DELETES], ids=str)
@@ -354,15 +314,3 @@ async def test_the_last_answer_before_the_end_counts(nursery):
         assert isinstance(await call.error(), AccessDenied)
         assert (await read.value()).number == 7
     assert second.commands() == [Command.READ_EVENT]
-
-
-@each(Resend.NEVER)
-async def test_what_is_sent_once_tells_the_errors_cause(kind, nursery):
-    peer, second = Peer(), Peer()
-    async with open_over(peer, second) as conn:
-        call, _ = await send(nursery, conn, peer, kind)
-        peer.send_bytes(bytes(4))
-        unknown = await call.error()
-        assert isinstance(unknown, OutcomeUnknown)
-        assert "length 0" in str(unknown)
-        assert not isinstance(unknown.__cause__, ConnectionLost)

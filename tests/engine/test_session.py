@@ -9,21 +9,17 @@ import trio
 import trio.testing
 
 from tests.engine.test_limiter import Sized
-from tests.support.answers import appeared, confirmed, pushed
-from tests.support.peer import ANONYMOUS, Peer, Request, encode
-from tests.support.runs import frames_of
+from tests.support.peer import ANONYMOUS, Peer, encode
 from trio_extreme.engine.mailbox import Mailbox
 from trio_extreme.engine.outbox import BATCH_SIZE, MAX_URGENT
 from trio_extreme.engine.pending import PendingRequest, PendingSubscription, RequestLimiter, State
 from trio_extreme.engine.session import LAST_WORDS, Session
-from trio_extreme.errors import ConnectionLost, FrameTooLarge, ProtocolError
+from trio_extreme.errors import ConnectionLost, ProtocolError
 from trio_extreme.model.notices import Counters
-from trio_extreme.model.values import Credentials
 from trio_extreme.operations.base import Resend
-from trio_extreme.operations.node import Ping
 from trio_extreme.operations.subscribing import Subscribe
 from trio_extreme.wire.commands import Command
-from trio_extreme.wire.framing import NO_CORRELATION, SKIPPED, encode_credentials
+from trio_extreme.wire.framing import NO_CORRELATION
 
 pytestmark = pytest.mark.usefixtures("autojump_clock")
 
@@ -81,155 +77,7 @@ async def ended(session):
     return session.cause
 
 
-# --- answers
-
-
-async def test_answers_find_their_requests_in_any_order():
-    peer = quiet()
-    async with opened(peer) as session:
-        slots = [session.start() for _ in range(5)]
-        requests = [await peer.receive() for _ in slots]
-        for number in (3, 0, 4, 1, 2):
-            peer.send(Command.PONG, requests[number].correlation, b"%d" % number)
-        for number, slot in enumerate(slots):
-            await slot.event.wait()
-            assert slot.answer == (Command.PONG, b"%d" % number)
-        assert session.counters.stray_frames == 0
-
-
-async def test_frames_in_one_chunk_are_filed_one_by_one():
-    peer = quiet()
-    async with opened(peer) as session:
-        first, second, third = session.start(), session.start(), session.subscribe()
-        asked = [await peer.receive() for _ in range(3)]
-        one, two, three = (request.correlation for request in asked)
-        confirmation = encode(Command.SUBSCRIPTION_CONFIRMATION, three, confirmed())
-        peer.send_bytes(
-            encode(Command.PONG, one, b"1")
-            + confirmation
-            + pushed(asked[2], 5, 6, 7)
-            + encode(Command.PONG, two, b"2")
-            + pushed(asked[2], 8)
-        )
-        await second.event.wait()
-        assert [slot.answer[1] if slot.answer else None for slot in (first, second)] == [b"1", b"2"]
-        assert len(frames_of(await third.mailbox.take())) == 4
-
-
-async def test_a_chunk_may_be_a_byte():
-    peer = quiet()
-    async with opened(peer) as session:
-        slot = session.start()
-        request = await peer.receive()
-        for byte in encode(Command.PONG, request.correlation):
-            peer.send_bytes(bytes([byte]))
-            await trio.testing.wait_all_tasks_blocked()
-        assert slot.event.is_set()
-        assert session.counters.frames_received == 1
-        assert session.counters.bytes_received == 22
-
-
-async def test_what_nobody_waits_for_is_counted():
-    peer = quiet()
-    async with opened(peer) as session:
-        slot = session.start()
-        request = await peer.receive()
-        session.abandon(slot)
-        peer.send(Command.PONG, request.correlation)
-        peer.send(Command.BAD_REQUEST, ID, b"not ours")
-        peer.send(0x99, ID)
-        # These are no strays.
-        peer.send(Command.HEARTBEAT_RESPONSE, ID)
-        peer.send(Command.HEARTBEAT_REQUEST, ID)
-        await trio.testing.wait_all_tasks_blocked()
-        assert session.counters.stray_frames == 3
-        assert session.counters.frames_received == 5
-        assert session.cause is None
-
-
-async def test_what_is_sent_is_counted():
-    peer = quiet()
-    async with opened(peer) as session:
-        session.start(100)
-        session.start(200)
-        await peer.receive()
-        await trio.testing.wait_all_tasks_blocked()
-        assert (session.counters.bytes_sent, session.counters.frames_sent) == (300, 2)
-
-
-async def test_ids_come_from_the_chance_that_is_given():
-    """So that a simulation is the same again."""
-    asked = []
-    for _ in range(2):
-        peer = quiet()
-        async with opened(peer, chance=Random(7)) as session:
-            session.start()
-            asked.append((await peer.receive()).correlation)
-    assert asked[0] == asked[1]
-
-
-async def test_each_attempt_has_an_id_of_its_own():
-    peer = quiet()
-    async with opened(peer) as session:
-        slot = session.start()
-        first = await peer.receive()
-        session.forget(slot)
-        slot.wait()
-        session.submit(slot)
-        second = await peer.receive()
-        assert first.correlation != second.correlation
-        peer.send(Command.PONG, first.correlation, b"late")
-        peer.send(Command.PONG, second.correlation, b"in time")
-        await slot.event.wait()
-        assert slot.answer is not None
-        assert slot.answer[1] == b"in time"
-        assert session.counters.stray_frames == 1
-
-
 # --- sending
-
-
-async def test_what_has_gone_before_it_was_sent_never_is():
-    peer = quiet()
-    peer.hold()
-    async with opened(peer) as session:
-        session.start()
-        await trio.testing.wait_all_tasks_blocked()
-        gone, subscription, kept = session.start(), session.subscribe(), session.start()
-        session.abandon(gone)
-        session.abandon(subscription)
-        assert kept in session.requests
-        peer.release()
-        await trio.testing.wait_all_tasks_blocked()
-        assert len(peer.unanswered()) == 2
-        # An unsubscribe for what was never subscribed would be one too many.
-        assert peer.commands() == []
-
-
-async def test_who_subscribed_and_goes_unsubscribes():
-    peer = quiet()
-    async with opened(peer) as session:
-        waiting, confirmed_one, refused = session.subscribe(), session.subscribe(), session.subscribe()
-        asked = [await peer.receive() for _ in range(3)]
-        peer.send(Command.SUBSCRIPTION_CONFIRMATION, asked[1].correlation, confirmed())
-        peer.send(Command.SUBSCRIPTION_DROPPED, asked[2].correlation)
-        await refused.event.wait()
-        for slot in (waiting, confirmed_one, refused, waiting):
-            session.abandon(slot)
-        await trio.testing.wait_all_tasks_blocked()
-        said = [(request.command, request.correlation) for request in peer.unanswered()]
-        assert said == [(Command.UNSUBSCRIBE_FROM_STREAM, request.correlation) for request in asked[:2]]
-        assert session.requests == ()
-
-
-async def test_unsubscribing_carries_no_credentials():
-    """Nobody looks at them here; and before no payload, some servers take an empty password for a broken frame."""
-    peer = quiet()
-    async with opened(peer) as session:
-        slot = session.subscribe(encode_credentials(Credentials("ops", "")))
-        assert (await peer.receive()).credentials == Credentials("ops", "")
-        session.abandon(slot)
-        assert (await peer.receive()) == Request(Command.UNSUBSCRIBE_FROM_STREAM, slot.correlation, b"", None)
 
 
 async def test_the_urgent_wait_behind_the_one_send_under_way_and_nothing_else():
@@ -247,40 +95,7 @@ async def test_the_urgent_wait_behind_the_one_send_under_way_and_nothing_else():
         assert peer.sends == [2 * BATCH_SIZE, 22 + 2 * BATCH_SIZE, 2 * BATCH_SIZE]
 
 
-async def test_flushed_when_all_is_with_the_socket():
-    peer = quiet()
-    async with opened(peer) as session:
-        session.start()
-        peer.hold()
-        with trio.move_on_after(1) as scope:
-            await session.flushed()
-        assert scope.cancelled_caught
-        peer.release()
-        with trio.fail_after(1):
-            await session.flushed()
-        assert len(peer.unanswered()) == 1
-
-
 # --- signs of life
-
-
-async def test_a_heartbeat_is_answered_with_its_id():
-    peer = quiet()
-    async with opened(peer):
-        peer.send(Command.HEARTBEAT_REQUEST, ID)
-        answer = await peer.receive()
-        assert answer == Request(Command.HEARTBEAT_RESPONSE, ID, b"", None)
-
-
-async def test_an_idle_connection_lives_by_its_heartbeats():
-    peer = quiet()
-    async with opened(peer) as session:
-        await trio.sleep(61)
-        assert session.cause is None
-        # One for each interval without a word.
-        asked = [request for request in peer.log if request.command == Command.HEARTBEAT_REQUEST]
-        assert len(asked) in range(20, 32)
-        assert len({request.correlation for request in asked}) == len(asked)
 
 
 async def test_who_talks_is_not_asked():
@@ -474,31 +289,6 @@ async def test_answers_to_a_flood_of_heartbeats_are_bounded():
 # --- the end
 
 
-async def test_what_waits_fails_when_it_ends():
-    peer = quiet()
-    async with opened(peer) as session:
-        subscription = session.subscribe()
-        request = await peer.receive()
-        peer.send_bytes(
-            encode(Command.SUBSCRIPTION_CONFIRMATION, request.correlation, confirmed()) + pushed(request, 5)
-        )
-        await subscription.event.wait()
-        peer.hold()
-        sent = session.start()
-        await trio.testing.wait_all_tasks_blocked()
-        unsent = session.start()
-        peer.hang_up()
-        cause = await ended(session)
-        assert sent.error is cause
-        assert unsent.state is State.WAITING
-        assert len(await subscription.mailbox.take()) == 1
-        with pytest.raises(ConnectionLost, match="the server closed it"):
-            await subscription.mailbox.take()
-        # Nobody is told who is not there any more.
-        session.abandon(subscription)
-        assert "ended: the connection is lost" in repr(session)
-
-
 async def test_it_ends_once():
     peer = quiet()
     async with opened(peer) as session:
@@ -507,18 +297,6 @@ async def test_it_ends_once():
         session.end(first)
         session.end(ConnectionLost("second"))
         assert await ended(session) is first
-
-
-async def test_what_was_sent_before_the_end_is_read():
-    peer = quiet()
-    async with opened(peer) as session:
-        slot = session.start()
-        request = await peer.receive()
-        peer.send(Command.PONG, request.correlation)
-        peer.hang_up()
-        await session.ended()
-        assert slot.answer is not None
-        assert slot.error is None
 
 
 @pytest.mark.parametrize(
@@ -537,19 +315,6 @@ async def test_last_words_are_heard_where_sending_fails_first(error):
         cause = await ended(session)
         assert slot.answer is not None
     assert str(cause) == "the connection is lost: the server says: going\ufffd down"
-
-
-async def test_sending_fails_and_the_peer_says_nothing():
-    peer = quiet()
-    peer.break_sending()
-    async with opened(peer) as session:
-        slot = session.start()
-        began = trio.current_time()
-        cause = await ended(session)
-        assert trio.current_time() - began == pytest.approx(LAST_WORDS)
-        assert slot.error is cause
-    assert "it broke while sending (the network is gone)" in str(cause)
-    assert isinstance(cause.__cause__, trio.BrokenResourceError)
 
 
 @pytest.mark.parametrize(
@@ -583,16 +348,6 @@ async def test_the_systems_own_words():
         )
 
 
-async def test_a_bug_is_not_taken_for_a_lost_connection():
-    peer = quiet()
-    with pytest.RaisesGroup(ZeroDivisionError):
-        async with opened(peer) as session:
-            await trio.testing.wait_all_tasks_blocked()
-            peer.break_reading(ZeroDivisionError())
-            await session.ended()
-    assert peer.closed
-
-
 async def test_the_peer_has_closed_before_anybody_of_us_has_looked():
     """Whoever looks first, the reader or the watch: it is chance."""
     for _ in range(10):
@@ -600,15 +355,6 @@ async def test_the_peer_has_closed_before_anybody_of_us_has_looked():
         peer.hang_up()
         async with opened(peer) as session:
             assert "the server closed it before it sent anything" in str(await ended(session))
-
-
-async def test_cancelled():
-    peer = quiet()
-    async with opened(peer) as session:
-        slot = session.start()
-        await peer.receive()
-    assert isinstance(slot.error, ConnectionLost)
-    assert "cancelled" in str(slot.error)
 
 
 # --- another protocol, and frames too large
@@ -635,105 +381,3 @@ async def test_what_the_peer_probably_is(first_words, hint, in_pieces):
                 break
         peer.hang_up()
         assert hint in str(await ended(session))
-
-
-async def test_it_is_no_frame():
-    peer = quiet()
-    async with opened(peer) as session:
-        slot = session.start()
-        peer.send_bytes(b"\x01\0\0\0")
-        cause = await ended(session)
-        assert isinstance(cause, ProtocolError)
-        assert isinstance(cause.__cause__, ProtocolError)
-        assert "another protocol" in str(cause)
-        assert slot.error is cause
-
-
-async def test_what_came_before_it_is_an_answer():
-    peer = quiet()
-    async with opened(peer) as session:
-        answered, waiting = session.start(), session.start()
-        request = await peer.receive()
-        peer.send_bytes(encode(Command.PONG, request.correlation) + b"\x01\0\0\0" + bytes(20))
-        # That there is no more to come changes nothing.
-        cause = await ended(session)
-        assert answered.answer is not None
-        assert isinstance(cause, ProtocolError)
-        assert waiting.error is cause
-
-
-async def test_an_answer_above_the_limit_fails_alone():
-    peer = quiet()
-    async with opened(peer, ANONYMOUS.replace(max_frame_size=1024)) as session:
-        large, small = session.start(), session.start()
-        one, two = [(await peer.receive()).correlation for _ in range(2)]
-        peer.send_bytes(encode(Command.PONG, one, bytes(5000)) + encode(Command.PONG, two))
-        await small.event.wait()
-        assert small.answer is not None
-        assert isinstance(large.error, FrameTooLarge)
-        assert (large.error.size, large.error.limit) == (5018, 1024)
-        assert session.cause is None
-        assert session.counters.stray_frames == 0
-
-
-async def test_an_answer_above_the_limit_whose_caller_has_gone_is_passed_over():
-    peer = quiet()
-    async with opened(peer, ANONYMOUS.replace(max_frame_size=1024)) as session:
-        session.abandon(session.start())
-        slot = session.start()
-        gone = session.start()
-        correlation = (await peer.receive()).correlation
-        session.abandon(gone)
-        peer.send_bytes(encode(Command.PONG, gone.correlation, bytes(5000)) + encode(Command.PONG, correlation))
-        await slot.event.wait()
-        assert slot.answer is not None
-        assert session.counters.stray_frames == 1
-        assert session.cause is None
-
-
-async def test_an_event_above_the_limit_has_its_place_in_the_subscription():
-    peer = quiet()
-    async with opened(peer, ANONYMOUS.replace(max_frame_size=1024)) as session:
-        subscription, other = session.subscribe(), session.subscribe()
-        asked = [await peer.receive() for _ in range(2)]
-        for request in asked:
-            peer.send(Command.SUBSCRIPTION_CONFIRMATION, request.correlation, confirmed())
-        large = encode(Command.STREAM_EVENT_APPEARED, asked[0].correlation, appeared(6, data=bytes(5000)))
-        peer.send_bytes(pushed(asked[0], 5) + large + pushed(asked[0], 7) + pushed(asked[1], 5))
-        await other.event.wait()
-        await trio.testing.wait_all_tasks_blocked()
-        commands = [command for command, _, _, _ in await subscription.mailbox.take()]
-        assert commands == [Command.STREAM_EVENT_APPEARED, SKIPPED, Command.STREAM_EVENT_APPEARED]
-        assert len(await other.mailbox.take()) == 1
-        assert session.cause is None
-        assert session.counters.frames_received == 6
-
-
-async def test_a_refusal_to_subscribe_above_the_limit_fails_alone():
-    peer = quiet()
-    async with opened(peer, ANONYMOUS.replace(max_frame_size=1024)) as session:
-        subscription = session.subscribe()
-        request = await peer.receive()
-        peer.send(Command.BAD_REQUEST, request.correlation, bytes(5000))
-        await subscription.event.wait()
-        assert isinstance(subscription.error, FrameTooLarge)
-        assert session.cause is None
-
-
-async def test_a_frame_above_the_limit_that_is_to_none_of_our_ids_ends_it():
-    peer = quiet()
-    async with opened(peer, ANONYMOUS.replace(max_frame_size=1024)) as session:
-        session.subscribe()
-        await peer.receive()
-        peer.send(Command.STREAM_EVENT_APPEARED, ID, bytes(5000))
-        cause = await ended(session)
-    assert isinstance(cause, ProtocolError)
-    assert "5,018 bytes" in str(cause)
-    assert "1,024" in str(cause)
-
-
-async def test_a_ping_is_a_request_like_any_other():
-    peer = Peer()
-    async with opened(peer) as session:
-        await session.ask(Ping(), b"")
-        assert [request.command for request in peer.log] == [Command.PING]

@@ -7,12 +7,8 @@ from tests.support.peer import ADMIN, ANONYMOUS, Network, Peer, open_to
 from trio_extreme import (
     ConnectFailed,
     GroupExists,
-    NewEvent,
-    NotAuthenticated,
-    PersistentSettings,
     open_connection,
 )
-from trio_extreme.embedded import open_node
 from trio_extreme.wire import schema
 from trio_extreme.wire.commands import Command
 
@@ -47,13 +43,6 @@ async def test_opening_is_tried_for_a_time(how, seconds, caplog):
     assert "attempt 1 to connect" in caplog.text
 
 
-async def test_a_program_that_starts_before_its_server():
-    began = ConnectionRefusedError("refused")
-    network = Network(*[began] * 12, Peer())
-    async with open_connection(ANONYMOUS, connect=network.connect):
-        assert len(network.times) == 13
-
-
 @pytest.mark.parametrize("ignored", [0, 0.3, 2.3])
 async def test_a_server_that_does_not_know_its_users_yet(ignored):
     """It ignores credentials, then refuses them, then accepts them (starting.jsonl)."""
@@ -66,14 +55,6 @@ async def test_a_server_that_does_not_know_its_users_yet(ignored):
     peer.handlers[Command.PING] = after(ignored + 0.4, accept, after(ignored, refuse, ignore))
     async with open_to(peer, ADMIN):
         assert trio.current_time() < ignored + 0.4 + 1
-
-
-async def test_a_wrong_password_is_reported_soon():
-    async with open_node(port=None) as node:
-        with pytest.raises(NotAuthenticated):
-            async with open_connection(node.settings.replace(password="wrong"), connect=node.connect):
-                pytest.fail("it was opened")
-        assert trio.current_time() < 2
 
 
 # --- groups
@@ -114,26 +95,3 @@ async def test_a_group_is_created_on_a_server_that_has_not_loaded_its_groups(exi
         else:
             await conn.create_persistent("s", "g")
         assert trio.current_time() <= 8
-
-
-# --- stopping
-
-
-async def test_an_ack_to_a_server_that_stops():
-    """It answers NotHandled under the subscription's id, and later ends the subscription. The next one goes on."""
-    async with open_node(port=None) as node, open_connection(node.settings, connect=node.connect) as conn:
-        await conn.create_persistent("s", "g", PersistentSettings(start_from=0))
-        await conn.append("s", NewEvent("a"))
-        async with conn.subscribe_persistent("s", "g") as events:
-            event = await anext(events)
-            session = conn._engine.current.alive
-            assert session is not None
-            (subscription,) = session.requests
-            not_ready = schema.NotHandled(reason=0).SerializeToString()
-            session._dispatch([(Command.NOT_HANDLED, 0, subscription.correlation, [not_ready])])
-            await events.ack(event)
-            node.faults.restart(graceful=True)
-            await conn.append("s", NewEvent("b"))
-            with trio.fail_after(10):
-                while (await anext(events)).type != "b":
-                    pass

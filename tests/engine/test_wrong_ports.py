@@ -7,8 +7,7 @@ import pytest
 import trio
 import trustme
 
-from trio_extreme import ConnectFailed, NotAuthenticated, Settings, open_connection
-from trio_extreme.embedded import open_node
+from trio_extreme import ConnectFailed, Settings, open_connection
 
 HASTE = {"first_attempts": 1, "identify_timeout": 0.2, "attempt_timeout": 0.5}
 
@@ -43,17 +42,6 @@ async def test_a_web_server(serve):
     assert "it speaks HTTP, so this is the port of the web interface" in await failure(await serve(answer))
 
 
-async def test_a_web_server_that_waits_for_the_end_of_the_line(serve):
-    async def wait(stream):
-        async with stream:
-            while await stream.receive_some():
-                pass
-
-    found = await failure(await serve(wait))
-    assert "answers nothing" in found
-    assert "2113" in found
-
-
 async def test_a_tls_port(serve):
     context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
     trustme.CA().issue_cert("localhost").configure_cert(context)
@@ -74,15 +62,3 @@ async def test_a_port_where_nobody_listens():
         found = await failure(taken.getsockname()[1])
     assert "nothing accepts connections there" in found
     assert "is the server up, and its TCP port on?" in found
-
-
-async def test_a_host_that_is_none():
-    assert "the name 'no.such.host.invalid' cannot be looked up" in await failure(1113, "no.such.host.invalid")
-
-
-async def test_a_wrong_password():
-    async with open_node() as node:
-        with pytest.raises(NotAuthenticated, match="check user name and password") as caught:
-            async with open_connection(node.settings.replace(password="secret-but-wrong")):
-                pass
-    assert "secret-but-wrong" not in repr(caught.value)

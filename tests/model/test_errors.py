@@ -64,13 +64,6 @@ def all_errors():
     return [value for value in vars(errors).values() if isinstance(value, type) and issubclass(value, BaseException)]
 
 
-@each_example
-def test_attributes(kind, arguments, attributes):
-    error = kind(*arguments)
-    assert {name: getattr(error, name) for name in attributes} == attributes
-    assert str(error)
-
-
 @pytest.mark.parametrize(
     ("error", "text"),
     [

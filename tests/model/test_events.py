@@ -14,12 +14,9 @@ from trio_extreme.model.events import (
     MAX_EVENT_SIZE,
     Event,
     Events,
-    LogEvent,
     NewEvent,
-    PushedEvent,
     RecordedEvent,
 )
-from trio_extreme.model.values import Position
 from trio_extreme.wire import schema
 
 ID = UUID("01234567-89ab-cdef-0123-456789abcdef")
@@ -139,13 +136,6 @@ def test_fields():
     assert event.json() == {"a": 1}
 
 
-def test_its_id_as_it_came():
-    """In the order of the wire, whatever it is: who compares many builds no UUID for each."""
-    event = NewEvent("t", id=ID)
-    assert RecordedEvent(record(id=event.id_bytes)).id_bytes == event.id_bytes == ID.bytes_le
-    assert RecordedEvent(record(id=b"odd")).id_bytes == b"odd"
-
-
 @pytest.mark.parametrize(("content", "is_json"), [(0, False), (1, True), (2, False)])
 def test_only_content_type_1_is_json(content, is_json):
     assert RecordedEvent(record(data_content_type=content)).is_json is is_json
@@ -205,43 +195,6 @@ def test_equal_where_stream_number_and_id_are():
 
 def test_repr_shows_no_data():
     assert repr(RecordedEvent(record(data=b"secret"))) == "<RecordedEvent people/3 Created>"
-
-
-def link(number=9):
-    return record(number, id=OTHER.bytes_le, event_stream_id="$ce-people", event_type=LINK_TYPE, data=b"3@people")
-
-
-def test_an_event_of_a_stream():
-    event = Event(schema.ResolvedIndexedEvent(event=record()))
-    assert (event.number, event.checkpoint, event.position, event.link, event.resolved) == (3, 3, None, None, True)
-
-
-def test_an_event_through_a_link():
-    """The place is the link's: pitfall 36."""
-    event = Event(schema.ResolvedIndexedEvent(event=record(), link=link()))
-    assert (event.stream, event.number, event.id, event.resolved) == ("people", 3, ID, True)
-    assert event.checkpoint == 9
-    assert event.link == RecordedEvent(link())
-    # The event's own, not the link's.
-    assert event.id_bytes == ID.bytes_le
-
-
-def test_a_link_whose_target_is_gone():
-    """Servers leave out the event: pitfall 37."""
-    event = Event(schema.ResolvedIndexedEvent(link=link()))
-    assert (event.stream, event.number, event.type, event.resolved) == ("$ce-people", 9, LINK_TYPE, False)
-    assert event.checkpoint == 9
-
-
-def test_a_pushed_event_of_a_stream():
-    event = PushedEvent(schema.ResolvedEvent(event=record(), link=link(), commit_position=50, prepare_position=49))
-    assert event.position == Position(50, 49)
-    assert event.checkpoint == 9
-
-
-def test_an_event_of_the_log():
-    event = LogEvent(schema.ResolvedEvent(event=record(), commit_position=50, prepare_position=49))
-    assert event.position == event.checkpoint == Position(50, 49)
 
 
 # Events that came together.

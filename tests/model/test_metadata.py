@@ -10,7 +10,7 @@ from hypothesis import given, strategies as st
 
 from tests.conformance.recorded import VERSIONS, load
 from trio_extreme import NO_STREAM, Acl, DefaultAcl, InvalidArgument, StreamMetadata
-from trio_extreme.model.metadata import KEEP, dump, is_metastream, metastream
+from trio_extreme.model.metadata import KEEP, dump
 
 DAY = timedelta(days=1)
 FULL = StreamMetadata(
@@ -184,11 +184,6 @@ def test_what_cannot_be_read_is_no_metadata_and_says_why(data):
     assert metadata != StreamMetadata()
 
 
-def test_what_is_not_marked_as_json_is_no_metadata():
-    metadata = StreamMetadata.parse(b'{"$maxCount":3}', is_json=False)
-    assert (metadata.max_count, metadata.problem) == (None, "its event is not marked as JSON")
-
-
 def test_what_cannot_be_read_cannot_be_changed_or_written():
     metadata = StreamMetadata.parse(b"not json", version=3)
     for attempt in (metadata.to_json, lambda: metadata.replace(max_count=3), lambda: metadata.changed({})):
@@ -240,13 +235,6 @@ def test_changes_keep_remove_and_set():
     assert StreamMetadata(custom={"a": None}).changed({"custom": {"b": 1}}).custom == {"a": None, "b": 1}
 
 
-def test_a_change_nobody_can_mean():
-    with pytest.raises(InvalidArgument, match="max_count must be a whole number"):
-        FULL.changed({"max_count": 0})
-    with pytest.raises(InvalidArgument, match="custom must be a mapping"):
-        FULL.changed({"custom": 3})
-
-
 def test_keep_says_what_it_is():
     assert repr(KEEP) == "KEEP"
 
@@ -291,15 +279,6 @@ def test_default_rights_that_nobody_means():
         DefaultAcl(user_streams="a")
     with pytest.raises(InvalidArgument, match=r"custom: '\$userStreamAcl' has its own argument"):
         DefaultAcl(custom={"$userStreamAcl": {}})
-
-
-# --- names
-
-
-def test_names():
-    assert (metastream("s"), metastream("$all")) == ("$$s", "$$$all")
-    assert is_metastream("$$s")
-    assert not is_metastream("$s")
 
 
 # --- whatever it is

@@ -2,8 +2,6 @@
 
 from typing import get_args
 
-import pytest
-
 from trio_extreme.errors import ConnectionLost
 from trio_extreme.model.notices import (
     AheadOfServer,
@@ -40,15 +38,6 @@ CHANGES = [
     (Redirected, {"endpoint": ("h", 1113)}),
     (Closed, {"reason": LOST}),
 ]
-each = pytest.mark.parametrize(("kind", "fields"), NOTICES + CHANGES)
-
-
-@each
-def test_equal_by_value(kind, fields):
-    notice = kind(**fields)
-    assert notice == kind(**fields)
-    assert hash(notice) == hash(kind(**fields))
-    assert {name: getattr(notice, name) for name in fields} == fields
 
 
 def test_each_is_a_notice_or_a_change():

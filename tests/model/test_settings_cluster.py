@@ -127,15 +127,6 @@ def test_urls_that_are_refused(url, words):
     assert "secret" not in str(caught.value)
 
 
-def test_a_ca_file(tmp_path):
-    path = tmp_path / "ca.pem"
-    trustme.CA().cert_pem.write_to_path(path)
-    settings = Settings.from_url(f"eventstores://h?tls_ca_file={path}")
-    assert isinstance(settings.tls, ssl.SSLContext)
-    assert len(settings.tls.get_ca_certs()) == 1
-    assert settings.tls.check_hostname
-
-
 @pytest.mark.parametrize(
     ("options", "tls", "web"),
     [

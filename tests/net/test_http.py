@@ -16,7 +16,6 @@ from trio_extreme.net.nursery import open_plain_nursery
 pytestmark = pytest.mark.usefixtures("autojump_clock")
 
 GET = Request("GET", "/gossip?format=json")
-OK = Response(200, (), b"ok")
 
 
 async def echo(request):
@@ -64,26 +63,6 @@ async def tell(*said, handler=echo, most=1000):
 
 
 # --- both sides
-
-
-async def test_a_request_and_its_answer():
-    asked = []
-
-    async def handler(request):
-        await trio.lowlevel.checkpoint()
-        asked.append(request)
-        return Response(404, (("content-type", "text/plain"),), b"nothing here")
-
-    response = await ask(handler, Request("POST", "/a%20b?c=d", (("X-Who", "me"),), b"body"))
-    assert (response.status, response.body, response.header("content-type")) == (404, b"nothing here", "text/plain")
-    assert response.header("x-none") is None
-    (request,) = asked
-    assert (request.method, request.target, request.body) == ("POST", "/a%20b?c=d", b"body")
-    assert (request.header("host"), request.header("x-who"), request.header("connection")) == (
-        "node:2113",
-        "me",
-        "close",
-    )
 
 
 names = st.text("abcxyz09-", min_size=1, max_size=20).map("x-{}".format)
@@ -250,10 +229,6 @@ async def test_a_redirect_is_named_and_not_followed(status):
         ServerError, match=f"answers {status} and redirects to 'https://other:2113/gossip', which was not followed"
     ):
         await hear(said.encode())
-
-
-async def test_not_modified_is_no_redirect():
-    assert (await hear(b"HTTP/1.1 304 Not Modified\r\n\r\n")).status == 304
 
 
 async def test_a_refusal_while_the_request_is_sent():

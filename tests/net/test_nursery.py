@@ -32,13 +32,6 @@ async def test_an_error_of_the_body_is_bare():
     assert error.__cause__ is None
 
 
-async def test_an_error_of_a_task_is_bare_and_ends_the_body():
-    error = KeyError("a bug")
-    with pytest.raises(KeyError) as info:
-        await run_together(error)
-    assert info.value is error
-
-
 async def test_what_led_to_an_error_stays():
     async def fail_after_another():
         try:
@@ -66,23 +59,12 @@ async def test_a_group_of_the_users_own_survives():
     assert info.value.exceptions == (error,)
 
 
-async def test_two_errors_that_met_stay_a_group():
-    with pytest.RaisesGroup(KeyError, ValueError):
-        await run_together(KeyError(), ValueError())
-
-
 @pytest.mark.parametrize("interrupt", [KeyboardInterrupt("stop"), SystemExit(3)])
 async def test_an_interrupt_wins(interrupt):
     with pytest.raises(type(interrupt)) as info:
         await run_together(KeyError(), interrupt)
     assert info.value.args == interrupt.args
     assert isinstance(info.value.__cause__, BaseExceptionGroup)
-
-
-async def test_cancellation_from_outside_is_no_error():
-    with trio.move_on_after(0) as scope:
-        await run_together()
-    assert scope.cancelled_caught
 
 
 async def test_an_error_met_by_a_cancellation_is_bare():

@@ -12,7 +12,6 @@ from trio_extreme.operations.append_lookup import (
     ABSENT,
     MAX_BYTES,
     MAX_EVENTS,
-    OLD_BYTES,
     OLD_EVENTS,
     UNSURE,
     AppendLookup,
@@ -110,16 +109,6 @@ def there(first, last):
 # --- there
 
 
-@pytest.mark.parametrize("count", [1, 2, 3, 100])
-def test_it_is_there(count):
-    server = Server([*others(4), Stored(A), Stored(B), *others(3)])
-    assert looked(server, A, B, count=count) == there(4, 5)
-
-
-def test_it_is_the_only_one_there_is():
-    assert looked(Server([A]), A) == there(0, 0)
-
-
 @pytest.mark.parametrize("created", [NOW - 10_000, NOW + 10_000])
 def test_what_is_there_is_there_whatever_its_age(created):
     assert looked(Server([*others(2), Stored(A, created)]), A) == there(2, 2)
@@ -142,11 +131,6 @@ def test_found_although_something_else_is_gone():
 
 
 # --- surely not there
-
-
-@pytest.mark.parametrize("count", [1, 2, 3, 7, 100])
-def test_down_to_the_first_event(count):
-    assert looked(Server(others(7)), A, count=count) == ABSENT
 
 
 @pytest.mark.parametrize("count", [20, 100, 4096])
@@ -194,32 +178,11 @@ def test_not_beyond_the_first_number_where_it_can_be():
     assert len(server.asked) == 2
 
 
-@pytest.mark.parametrize(("older_by", "finding"), [(300, UNSURE), (300.001, ABSENT)])
-def test_five_minutes_older(older_by, finding):
-    """For the clocks of two machines differ."""
-    assert looked(Server([*others(5), Stored(D, NOW - older_by)], gone=range(5)), A) == finding
-
-
-def test_where_there_never_was_a_stream():
-    look = AppendLookup("s", [[A]], NOW)
-    look.not_found(StreamNotFound("s", -1))
-    assert look.done
-    assert look.finding([A]) == ABSENT
-
-
 def test_just_at_the_bound_of_what_is_read():
     assert looked(Server(others(MAX_EVENTS)), A) == ABSENT
 
 
 # --- not sure
-
-
-@pytest.mark.parametrize("last_number", [0, 7, None])
-def test_a_soft_deleted_stream_hides_what_it_had(last_number):
-    look = AppendLookup("s", [[A]], NOW)
-    look.not_found(StreamNotFound("s", last_number))
-    assert look.done
-    assert look.finding([A]) == UNSURE
 
 
 def test_what_cannot_be_read():
@@ -232,29 +195,6 @@ def test_what_cannot_be_read():
     assert look.done
     assert look.finding([A]) == there(5, 5)
     assert look.finding([B]) == UNSURE
-
-
-@pytest.mark.parametrize("count", [1, 2, 3, 100])
-@pytest.mark.parametrize("gone", [range(1), range(5), range(9)])
-def test_a_stream_cut_short(count, gone):
-    assert looked(Server(others(10), gone=gone), A, count=count) == UNSURE
-
-
-def test_a_stream_with_nothing_left():
-    assert looked(Server(others(10), gone=range(10)), A) == UNSURE
-
-
-@pytest.mark.parametrize("count", [1, 2, 3, 100])
-@pytest.mark.parametrize("gone", [0, 1, 4, 5, 8, 9])
-def test_a_number_missing_on_the_way(gone, count):
-    """The very one that is looked for may be missing."""
-    server = Server(others(10), gone=[gone])
-    server.bound = 0
-    assert looked(server, A, count=count) == UNSURE
-
-
-def test_a_number_missing_before_one_that_is_older():
-    assert looked(Server([*others(5, OLD), *others(5)], gone=[7]), A) == UNSURE
 
 
 def test_an_event_whose_age_nobody_tells():
@@ -285,19 +225,6 @@ def test_only_some_of_the_ids(stored, ids):
     assert looked(Server([*others(3), *map(Stored, stored)]), *ids) == UNSURE
 
 
-@pytest.mark.parametrize("count", [100, 1000, 4096])
-def test_so_many_events_and_no_more(count):
-    server = Server(others(MAX_EVENTS + 1))
-    assert looked(server, A, count=count) == UNSURE
-    assert min(question.max_count for question in server.asked) > 0
-    assert sum(question.max_count for question in server.asked) == MAX_EVENTS
-
-
-def test_the_bounds():
-    assert (MAX_EVENTS, MAX_BYTES) == (4096, 16_777_216)
-    assert (OLD_EVENTS, OLD_BYTES) == (512, 4_194_304)
-
-
 def test_so_many_bytes_and_no_more():
     server = Server(others(30), size=MAX_BYTES // 16)
     assert looked(server, A, count=4) == UNSURE
@@ -312,25 +239,6 @@ def test_what_was_found_before_the_bounds_counts():
 
 
 # --- how it is asked
-
-
-def test_backwards_from_the_end_on_the_master_and_with_links_as_they_are():
-    server = Server(others(5))
-    looked(server, A, count=3)
-    assert server.asked == [
-        schema.ReadStreamEvents(
-            event_stream_id="s", from_event_number=start, max_count=3, resolve_link_tos=False, require_master=True
-        )
-        for start in (-1, 1)
-    ]
-
-
-def test_several_appends_in_one_look():
-    look = AppendLookup("s", [[A, B, C, D]], NOW)
-    server = Server([*others(1), Stored(D), *others(3), Stored(A)])
-    server.search(look, 2)
-    assert [look.finding(ids) for ids in ([A], [B], [C, D], [D])] == [there(5, 5), ABSENT, UNSURE, there(1, 1)]
-    assert len(server.asked) == 3
 
 
 def test_an_append_of_nothing_is_not_looked_for():

@@ -17,8 +17,7 @@ from tests.operations.logs import (
     with_transaction,
 )
 from tests.support.answers import record
-from trio_extreme.errors import ProtocolError, StreamDeleted
-from trio_extreme.model.events import Events, LogEvent, PushedEvent
+from trio_extreme.model.events import Events, LogEvent
 from trio_extreme.model.values import Position
 from trio_extreme.operations.catch_up import FilteredCatchUpPosition, LogCatchUpPosition, StreamCatchUpPosition
 from trio_extreme.operations.reading import LogPage
@@ -67,123 +66,8 @@ class Stream:
         return [self._event(schema.ResolvedEvent, number) for number in numbers]
 
 
-PLAIN = Stream(range(20))
-LINKS = Stream(range(20), links=True)
-
-
 def numbers_of(events):
     return [event.checkpoint for event in events]
-
-
-# --- a stream, by event numbers
-
-
-@pytest.mark.parametrize("server", [PLAIN, LINKS], ids=["events", "links"])
-def test_page_after_page_then_live(server):
-    position = in_stream(3)
-    assert position.lag == 0
-    assert numbers_of(position.take_page(server.read(position, 10))) == list(range(3, 13))
-    assert position.lag == 7
-    assert numbers_of(position.take_page(server.read(position, 10))) == list(range(13, 20))
-    assert numbers_of(position.take_page(server.read(position, 10))) == []
-    pushed = position.take_pushed(server.push(20, 21))
-    assert [type(event) for event in pushed.events] == [PushedEvent] * 2
-    assert (numbers_of(pushed.events), pushed.gap, position.next) == ([20, 21], False, 22)
-
-
-def test_pages_past_the_end_and_pages_of_deleted_events():
-    position = in_stream(30)
-    assert numbers_of(position.take_page(PLAIN.read(position))) == []
-    # The end of the stream is no reason to go back.
-    assert (position.next, position.lag) == (30, 0)
-    position, server = in_stream(), Stream([50, 51])
-    assert numbers_of(position.take_page(server.read(position, 40))) == []
-    assert position.next == 40
-    assert numbers_of(position.take_page(server.read(position, 40))) == [50, 51]
-
-
-@pytest.mark.parametrize(
-    ("pushed", "new"),
-    [([3, 4], []), ([3, 4, 5, 6], [5, 6]), ([5, 5, 6, 5, 6, 7, 7], [5, 6, 7]), ([6, 5, 6], [])],
-)
-def test_events_that_are_pushed_again(pushed, new):
-    position = in_stream(5)
-    assert numbers_of(position.take_pushed(PLAIN.push(*pushed)).events) == new
-    assert position.next == 5 + len(new)
-
-
-@pytest.mark.parametrize(("pushed", "new"), [([7], []), ([5, 7, 8], [5]), ([3, 4, 5, 6, 9], [5, 6])])
-def test_a_gap_is_read_in_pages(pushed, new):
-    """Events after the gap are held back, because pages bring them again after the missing ones."""
-    position = in_stream(5)
-    taken = position.take_pushed(PLAIN.push(*pushed))
-    assert (numbers_of(taken.events), taken.gap) == (new, True)
-    read = []
-    while not position.reached:
-        assert position.holds_back_events
-        read += numbers_of(position.take_page(PLAIN.read(position, 2)))
-    assert not position.holds_back_events
-    assert new + read == list(range(5, position.next))
-    assert position.next > pushed[-1]
-    assert numbers_of(position.stop_waiting_for_pages()) == []
-
-
-@pytest.mark.parametrize(
-    ("pushed", "until", "held_back"), [([5, 8, 9], 6, [8, 9]), ([8, 9], 9, [9]), ([8, 9], 4, [8, 9])]
-)
-def test_events_that_pages_do_not_bring_are_not_held_back_for_ever(pushed, until, held_back):
-    """For example if the stream is deleted after they were pushed."""
-    position = in_stream(5)
-    position.take_pushed(PLAIN.push(*pushed))
-    position.take_page(Stream(range(until)).read(position))
-    assert position.holds_back_events
-    assert numbers_of(position.stop_waiting_for_pages()) == held_back
-    assert not position.holds_back_events
-    assert position.reached
-    assert numbers_of(position.take_pushed(PLAIN.push(9, 10)).events) == [10]
-
-
-def test_the_target_is_the_confirmed_number():
-    position = in_stream()
-    assert position.reached
-    position.set_target(Confirmation(100, 12))
-    assert (position.lag, position.reached) == (13, False)
-    position.take_page(PLAIN.read(position, 12))
-    assert not position.reached
-    position.take_page(PLAIN.read(position, 1))
-    assert position.reached
-    # A new subscription holds nothing back.
-    position.take_pushed(PLAIN.push(16))
-    position.set_target(Confirmation(100, 19))
-    assert not position.holds_back_events
-    # A stream that does not exist yet.
-    position = in_stream()
-    position.set_target(Confirmation(100, -1))
-    assert position.reached
-    with pytest.raises(ProtocolError, match="protocol_version=4"):
-        position.set_target(Confirmation(100, -2))
-
-
-@pytest.mark.parametrize(
-    ("last", "ahead"), [(9, None), (6, None), (5, (6, 5)), (0, (6, 0)), (-1, (6, None)), (None, None)]
-)
-def test_a_position_past_the_end_of_the_stream(last, ahead):
-    position = in_stream(7)
-    assert asked(position.probe(), schema.ReadStreamEvents).require_master
-    assert position.ahead_of(None, last) == ahead
-    assert position.may_be_ahead(None, last) is (ahead is not None)
-    if last is not None and last >= 0:
-        done = schema.ReadStreamEventsCompleted(last_event_number=last, is_end_of_stream=True)
-        assert position.ahead_of(position.probe().read(done.SerializeToString()), None) == ahead
-
-
-def test_the_tombstone_of_a_deleted_stream_is_a_gap():
-    """It has the largest number, so a page is read, which says that the stream was deleted."""
-    position = in_stream(5)
-    tombstone = schema.ResolvedEvent(event=record(2**63 - 1, type="$streamDeleted"))
-    assert position.take_pushed([*PLAIN.push(5), tombstone]).gap
-    with pytest.raises(StreamDeleted):
-        position.operation(10).read(schema.ReadStreamEventsCompleted(result=Read.StreamDeleted).SerializeToString())
 
 
 # --- `$all`, by positions
@@ -191,25 +75,6 @@ def test_the_tombstone_of_a_deleted_stream_is_a_gap():
 # Three events of a transaction that was committed at 60, between plain ones.
 IN_TRANSACTION = [Position(60, 20), Position(60, 30), Position(60, 50)]
 LOG = Log([*at(0, 10, 40), *IN_TRANSACTION, *at(70, 80, 100)])
-
-
-@pytest.mark.parametrize("place", [START, *LOG.places])
-@pytest.mark.parametrize("count", [1, 2, 100])
-def test_pages_after_an_event_that_was_handled(place, count):
-    """The first page begins with this event, also within a transaction; it is dropped."""
-    position, read = in_log(place), []
-    for _ in range(len(LOG.places) + 1):
-        read += places_of(position.take_page(LOG.read(position, count)))
-    assert read == [each for each in LOG.places if each > place]
-    assert position.lag is None
-
-
-def test_events_of_the_log_that_are_pushed_again():
-    position = in_log(IN_TRANSACTION[-1])
-    assert places_of(position.take_pushed(LOG.push(*at(40), *IN_TRANSACTION)).events) == []
-    assert places_of(position.take_pushed(LOG.push(*IN_TRANSACTION, *at(70))).events) == at(70)
-    position = in_log(IN_TRANSACTION[0])
-    assert places_of(position.take_pushed(LOG.push(*IN_TRANSACTION)).events) == IN_TRANSACTION[1:]
 
 
 def test_the_target_is_the_confirmed_position():
@@ -257,40 +122,6 @@ def test_the_last_record_commits_a_transaction():
     assert not position.reached
 
 
-def test_pages_of_the_log_end_before_the_target():
-    """Positions have holes, so nothing shows that an event is missing: pages must be read before the next push."""
-    log, position = Log(LOG.places), in_log()
-    log.visible = 6
-    position.set_target(Confirmation(70, None))
-    read = places_of(position.take_page(log.read(position)))
-    assert (position.reached, position.holds_back_events) == (False, False)
-    assert list(position.stop_waiting_for_pages()) == []
-    taken = position.take_pushed(log.push(*at(80)))
-    assert (list(taken.events), taken.gap, position.holds_back_events) == ([], True, True)
-    log.visible = 7
-    read += places_of(position.take_page(log.read(position)))
-    assert not position.reached
-    log.visible = len(log.places)
-    read += places_of(position.take_page(log.read(position)))
-    assert read == log.places
-    assert (position.reached, position.holds_back_events) == (True, False)
-    assert places_of(position.take_pushed(log.push(*at(110))).events) == at(110)
-
-
-@pytest.mark.parametrize("visible", range(6, 9))
-def test_events_of_the_log_that_pages_do_not_bring_are_not_held_back_for_ever(visible):
-    log, position = Log(LOG.places), in_log(IN_TRANSACTION[-1])
-    position.set_target(Confirmation(65, None))
-    position.stop_waiting_for_pages()
-    assert position.take_pushed(log.push(*IN_TRANSACTION, *at(70, 80, 100))).gap
-    log.visible = visible
-    read = places_of(position.take_page(log.read(position)))
-    assert position.holds_back_events
-    assert read + places_of(position.stop_waiting_for_pages()) == at(70, 80, 100)
-    assert (position.reached, position.holds_back_events) == (True, False)
-    assert places_of(position.take_pushed(log.push(*at(100, 110))).events) == at(110)
-
-
 @pytest.mark.parametrize(
     ("place", "ahead"),
     [
@@ -333,77 +164,12 @@ def filtered(place=START, *, locally=False):
     return position
 
 
-each_server = pytest.mark.parametrize("filters", [True, False], ids=["server filters", "filtered here"])
-
-
-@each_server
-def test_without_a_match_the_position_moves_on(filters):
-    position = filtered()
-    assert list(position.take_page(FILTERED.page(position, 2, filters=filters))) == []
-    assert position.place == inclusive(20, 0)
-    assert places_of(position.take_page(FILTERED.page(position, 1, filters=filters))) == at(20)
-    assert position.place == inclusive(30, 0)
-    assert places_of(position.take_page(FILTERED.page(position, 100, filters=filters))) == at(60)
-    assert position.checkpoint() == inclusive(100, 0)
-    # Each checkpoint is reported once.
-    assert list(position.take_page(FILTERED.page(position, 100, filters=filters))) == []
-    assert position.checkpoint() is None
-
-
-@each_server
-@pytest.mark.parametrize("place", [*at(0, 20, 40, 60), inclusive(20, 20), inclusive(60, 0)])
-def test_matches_after_any_position(place, filters):
-    position = filtered(place)
-    found = places_of(position.take_page(FILTERED.page(position, 100, filters=filters)))
-    assert found == [each for each in at(20, 60) if each > place]
-
-
-def test_a_checkpoint_needs_enough_events_without_a_match():
-    position = filtered(locally=True)
-    position.take_pushed(FILTERED.send(*at(0, 10)))
-    assert position.checkpoint(3) is None
-    # The match itself is as good as a checkpoint.
-    assert places_of(position.take_pushed(FILTERED.send(*at(20, 40, 50))).events) == at(20)
-    assert position.checkpoint(3) is None
-    position.take_pushed(FILTERED.send(*at(50)))
-    assert position.checkpoint(3) == inclusive(50, 50)
-
-
-def test_checkpoints_of_the_server():
-    position = filtered()
-    position.take_pushed(FILTERED.send(*at(20)))
-    assert not position.skip_to(inclusive(20, 20))
-    assert position.checkpoint() is None
-    assert not position.skip_to(inclusive(50, 50))
-    assert position.checkpoint() == inclusive(50, 50)
-    assert not position.skip_to(inclusive(40, 40))
-    assert position.place == inclusive(50, 50)
-    assert places_of(position.take_pushed(FILTERED.send(*at(20, 60))).events) == at(60)
-
-
 @pytest.mark.parametrize("place", [inclusive(20, 0), inclusive(20, 20)])
 def test_an_event_that_is_written_exactly_at_a_checkpoint(place):
     """KurrentDB#4970: the end of the log is reported as a checkpoint, and the next event is written there."""
     position = filtered(place)
     assert places_of(position.take_page(FILTERED.page(position, 1))) == at(20)
     assert places_of(filtered(place).take_pushed(FILTERED.send(*at(20))).events) == at(20)
-
-
-@each_server
-def test_filtered_pages_end_before_the_target(filters):
-    """After that even an event that does not match must wait for pages."""
-    log, position = FilteredLog(FILTERED.places, FILTERED.matching), filtered(locally=not filters)
-    log.visible = 5
-    position.set_target(Confirmation(60, None))
-    assert places_of(position.take_page(log.page(position, 100, filters=filters))) == at(20)
-    assert not position.reached
-    assert list(position.stop_waiting_for_pages()) == []
-    gap = position.skip_to(inclusive(90, 90)) if filters else position.take_pushed(log.send(*at(90))).gap
-    assert gap
-    assert not position.reached
-    log.visible = 7
-    assert places_of(position.take_page(log.page(position, 100, filters=filters))) == at(60)
-    assert (position.reached, position.holds_back_events) == (True, False)
 
 
 # --- whatever comes

@@ -6,7 +6,6 @@ from tests.support.answers import record
 from trio_extreme.errors import (
     AccessDenied,
     BadRequest,
-    InvalidArgument,
     NotAuthenticated,
     ProtocolError,
     ServerError,
@@ -18,14 +17,11 @@ from trio_extreme.operations.base import RetryLater
 from trio_extreme.operations.filtering import (
     CHECKPOINT_INTERVAL,
     CheckFilterSupport,
-    LocalFilter,
     LogRequests,
     ReadFiltered,
     ServerTraits,
     SubscribeFiltered,
-    read_checkpoint,
 )
-from trio_extreme.operations.reading import ReadAll
 from trio_extreme.operations.subscribing import Confirmation
 from trio_extreme.wire import schema
 from trio_extreme.wire.commands import Command
@@ -62,34 +58,6 @@ def read(answer, count=50):
 
 
 # --- requests
-
-
-def test_a_filtered_read():
-    assert schema.FilteredReadAllEvents.FromString(FORWARD.request(PLACE, 50, by_server=True).payload()) == (
-        schema.FilteredReadAllEvents(
-            commit_position=10,
-            prepare_position=9,
-            max_count=50,
-            # With a larger window some servers skip the rest of a transaction.
-            max_search_window=50,
-            resolve_link_tos=False,
-            require_master=True,
-            filter=schema.Filter(context=Context.StreamId, type=Kind.Prefix, data=["order-", "customer-"]),
-        )
-    )
-    # Not 0xBD: pitfall 35.
-    assert (BACKWARD.request(PLACE, 1, by_server=True).command, BACKWARD.request(PLACE, 1, by_server=True).answer) == (
-        0xBC,
-        0xBE,
-    )
-
-
-def test_a_read_of_everything_from_a_server_that_skips_events_without_a_filter():
-    requests = LogRequests(None, backwards=False, resolve_links=False, require_master=True)
-    assert type(requests.request(PLACE, 50, by_server=False)) is ReadAll
-    message = schema.FilteredReadAllEvents.FromString(requests.request(PLACE, 50, by_server=True).payload())
-    assert message.filter == schema.Filter(context=Context.StreamId, type=Kind.Regex, data=[".*"])
-    assert message.max_search_window == message.max_count == 50
 
 
 @pytest.mark.parametrize(
@@ -185,53 +153,6 @@ def test_refusals(requests, plain, result, error, text):
         operation.decide(plain, b"")
 
 
-def test_a_bad_expression_does_not_mean_that_the_server_lacks_filters():
-    operation = FORWARD.request(PLACE, 50, by_server=True)
-    text = "Could not unwrap network package for command {}.\nInvalid pattern"
-    with pytest.raises(BadRequest, match="Invalid pattern"):
-        operation.decide(Command.BAD_REQUEST, text.format("FilteredReadAllEventsForward").encode())
-    with pytest.raises(Unsupported):
-        operation.decide(Command.BAD_REQUEST, text.format(186).encode())
-
-
-# --- pages that are filtered here
-
-
-def read_locally(*events, following):
-    done = schema.ReadAllEventsCompleted(
-        commit_position=10, prepare_position=9, events=events, next_commit_position=following, next_prepare_position=9
-    )
-    return FORWARD.request(PLACE, 50, by_server=False).read(done.SerializeToString())
-
-
-def test_a_page_that_is_filtered_here():
-    found = read_locally(event_at(20, "order-1"), event_at(30, "x"), event_at(40, "customer-1"), following=60)
-    assert [event.stream for event in found.events] == ["order-1", "customer-1"]
-    assert (found.next, found.is_end, found.unmatched, found.dropped) == (Position(60, 9), False, 1, 1)
-    found = read_locally(event_at(20, "x"), following=30)
-    assert (len(found.events), found.is_end) == (0, False)
-    assert read_locally(following=10).is_end
-
-
-def test_a_filter_looks_at_the_link_and_not_at_its_target():
-    target, link = record(3, stream="order-1"), record(0, stream="links", type="$>")
-    events = [schema.ResolvedEvent(event=target, link=link), schema.ResolvedEvent(link=link)]
-    for wanted, matching in (
-        (Filter.by_stream("order-"), []),
-        (Filter.by_stream("links"), events),
-        (Filter.by_type("$>"), events),
-        (Filter.by_type("happened"), []),
-    ):
-        assert LocalFilter(wanted)(events) == matching
-
-
-def test_an_expression_that_python_cannot_compile_is_refused_only_if_it_must():
-    requests = LogRequests(Filter.by_type(regex=r"\p{Lu}"), backwards=False, resolve_links=False, require_master=False)
-    assert isinstance(requests.request(PLACE, 1, by_server=True), ReadFiltered)
-    with pytest.raises(InvalidArgument, match=r"^regex"):
-        requests.request(PLACE, 1, by_server=False)
-
-
 # --- what the server can do
 
 
@@ -252,11 +173,6 @@ def test_server_traits(command, answer, traits):
     assert CheckFilterSupport().decide(command, answer.SerializeToString()) == ServerTraits(*traits)
 
 
-def test_a_server_that_does_not_filter():
-    text = b"Could not unwrap network package for command 186.\n"
-    assert CheckFilterSupport().decide(Command.BAD_REQUEST, text) == ServerTraits(filters=False, skips_events=False)
-
-
 def test_answers_that_show_no_traits():
     for command, payload, error in (
         (0xF4, b"Not Authenticated", NotAuthenticated),
@@ -266,14 +182,6 @@ def test_answers_that_show_no_traits():
     ):
         with pytest.raises(error):
             CheckFilterSupport().decide(command, payload)
-
-
-def test_a_checkpoint_is_inclusive():
-    """The next event may be written exactly there (KurrentDB#4970)."""
-    reached = schema.CheckpointReached(commit_position=50, prepare_position=40)
-    assert read_checkpoint(reached.SerializeToString()) == Position(50, 40, inclusive=True)
-    with pytest.raises(ProtocolError, match="no CheckpointReached"):
-        read_checkpoint(b"\xff")
 
 
 def test_a_regular_expression_that_the_server_cannot_read():

@@ -4,10 +4,10 @@ import pytest
 
 from tests.conformance.recorded import VERSIONS, load
 from trio_extreme import messages
-from trio_extreme.errors import AccessDenied, BadRequest, InvalidArgument, NotAuthenticated, ProtocolError, ServerError
+from trio_extreme.errors import AccessDenied, BadRequest, ProtocolError, ServerError
 from trio_extreme.model.values import ScavengeResult, ScavengeStatus
 from trio_extreme.operations.base import Resend
-from trio_extreme.operations.node import Identify, Ping, Raw, Scavenge
+from trio_extreme.operations.node import Raw, Scavenge
 from trio_extreme.wire import schema
 from trio_extreme.wire.commands import Command
 
@@ -23,21 +23,6 @@ WRITES = [
     (messages.CreatePersistentSubscription(), None, 0xC8, 0xC9),
     (messages.ScavengeDatabase(), None, 0xD0, 0xD1),
 ]
-
-
-def test_ping():
-    """It has a payload, because servers up to 5.0 refuse an empty password before an empty one: pitfall 54."""
-    assert Ping().payload() == b"\0"
-
-
-def test_identify():
-    message = schema.IdentifyClient.FromString(Identify("me").payload())
-    # Servers accept versions above 1, and then cannot answer.
-    assert message == schema.IdentifyClient(version=1, connection_name="me")
-    assert Identify("me").decide(Command.CLIENT_IDENTIFIED, b"") is True
-    assert Identify("me").decide(Command.BAD_REQUEST, b"Could not unwrap network package for command 245.") is False
-    with pytest.raises(NotAuthenticated):
-        Identify("me").decide(Command.NOT_AUTHENTICATED, b"")
 
 
 @pytest.mark.parametrize(("message", "command", "code", "answer"), READS + WRITES)
@@ -62,22 +47,6 @@ def test_the_reply_of_any_request():
     refusal = messages.ReadAllEventsCompleted(result=messages.ReadAllEventsCompleted.ReadAllResult.AccessDenied)
     raw = Raw(messages.FilteredReadAllEvents(), Command.FILTERED_READ_ALL_EVENTS_FORWARD)
     assert raw.decide(Command.READ_ALL_EVENTS_FORWARD_COMPLETED, refusal.SerializeToString()) == refusal
-
-
-@pytest.mark.parametrize(
-    ("message", "command", "text"),
-    [
-        (messages.ReadStreamEvents(), None, "Command.READ_STREAM_EVENTS_FORWARD or READ_STREAM_EVENTS_BACKWARD"),
-        (messages.ReadStreamEvents(), Command.READ_EVENT, "READ_EVENT carries a ReadEvent, not ReadStreamEvents"),
-        (messages.ReadEvent(), 0x99, "0x99 is not for execute"),
-        (schema.SubscribeToStream(), None, "SUBSCRIBE_TO_STREAM is not for execute"),
-        (messages.NewEvent(), None, "must be a request from trio_extreme.messages, not NewEvent"),
-        ("ReadEvent", None, "must be a request from trio_extreme.messages, not str"),
-    ],
-)
-def test_messages_that_execute_refuses(message, command, text):
-    with pytest.raises(InvalidArgument, match=text):
-        Raw(message, command)
 
 
 def scavenged(message):

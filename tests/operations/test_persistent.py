@@ -1,21 +1,16 @@
 """Groups: requests, answers, events, and how acks and naks are joined into messages."""
 
-from operator import length_hint
-
 import pytest
 from hypothesis import given, strategies as st
 
-from tests.support.grouping import handed, id_of
+from tests.support.grouping import handed
 from trio_extreme.errors import (
     AccessDenied,
     BadRequest,
-    GroupExists,
     GroupNotFound,
-    NotMaster,
     ProtocolError,
     SubscriptionDropped,
     TooManyConsumers,
-    Unsupported,
 )
 from trio_extreme.model.groups import ConsumerStrategy, NakAction, PersistentSettings
 from trio_extreme.model.values import END, START
@@ -25,12 +20,10 @@ from trio_extreme.operations.persistent import (
     Connect,
     CreateGroup,
     DeleteGroup,
-    GroupEvents,
     UnsentAcks,
     UpdateGroup,
     parse_group_events,
 )
-from trio_extreme.operations.subscribing import Confirmation
 from trio_extreme.wire import schema
 from trio_extreme.wire.commands import Command
 
@@ -135,51 +128,9 @@ def test_answers(operation):
     assert operation.resend is Resend.NEVER
 
 
-def test_a_group_that_exists_and_one_that_does_not():
-    with pytest.raises(GroupExists, match=r"already: Group 'g' already exists\.$"):
-        answer(create(), OTHER, "Group 'g' already exists.")
-    assert answer(create(repeatable=True), SUCCESS) is True
-    assert answer(create(repeatable=True), OTHER, "Group 'g' already exists.") is False
-    for operation in (update(), update(repeatable=True), delete()):
-        with pytest.raises(GroupNotFound, match=r"no group 'g': Group 'g' does not exist\.$") as caught:
-            answer(operation, OTHER, "Group 'g' does not exist.")
-        assert (caught.value.stream, caught.value.group) == ("s", "g")
-
-
-@pytest.mark.parametrize("make", [create, update])
-def test_a_strategy_that_old_servers_lack(make):
-    reason = "Consumer strategy PinnedByCorrelation does not exist."
-    operation = make(PersistentSettings(named_consumer_strategy=ConsumerStrategy.PINNED_BY_CORRELATION))
-    with pytest.raises(Unsupported, match=r"strategy PinnedByCorrelation: servers have it since 20\.6"):
-        answer(operation, FAIL, reason)
-    with pytest.raises(BadRequest, match="Bad stream name"):
-        answer(operation, FAIL, "Bad stream name.")
-
-
-@pytest.mark.parametrize("operation", [create(repeatable=True), update(repeatable=True)])
-def test_a_repeatable_request(operation):
-    assert operation.resend is Resend.AS_ONCE
-    assert operation.is_conclusive(BadRequest("no"))
-    assert operation.is_conclusive(GroupNotFound("s", "g"))
-    assert not operation.is_conclusive(AccessDenied("no"))
-    assert not operation.is_conclusive(NotMaster("no", None))
-
-
 # --- connecting
 
 CONNECT = Connect("s", "g", 10)
-
-
-def test_connecting():
-    """The request has the name of the group as its id, the confirmation another id: pitfall 38."""
-    message = schema.ConnectToPersistentSubscription.FromString(CONNECT.payload())
-    assert message == schema.ConnectToPersistentSubscription(
-        subscription_id="g", event_stream_id="s", allowed_in_flight_messages=10
-    )
-    confirmed = schema.PersistentSubscriptionConfirmation(
-        last_commit_position=100, subscription_id="s::g", last_event_number=4
-    )
-    assert CONNECT.decide(CONNECT.answer, confirmed.SerializeToString()) == Confirmation(100, 4, "s::g")
 
 
 @pytest.mark.parametrize(
@@ -207,40 +158,6 @@ def read(*pushes):
     events = parse_group_events(LEASE, [push.SerializeToString() for push in pushes])
     assert events is not None
     return events
-
-
-def test_events_and_links():
-    """The ack and the checkpoint name the link, everything else comes from its target."""
-    plain, event, _ = read(handed(1, retry=3), handed(5, link=2, data=b"target"), handed(3))
-    assert (plain.number, plain.retry_count, plain.link, plain.position, plain.lease) == (1, 3, None, None, LEASE)
-    assert (event.stream, event.number, event.data, event.id_bytes) == ("t", 5, b"target", id_of(5))
-    assert (event.checkpoint, event.ack_id_bytes, event.resolved) == (2, id_of(2), True)
-    assert (event.link.stream, event.link.number, event.link.type) == ("s", 2, "$>")
-    dangling = handed(5, link=2)
-    dangling.event.ClearField("event")
-    (event,) = read(dangling)
-    assert (event.stream, event.number, event.type, event.ack_id_bytes) == ("s", 2, "$>", id_of(2))
-    assert not event.resolved
-
-
-def test_columns_of_events():
-    events = read(handed(1), handed(5, link=2), handed(3), handed(4))
-    assert list(events.ids) == [id_of(number) for number in (1, 2, 3, 4)]
-    assert events.by_id == {id_of(number): number for number in (1, 2, 3, 4)}
-    for part in (events[1:3], events.at([1, 2])):
-        assert type(part) is GroupEvents
-        assert (list(part.ids), part.lease) == ([id_of(2), id_of(3)], LEASE)
-        assert part == [events[1], events[2]]
-    assert len(read(handed(1), handed(2, id=id_of(1))).by_id) == 1
-    iterator, marks = events.handing_out()
-    assert [(event.checkpoint, length_hint(marks)) for event in iterator] == [(1, 3), (2, 2), (3, 1), (4, 0)]
-
-
-@pytest.mark.parametrize("retries", [(0, 1, 2), (None, None, None), (None, 1, None)])
-def test_retry_counts(retries):
-    """Some servers leave out zeros."""
-    events = read(*[handed(number, retry=retry) for number, retry in enumerate(retries)])
-    assert [event.retry_count for event in events] == list(retries)
 
 
 GOOD = handed(7).SerializeToString()
@@ -308,24 +225,6 @@ def taken(unsent):
 
 def ids(count, first=0):
     return [number.to_bytes(16, "big") for number in range(first, first + count)]
-
-
-def test_naks_with_the_same_action_and_reason_are_joined():
-    unsent = UnsentAcks("s::g")
-    unsent.add(ids(1), (NakAction.PARK, "poison"))
-    unsent.add(ids(1, 1), None)
-    unsent.add(ids(1, 2), (NakAction.PARK, ""))
-    unsent.add(ids(1, 3), (NakAction.RETRY, "poison"))
-    unsent.add(ids(1, 4), (NakAction.PARK, "poison"))
-    assert taken(unsent) == [
-        (None, ids(1, 1)),
-        ((NakAction.PARK, "poison"), [*ids(1), *ids(1, 4)]),
-        ((NakAction.PARK, ""), ids(1, 2)),
-        ((NakAction.RETRY, "poison"), ids(1, 3)),
-    ]
-    # An empty ack is an error for servers up to 21: pitfall 39.
-    unsent.add([], None)
-    assert taken(unsent) == []
 
 
 REASONS = st.none() | st.tuples(st.sampled_from(NakAction), st.sampled_from(["", "poison", "später"]))

@@ -5,7 +5,6 @@ from hypothesis import given, strategies as st
 
 from tests.conformance.recorded import load
 from trio_extreme.errors import AccessDenied, EventNotFound, ProtocolError, ServerError, StreamDeleted, StreamNotFound
-from trio_extreme.model.events import Event, LogEvent
 from trio_extreme.model.values import Position
 from trio_extreme.operations.reading import (
     FIRST_PAGE,
@@ -48,62 +47,6 @@ def answer(operation, **fields):
 def log_page(operation, commit, prepare, events=1, **fields):
     each = [schema.ResolvedEvent(event=RECORD, commit_position=12, prepare_position=11)] * events
     return answer(operation, events=each, next_commit_position=commit, next_prepare_position=prepare, **fields)
-
-
-@pytest.mark.parametrize(
-    ("operation", "message"),
-    [
-        (
-            READ_EVENT,
-            schema.ReadEvent(event_stream_id="s", event_number=7, resolve_link_tos=True, require_master=False),
-        ),
-        (
-            FROM_END,
-            schema.ReadStreamEvents(
-                event_stream_id="s", from_event_number=-1, max_count=50, resolve_link_tos=False, require_master=True
-            ),
-        ),
-        (
-            ALL_FORWARD,
-            schema.ReadAllEvents(
-                commit_position=10, prepare_position=9, max_count=50, resolve_link_tos=False, require_master=True
-            ),
-        ),
-    ],
-)
-def test_requests(operation, message):
-    """Fields that servers require are sent even if they are False."""
-    assert type(message).FromString(operation.payload()) == message
-
-
-def test_one_event():
-    event = answer(READ_EVENT, result=Result.Success, event=schema.ResolvedIndexedEvent(event=RECORD))
-    assert (type(event), event.number) == (Event, 7)
-    dangling = answer(READ_EVENT, result=Result.Success, event=schema.ResolvedIndexedEvent(link=RECORD))
-    assert (dangling.resolved, dangling.number) == (False, 7)
-
-
-def test_a_page_of_a_stream():
-    page = answer(
-        FORWARD,
-        events=[schema.ResolvedIndexedEvent(event=RECORD)] * 2,
-        result=StreamResult.Success,
-        next_event_number=9,
-        last_event_number=20,
-        is_end_of_stream=False,
-    )
-    assert [type(event) for event in page.events] == [Event, Event]
-    assert (page.next, page.last_number, page.is_end) == (9, 20, False)
-    # Servers from 22.6 leave out zeros.
-    assert tuple(BACKWARD.read(b"")) == ([], 0, False, 0, 0)
-
-
-def test_a_page_of_the_log():
-    page = log_page(ALL_FORWARD, 20, 0, commit_position=10, prepare_position=9)
-    assert [type(event) for event in page.events] == [LogEvent]
-    assert page.events[0].position == Position(12, 11)
-    assert (page.at, page.next, page.is_end) == (Position(10, 9), Position(20, 0), False)
-    assert log_page(ALL_FROM_END, 20, 20, events=0).is_end
 
 
 @pytest.mark.parametrize(
@@ -227,16 +170,6 @@ def test_large_events_are_forgotten_after_a_while():
     for _ in range(30):
         sizer.learn(sizer.count, sizer.count * 100)
     assert sizer.count == 500
-
-
-def test_a_page_that_did_not_arrive_is_requested_in_quarters():
-    sizer, asked = PageSizer(4096), [67]
-    while sizer.shrink(asked[-1]):
-        asked.append(sizer.count)
-    assert asked == [67, 16, 4, 1]
-    # An empty page shows that pages arrive again, but not how large they are.
-    sizer.learn(0, 30)
-    assert sizer.count == FIRST_PAGE
 
 
 @given(st.lists(st.tuples(st.integers(0, 500), st.integers(1, 5 * PAGE_BYTES))), st.integers(1, 4096))

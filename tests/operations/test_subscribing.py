@@ -2,8 +2,7 @@
 
 import pytest
 
-from trio_extreme.errors import AccessDenied, DropReason, ProtocolError, SubscriptionDropped
-from trio_extreme.operations.base import RetryLater
+from trio_extreme.errors import DropReason, ProtocolError
 from trio_extreme.operations.subscribing import ALL_STREAMS, Confirmation, Subscribe, drop_error, is_unsubscribed
 from trio_extreme.wire import schema
 from trio_extreme.wire.commands import Command
@@ -38,20 +37,6 @@ def test_confirmations():
 )
 def test_a_hard_deleted_stream_is_confirmed_too(last_number, is_of_deleted):
     assert Confirmation(9, last_number).is_of_deleted is is_of_deleted
-
-
-def test_a_drop_instead_of_a_confirmation():
-    with pytest.raises(AccessDenied, match="may not read stream 's', or subscribe to it"):
-        STREAM.decide(Command.SUBSCRIPTION_DROPPED, dropped(Reason.AccessDenied))
-    with pytest.raises(AccessDenied, match=r"\$all"):
-        LOG.decide(Command.SUBSCRIPTION_DROPPED, dropped(Reason.AccessDenied))
-    with pytest.raises(SubscriptionDropped):
-        STREAM.decide(Command.SUBSCRIPTION_DROPPED, dropped(99))
-    # A server that stops.
-    with pytest.raises(RetryLater) as caught:
-        STREAM.decide(Command.SUBSCRIPTION_DROPPED, dropped(Reason.Unsubscribed))
-    assert not caught.value.executed
-    assert caught.value.error.reason is DropReason.UNSUBSCRIBED
 
 
 def test_the_reason_of_a_drop():

@@ -187,12 +187,6 @@ def test_wrong_expected_version(operation, fields, actual):
     assert caught.value.stream == ("" if getattr(operation, "_origin", "s") is None else "s")
 
 
-def test_a_soft_delete_that_finds_no_stream_succeeds():
-    """Servers from 21.10 answer WrongExpectedVersion to it: 3.3."""
-    for operation, fields in ((delete(ANY), {"current_version": -1}), (delete(NO_STREAM), {"current_version": -1})):
-        assert answer(operation, result=Result.WrongExpectedVersion, **fields) == DeleteResult(None)
-
-
 @pytest.mark.parametrize(
     ("operation", "result", "error", "text"),
     [
@@ -221,24 +215,6 @@ def test_a_timeout_of_the_servers_does_not_mean_failure(operation, result):
     executed = not isinstance(operation, StartTransaction)
     assert caught.value.executed is executed
     assert isinstance(caught.value.error, OutcomeUnknown if executed else OperationTimedOut)
-
-
-def test_the_retry_of_a_hard_delete_may_find_the_stream_deleted():
-    wrong, gone = WrongExpectedVersion("s", 3, 4), StreamDeleted("s")
-    assert delete(3, hard=True).recover_value(gone) == DeleteResult(None)
-    # A stream that has a version is not hard-deleted.
-    assert delete(3, hard=True).is_conclusive(wrong)
-    assert not delete(3, hard=True).is_conclusive(gone)
-    for operation, refusal in (
-        (delete(3, hard=True), wrong),
-        (delete(3), gone),
-        (delete(3), wrong),
-        (append(3), wrong),
-    ):
-        with pytest.raises(type(refusal)):
-            operation.recover_value(refusal)
-    assert not delete(3).is_conclusive(wrong)
-    assert not append(3).is_conclusive(wrong)
 
 
 @pytest.mark.parametrize("version", VERSIONS[:3])

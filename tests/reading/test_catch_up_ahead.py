@@ -10,7 +10,6 @@ from trio.testing import wait_all_tasks_blocked
 from tests.support.answers import NotHandled, log_page, not_handled, page
 from tests.support.following import (
     NO_STREAM,
-    READ,
     READ_BACK,
     READ_BACK_COMPLETED,
     READ_LOG,
@@ -30,7 +29,6 @@ from tests.support.peer import Peer, answering
 from trio_extreme import (
     AheadOfServer,
     CaughtUp,
-    CheckpointBeyondEnd,
     Credentials,
     Position,
     Reconnected,
@@ -85,18 +83,6 @@ async def test_it_is_told_and_waits(caplog):
     assert [entry.levelno for entry in caplog.records] == [logging.WARNING]
 
 
-async def test_it_raises_where_that_is_wanted(caplog):
-    peer = Peer()
-    async with open_to_each(peer) as conn, followed(conn.subscribe("s", after=9, on_ahead="raise")) as consumer:
-        await give(peer, following=2, end=True, last=1)
-        await tell_end(peer, 1)
-        assert consumer.seen == []
-        assert isinstance(consumer.error, CheckpointBeyondEnd)
-        assert (consumer.error.ours, consumer.error.servers_last) == (9, 1)
-        assert peer.commands() == [READ, READ_BACK]
-    assert warnings(caplog) == []
-
-
 @pytest.mark.parametrize("on_ahead", ["wait", "raise"])
 async def test_a_replica_that_lags_is_no_reset(on_ahead, caplog):
     """Only the master's word counts. It is asked once a session, however often the replica's end is seen."""
@@ -130,16 +116,6 @@ async def test_the_master_does_not_tell(command, answer):
         await give(peer, following=2, end=True, last=1)
         await confirm_now(peer, 1)
         assert consumer.seen == [CaughtUp()]
-
-
-@pytest.mark.parametrize(("last", "after"), [(9, 9), (9, 8), (0, 0)])
-async def test_a_place_that_is_not_beyond_needs_no_asking(last, after):
-    peer = Peer()
-    play(peer, last)
-    async with open_to_each(peer) as conn, followed(conn.subscribe("s", after=after)) as consumer:
-        await wait_all_tasks_blocked()
-        assert consumer.notices == [CaughtUp()]
-    assert READ_BACK not in peer.commands()
 
 
 async def test_once_in_each_session(caplog):

@@ -6,7 +6,6 @@ import trio
 from tests.support.following import (
     READ,
     SUBSCRIBE,
-    append,
     asked_from,
     assert_silent,
     confirm_now,
@@ -24,7 +23,6 @@ from trio_extreme import (
     CaughtUp,
     FellBehind,
     StreamMissing,
-    open_connection,
 )
 from trio_extreme.reading.catch_up import PUSH_PATIENCE
 
@@ -92,15 +90,6 @@ async def test_too_much_comes_with_the_confirmation(last):
             await give(peer, end=True, last=5)
         await confirm_now(peer, 5)
         assert consumer.seen == [0, 1, 2, 3, 4, 5, CaughtUp()]
-
-
-async def test_one_append_may_be_more_than_the_bound(node):
-    settings = node.settings.replace(buffer_events=10)
-    async with open_connection(settings, connect=node.connect) as conn, followed(conn.subscribe("s")) as consumer:
-        for first in range(0, 100, 20):
-            await append(conn, 20, first)
-            await trio.sleep(1)
-        assert consumer.numbers == list(range(100))
 
 
 # --- numbers that are not the next

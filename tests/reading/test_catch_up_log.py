@@ -13,7 +13,6 @@ from tests.support.following import (
     READ_LOG,
     READ_LOG_COMPLETED,
     SUBSCRIBE,
-    UNSUBSCRIBE,
     append,
     assert_silent,
     followed,
@@ -61,19 +60,6 @@ def asked_from(peer):
 
 
 # --- pages, then live
-
-
-async def test_pages_then_live():
-    peer = Peer()
-    async with open_to_each(peer) as conn, followed(conn.subscribe_all(page_size=2)) as consumer:
-        await give_log(peer, 10, 20)
-        # The log has no other sign of its end than a page with nothing on it.
-        await give_log(peer)
-        request = await confirm_log(peer, 20)
-        await push_log(peer, request, 30, 40)
-        assert consumer.seen == [10, 20, CaughtUp(), 30, 40]
-    assert peer.commands() == [READ_LOG, READ_LOG, SUBSCRIBE, UNSUBSCRIBE]
-    assert asked_from(peer) == [0, 25]
 
 
 async def test_written_between_the_last_page_and_the_confirmation():

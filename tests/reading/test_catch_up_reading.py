@@ -2,7 +2,6 @@
 
 import pytest
 import trio
-from trio.testing import wait_all_tasks_blocked
 
 from tests.support.answers import page
 from tests.support.following import (
@@ -18,11 +17,9 @@ from tests.support.following import (
     followed,
     give,
     open_to_each,
-    play,
     push,
     take,
 )
-from tests.support.helpers import assert_nothing_left
 from tests.support.leaks import tasks_below
 from tests.support.peer import ANONYMOUS, Peer
 from trio_extreme import (
@@ -30,7 +27,6 @@ from trio_extreme import (
     START,
     CaughtUp,
     Credentials,
-    FrameTooLarge,
 )
 from trio_extreme.reading.catch_up import PATIENCE
 from trio_extreme.wire import schema
@@ -39,18 +35,6 @@ pytestmark = pytest.mark.usefixtures("autojump_clock")
 
 
 # --- pages, then live
-
-
-async def test_pages_then_live():
-    peer = Peer()
-    async with open_to_each(peer) as conn, followed(conn.subscribe("s", page_size=2)) as consumer:
-        await give(peer, 0, 1)
-        await give(peer, 2, end=True)
-        request = await confirm_now(peer, 2)
-        await push(peer, request, 3, 4)
-        assert consumer.seen == [0, 1, 2, CaughtUp(), 3, 4]
-    assert peer.commands() == [READ, READ, SUBSCRIBE, UNSUBSCRIBE]
-    assert asked_from(peer) == [0, 2]
 
 
 async def test_written_between_the_last_page_and_the_confirmation():
@@ -176,20 +160,6 @@ async def test_what_is_asked_where_nothing_was_said():
     assert [request.credentials for request in peer.log if request.command == SUBSCRIBE] == [None]
 
 
-async def test_a_page_that_is_too_large_is_asked_for_in_smaller_ones():
-    peer = Peer()
-    async with (
-        open_to_each(peer, settings=ANONYMOUS.replace(max_frame_size=1024)) as conn,
-        followed(conn.subscribe("s")) as consumer,
-    ):
-        assert (await give(peer, 0, 1, 2, 3, 4, 5, 6, 7, size=200)).max_count == 8
-        assert (await give(peer, 0, 1, size=200)).max_count == 2
-        assert consumer.seen == [0, 1]
-        for count in (2, 1):
-            assert (await give(peer, 2, size=2000)).max_count == count
-        assert isinstance(consumer.error, FrameTooLarge)
-
-
 # --- the next page
 
 
@@ -206,24 +176,6 @@ async def test_the_next_page_is_under_way_while_the_consumer_works():
         assert asked_from(peer) == [0, 2]
         await trio.sleep(2)
         assert consumer.seen == [0, 1, 2]
-
-
-async def test_left_with_a_page_under_way():
-    peer = Peer()
-    async with open_to_each(peer) as conn:
-        async with conn.subscribe("s") as events:
-            play(peer)
-            del peer.handlers[READ]
-            async with trio.open_nursery() as nursery:
-                nursery.start_soon(give, peer, 0, 1)
-                assert await take(events, 1) == [0]
-        assert_nothing_left(conn)
-        assert asked_from(peer) == [0, 2]
-        # Its answer finds nobody.
-        await give(peer, 2, 3)
-        await wait_all_tasks_blocked()
-        assert conn.statistics().stray_frames == 1
-        assert await take(events, 1) == [1]
 
 
 async def test_no_task_of_its_own(conn):

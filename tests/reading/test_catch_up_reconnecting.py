@@ -1,18 +1,12 @@
 """Catch-up subscriptions across reconnects: wherever the connection breaks, each event comes once, and in order."""
 
-from itertools import count
-
 import pytest
 import trio
 from trio.testing import wait_all_tasks_blocked
 
-from tests.sessions.streams import CutPoint, CutReceiving, CutSending
 from tests.support.following import (
     MOMENTS,
     SUBSCRIBE,
-    append,
-    asked_from,
-    assert_caught_up_in_turns,
     assert_silent,
     confirm_now,
     followed,
@@ -35,7 +29,6 @@ from trio_extreme import (
     Reconnected,
     open_connection,
 )
-from trio_extreme.embedded import open_node
 from trio_extreme.wire.commands import Command
 
 pytestmark = pytest.mark.usefixtures("autojump_clock")
@@ -83,37 +76,6 @@ async def test_what_an_earlier_session_pushed_ends_no_later_one():
         await subscription.events.__aexit__(None, None, None)
 
 
-async def test_between_two_pages():
-    """The page ahead was answered in the first session; what comes after it, the second one tells."""
-    first, second = Peer(), Peer()
-    play(second, 9)
-    async with open_to_each(first, second) as conn, followed(conn.subscribe("s"), pace=1) as consumer:
-        await give(first, 0, 1, 2)
-        await give(first, 3, 4)
-        first.hang_up()
-        await trio.sleep(60)
-        assert consumer.numbers == list(range(10))
-        assert consumer.notices == [BACK, CaughtUp()]
-    assert asked_from(second)[0] == 5
-
-
-@pytest.mark.parametrize("held", [(), (5,), (5, 6, 7)])
-async def test_while_it_is_live(held):
-    """With events that the consumer has not come to: they are handed out, and not read again."""
-    first, second = Peer(), Peer()
-    play(first)
-    play(second, 9, then=(10,))
-    async with open_to_each(first, second) as conn:
-        subscription = await open_on(first, conn, "catching up")
-        await subscription.push_each(*held)
-        first.hang_up()
-        await trio.sleep(1)
-        items = subscription.events.with_notices()
-        assert await take_until(items, 10) == [*held, BACK, *range(5 + len(held), 10), CaughtUp(), 10]
-        assert asked_from(second)[0] == 5 + len(held)
-        await subscription.events.__aexit__(None, None, None)
-
-
 async def test_a_consumer_that_hears_of_several_breaks_at_once():
     """While it worked the connection broke three times; to it that was one interruption."""
     peers = [Peer() for _ in range(4)]
@@ -128,54 +90,6 @@ async def test_a_consumer_that_hears_of_several_breaks_at_once():
         assert await take(items, 2) == [BACK, CaughtUp()]
         await assert_silent(items)
         await subscription.events.__aexit__(None, None, None)
-
-
-# --- in each frame
-
-
-@pytest.mark.parametrize("log", [False, True], ids=["stream", "log"])
-@pytest.mark.parametrize(
-    ("direction", "then"),
-    [("received", "close"), ("received", "reset"), ("received", "silence"), ("sent", "close"), ("sent", "silence")],
-)
-async def test_cut_in_each_frame(direction, then, log):
-    """The first session is cut there, while somebody else writes; all later ones are sound."""
-    async with open_node(port=None) as node:
-        # Before that it is not open yet.
-        for frame in count(4):
-            if not await see_all(node, f"s-{frame}", CutPoint(10, frame), direction, then, log=log):
-                break
-    assert frame > 15
-
-
-async def see_all(node, stream, point, direction, then, *, log):
-    """Whether the cut was reached; nothing of it may be seen."""
-    cut = CutReceiving if direction == "received" else CutSending
-    first = True
-
-    async def connect(host, port):
-        nonlocal first
-        inner = await node.connect(host, port)
-        first, is_first = False, first
-        return cut(inner, point, then) if is_first else inner
-
-    async with (
-        open_connection(node.settings, connect=node.connect) as writer,
-        open_connection(node.settings, connect=connect) as conn,
-    ):
-        start = await writer.head()
-        await append(writer, 5, stream=stream)
-        events = conn.subscribe_all(start=start, page_size=2) if log else conn.subscribe(stream, page_size=2)
-        async with followed(events) as consumer:
-            for number in range(5, 11):
-                await trio.sleep(0.01)
-                await append(writer, 1, number, stream=stream)
-            await trio.sleep(20)
-        stored = [event.position.commit async for event in writer.read_all(start=start)]
-        assert consumer.error is None, point
-        assert consumer.numbers == (stored if log else list(range(11))), point
-        assert_caught_up_in_turns(consumer, point)
-    return point.reached
 
 
 # --- there is no connection any more

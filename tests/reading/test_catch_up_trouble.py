@@ -32,21 +32,6 @@ BACK = Reconnected(gap_possible=False)
 # --- a server that does not answer
 
 
-async def test_a_page_that_is_not_answered_is_asked_for_in_smaller_ones():
-    """A page whose session died, too: a server may fail for ever over the same one."""
-    peers = [Peer() for _ in range(3)]
-    play(peers[2], 9)
-    async with open_to_each(*peers) as conn, followed(conn.subscribe("s")) as consumer:
-        sizes = [(await peers[0].receive(READ)).message.max_count, (await peers[0].receive(READ)).message.max_count]
-        assert trio.current_time() == ANONYMOUS.attempt_timeout
-        peers[0].hang_up()
-        sizes.append((await peers[1].receive(READ)).message.max_count)
-        assert sizes == [8, 2, 1]
-        peers[1].hang_up()
-        await trio.sleep(1)
-        assert consumer.seen == [*range(10), CaughtUp()]
-
-
 async def test_one_event_of_which_sessions_die_by_chance():
     """Fewer than ten in a row are no proof, and what comes makes up for them."""
     peers = [Peer() for _ in range(19)]

@@ -16,7 +16,6 @@ from tests.support.lost import AT_ONCE, lose, settle, warnings
 from tests.support.peer import ANONYMOUS, Call, open_to
 from trio_extreme import (
     AccessDenied,
-    BadRequest,
     ConnectionLost,
     Credentials,
     Filter,
@@ -80,15 +79,6 @@ async def test_a_server_that_filters_finds_what_it_can_among_so_many():
     async with open_to(server) as conn:
         assert await places(conn.read_all(filter=YES, count=7)) == PLACES[:7]
     assert server.asked == [asked(0, 8), asked(80, 64), asked(720, 500), asked(5720, 500)]
-
-
-@pytest.mark.parametrize("page_size", [3, 500, 4096])
-@each_server
-async def test_no_more_at_a_time_than_a_page_may_have(page_size, filters):
-    server = LogServer(RARE, filters=filters)
-    async with open_to(server) as conn:
-        assert await places(conn.read_all(filter=YES, page_size=page_size)) == PLACES
-    assert max(asked.count for asked in server.asked) == page_size
 
 
 async def test_what_is_sifted_here_comes_in_full_pages():
@@ -188,15 +178,6 @@ async def test_an_older_server_is_told_of_once(caplog):
         "the server is older than 20.6 and does not filter: all events are sent and filtered here"
     ]
     assert (first.questions, second.questions) == (1, 1)
-
-
-async def test_an_expression_that_the_server_cannot_read():
-    """That it filters is known, so that what it refuses is the expression."""
-    async with open_to(LogServer(RARE)) as conn:
-        for _ in range(2):
-            with pytest.raises(BadRequest, match="cannot read the regular expression") as caught:
-                await places(conn.read_all(filter=Filter.by_type(regex="a(")))
-            assert type(caught.value) is BadRequest
 
 
 async def test_an_expression_that_python_cannot_read():

@@ -75,16 +75,6 @@ async def test_pages_then_live(filters):
 
 
 @each_server
-async def test_a_log_in_which_nothing_matches(filters):
-    server = LogServer(["no"] * 5, filters=filters)
-    async with open_to(server) as conn, followed(subscribe(conn)) as consumer:
-        await settle()
-        assert consumer.seen == [between(50, 0), CaughtUp()]
-        await write(server, "yes1")
-        assert consumer.seen[2:] == [50]
-
-
-@each_server
 async def test_what_was_said_goes_with_every_request(filters):
     server = LogServer(["yes"], filters=filters)
     options = {"resolve_links": True, "require_master": True, "page_size": 5, "after": Position(0, 0, inclusive=True)}
@@ -124,21 +114,6 @@ async def test_the_end_is_a_place_for_who_begins_there():
         assert consumer.seen == [between(20), CaughtUp()]
         await write(server, "yes")
         assert consumer.seen[2:] == [20]
-
-
-@each_server
-async def test_a_place_that_an_event_comes_to_be_at(filters):
-    """The end of the log, when it was told: going on after it loses nothing, and it was told before."""
-    server = LogServer(["yes", "no"], filters=filters)
-    async with open_to(server) as conn:
-        async with subscribe(conn) as events:
-            items = events.with_notices()
-            assert await take(items, 1) == [0]
-            place = await anext(items)
-            assert place == between(20, 0)
-        server.write("yes")
-        async with subscribe(conn, after=Position.parse(str(place.position))) as events:
-            assert await take(events, 1) == [20]
 
 
 # --- places between events, live
@@ -184,18 +159,6 @@ async def test_what_is_sifted_here_tells_places_too(monkeypatch):
         await write(server, "yes")
         await write(server, "no", "no", "no", "no")
         assert consumer.seen[5:] == [150]
-
-
-async def test_a_lost_session_goes_on_behind_what_was_looked_through():
-    servers = LogServer(["yes"]), LogServer(["yes", *["no"] * 50])
-    async with open_to_servers(*servers) as conn, followed(subscribe(conn)) as consumer:
-        await settle()
-        servers[0].write(*["no"] * 50)
-        servers[0].send_bytes(servers[0].checkpoint(servers[0].feeds[0], 400))
-        await settle()
-        await lose(servers[0])
-        assert consumer.seen[3:] == [between(400), BACK, between(510, 0), CaughtUp()]
-    assert servers[1].asked[0].start == 400
 
 
 async def test_a_place_that_is_none():

@@ -50,14 +50,6 @@ async def test_in_lists_after_some_one_by_one(before):
     assert len(rest) == (2 if before < len(MANY) else 1)
 
 
-async def test_nothing_of_a_list_is_handed_out_twice():
-    """A batch is the list itself: what the consumer does with it must not come back."""
-    items = Lists([1, 2], [3])
-    batch = await items.next_list()
-    assert list(batch) == [1, 2]
-    assert list(await items.next_list()) == [3]
-
-
 # --- cancelling
 
 

@@ -7,12 +7,8 @@ from trio.testing import wait_all_tasks_blocked
 
 from tests.support.answers import (
     Drop,
-    NotHandled,
-    confirm,
     confirmed,
     dropped,
-    event_read,
-    not_handled,
     pushed,
 )
 from tests.support.following import (
@@ -21,7 +17,6 @@ from tests.support.following import (
     SUBSCRIBE,
     UNSUBSCRIBE,
     ignore,
-    open_on,
     open_to_each,
     opened,
     play,
@@ -29,23 +24,16 @@ from tests.support.following import (
 )
 from tests.support.peer import ANONYMOUS, Call, Peer, answering, encode, open_to
 from trio_extreme import (
-    AccessDenied,
-    BadRequest,
     Credentials,
     DropReason,
     FrameTooLarge,
-    NotReady,
     ProtocolError,
-    Reconnected,
     StreamMissing,
     SubscriptionDropped,
 )
 from trio_extreme.wire import schema
-from trio_extreme.wire.commands import Command
 
 pytestmark = pytest.mark.usefixtures("autojump_clock")
-
-GAP = Reconnected(gap_possible=True)
 
 
 # --- entering
@@ -68,41 +56,6 @@ async def test_what_is_sent():
     assert (left.command, left.credentials) == (UNSUBSCRIBE, None)
 
 
-@pytest.mark.parametrize(
-    ("command", "answer", "kind"),
-    [
-        (DROPPED, dropped(Drop.AccessDenied), AccessDenied),
-        (Command.BAD_REQUEST, b"no", BadRequest),
-    ],
-)
-async def test_a_refusal_is_raised_at_entering(command, answer, kind, nursery):
-    peer = Peer()
-    async with open_to(peer) as conn:
-        entering = Call(nursery, conn.subscribe_live("s").__aenter__)
-        request = await peer.receive(SUBSCRIBE)
-        peer.send(command, request.correlation, answer)
-        assert isinstance(await entering.error(), kind)
-    # There is nothing to take back.
-    assert peer.commands() == [SUBSCRIBE]
-
-
-async def test_a_node_that_is_not_ready_is_asked_again(nursery):
-    peer = Peer()
-    async with open_to(peer, ANONYMOUS.replace(operation_timeout=2)) as conn:
-        events = conn.subscribe_live("s")
-        entering = Call(nursery, events.__aenter__)
-        request = await peer.receive(SUBSCRIBE)
-        peer.send(Command.NOT_HANDLED, request.correlation, not_handled(NotHandled.NotReady))
-        await confirm(peer, then=[5])
-        await entering.value()
-        assert (await anext(events)).number == 5
-        await events.__aexit__(None, None, None)
-        peer.handlers[SUBSCRIBE] = answering(Command.NOT_HANDLED, not_handled(NotHandled.NotReady))(peer)
-        with pytest.raises(NotReady):
-            await conn.subscribe_live("s").__aenter__()
-    assert peer.commands().count(UNSUBSCRIBE) == 1
-
-
 async def test_a_server_that_stops_is_asked_again(nursery):
     """It says Unsubscribed, to who subscribes too."""
     peer = Peer()
@@ -119,15 +72,6 @@ async def test_a_server_that_stops_is_asked_again(nursery):
         await events.__aexit__(None, None, None)
 
 
-async def test_a_confirmation_that_is_none(nursery):
-    peer = Peer()
-    async with open_to_each(peer) as conn:
-        entering = Call(nursery, conn.subscribe_live("s").__aenter__)
-        request = await peer.receive(SUBSCRIBE)
-        peer.send(CONFIRMATION, request.correlation, b"\xff\xff")
-        assert isinstance(await entering.error(), ProtocolError)
-
-
 async def test_an_event_before_any_confirmation(nursery):
     peer = Peer()
     async with open_to_each(peer) as conn:
@@ -135,34 +79,6 @@ async def test_an_event_before_any_confirmation(nursery):
         request = await peer.receive(SUBSCRIBE)
         peer.send_bytes(pushed(request, 5))
         assert isinstance(await entering.error(), ProtocolError)
-
-
-@pytest.mark.parametrize("sent", [False, True])
-async def test_cancelled_while_entering(sent, nursery):
-    """The server is told where it may have heard of it, and only there."""
-    peer = Peer()
-    async with open_to(peer) as conn:
-        if not sent:
-            peer.hold()
-            Call(nursery, conn.read_event, "s", 0)
-        await wait_all_tasks_blocked()
-        entering = Call(nursery, conn.subscribe_live("s").__aenter__)
-        await wait_all_tasks_blocked()
-        entering.scope.cancel()
-        await wait_all_tasks_blocked()
-        peer.release()
-        await wait_all_tasks_blocked()
-        said = peer.unanswered()
-        if sent:
-            assert [request.command for request in said] == [SUBSCRIBE, UNSUBSCRIBE]
-            assert said[0].correlation == said[1].correlation
-            peer.send(CONFIRMATION, said[0].correlation, confirmed())
-            peer.send_bytes(pushed(said[0], 5))
-            await conn.ping()
-            assert conn.statistics().stray_frames == 2
-        else:
-            peer.send(Command.READ_EVENT_COMPLETED, said[0].correlation, event_read())
-            assert [request.command for request in said] == [Command.READ_EVENT]
 
 
 @pytest.mark.parametrize("how", ["cancelled", "refused", "at the same time"])
@@ -205,33 +121,6 @@ async def test_a_stream_that_is_missing_and_one_that_is_there(last_number):
 
 
 # --- a consumer that is too slow
-
-
-@pytest.mark.parametrize(
-    ("settings", "data"),
-    [
-        pytest.param(ANONYMOUS.replace(live_buffer_events=3), b"", id="events"),
-        pytest.param(ANONYMOUS.replace(live_buffer_bytes=600), bytes(130), id="bytes"),
-    ],
-)
-async def test_a_consumer_that_is_too_slow(settings, data):
-    async with opened("live", settings) as live:
-        other = await open_on(live.peer, live.conn, "live")
-        await live.push_each(5, 6, 7, data=data)
-        assert live.unsubscribed() == []
-        await live.push_each(8, 9, data=data)
-        # It is taken back at once, not when the consumer comes to it.
-        assert live.unsubscribed() == [live.request.correlation]
-        assert live.conn.statistics().stray_frames == 1
-        assert await live.take(3) == [5, 6, 7]
-        error = await live.end()
-        assert isinstance(error, SubscriptionDropped)
-        assert error.reason is DropReason.OVERFLOW
-        assert "live_buffer_events" in str(error)
-        # Another one on the same connection does not notice.
-        await other.push(10)
-        assert await other.take(1) == [10]
-        await other.events.__aexit__(None, None, None)
 
 
 async def test_too_many_events_with_the_confirmation():

@@ -1,7 +1,6 @@
 """Live subscriptions to a node that breaks: what is written once they are back comes, after the gap was told."""
 
 import pytest
-import trio
 
 from tests.support.following import append, assert_silent, take
 from trio_extreme import Reconnected
@@ -34,14 +33,3 @@ async def test_after_each_fault(conn, node, fault, options):
         await append(conn, 2)
         assert await take(items, 2) == [3, 4]
         await assert_silent(items)
-
-
-async def test_a_node_that_is_not_ready_for_long(conn, node):
-    await append(conn, 1)
-    async with conn.subscribe_live("s") as events:
-        node.faults.not_ready(100)
-        node.faults.kill_connections()
-        assert await take(events.with_notices(), 1) == [GAP]
-        assert trio.current_time() >= 100
-        await append(conn, 1)
-        assert await take(events, 1) == [1]

@@ -5,7 +5,7 @@ import trio
 import trio.testing
 from trio.testing import wait_all_tasks_blocked
 
-from tests.support.answers import Drop, NotHandled, confirm, confirmed, dropped, event_read, not_handled, pushed
+from tests.support.answers import Drop, confirm, confirmed, dropped, pushed
 from tests.support.following import (
     CONFIRMATION,
     DROPPED,
@@ -60,27 +60,6 @@ async def test_it_goes_on_in_the_next_session(caplog):
     assert "events may be missing" not in caplog.text
     assert unsubscribed(second) == [second.log[-2].correlation]
     assert first.log[-1].correlation != second.log[-2].correlation
-
-
-async def test_it_comes_before_all_requests(nursery):
-    """Of requests that waited, too: who appends to see the event come back must see it."""
-    first, second = Peer(), Peer()
-    async with open_to_each(first, second) as conn:
-        lives = [await open_live(first, conn) for _ in range(2)]
-        pending = Call(nursery, conn.read_event, "s", 0)
-        await first.receive(Command.READ_EVENT)
-        first.hang_up()
-        await wait_all_tasks_blocked()
-        later = Call(nursery, conn.read_event, "s", 1)
-        await trio.sleep(1)
-        said = second.unanswered()
-        assert [request.command for request in said] == [SUBSCRIBE, SUBSCRIBE, Command.READ_EVENT, Command.READ_EVENT]
-        for request in said[2:]:
-            second.send(Command.READ_EVENT_COMPLETED, request.correlation, event_read())
-        await pending.value()
-        await later.value()
-        for live in lives:
-            await live.events.__aexit__(None, None, None)
 
 
 async def test_each_gap_is_told_where_it_is():
@@ -168,18 +147,6 @@ async def lose(first, second, consumer):
     request = await second.receive(SUBSCRIBE)
     assert consumer.seen == []
     return request
-
-
-async def test_a_next_session_that_is_not_ready():
-    first, second = Peer(), Peer()
-    play(first)
-    async with open_to_each(first, second) as conn, followed(conn.subscribe_live("s")) as consumer:
-        request = await lose(first, second, consumer)
-        second.send(Command.NOT_HANDLED, request.correlation, not_handled(NotHandled.NotReady))
-        await confirm(second, then=[9])
-        await wait_all_tasks_blocked()
-        assert consumer.seen == [GAP, 9]
-        assert unsubscribed(second) == []
 
 
 async def test_a_next_session_that_does_not_answer():

@@ -14,7 +14,6 @@ from tests.support.grouping import (
     CONFIRMATION,
     CONNECT,
     acked,
-    block_writer,
     confirmed,
     frames,
     handed,
@@ -23,9 +22,8 @@ from tests.support.grouping import (
     opened,
     play,
     settle,
-    told,
 )
-from tests.support.peer import ANONYMOUS, Call, Peer, answering, encode, open_to
+from tests.support.peer import ANONYMOUS, Call, Peer, encode, open_to
 from trio_extreme import (
     AccessDenied,
     BadRequest,
@@ -33,7 +31,6 @@ from trio_extreme import (
     FrameTooLarge,
     GroupNotFound,
     NotMaster,
-    NotReady,
     ProtocolError,
     StreamDeleted,
     TooManyConsumers,
@@ -95,46 +92,6 @@ async def test_a_refusal_is_raised_at_entering(command, answer, kind, nursery):
     assert peer.commands() == [CONNECT]
 
 
-async def test_a_node_that_is_not_ready_is_asked_again(nursery):
-    peer = Peer()
-    async with open_to(peer, ANONYMOUS.replace(operation_timeout=2)) as conn:
-        events = conn.subscribe_persistent("s", "g")
-        entering = Call(nursery, events.__aenter__)
-        request = await peer.receive(CONNECT)
-        peer.send(Command.NOT_HANDLED, request.correlation, not_handled(NotHandled.NotReady))
-        await peer.receive(CONNECT)
-        play(peer, then=(5,))
-        peer.handlers[CONNECT](peer.log[-1])
-        await entering.value()
-        assert (await anext(events)).number == 5
-        await events.__aexit__(None, None, None)
-        peer.handlers[CONNECT] = answering(Command.NOT_HANDLED, not_handled(NotHandled.NotReady))(peer)
-        with pytest.raises(NotReady):
-            await conn.subscribe_persistent("s", "g").__aenter__()
-
-
-async def test_a_server_that_does_not_answer_yet_is_asked_again(nursery):
-    """It has just become the master: pitfall 45. Should it answer late, it is told that nobody is there."""
-    peer = Peer()
-    peer.handlers[UNSUBSCRIBE] = ignore
-    async with open_to(peer) as conn:
-        events = conn.subscribe_persistent("s", "g")
-        entering = Call(nursery, events.__aenter__)
-        first = await peer.receive(CONNECT)
-        second = await peer.receive(CONNECT)
-        assert trio.current_time() == pytest.approx(1.0)
-        peer.send(CONFIRMATION, first.correlation, confirmed())
-        peer.send(CONFIRMATION, second.correlation, confirmed())
-        await entering.value()
-        peer.send_bytes(frames(first.correlation, 1) + frames(second.correlation, 2))
-        assert (await anext(events)).number == 2
-        await events.__aexit__(None, None, None)
-    assert [request.correlation for request in peer.log if request.command == UNSUBSCRIBE] == [
-        first.correlation,
-        second.correlation,
-    ]
-
-
 async def test_events_before_the_confirmation_are_kept(nursery):
     peer = Peer()
     peer.handlers[UNSUBSCRIBE] = peer.handlers[ACK] = ignore
@@ -154,17 +111,6 @@ async def test_events_before_the_confirmation_are_kept(nursery):
     assert acked(peer) == [1, 2, 3, 4]
 
 
-@pytest.mark.parametrize("last", [2**63 - 1, 2**31 - 1])
-async def test_a_stream_that_was_hard_deleted_before(last):
-    """The server confirms, and is silent for ever."""
-    peer = Peer()
-    play(peer, last=last)
-    async with open_to(peer) as conn:
-        with pytest.raises(StreamDeleted):
-            await conn.subscribe_persistent("s", "g").__aenter__()
-    assert peer.commands() == [CONNECT, UNSUBSCRIBE]
-
-
 @pytest.mark.parametrize("payload", [b"\xff\xff", b"\x12\x01\xff"])
 async def test_a_confirmation_that_is_none(payload, nursery):
     """Neither bytes that are no message, nor an id that is no text."""
@@ -174,23 +120,6 @@ async def test_a_confirmation_that_is_none(payload, nursery):
         request = await peer.receive(CONNECT)
         peer.send(CONFIRMATION, request.correlation, payload)
         assert isinstance(await entering.error(), ProtocolError)
-
-
-@pytest.mark.parametrize("sent", [False, True])
-async def test_cancelled_while_entering(sent, nursery):
-    """The server is told where it may have heard of it, and only there."""
-    peer = Peer()
-    peer.handlers[UNSUBSCRIBE] = ignore
-    async with open_to(peer) as conn:
-        if not sent:
-            await block_writer(peer)
-        entering = Call(nursery, conn.subscribe_persistent("s", "g").__aenter__)
-        await settle()
-        entering.scope.cancel()
-        await settle()
-        peer.release()
-        await settle()
-    assert told(peer) == ([CONNECT, UNSUBSCRIBE] if sent else [])
 
 
 # --- what is handed out

@@ -23,7 +23,6 @@ from tests.support.grouping import (
 )
 from tests.support.peer import ANONYMOUS, Call, Peer, open_to
 from trio_extreme import (
-    Credentials,
     DropReason,
     InvalidArgument,
     NakAction,
@@ -36,8 +35,6 @@ from trio_extreme.reading.persistent import MAX_UNSENT
 from trio_extreme.wire.commands import Command
 
 pytestmark = pytest.mark.usefixtures("autojump_clock")
-
-OPS = Credentials("ops", "secret")
 
 
 # --- saying what became of events

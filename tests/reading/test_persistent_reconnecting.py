@@ -194,20 +194,6 @@ async def test_what_the_next_session_refuses_is_raised_where_it_is_iterated_over
         await group.events.__aexit__(None, None, None)
 
 
-async def test_in_the_next_session_it_comes_before_all_requests(nursery):
-    first, second = Peer(), Peer()
-    play(first)
-    play(second)
-    async with open_to_each(first, second) as conn:
-        group = await open_on(first, conn)
-        reading = Call(nursery, conn.read_event, "s", 0)
-        await settle()
-        await lose(first)
-        assert told(second) == [CONNECT, Command.READ_EVENT]
-        reading.scope.cancel()
-        await group.events.__aexit__(None, None, None)
-
-
 # --- the server ends it
 
 

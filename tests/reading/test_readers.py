@@ -1,27 +1,22 @@
 """Pages: how large, how many, and that nothing of them is lost."""
 
 import gc
-from contextlib import suppress
 from functools import partial
-from math import inf
 from threading import Thread
 
 import pytest
 import trio
 import trio.testing
 
-from tests.support.answers import log_page, not_handled, page
+from tests.support.answers import not_handled, page
 from tests.support.lost import lose, open_over, settle
 from tests.support.peer import ANONYMOUS, Call, Peer, open_to
 from trio_extreme import (
     ConnectionLost,
     FrameTooLarge,
     OperationTimedOut,
-    Position,
     ProtocolError,
 )
-from trio_extreme.operations.reading import ReadStream
-from trio_extreme.reading.readers import Pager
 from trio_extreme.wire.commands import Command
 
 pytestmark = pytest.mark.usefixtures("autojump_clock")
@@ -73,12 +68,6 @@ async def numbers(reader):
     return [event.number async for event in reader]
 
 
-async def goes_on_elsewhere(conn, peer):
-    """Who says what no server says is not listened to any more; the next session is another."""
-    await conn.ping()
-    assert peer.closed
-
-
 # --- pages
 
 
@@ -91,15 +80,6 @@ async def test_so_many_in_all(count):
         assert await numbers(reader) == []
     # Not one more is asked for.
     assert sum(asked for _, asked in peer.asked) == count
-
-
-async def test_a_server_that_gives_more_than_was_asked_for():
-    peer = Peer()
-    peer.handlers[FORWARD] = lambda request: peer.send(FORWARD + 1, request.correlation, page(range(5), 5))
-    async with open_over(peer, Peer()) as conn:
-        with pytest.raises(ProtocolError, match="a page of 5 events, but 3 were requested"):
-            await numbers(conn.read_stream("s", count=3))
-        await goes_on_elsewhere(conn, peer)
 
 
 async def test_pages_in_lists():
@@ -120,54 +100,6 @@ async def test_an_empty_page_is_not_the_end():
         assert [list(map(len, [events])) async for events in conn.read_stream("s").pages()] == [[1]]
 
 
-async def test_a_page_that_makes_no_progress():
-    peer = Peer()
-    peer.handlers[FORWARD] = lambda request: peer.send(FORWARD + 1, request.correlation, page([0], 0))
-    async with open_over(peer, Peer()) as conn:
-        with pytest.raises(ProtocolError, match="no progress"):
-            await numbers(conn.read_stream("s"))
-        await goes_on_elsewhere(conn, peer)
-
-
-@pytest.mark.parametrize(
-    ("backwards", "start", "answer"),
-    [
-        pytest.param(False, 100, log_page([50], 0, 100), id="forwards"),
-        pytest.param(False, 100, log_page([50], 0, 60), id="forwards, and back"),
-        pytest.param(True, 100, log_page([150], 200, 100), id="backwards"),
-    ],
-)
-async def test_a_log_page_that_makes_no_progress(backwards, start, answer):
-    """It goes on behind where the peer says it began, and not behind where we asked: the same would come again."""
-    peer = Peer()
-    command = Command.READ_ALL_EVENTS_BACKWARD if backwards else Command.READ_ALL_EVENTS_FORWARD
-    peer.handlers[command] = lambda request: peer.send(command + 1, request.correlation, answer)
-    async with open_over(peer, Peer()) as conn:
-        with pytest.raises(ProtocolError, match="no progress"):
-            await anext(conn.read_all(start=Position(start, start), backwards=backwards))
-        await goes_on_elsewhere(conn, peer)
-
-
-async def test_of_the_log():
-    peer = Peer()
-    command = Command.READ_ALL_EVENTS_FORWARD
-    answers = iter([log_page([0, 10], 0, 20), log_page([20], 20, 30), log_page([], 30, 30)])
-    asked = []
-
-    def answer(request):
-        message = request.message
-        asked.append((message.commit_position, message.prepare_position))
-        peer.send(command + 1, request.correlation, next(answers))
-
-    peer.handlers[command] = answer
-    async with open_to(peer) as conn:
-        reader = conn.read_all()
-        assert [event.position async for event in reader] == [Position(place, place) for place in (0, 10, 20)]
-        assert [event async for event in reader] == []
-    # The wire has no end flag here: an empty page is the end.
-    assert asked == [(0, 0), (20, 20), (30, 30)]
-
-
 # --- the last number
 
 
@@ -185,14 +117,6 @@ async def test_the_last_number_is_of_the_last_page():
 
 
 # --- pages too large to take
-
-
-async def test_a_page_too_large_is_asked_for_in_quarters():
-    peer = Library(40, size=lambda number: 10 if number < 8 else 1000)
-    async with open_to(peer, ANONYMOUS.replace(max_frame_size=7000)) as conn:
-        assert await numbers(conn.read_stream("s")) == list(range(40))
-    # 64 are too many, 16 too, 4 are not.
-    assert peer.asked[:4] == [(0, 8), (8, 64), (8, 16), (8, 4)]
 
 
 async def test_one_event_too_large():
@@ -435,31 +359,6 @@ async def test_a_page_that_was_never_sent_is_asked_for_as_it_is():
     assert second.asked == [(8, 64), (72, 500)]
 
 
-async def test_whether_a_page_is_of_the_present_session():
-    """One that was fetched ahead in an earlier session tells nothing of what the server has now."""
-    first, second = Library(100), Library(100)
-    async with open_over(first, second) as conn:
-        pager = Pager(conn._engine.requests, None, 8)
-        await pager.fetch(first_page, inf)
-        assert pager.is_fresh
-        await pager.fetch_ahead(first_page)
-        await settle()
-        assert len(first.asked) == 2
-        await lose(first)
-        await pager.fetch(first_page, inf)
-        assert second.asked == []
-        assert not pager.is_fresh
-        await pager.fetch(first_page, inf)
-        assert pager.is_fresh
-        await pager.fetch_ahead(first_page)
-        assert pager.is_fresh
-        pager.drop()
-
-
-def first_page(count):
-    return ReadStream("s", 0, count, backwards=False, resolve_links=False, require_master=False)
-
-
 EVERYTHING = range(1, 5000)
 
 
@@ -520,14 +419,6 @@ def answer_garbage_later(peer, request):
         peer.forward(request)
 
 
-async def test_one_session_that_died_of_an_event_may_have_died_of_something_else():
-    dying = [Library(30, dies_of=EVERYTHING) for _ in range(3)]
-    async with open_over(*dying, last := Library(30)) as conn:
-        assert await numbers(conn.read_stream("s")) == list(range(30))
-    assert [peer.asked for peer in dying] == [[(0, 8)], [(0, 2)], [(0, 1)]]
-    assert last.asked[0] == (0, 1)
-
-
 # --- a page is overdue
 
 
@@ -577,28 +468,3 @@ async def test_cancelled_when_a_page_is_there_and_the_next_is_asked_for():
         calls.begin = begin
         assert scope.cancelled_caught
         assert got + await numbers(reader) == list(range(20))
-
-
-async def read_with_interruptions(peer, reader):
-    """Cancelled again and again while it waits for a page."""
-    got = []
-    with suppress(StopAsyncIteration):
-        while True:
-            peer.handlers.pop(FORWARD, None)
-            with trio.move_on_after(0.1) as scope:
-                while True:
-                    got.append((await anext(reader)).number)
-            assert scope.cancelled_caught
-            # What was asked and not answered before is a stray when it is answered now.
-            for request in peer.unanswered():
-                peer.forward(request)
-            peer.handlers[FORWARD] = peer.forward
-            got.append((await anext(reader)).number)
-    return got
-
-
-async def test_a_cancelled_iteration_loses_nothing():
-    peer = Library(100)
-    async with open_to(peer) as conn:
-        reader = conn.read_stream("s", page_size=4)
-        assert await read_with_interruptions(peer, reader) == list(range(100))

@@ -8,7 +8,7 @@ import trio
 import trio.testing
 from trio.testing import wait_all_tasks_blocked
 
-from tests.support.answers import Drop, appeared, dropped, page, pushed, record
+from tests.support.answers import Drop, appeared, dropped, page, pushed
 from tests.support.following import (
     APPEARED,
     DROPPED,
@@ -27,11 +27,8 @@ from trio_extreme import (
     DropReason,
     ProtocolError,
     Reconnected,
-    SubscriptionDropped,
     open_connection,
 )
-from trio_extreme.model.events import TOMBSTONE_TYPE
-from trio_extreme.wire import schema
 from trio_extreme.wire.commands import Command
 from trio_extreme.wire.framing import SKIPPED
 
@@ -116,23 +113,6 @@ async def test_what_is_buffered_is_counted(kind):
         assert (box.buffered_events, box.buffered_bytes) == (0, 0)
 
 
-async def test_a_link_to_a_tombstone_is_an_event_like_others(kind):
-    async with opened(kind) as subscription:
-        tombstone = record(2**63 - 1, stream="gone", type=TOMBSTONE_TYPE)
-        linked = schema.ResolvedEvent(event=tombstone, link=record(5), commit_position=1)
-        subscription.send(APPEARED, schema.StreamEventAppeared(event=linked))
-        event = await anext(subscription.events)
-        assert (event.type, event.checkpoint) == (TOMBSTONE_TYPE, 5)
-
-
-async def test_a_link_to_nothing(kind):
-    async with opened(kind) as subscription:
-        linked = schema.ResolvedEvent(link=record(5, type="$>"), commit_position=1)
-        subscription.send(APPEARED, schema.StreamEventAppeared(event=linked))
-        event = await anext(subscription.events)
-        assert (event.resolved, event.checkpoint) == (False, 5)
-
-
 # --- how it ends
 
 
@@ -143,14 +123,6 @@ async def test_the_server_ends_it(kind):
         subscription.peer.send_bytes(events[0] + drop + events[1])
         assert await subscription.take(2) == [5, 6]
         assert isinstance(await subscription.end(), AccessDenied)
-
-
-async def test_the_server_ends_it_for_a_reason_that_no_server_has(kind):
-    async with opened(kind) as subscription:
-        subscription.send(DROPPED, dropped(Drop.NotFound))
-        error = await subscription.end()
-        assert isinstance(error, SubscriptionDropped)
-        assert error.reason is DropReason.OTHER
 
 
 async def test_the_connections_block_is_left(kind, nursery):

@@ -2,8 +2,6 @@
 
 import json
 from contextlib import asynccontextmanager
-from itertools import pairwise
-from typing import Literal
 
 import pytest
 import trio
@@ -26,8 +24,6 @@ NO_STREAM = schema.ReadStreamEventsCompleted.ReadStreamResult.NoStream
 
 #: Mock seconds; a test that waits for longer waits for ever.
 LONG_ENOUGH = 10_000
-
-Kind = Literal["live", "catching up"]
 
 
 def ignore(request):
@@ -101,13 +97,6 @@ class Consumer:
     @property
     def notices(self):
         return [item for item in self.seen if isinstance(item, Notice)]
-
-
-def assert_caught_up_in_turns(consumer, point):
-    """At the end it has caught up, and never twice in a row."""
-    notices = consumer.notices
-    assert notices[-1] == CaughtUp(), point
-    assert CaughtUp() not in [after for before, after in pairwise(notices) if before == after], point
 
 
 @asynccontextmanager

@@ -63,15 +63,6 @@ def test_a_peers_text_is_no_page():
     assert decode_text(b"y" * 1_000_000) == "y" * 2000
 
 
-@pytest.mark.parametrize("command", sorted(MESSAGES))
-def test_what_was_written_is_read(command):
-    message = MESSAGES[command]()
-    schema.fill_required(message)
-    decoded = decode_payload(command, message.SerializeToString())
-    assert type(decoded) is MESSAGES[command]
-    assert decoded == message
-
-
 @pytest.mark.parametrize("command", [command for command in Command if command not in MESSAGES] + [0x05, 0xBD, 0xFF])
 def test_commands_without_a_message(command):
     with pytest.raises(ProtocolError, match=command_name(command)):

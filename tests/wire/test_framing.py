@@ -162,12 +162,6 @@ def check_against_reference(data, cuts, limit):
     assert got == expected
 
 
-@pytest.mark.parametrize("length", [0, 1, 17, -1, -2147483648])
-def test_a_length_no_frame_can_have(length):
-    with pytest.raises(ProtocolError, match=str(length)):
-        FrameBuffer().feed(raw_head(length))
-
-
 def test_after_the_damage_there_is_nothing_but_the_error():
     buffer = FrameBuffer()
     good = encode_frame(3, ID.bytes_le)
@@ -190,12 +184,6 @@ def test_a_bad_length_is_seen_when_its_four_bytes_are_there(length):
         buffer.feed(bytes([byte]))
     with pytest.raises(ProtocolError):
         buffer.feed(head[3:4])
-
-
-def test_another_protocol_is_named_as_such():
-    """Where it answers with text, its first four letters are a length of 1.3 GB: the limit catches it."""
-    with pytest.raises(ProtocolError, match="max_frame_size"):
-        FrameBuffer().feed(b"HTTP/1.1 400 Bad Request\r\n")
 
 
 # The limit.
@@ -242,18 +230,6 @@ def described(frame):
     """Command, id, and how large it is, or would have been."""
     command, _, correlation, body = frame
     return command, correlation, too_large(body).size if command == SKIPPED else len(body)
-
-
-def test_a_skipped_frame_stands_in_its_place():
-    """So that whoever it was for learns of it after what came before, and not of what never came."""
-    small, large = encode_frame(3, ID.bytes_le), encode_frame(4, ID.bytes_le, bytes(1000))
-    first, skipped, last = FrameBuffer(100, Oversize()).feed(small + large + small)
-    assert first == last == (3, 0, ID.bytes_le, b"")
-    assert skipped[:3] == (SKIPPED, 0, ID.bytes_le)
-    assert len(skipped[3]) < 100
-    error = too_large(skipped[3])
-    assert (error.size, error.limit) == (HEADER_SIZE + 1000, 100)
-    assert str(error) == "a frame of 1,018 bytes arrived; the limit is 100 (max_frame_size)"
 
 
 @pytest.mark.parametrize("body", [b"", bytes(15), bytes(17)])

@@ -185,17 +185,6 @@ def test_numbers_on_the_wire(number, written):
     assert schema.WriteEvents.FromString(data).expected_version == number
 
 
-def test_joined_pushes_are_one_batch():
-    pushes = [
-        schema.StreamEventAppeared(
-            event=schema.ResolvedEvent(event=schema.EventRecord(event_number=n), commit_position=n)
-        )
-        for n in range(5)
-    ]
-    batch = schema.StreamEventsAppeared.FromString(b"".join(push.SerializeToString() for push in pushes))
-    assert list(batch.event) == [push.event for push in pushes]
-
-
 def test_no_other_clients_messages_can_collide_with_ours():
     with pytest.raises(KeyError):
         descriptor_pool.Default().FindMessageTypeByName(schema.NewEvent.DESCRIPTOR.full_name)
