@@ -5,19 +5,22 @@ import trio
 import trio.testing
 
 from tests.support.answers import NotHandled, event_read, written
-from tests.support.helpers import new_events
+from tests.support.helpers import assert_nothing_left, new_events
 from tests.support.lost import AT_ONCE, answer_all, not_handled_by, open_over, settle
 from tests.support.peer import ADMIN, ANONYMOUS, Call, Peer, answering, open_to
 from trio_extreme import (
+    ConnectionClosed,
     Credentials,
     FrameTooLarge,
     NewEvent,
     OperationTimedOut,
     OutcomeUnknown,
     ProtocolError,
+    open_connection,
 )
 from trio_extreme.engine.engine import Engine
 from trio_extreme.engine.pending import RETRY_DELAY
+from trio_extreme.operations.reading import ReadEvent
 from trio_extreme.wire.commands import Command
 
 pytestmark = pytest.mark.usefixtures("autojump_clock")
@@ -187,3 +190,37 @@ async def test_who_waits_to_be_asked_again_goes_over_the_next_session(nursery):
 def test_they_show_themselves():
     engine = Engine(ANONYMOUS, Peer().connect)
     assert repr(engine.requests) == "<RequestManager: 0 requests>"
+
+
+# --- reading ahead
+
+
+def last_event():
+    return ReadEvent("s", -1, resolve_links=True, require_master=False)
+
+
+def calls_of(conn):
+    return conn._engine.requests
+
+
+async def test_nothing_is_begun_while_the_block_is_left(nursery):
+    """Its last words are being sent, so that there still is a session."""
+    peer = Peer()
+    errors = []
+
+    async def begin(conn):
+        await trio.sleep(0.1)
+        calls = calls_of(conn)
+        slot = calls.begin(last_event(), None)
+        assert slot is not None
+        try:
+            await calls.finish(slot, calls.deadline())
+        except ConnectionClosed as error:
+            errors.append(error)
+
+    async with open_connection(ANONYMOUS, connect=peer.connect) as conn:
+        peer.hold()
+        nursery.start_soon(begin, conn)
+    assert len(errors) == 1
+    assert peer.commands() == []
+    assert_nothing_left(conn)

@@ -4,8 +4,18 @@ import pytest
 from hypothesis import given, strategies as st
 
 from tests.conformance.recorded import load
-from trio_extreme.errors import AccessDenied, EventNotFound, ProtocolError, ServerError, StreamDeleted, StreamNotFound
-from trio_extreme.model.values import Position
+from trio_extreme.errors import (
+    AccessDenied,
+    EventNotFound,
+    InvalidArgument,
+    ProtocolError,
+    ServerError,
+    StreamDeleted,
+    StreamNotFound,
+)
+from trio_extreme.model.metadata import StreamMetadata
+from trio_extreme.model.values import ANY, Position
+from trio_extreme.operations.metadata import ReadDefaultAcl, ReadMetadata, SetMetadata
 from trio_extreme.operations.reading import (
     FIRST_PAGE,
     LAST,
@@ -207,3 +217,40 @@ def test_recorded_pages_tell_20_10_from_later_servers(version, may_skip):
     replies = [a for a in load(version, "all_after_a_start").answers if a.code == ALL_FORWARD.answer]
     first = ReadAll(Position(0, 0), 100, backwards=False, resolve_links=False, require_master=False)
     assert first.read(replies[0].payload).may_skip_events is may_skip
+
+
+# --- metadata
+
+
+READ = ReadMetadata("s", require_master=True)
+READ_ACL = ReadDefaultAcl(require_master=False)
+
+
+def read(data=b"", result=Result.Success, *, number=0, content=1, type="$metadata"):
+    event = schema.EventRecord(event_type=type, data=data, event_number=number, data_content_type=content)
+    inner = schema.ResolvedIndexedEvent(event=event) if type else None
+    return schema.ReadEventCompleted(result=result, event=inner, error="why").SerializeToString()
+
+
+@pytest.mark.parametrize(
+    ("operation", "result", "error", "text"),
+    [
+        (READ, Result.StreamDeleted, StreamDeleted, "stream 's' was deleted"),
+        (READ, Result.AccessDenied, AccessDenied, r"may not read the metadata of stream 's' \(the right \$mr\)"),
+        (READ, Result.Error, ServerError, "answered with an error: why"),
+        (READ, 77, ProtocolError, "result 77"),
+        (READ_ACL, Result.AccessDenied, AccessDenied, r"may not read stream '\$settings' \(the right \$r; by default"),
+    ],
+)
+def test_a_refused_read(operation, result, error, text):
+    with pytest.raises(error, match=text):
+        operation.read(read(result=result, type=""))
+
+
+def test_metadata_that_cannot_be_written():
+    with pytest.raises(
+        InvalidArgument, match=r"^custom: the document has 20,000,008 bytes of JSON; the servers' limit"
+    ):
+        SetMetadata("s", StreamMetadata(custom={"a": "x" * 20_000_000}), ANY, require_master=True)
+    with pytest.raises(InvalidArgument, match=r"StreamMetadata\(\)"):
+        SetMetadata("s", StreamMetadata.parse(b"no"), ANY, require_master=True)

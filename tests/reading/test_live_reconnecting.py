@@ -11,6 +11,7 @@ from tests.support.following import (
     DROPPED,
     SUBSCRIBE,
     UNSUBSCRIBE,
+    append,
     assert_silent,
     followed,
     open_on,
@@ -255,3 +256,31 @@ async def test_overflow_while_offline_and_after():
         assert (await live.end()).reason is DropReason.OVERFLOW
         assert len(unsubscribed(second)) == 1
         await live.events.__aexit__(None, None, None)
+
+
+# --- faults of the embedded node
+
+
+@pytest.mark.parametrize(
+    ("fault", "options"),
+    [
+        ("kill_connections", {}),
+        ("half_open", {}),
+        ("restart", {"down": 100}),
+        ("restart", {"graceful": True}),
+        ("restart", {"graceful": True, "down": 100}),
+        ("pause", {"seconds": 100}),
+    ],
+)
+async def test_after_each_fault(conn, node, fault, options):
+    """For as long as it lasts; and told once."""
+    await append(conn, 1)
+    async with conn.subscribe_live("s") as events:
+        items = events.with_notices()
+        await append(conn, 2)
+        assert await take(items, 2) == [1, 2]
+        getattr(node.faults, fault)(**options)
+        assert await take(items, 1) == [GAP]
+        await append(conn, 2)
+        assert await take(items, 2) == [3, 4]
+        await assert_silent(items)
