@@ -7,7 +7,7 @@ import traceback
 import pytest
 import trio
 
-from tests.support.administering import Office, refusing, text_of, told
+from tests.support.web_server import Office, refusing, text_of, told
 from trio_extreme import (
     END,
     AccessDenied,

@@ -7,7 +7,16 @@ import pytest
 import trio
 
 from tests.support.answers import Drop, NotHandled, confirm, confirmed, dropped, event_read
-from tests.support.feeding import APPEARED, CONFIRMATION, SUBSCRIBE, UNSUBSCRIBE, commands, each_sort, open_feed, opened
+from tests.support.engine_subscriptions import (
+    APPEARED,
+    CONFIRMATION,
+    SUBSCRIBE,
+    UNSUBSCRIBE,
+    commands,
+    each_sort,
+    open_feed,
+    opened,
+)
 from tests.support.helpers import assert_nothing_left
 from tests.support.lost import AT_ONCE, answer_all, asked, lose, not_handled_by, open_over, settle
 from tests.support.peer import ANONYMOUS, Call, Peer, encode, open_to

@@ -3,7 +3,7 @@
 import pytest
 import trio
 
-from tests.support.filtering import (
+from tests.support.log_server import (
     FILTERED,
     FILTERED_BACK,
     READ,

@@ -5,7 +5,8 @@ from typing import Any
 import pytest
 import trio
 
-from tests.support.filtering import (
+from tests.support.following import Consumer, followed, take, take_until
+from tests.support.log_server import (
     CHECKPOINT,
     FILTERED,
     READ,
@@ -15,7 +16,6 @@ from tests.support.filtering import (
     LogServer,
     open_to_servers,
 )
-from tests.support.following import Consumer, followed, take, take_until
 from tests.support.lost import lose, settle
 from tests.support.peer import open_to
 from trio_extreme import (

@@ -6,8 +6,8 @@ import pytest
 import trio
 
 from tests.support.answers import confirm
+from tests.support.frame_batches import frames_of
 from tests.support.lost import asked
-from tests.support.runs import frames_of
 from trio_extreme.engine.mailbox import Mailbox
 from trio_extreme.operations.subscribing import Subscribe
 from trio_extreme.wire.commands import Command
