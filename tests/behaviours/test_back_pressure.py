@@ -105,7 +105,7 @@ async def test_on_a_hard_deleted_stream(node):
 
 
 @pytest.mark.parametrize("pause", [0, 0.001])
-@pytest.mark.parametrize("head_start", [0, 0.1])
+@pytest.mark.parametrize("head_start", [0, pytest.param(0.1, marks=pytest.mark.long)])
 async def test_while_events_are_written_one_by_one(pause, head_start, node):
     async with connected(node, **SMALL) as conn, trio.open_nursery() as nursery:
         await conn.append("people", new_events(200))

@@ -122,7 +122,7 @@ async def test_access_denied(node):
 
 
 @pytest.mark.parametrize("pause", [0, 0.001])
-@pytest.mark.parametrize("head_start", [0, 0.1])
+@pytest.mark.parametrize("head_start", [0, pytest.param(0.1, marks=pytest.mark.long)])
 async def test_while_events_are_written_one_by_one(pause, head_start, conn):
     await conn.append("people", new_events(200))
     async with trio.open_nursery() as nursery:

@@ -20,7 +20,7 @@ from trio_extreme.embedded import VERSIONS, open_node, run_inline
 from trio_extreme.embedded.groups.consumers import Consumer
 from trio_extreme.embedded.groups.group import Group
 
-DAYS, ALL_DAYS = 4, 200
+DAYS = [0, 1, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(2, 200))]
 LONG_ENOUGH = 3000
 PARKED, CHECKPOINTS = "$persistentsubscription-jobs::group-parked", "$persistentsubscription-jobs::group-checkpoint"
 
@@ -177,14 +177,7 @@ async def live_through(seed, path):
         assert repr(node._service.groups) == "<Groups: 0 groups, 0 consumers>"
 
 
-@pytest.mark.parametrize("seed", range(DAYS))
+@pytest.mark.parametrize("seed", DAYS)
 async def test_nothing_is_lost(seed, tmp_path, monkeypatch, autojump_clock):
-    Watch(monkeypatch)
-    await live_through(seed, tmp_path)
-
-
-@pytest.mark.long
-@pytest.mark.parametrize("seed", range(DAYS, ALL_DAYS))
-async def test_nothing_is_lost_on_any_of_many_days(seed, tmp_path, monkeypatch, autojump_clock):
     Watch(monkeypatch)
     await live_through(seed, tmp_path)

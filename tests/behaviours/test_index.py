@@ -1,6 +1,6 @@
 """Every behaviour in index.toml names tests that exist."""
 
-import ast
+import re
 import tomllib
 from pathlib import Path
 
@@ -20,8 +20,7 @@ def aslist(named):
 def exists(test):
     file, _, name = test.partition("::")
     path = TESTS / file
-    functions = ast.walk(ast.parse(path.read_text())) if path.is_file() else ()
-    return any(isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef) and node.name == name for node in functions)
+    return path.is_file() and re.search(rf"^(async )?def {name}\(", path.read_text(), re.MULTILINE)
 
 
 def test_every_behaviour_names_tests_that_exist():

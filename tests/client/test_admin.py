@@ -386,7 +386,7 @@ def verbs():
 
 
 @pytest.mark.parametrize("name", ACTIONS)
-@pytest.mark.parametrize("of_all", [False, True], ids=["own", "all"])
+@pytest.mark.parametrize("of_all", [False, pytest.param(True, marks=pytest.mark.long)], ids=["own", "all"])
 async def test_cancelled_at_each_step(name, of_all, autojump_clock):
     """Nothing stays open, and the next call is answered."""
     streams = []

@@ -23,6 +23,9 @@ from trio_extreme.wire import schema
 from trio_extreme.wire.commands import Command
 from trio_extreme.wire.framing import MAX_FRAME_SIZE
 
+# The client refuses these calls itself, so one server is enough.
+pytestmark = pytest.mark.parametrize("version", ["4.1.1"])
+
 EVENT = NewEvent("tested", b"data")
 
 CALLS = {
@@ -34,6 +37,7 @@ CALLS = {
         lambda conn: conn.execute(schema.WriteEvents(event_stream_id="$$", expected_version=ANY)),
         r"stream must not be '\$\$'",
     ),
+    "create a group of $$": (lambda conn: conn.create_persistent("$$", "g"), r"must not be '\$\$'"),
     "append to bytes": (lambda conn: conn.append(b"s", EVENT), r"stream must .*not b's'"),
     "append text": (lambda conn: conn.append("s", "data"), r"events must be NewEvent objects, not str"),
     "append an empty dict": (lambda conn: conn.append("s", {}), r"events must be NewEvent objects, not dict; NewEvent"),
@@ -245,6 +249,7 @@ async def test_an_append_of_70_megabytes(conn):
     assert conn.statistics().bytes_sent - before < 100
 
 
+@pytest.mark.long
 async def test_the_largest_frame_there_is(conn):
     """A length of exactly 64 MiB goes through; one byte more is refused before anything is sent."""
     sizes = [bytes(MAX_FRAME_SIZE // 5 - 100)] * 5

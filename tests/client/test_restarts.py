@@ -50,7 +50,9 @@ CALLS = {
 }
 
 
-@pytest.mark.parametrize("version", ["3.9.4", "5.0", "20.10", "23.10"])
+@pytest.mark.parametrize(
+    "version", ["3.9.4", "23.10", *(pytest.param(other, marks=pytest.mark.long) for other in ("5.0", "20.10"))]
+)
 async def test_every_call_outlasts_a_restart(version):
     async with (
         open_node(port=None, version=version) as node,

@@ -1,6 +1,6 @@
 """The client on every version of the server that the node imitates: what is the same everywhere, and what is not.
 
-The tests in tests/behaviours say more about each method. By default they run on two versions only.
+The tests in tests/behaviours say more about each method. By default they run on one version only.
 """
 
 from __future__ import annotations

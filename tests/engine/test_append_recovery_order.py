@@ -3,9 +3,10 @@
 import pytest
 import trio
 
-from tests.support.answers import Written, event_read, not_written, page, written
+from tests.engine.test_append_recovery_waiting import absent, write_all
+from tests.support.answers import Written, event_read, not_written, page
 from tests.support.helpers import assert_nothing_left
-from tests.support.kinds import NO_STREAM_YET, READ_BACKWARD
+from tests.support.kinds import READ_BACKWARD
 from tests.support.lost import AT_ONCE, MUCH_LATER, answer_all, asked, lose, open_over, settle
 from tests.support.peer import Call, Network, Peer
 from trio_extreme import (
@@ -30,14 +31,6 @@ async def append(nursery, conn, name, expected=ANY, *, stream="s", **options):
     call = Call(nursery, conn.append, stream, NewEvent(name), expected=expected, **options)
     await settle()
     return call
-
-
-def write_all(peer):
-    answer_all(peer, WRITE, (WRITE_DONE, written(7, 7)))
-
-
-def absent(peer, look):
-    peer.send(look.command + 1, look.correlation, NO_STREAM_YET[1])
 
 
 def names(peer):

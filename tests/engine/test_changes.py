@@ -4,6 +4,7 @@ import pytest
 import trio
 import trio.testing
 
+from tests.support.lost import settle
 from trio_extreme.engine.changes import KEPT, Changes
 from trio_extreme.errors import ConnectionClosed, ConnectionLost
 from trio_extreme.model.notices import Closed, Connected, Lost, Reconnecting
@@ -28,10 +29,6 @@ class Watcher:
         async for change in changes:
             self.seen.append(change)
         self.ended = True
-
-
-async def settle():
-    await trio.testing.wait_all_tasks_blocked()
 
 
 def connected(*more):

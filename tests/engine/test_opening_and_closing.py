@@ -12,7 +12,7 @@ import trio.testing
 
 from tests.support.answers import NotHandled, not_handled
 from tests.support.helpers import assert_nothing_left, new_events
-from tests.support.lost import lose
+from tests.support.lost import lose, warnings
 from tests.support.peer import ADMIN, ANONYMOUS, Call, Network, Peer, answering, open_to
 from trio_extreme import (
     BadRequest,
@@ -45,10 +45,6 @@ async def fail_to_open(settings, connect):
         async with open_connection(settings, connect=connect.connect):
             pytest.fail("it was opened")
     return info.value
-
-
-def warnings(caplog):
-    return [entry.getMessage() for entry in caplog.records if entry.levelno == logging.WARNING]
 
 
 # --- who we are

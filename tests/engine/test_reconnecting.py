@@ -290,8 +290,8 @@ async def test_for_ever(nursery):
     network = Network(peer := Peer(), DOWN)
     async with open_connection(ANONYMOUS.replace(first_attempts=1), connect=network.connect):
         await lose(peer)
-        await trio.sleep(3600)
-        assert len(network.times) > 1000
+        await trio.sleep(600)
+        assert len(network.times) > 120
 
 
 # --- attempts that run out

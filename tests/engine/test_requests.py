@@ -224,3 +224,13 @@ async def test_nothing_is_begun_while_the_block_is_left(nursery):
     assert len(errors) == 1
     assert peer.commands() == []
     assert_nothing_left(conn)
+
+
+async def test_a_request_above_the_limit_is_not_sent():
+    peer = Peer()
+    async with open_to(peer, ANONYMOUS.replace(max_frame_size=1024)) as conn:
+        with pytest.raises(FrameTooLarge, match=r"1,0\d\d bytes; the limit is 1,024") as info:
+            await conn.append("s", NewEvent("t", bytes(1000)))
+        assert info.value.limit == 1024
+        assert info.value.size > 1024
+    assert peer.commands() == []

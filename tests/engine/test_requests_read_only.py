@@ -3,7 +3,7 @@
 import pytest
 import trio
 
-from tests.support.kinds import KINDS, of_kind, ready
+from tests.support.kinds import KINDS, of_kind, ready, sample
 from tests.support.lost import MUCH_LATER, lose, open_over
 from tests.support.peer import ANONYMOUS, Peer, open_to
 from trio_extreme import ReadOnly
@@ -34,7 +34,7 @@ async def test_what_changes_nothing(kind):
     assert of_kind(peer, kind)
 
 
-@pytest.mark.parametrize("kind", CHANGING, ids=str)
+@sample(CHANGING)
 async def test_offline_it_is_not_waited_for(kind):
     peer = Peer()
     async with open_over(peer, settings=MUCH_LATER.replace(read_only=True)) as conn:

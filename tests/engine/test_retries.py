@@ -15,6 +15,7 @@ from tests.support.kinds import (
     each_kind,
     of_kind,
     refusing,
+    sample,
     send,
 )
 from tests.support.lost import AT_ONCE, answer_all, asked, block_writer, not_handled_by, open_over, settle
@@ -75,7 +76,7 @@ async def test_not_ready_until_the_deadline():
 
 
 @each_disagreement
-@pytest.mark.parametrize("kind", AGREEING, ids=str)
+@sample(AGREEING)
 async def test_servers_that_did_not_agree_in_time(kind, result, nursery):
     peer = Peer()
     answer_all(peer, READ_BACKWARD, NO_STREAM_YET)
@@ -237,7 +238,7 @@ def expire_attempts(conn):
         calls._expire(slot, slot.expires)
 
 
-@pytest.mark.parametrize("kind", [kind for kind in KINDS if not kind.is_page and kind.resend != Resend.NEVER], ids=str)
+@sample([kind for kind in KINDS if not kind.is_page and kind.resend != Resend.NEVER])
 async def test_the_block_is_left_when_an_attempt_expires(kind, nursery):
     peer = Peer()
     async with open_connection(ANONYMOUS, connect=peer.connect) as conn:

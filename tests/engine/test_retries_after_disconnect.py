@@ -54,7 +54,7 @@ async def test_still_queued(kind, nursery):
 # --- sent, and the session died
 
 
-@each(Resend.AGAIN, Resend.AS_ONCE, Resend.SAME_IDS)
+@each(Resend.AGAIN, Resend.AS_ONCE, Resend.SAME_IDS, sampled=False)
 async def test_sent_again(kind, nursery):
     """With the same bytes, and so the same event ids, but under a new correlation id."""
     peer, second = Peer(), ready(kind)
@@ -72,7 +72,7 @@ def message_of(request):
     return request.message
 
 
-@each(Resend.LOOK_UP)
+@each(Resend.LOOK_UP, sampled=False)
 async def test_looked_for_and_then_sent_again(kind, nursery):
     peer, second = Peer(), ready(kind)
     answer_all(second, READ_BACKWARD, NO_STREAM_YET)
@@ -88,7 +88,7 @@ async def test_looked_for_and_then_sent_again(kind, nursery):
     assert again.correlation != request.correlation
 
 
-@each(Resend.NEVER)
+@each(Resend.NEVER, sampled=False)
 async def test_not_known(kind, nursery):
     """Told at once: the next session would not find out."""
     peer, second = Peer(), ready(kind)

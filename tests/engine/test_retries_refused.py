@@ -16,6 +16,7 @@ from tests.support.kinds import (
     each_kind,
     of_kind,
     refusing,
+    sample,
     send,
 )
 from tests.support.lost import (
@@ -53,8 +54,8 @@ WRITES = [kind for kind in KINDS if kind.resend in {Resend.SAME_IDS, Resend.LOOK
 APPENDS = [kind for kind in WRITES if kind.command in {Command.WRITE_EVENTS, Command.TRANSACTION_COMMIT}]
 """And commits, which append too."""
 DELETES = [kind for kind in WRITES if kind.command == Command.DELETE_STREAM]
-each_append = pytest.mark.parametrize("kind", [kind for kind in APPENDS if kind.event_ids], ids=str)
-each_delete = pytest.mark.parametrize("kind", DELETES, ids=str)
+each_append = sample([kind for kind in APPENDS if kind.event_ids])
+each_delete = sample(DELETES)
 
 REFUSALS = [
     (Written.StreamDeleted, StreamDeleted),
@@ -252,7 +253,7 @@ async def test_the_block_is_left_when_a_refusal_comes(kind, turns, nursery):
 # --- where there is no doubt
 
 
-@pytest.mark.parametrize("kind", [*APPENDS, *DELETES], ids=str)
+@sample([*APPENDS, *DELETES])
 @pytest.mark.parametrize(("answer", "error"), REFUSALS)
 async def test_the_first_attempt_was_not_handled(kind, answer, error, nursery):
     """It was turned away for certain, and the second too."""
@@ -263,7 +264,7 @@ async def test_the_first_attempt_was_not_handled(kind, answer, error, nursery):
         assert isinstance(await call.error(), error)
 
 
-@pytest.mark.parametrize("kind", [*APPENDS, *DELETES], ids=str)
+@sample([*APPENDS, *DELETES])
 @pytest.mark.parametrize(("answer", "error"), REFUSALS)
 async def test_the_first_attempt_was_not_sent(kind, answer, error, nursery):
     peer, second = Peer(), Peer()

@@ -3,6 +3,7 @@
 import pytest
 import trio
 
+from tests.support.following import ignore
 from tests.support.peer import ADMIN, ANONYMOUS, Network, Peer, open_to
 from trio_extreme import (
     ConnectFailed,
@@ -22,10 +23,6 @@ def after(seconds, late, early):
         (late if trio.current_time() >= seconds else early)(request)
 
     return answer
-
-
-def ignore(_):
-    pass
 
 
 # --- opening

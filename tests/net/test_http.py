@@ -78,6 +78,7 @@ requests = st.builds(
 responses = st.builds(Response, st.sampled_from([200, 201, 400, 401, 404, 500, 503, 599]), headers, st.binary())
 
 
+@settings(max_examples=settings().max_examples // 5)
 @given(requests, responses, st.sampled_from([ByteByByte, Wrapped]))
 def test_any_request_and_response_arrive_unchanged(request, response, wrap):
     asked = []

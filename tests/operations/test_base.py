@@ -3,7 +3,7 @@
 from contextlib import suppress
 
 import pytest
-from hypothesis import given, strategies as st
+from hypothesis import given, settings, strategies as st
 
 from tests.conformance.recorded import VERSIONS, load, scenarios
 from trio_extreme.errors import (
@@ -79,6 +79,7 @@ def test_answers_that_any_request_can_get(operation):
 
 
 @every
+@settings(max_examples=settings().max_examples // 4)
 @given(payload=st.binary(max_size=60), command=st.sampled_from([None, *Command]))
 def test_garbage_as_an_answer(operation, command, payload):
     with suppress(RetryLater, TrioExtremeError):

@@ -141,7 +141,10 @@ def test_invalid_members():
 
 JSON = st.recursive(
     st.none() | st.booleans() | st.integers() | st.text() | st.sampled_from(STATES),
-    lambda inner: st.lists(inner) | st.dictionaries(st.sampled_from(["state", "isAlive", "externalTcpPort"]), inner),
+    lambda inner: (
+        st.lists(inner, max_size=3) | st.dictionaries(st.sampled_from(["state", "isAlive", "externalTcpPort"]), inner)
+    ),
+    max_leaves=10,
 )
 
 

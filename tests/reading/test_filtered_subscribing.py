@@ -70,7 +70,7 @@ async def test_pages_then_live(filters):
         await write(server, "no", "yes")
         assert consumer.seen[4:] == [50, 80]
         assert server.questions == 1
-    assert [asked.start for asked in server.asked] == [0] if filters else [0, 50]
+    assert [asked.start for asked in server.asked] == ([0] if filters else [0, 50])
     assert server.commands()[-2:] == [SUBSCRIBE_FILTERED if filters else SUBSCRIBE, UNSUBSCRIBE]
 
 

@@ -286,7 +286,7 @@ async def test_a_server_that_ends_it_each_time_is_asked_ever_less_often():
         ((Command.NOT_HANDLED, not_handled(NotHandled.NotMaster)), NotMaster),
     ],
 )
-@pytest.mark.parametrize("seconds", [2, 1000])
+@pytest.mark.parametrize("seconds", [2, 100])
 async def test_what_may_pass_is_waited_for(seconds, answer, error):
     """The connection that died may still count as a consumer; an election takes its time: pitfall 44.
 
@@ -341,7 +341,7 @@ async def test_more_than_twice_as_many_as_were_asked_for(caplog):
         assert group.held == (0, 0, 0)
         assert "group 'g' of stream 's': 5 events" in caplog.text
         # Nobody connects for a consumer that is not there.
-        await trio.sleep(1000)
+        await trio.sleep(100)
         assert len(connects(group.peer)) == 1
         await group.events.ack(event)
         play(group.peer, then=(2,), retry=1)

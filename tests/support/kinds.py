@@ -369,14 +369,27 @@ def _screaming(name):
 
 
 KINDS = list(_kinds())
-each_kind = pytest.mark.parametrize("kind", KINDS, ids=str)
+
+
+def sample(kinds):
+    """Parametrize over these kinds. Of those that the engine treats alike, all but the first are `long`."""
+    seen, cases = set(), []
+    for kind in kinds:
+        is_delete = kind.command == Command.DELETE_STREAM
+        treatment = kind.resend, kind.is_page, kind.is_feed, kind.is_slow, kind.patience, is_delete
+        cases.append(pytest.param(kind, id=kind.name, marks=pytest.mark.long if treatment in seen else ()))
+        seen.add(treatment)
+    return pytest.mark.parametrize("kind", cases)
+
+
+each_kind = sample(KINDS)
 each_page = pytest.mark.parametrize("kind", [kind for kind in KINDS if kind.is_page], ids=str)
 
 
-def each(*resends):
-    """Over the kinds of which `Resend` says this; without pages, which are not asked for again as they were."""
+def each(*resends, sampled=True):
+    """Parametrize over the kinds with these retry rules. Pages are left out, because their retries are smaller."""
     chosen = [kind for kind in KINDS if kind.resend in resends and not kind.is_page]
-    return pytest.mark.parametrize("kind", chosen, ids=str)
+    return sample(chosen) if sampled else pytest.mark.parametrize("kind", chosen, ids=str)
 
 
 def ready(kind):

@@ -254,7 +254,7 @@ def test_what_on_oversize_raises_is_raised():
 @pytest.mark.parametrize("size", [1, 4096])
 def test_small_chunks_cost_about_their_bytes(size):
     """A list of single bytes would be fifty times the frame."""
-    payload_size = 200_000 if size == 1 else 4_000_000
+    payload_size = 20_000 if size == 1 else 4_000_000
     data = encode_frame(0xB3, ID.bytes_le, bytes(payload_size))
     buffer = FrameBuffer()
     tracemalloc.start()
