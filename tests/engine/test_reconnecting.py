@@ -414,3 +414,12 @@ async def leave(how, scope):
     if how == "cancelled":
         scope.cancel()
         await trio.sleep_forever()
+
+
+async def test_a_limit_of_zero_reconnections_is_a_limit():
+    network = Network(peer := Peer(), DOWN)
+    async with open_connection("ConnectTo=tcp://h;MaxReconnections=0", connect=network.connect) as conn:
+        await lose(peer)
+        with pytest.raises(ConnectFailed):
+            await conn.ping()
+    assert len(network.times) <= 2

@@ -130,7 +130,7 @@ class ConnectAttempts:
         where = self._where if address is None else str(address)
         delay = self._backoff.next()
         late = self.deadline < inf and trio.current_time() + delay >= self.deadline
-        if self.count == self._limit or late:
+        if late or (self._limit is not None and self.count >= self._limit):
             logger.warning("attempt %d to connect to %s failed: %s; it was the last", self.count, where, error)
             node = "" if where == self._where else f" ({where})"
             within = f" within {self.deadline - self._began:g} s (opening_timeout)" if late else ""
