@@ -408,3 +408,14 @@ async def test_every_strategy_hands_out_everything(conn, strategy):
     assert sorted([*seen[0], *seen[1]]) == list(range(40))
     shares = sorted(len(mine) for mine in seen)
     assert shares[0] == 0 if strategy.startswith("Pinned") else shares[0] > 0
+
+
+@pytest.mark.parametrize("version", ["4.1.1", "5.0"])
+async def test_a_link_to_a_stream_with_an_at_sign_names_its_event(conn):
+    """Groups do not resolve such links, although the event exists."""
+    await create(conn, resolve_link_tos=True)
+    await conn.append("jane@example.com", new_events(1))
+    async with consume(conn) as events:
+        await conn.append("people", NewEvent.link(await conn.read_event("jane@example.com", 0)))
+        event = await soon(events)
+    assert (event.resolved, event.data) == (False, b"0@jane@example.com")

@@ -447,3 +447,10 @@ async def test_leaving_after_a_restart(node):
         left = trio.current_time()
     assert trio.current_time() == left
     assert_nothing_left(conn)
+
+
+async def test_an_append_with_one_event_twice_loses_its_answer(conn, node):
+    node.faults.drop_reply(Command.WRITE_EVENTS, kill=True)
+    written = await conn.append("people", new_events(1) * 2)
+    assert (written.first, written.last) == (0, 1)
+    assert await conn.last_number("people") == 1

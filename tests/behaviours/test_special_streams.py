@@ -216,3 +216,14 @@ async def listen(events, last):
             number = item.number
             await trio.sleep(0.02 if number % 10 == 0 else 0)
     return heard
+
+
+@pytest.mark.parametrize("version", ["3.9.4", "4.1.1"])
+async def test_truncated_before_the_largest_number(conn):
+    """From 4.1.1 on this means soft-deleted. 3.9.4 points to a next page that it cannot read."""
+    await conn.append("people", new_events(3))
+    await conn.update_metadata("people", truncate_before=2**63 - 1)
+    for backwards in (False, True):
+        assert [event async for event in conn.read_stream("people", backwards=backwards, missing_ok=True)] == []
+    async with conn.subscribe("people") as events:
+        assert await take_until_caught_up(events) == []

@@ -51,6 +51,7 @@ from trio_extreme.model.settings import Settings
 def test_what_is_understood(text, found):
     assert is_connection_string(text)
     assert parse_connection_string(text) == found
+    assert Settings.from_url(text) == Settings(**found)
 
 
 @pytest.mark.parametrize(

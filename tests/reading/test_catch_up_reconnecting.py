@@ -155,6 +155,7 @@ async def test_one_event_of_which_ten_sessions_die():
         await trio.sleep(30)
         assert consumer.seen == [0]
         assert type(consumer.error) is ConnectionLost
+        assert "more than 10 MiB, read it on a connection of its own" in str(consumer.error)
         await conn.ping()
 
 

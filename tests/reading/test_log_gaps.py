@@ -1,10 +1,12 @@
 """Reading the whole log from 20.10, which skips events of explicit transactions unless there is a filter."""
 
 import pytest
+import trio
 
 from tests.support.answers import log_page
 from tests.support.following import open_to_each
 from tests.support.helpers import new_events
+from tests.support.listening import Seen, listen, running
 from tests.support.peer import Peer
 from trio_extreme import ANY, CaughtUp, open_connection
 from trio_extreme.embedded import open_node
@@ -64,6 +66,12 @@ async def test_nothing_is_missed(version):
         assert [event.number async for event in reader if event.stream == "s"] == list(range(18))
         async with conn.read_all(page_size=2) as reader:
             assert [event.number async for event in reader if event.stream == "s"] == list(range(18))
+        reader = conn.read_all(page_size=2, backwards=True)
+        assert [event.number async for event in reader if event.stream == "s"] == list(range(17, -1, -1))
+        handled = Seen()
+        async with running(listen(conn, handled, "$all", page_size=2)):
+            await trio.sleep(5)
+        assert handled.places == [event.position async for event in conn.read_all()]
         async with conn.subscribe_all(page_size=2) as events:
             seen = []
             async for item in events.with_notices():
