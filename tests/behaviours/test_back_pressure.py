@@ -120,7 +120,7 @@ async def test_while_events_are_written_one_by_one(pause, head_start, node):
 
 
 async def test_five_seconds_for_an_event(node):
-    """As long as no acknowledgement was ever waited for; heartbeats go on meanwhile."""
+    """The subscription waits for its consumer, and heartbeats continue meanwhile."""
     async with connected(node, **SMALL) as conn, conn.subscribe("people") as events:
         await conn.append("people", new_events(3))
         assert await take_slowly(events, 3, 5.001) == [0, 1, 2]

@@ -52,7 +52,7 @@ async def test_what_was_cancelled_in_the_queue_is_never_sent(autojump_clock, nur
     assert peer.commands() == [Command.READ_EVENT]
 
 
-async def test_what_was_cancelled_at_the_door_is_never_sent(node, nursery):
+async def test_what_was_cancelled_in_the_limiter_is_never_sent(node, nursery):
     async with connected(node, max_in_flight=1) as conn:
         with node.faults.pause():
             inside = Call(nursery, conn.append, "people", new_events(1))
@@ -70,7 +70,7 @@ async def test_what_was_cancelled_at_the_door_is_never_sent(node, nursery):
 
 
 async def test_cancelled_at_any_moment_of_an_append(conn, node, nursery):
-    """While it is sent, looked for and looked for again; and the next caller gets its own answer."""
+    """It is cancelled during the write or one of two searches. The next caller still gets its own answer."""
     for tenths in range(1, 40):
         with node.faults.delay(0.5):
             append = Call(nursery, conn.append, f"people-{tenths}", NewEvent("happened"), expected=ANY)
@@ -86,7 +86,7 @@ async def test_cancelled_at_any_moment_of_an_append(conn, node, nursery):
 
 
 async def break_twice(node):
-    """Before the first answer, and before that to the look which follows once the connection is back."""
+    """Cut the connection before the first answer, and again during the search that follows."""
     await trio.sleep(0.3)
     node.faults.kill_connections()
     await trio.sleep(1.4)

@@ -196,7 +196,7 @@ async def test_pages_come_at_the_consumers_pace(conn):
         assert await hear(events, 1) == [CaughtUp()]
 
 
-# --- places
+# --- start positions
 
 
 @pytest.mark.parametrize("hard", [False, True])
@@ -279,7 +279,7 @@ async def test_start_is_inclusive_and_after_is_not_in_the_log(conn):
 
 
 async def test_going_on_after_each_checkpoint(conn):
-    """As a program does that is started anew after each event."""
+    """This imitates a program that is restarted after each event."""
     await conn.append("people", new_events(5))
     checkpoint, numbers = None, []
     for _ in range(5):

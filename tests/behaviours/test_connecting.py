@@ -47,7 +47,7 @@ async def test_each_test_has_an_empty_node(conn):
     assert await conn.last_number("people") is None
 
 
-# --- not being able to
+# --- failures
 
 
 async def test_a_closed_port():

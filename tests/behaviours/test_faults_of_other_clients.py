@@ -19,7 +19,7 @@ from trio_extreme.wire.commands import Command
 
 ROOT = Path(__file__).parent.parent.parent
 STRANGER = bytes(range(16))
-"""A correlation id that nobody gave out."""
+"""A correlation id that the client never used."""
 
 
 # --- bytes in any portions

@@ -25,7 +25,7 @@ def version(request):
 
 
 async def write_orders(conn, first=0, count=3):
-    """Of each number an order, an invoice and a customer."""
+    """Append an order, an invoice and a customer for each number."""
     for number in range(first, first + count):
         await conn.append(f"order-{number}", [NewEvent("OrderPlaced"), NewEvent("OrderShipped")])
         await conn.append(f"invoice-{number}", NewEvent("InvoiceSent"))
@@ -99,7 +99,7 @@ async def test_an_expression_that_cannot_be_read(conn, version):
 
 
 async def test_a_place_that_no_event_had_is_where_the_next_may_be(conn):
-    """Told when nothing matched for a while, it may come to be an event's own (KurrentDB#4970)."""
+    """The next event may be written exactly at a reported checkpoint (KurrentDB#4970)."""
     rare = Filter.by_type("Rare")
     await write_orders(conn)
     async with conn.subscribe_all(filter=rare) as events:

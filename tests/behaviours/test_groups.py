@@ -88,7 +88,7 @@ async def test_what_was_acked_before_leaving_does_not_come_again(conn):
 
 
 async def assert_nothing_but(events, numbers):
-    """For a while, nothing comes but these, again."""
+    """Check that only these events are redelivered for a while."""
     with trio.move_on_after(2):
         async for event in events:
             assert event.number in numbers
@@ -324,7 +324,7 @@ async def test_a_poison_event_is_told_by_its_retries_and_can_be_looked_at_and_re
                 break
             retries.append(event.retry_count)
             await events.nak(event, message="poison")
-    # 3.9 never tells, and from 22.6 on servers leave out zeros.
+    # 3.9 never reports it, and from 22.6 on servers leave out zeros.
     assert retries[1:] == ([None] * 3 if node.version == "3.9.4" else [1, 2, 3])
     assert not retries[0]
     assert await parked(conn) == [0]

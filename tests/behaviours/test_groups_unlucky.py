@@ -103,7 +103,7 @@ class Day:
                     await conn.append("jobs", event, expected=number - 1)
                     break
                 except OutcomeUnknown:
-                    # Two sessions died of it. It is written once, however often it is asked for.
+                    # Two sessions ended during the append. The expected version makes a retry safe.
                     continue
             await trio.sleep(self.random.choice((0, 0, 0.1, 1)))
 

@@ -110,7 +110,7 @@ async def test_patched(conn):
         assert await seen.come_to(3) == [0, 1, 2]
         assert await listener.patch(again, first=2) == 2
         assert again.places == [0, 1, 2]
-        # As it was before: it is not stuck, and gives nothing to the other handler any more.
+        # The listener continues with its own handler.
         await conn.append("people", new_events(1))
         assert await seen.come_to(4) == [0, 1, 2, 3]
         assert again.places == [0, 1, 2]
@@ -190,7 +190,7 @@ async def test_a_long_absence_of_the_server_does_not_end_it(conn, node):
         assert await seen.come_to(2) == [0, 1]
 
 
-# --- those that remember nothing
+# --- listeners without checkpoints
 
 
 async def test_fanout_gets_what_is_new(conn):
@@ -238,7 +238,7 @@ async def test_fanout_survives_a_disconnect(conn, node, caplog):
 
 
 async def test_fanout_is_started_once_it_is_subscribed(conn, node):
-    """Not before the server has confirmed, however long that takes."""
+    """It waits for the server's confirmation without a timeout."""
     seen = Seen()
 
     with node.faults.delay(1):

@@ -151,7 +151,7 @@ async def test_dropped_by_the_server(autojump_clock, nursery):
 
 
 async def test_dropped_by_a_server_that_stops(autojump_clock, nursery):
-    """As long as the connection is there, it is asked again."""
+    """It subscribes again while the connection is open."""
     peer = Peer()
     async with open_to(peer) as conn:
         nursery.start_soon(confirm, peer)

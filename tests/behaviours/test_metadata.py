@@ -179,7 +179,7 @@ async def test_what_cannot_be_read_is_not_destroyed(conn, event, problem):
     stored = await conn.get_metadata("persona")
     assert stored.problem is not None
     assert stored.problem.startswith(problem)
-    # So do servers see it.
+    # Servers ignore it too.
     assert await numbers(conn, "persona") == [0, 1, 2, 3, 4]
     with pytest.raises(MetadataUnreadable) as info:
         await conn.update_metadata("persona", max_count=1)
@@ -245,7 +245,7 @@ async def test_a_right_is_given_to_users_and_groups(guarded, roles):
 
 
 async def test_a_right_that_goes_while_subscribed(version, autojump_clock):
-    """Servers look at it when a subscription begins; a catch-up subscription begins again with each session."""
+    """Servers check rights when a subscription is opened, which happens again in each session."""
     async with (
         open_node(port=None, version=version, users={"jane": User("secret")}) as node,
         open_connection(node.settings, connect=node.connect) as conn,

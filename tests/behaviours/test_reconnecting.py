@@ -121,7 +121,7 @@ async def test_an_append_to_a_stream_that_was_deleted_before_it_could_be_repeate
 
 
 async def test_an_append_below_a_transaction_that_was_written_long_before(autojump_clock):
-    """Its events are older than the append, and were committed after it: they are no end of the look."""
+    """Its events are older than the append but were committed after it, so the search must not stop at them."""
     ago = 600.0
     async with (
         open_node(port=None, now=lambda: time.time() - ago) as node,
@@ -274,7 +274,7 @@ async def test_the_server_is_down_for_long(graceful, conn, node):
 
 
 async def test_a_consumer_waits_while_the_server_is_down(conn, node):
-    """For as long as that takes: it has no deadline as a call has."""
+    """Unlike a call, it has no deadline."""
     await conn.append("people", new_events(5))
     async with conn.subscribe("people", page_size=2) as events:
         assert await take(events, 1) == [0]

@@ -43,7 +43,7 @@ async def test_what_waits_for_a_live_consumer_is_bounded_in_events(node):
         await write_singly(conn, 12)
         assert await take(events, 10) == list(range(10))
         await assert_overflowed(events)
-        # It gets nothing more, and the server has been told.
+        # It gets no more events, and has unsubscribed.
         await conn.append("people", new_events(5))
         await assert_overflowed(events)
         await assert_server_pushes_nothing(conn)
@@ -85,7 +85,7 @@ async def test_a_flood_waits_in_the_store(setting, node):
         assert [number for number in heard if isinstance(number, int)] == list(range(500))
         assert FellBehind() in heard
         assert heard[-1] == CaughtUp()
-        # And live again.
+        # Then it is live again.
         await conn.append("people", new_events(1))
         assert await hear(events, 1) == [500]
 

@@ -90,7 +90,7 @@ async def test_a_link_to_a_tombstone(conn):
 
 
 async def test_an_event_that_looks_like_a_tombstone(conn):
-    """Anybody may give this type to an event; the number tells."""
+    """Any event can have this type. Only the event number marks a tombstone."""
     async with conn.subscribe("people") as events, conn.subscribe_live("people") as live:
         await take_until_caught_up(events)
         for number in range(3):
@@ -205,7 +205,7 @@ async def test_caught_up_is_never_told_twice_in_a_row(node):
 
 
 async def listen(events, last):
-    """Events, by their checkpoints, and notices up to an event of this number; by a consumer that dawdles at times."""
+    """Return checkpoints and notices up to this event number, pausing now and then."""
     heard = []
     notices = events.with_notices()
     number = -1

@@ -1,4 +1,4 @@
-"""`open_admin` and an embedded node: what is done over HTTP is so over TCP, on every server that the node can be."""
+"""`open_admin` with embedded nodes of every version: changes made over HTTP take effect over TCP."""
 
 from functools import partial
 from itertools import count
@@ -83,7 +83,7 @@ async def test_users(node, admin):
 
 async def test_who_is_there_and_who_is_not(admin):
     await add_jane(admin)
-    # As nothing is different afterwards, this can be asked again.
+    # Creating the same user again is idempotent.
     await add_jane(admin)
     with pytest.raises(UserExists, match="there is a user 'jane' already") as exists:
         await admin.create_user("jane", "another")
@@ -101,7 +101,7 @@ async def test_who_is_there_and_who_is_not(admin):
 
 @pytest.mark.parametrize("version", VERSIONS)
 async def test_a_user_who_may_not_and_one_who_is_not_known(version, autojump_clock):
-    """All get 401; which it is has another page to tell."""
+    """Both get 401, so the client requests a second page to distinguish them."""
     async with open_node(port=None, version=version) as node:
         settings = node.settings.replace(username="ops")
         async with open_admin(settings, connect=node.connect) as admin:
@@ -351,7 +351,7 @@ async def test_a_replica_asks_its_master(version, autojump_clock):
         cluster.kill(master)
         async with open_admin(replica.settings, connect=cluster.connect) as admin:
             assert [user.login for user in await admin.users()] == ["admin", "jane", "ops"]
-            # Groups are the master's, and there is none, or none any more.
+            # Only the master has groups, and it is gone.
             with pytest.raises((NotReady, NotMaster)):
                 await admin.groups()
 

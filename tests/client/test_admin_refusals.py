@@ -80,7 +80,7 @@ async def failure(nursery, call, *answers):
     return failed.value
 
 
-# --- what is asked
+# --- requests
 
 
 async def test_what_is_sent(nursery):
@@ -127,7 +127,7 @@ async def test_the_state_of_a_projection(nursery):
     assert (state, office.requests[0].target) == (None, "/projection/p/state?partition=a%26b")
 
 
-# --- what is refused
+# --- refusals
 
 
 @pytest.mark.parametrize(
@@ -196,7 +196,7 @@ async def test_a_node_that_sends_us_to_its_master(nursery, location, endpoint):
     assert "only the cluster's master" in str(error)
 
 
-# --- what breaks
+# --- network failures
 
 
 @pytest.mark.parametrize(
@@ -239,7 +239,7 @@ async def test_nobody_answers_the_call(nursery):
             await create(admin)
 
 
-# --- what is no answer
+# --- invalid answers
 
 
 def changed(**members):

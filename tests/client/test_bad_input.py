@@ -1,4 +1,4 @@
-"""What cannot be meant is refused before anything is sent, with an error that names argument, value and limit."""
+"""Invalid arguments are refused before anything is sent, with an error that names argument, value and limit."""
 
 import pytest
 
@@ -285,7 +285,7 @@ def _frame_length(stream, data):
 
 
 async def test_the_largest_event_there_is(conn):
-    """Data, metadata and twice the type: docs/protocol.md, 3.1. One byte more is no event (see above)."""
+    """The limit counts data, metadata and twice the type: docs/protocol.md, 3.1."""
     largest = NewEvent("t", bytes(MAX_EVENT_SIZE - 2))
     await conn.append("s", largest)
     assert len((await conn.read_event("s", END)).data) == MAX_EVENT_SIZE - 2

@@ -1,4 +1,4 @@
-"""Every verb: what it sends for what it was given, and what it returns. What it refuses is refused before."""
+"""The methods of a connection: their arguments, their requests and their results."""
 
 import asyncio
 
@@ -270,7 +270,7 @@ async def test_the_end_of_the_log():
     peer = Server(Command.READ_ALL_EVENTS_FORWARD, log_page([], 500, 500))
     async with open_to(peer) as conn:
         head = await conn.head(require_master=True, credentials=OPS)
-    # It is no event's own place: the next one may be just there.
+    # It is inclusive, because the next event may be written exactly there.
     assert head == Position(500, 500, inclusive=True)
     assert (peer.last.commit_position, peer.last.max_count, peer.last.require_master) == (-1, 1, True)
     assert peer.log[-1].credentials == OPS
@@ -306,7 +306,7 @@ async def first_asked(peer, events, command):
     ],
 )
 async def test_following_a_stream_from_its_end(end, wanted):
-    """Which is asked for when it is entered, as it is asked for everything else."""
+    """Entering requests the last event number, with the options of the subscription."""
     peer = Server(Command.READ_STREAM_EVENTS_BACKWARD, end)
     peer.handlers[Command.READ_STREAM_EVENTS_FORWARD] = lambda request: peer.send(
         Command.READ_STREAM_EVENTS_FORWARD_COMPLETED, request.correlation, page([9], 10)
@@ -323,7 +323,7 @@ async def test_following_a_stream_from_its_end(end, wanted):
 
 
 async def test_following_the_log_from_its_end():
-    """A read at -1 tells where that is; the first page begins there."""
+    """A read at -1 returns the end of the log, and the first page begins there."""
     peer = Peer()
     asked = []
 

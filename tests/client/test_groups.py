@@ -1,4 +1,4 @@
-"""Creating, updating and deleting groups through a connection: what is sent, what comes of it, and what of a loss."""
+"""Creating, updating and deleting groups: requests, results and lost answers."""
 
 import pytest
 import trio
@@ -106,7 +106,7 @@ async def test_a_group_that_cannot_be(answer, error):
 
 
 async def test_all_of_it_has_the_deadline_of_one_call(nursery):
-    """And nobody can tell whether it was updated."""
+    """After the timeout the group may or may not be updated."""
     peer = Peer()
     async with open_to(peer, ANONYMOUS.replace(operation_timeout=10, attempt_timeout=20)) as conn:
         ensuring = Call(nursery, conn.ensure_persistent, "s", "g", update=True)
@@ -138,7 +138,7 @@ async def test_an_update_is_sent_again_by_who_wants_the_group_so_in_the_end(nurs
     [
         # It may have been allowed when the first attempt came.
         (group_created(GroupResult.AccessDenied), OutcomeUnknown),
-        # What is wrong with the settings was so then too.
+        # The first attempt had the same invalid settings.
         (group_created(GroupResult.Fail, "Bad stream name."), BadRequest),
     ],
 )

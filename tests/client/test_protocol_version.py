@@ -28,7 +28,7 @@ TOMBSTONE = 2**31 - 1
 LAST_NUMBER = 2**63 - 1
 
 
-# --- what is sent
+# --- requests
 
 
 async def test_it_never_identifies_itself():
@@ -76,7 +76,7 @@ async def test_the_largest_number_that_can_be_said():
         conn.subscribe("s", after=TOMBSTONE - 1)
 
 
-# --- what comes
+# --- answers
 
 
 def pushed(number):
@@ -135,7 +135,7 @@ async def narrow(node):
 
 
 async def test_a_tombstone_has_the_last_number_of_32_bits(narrow, version):
-    """Whatever it is in the server, where the server cuts numbers for who does not identify."""
+    """Servers up to 21.10 cut event numbers to 32 bits for clients that do not identify themselves."""
     last = TOMBSTONE if VERSIONS[version].narrows_numbers else LAST_NUMBER
     await narrow.append("s", new_events(1))
     async with narrow.subscribe_all_live() as pushes, narrow.subscribe_live("s") as live:

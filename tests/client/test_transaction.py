@@ -1,4 +1,4 @@
-"""The block of a transaction: what it sends and when, how it ends, and what may be written to it."""
+"""Explicit transactions: their requests, their outcomes and their misuse."""
 
 import pytest
 import trio
@@ -87,7 +87,7 @@ async def test_options_go_with_every_request():
 
 
 async def test_a_transaction_that_was_begun_elsewhere():
-    """Entering asks nothing, and is a checkpoint all the same."""
+    """Entering sends nothing, but is still a checkpoint."""
     peer = willing()
     async with open_to(peer) as conn:
         tx = conn.continue_transaction(7)
@@ -123,7 +123,7 @@ async def write_and_raise(tx, error):
 
 
 async def test_a_cancellation_commits_nothing():
-    """Though the last write was answered."""
+    """This holds even if the last write was answered."""
     peer = willing()
     async with open_to(peer) as conn:
         with trio.move_on_after(5) as scope:
@@ -135,11 +135,11 @@ async def test_a_cancellation_commits_nothing():
     assert peer.commands() == [START, WRITE]
 
 
-# --- what may not be done with it
+# --- misuse
 
 
 async def test_what_cannot_be_written_was_not():
-    """Nothing is in doubt: what is good is committed."""
+    """An invalid write sends nothing, so the valid ones are committed."""
     peer = willing()
     async with open_to(peer, ANONYMOUS.replace(max_frame_size=1024)) as conn:
         async with conn.transaction("s", expected=3) as tx:
@@ -170,7 +170,7 @@ async def test_outside_its_block():
 
 
 async def test_two_tasks_cannot_write_at_once(nursery):
-    """The order of the events would be chance."""
+    """The order of the events would be random."""
     peer = willing()
     del peer.handlers[WRITE]
     async with open_to(peer) as conn:
@@ -202,7 +202,7 @@ async def test_it_cannot_end_while_another_task_writes(nursery):
     assert peer.commands() == [START, WRITE]
 
 
-# --- what is not known to be in it
+# --- writes with an unknown outcome
 
 
 async def lose_the_session(peer):
@@ -221,7 +221,7 @@ async def not_agree(peer):
 
 @pytest.mark.parametrize("trouble", [lose_the_session, say_nothing, not_agree])
 async def test_a_write_without_an_answer_is_never_committed(trouble, nursery):
-    """It is not sent again either: it may be there. Who handles the error cannot mend that."""
+    """The write may have been executed, so it is not retried. Catching the error does not save the transaction."""
     peer = willing()
     del peer.handlers[WRITE]
     peers = (peer, willing()) if trouble is lose_the_session else (peer,)
@@ -291,7 +291,7 @@ async def test_a_write_that_was_never_sent_added_nothing(nursery):
     ("expected", "again"), [(3, [COMMIT]), (NO_STREAM, [READ_BACKWARD, COMMIT]), (ANY, []), (None, [])]
 )
 async def test_a_commit_without_an_answer(expected, again, nursery):
-    """What protects it decides. Its ids are those of all writes."""
+    """The expected version decides whether it is retried. The error has the event ids of all writes."""
 
     async def run():
         tx = conn.continue_transaction(7) if expected is None else conn.transaction("s", expected=expected)

@@ -1,4 +1,4 @@
-"""Changing metadata beside others who do: what is asked, how often, and until when."""
+"""`update_metadata` with concurrent writers: requests, retries and the deadline."""
 
 import pytest
 import trio
@@ -34,7 +34,7 @@ async def update(conn):
 
 
 class Holder:
-    """Metadata that somebody else changes before each of the first so many writes."""
+    """Metadata that another client changes before each of our first `others` writes."""
 
     def __init__(self, peer, others):
         self._peer = peer
@@ -73,7 +73,7 @@ async def test_it_gives_up_among_too_many():
 
 
 async def test_as_whom_and_of_whom_it_is_asked(nursery):
-    """Both of its requests alike; by default the master is asked, which alone knows the last version."""
+    """The read and the write use the same options."""
     peer = Peer()
     jane = Credentials("jane", "secret")
     async with open_to(peer) as conn:
@@ -109,7 +109,7 @@ async def test_all_of_it_has_one_deadline(nursery):
 
 @pytest.mark.parametrize(("ours", "number"), [(True, 5), (False, 5), (False, 6)])
 async def test_a_write_sent_again_and_refused(ours, number, nursery):
-    """It is looked for. Of a metastream only the last event is seen: what is where ours would be proves enough."""
+    """A metastream shows only its last event, so the search is conclusive only if that has our number."""
     first, second = Peer(), Peer()
     async with open_over(first, second, settings=AT_ONCE) as conn:
         call = Call(nursery, update, conn)
@@ -133,7 +133,7 @@ async def test_a_write_sent_again_and_refused(ours, number, nursery):
         if ours:
             assert (await call.value()).version == 5
         elif number == 5:
-            # It was refused, so that all begins anew.
+            # Our write was refused, so the update starts again.
             read = await second.receive(READ)
             second.send(READ + 1, read.correlation, stored(5))
             write = await second.receive(WRITE)

@@ -1,4 +1,4 @@
-"""The client on every version of the server that the node imitates: what is the same everywhere, and what is not.
+"""The client with every server version that the node imitates, including their differences.
 
 The tests in tests/behaviours say more about each method. By default they run on one version only.
 """
@@ -50,7 +50,7 @@ from trio_extreme.embedded import VERSIONS, Node, User, open_node
 
 JANE, OPS = Credentials("jane", "pony"), Credentials("ops", "changeit")
 TOKEN = "header.payload.signature"
-#: Where they are in the table, to tell what servers since some release do.
+#: The order of the versions, for `is_since`.
 AGE = {short: age for age, short in enumerate(VERSIONS)}
 
 
@@ -64,7 +64,7 @@ class Scene:
     version: str
 
     def is_since(self, short):
-        """Whether the server is this one or a later one."""
+        """True if the server is this one or a later one."""
         return AGE[self.version] >= AGE[short]
 
     @asynccontextmanager
@@ -92,7 +92,7 @@ async def appending(scene):
     assert written.position is not None
     for expected in (NO_STREAM, ANY, STREAM_EXISTS):
         again = await scene.conn.append("people", first, expected=expected)
-        # Where it was is what servers up to 5.0 do not say.
+        # Servers up to 5.0 do not return the position of a repeated write.
         assert again == WriteResult(0, 1, written.position if scene.is_since("20.10") else None)
     assert (await scene.conn.append("people", second, expected=1)).last == 2
     nothing = await scene.conn.append("people", [])
@@ -154,7 +154,7 @@ async def reading_the_log(scene):
 @step
 async def deleting_softly(scene):
     for expected in (ANY, NO_STREAM):
-        # It was hidden, or there was nothing to hide: what is seen of it is the same.
+        # Older servers write the delete and newer ones do not. Readers see no difference.
         deleted = await scene.conn.delete_stream("nobody", expected=expected)
         assert (deleted.position is None) is scene.is_since("22.10")
         assert await scene.conn.last_number("nobody") is None
@@ -199,7 +199,7 @@ async def following_a_stream(scene):
 
 @step
 async def filtering_the_log(scene):
-    """By the servers that can, and else by the client: of a transaction too, and whatever breaks."""
+    """The client filters if the server cannot, also across transactions and reconnects."""
     wanted = Filter.by_stream("people")
     await scene.conn.append("other", new_events(3))
     async with scene.conn.transaction("people", expected=NO_STREAM) as transaction:
@@ -265,7 +265,7 @@ async def limits_and_rights(scene):
 
 @step
 async def links_to_what_one_may_not_read(scene):
-    """Servers up to 5.0 refuse the page; later ones do not look. The client says what they say."""
+    """Servers up to 5.0 refuse the page. Later ones do not check the targets of links."""
     await scene.conn.append("$secret", new_events(1))
     await scene.conn.append("links", NewEvent("$>", b"0@$secret"))
     if scene.is_since("20.10"):
@@ -363,7 +363,7 @@ async def transactions_that_are_refused(scene):
             pytest.fail("it was begun")
     tx = await conn.transaction("people", expected=ANY, credentials=JANE).__aenter__()
     with pytest.raises(AccessDenied):
-        # Here or at the end: servers up to 5.0 acknowledge a write before they look whose it is.
+        # Servers up to 5.0 acknowledge the write before they check rights, so there the commit raises.
         await add_and_commit(conn.continue_transaction(tx.id, credentials=OPS))
     with pytest.raises(AccessDenied):
         async with conn.continue_transaction(7):
@@ -376,7 +376,7 @@ async def scavenging(scene):
     conn = scene.conn
     await conn.append("people", new_events(9))
     await conn.set_metadata("people", StreamMetadata(max_count=2))
-    # From 22.10 on, servers do not answer a user who may not.
+    # From 22.10 on, servers do not answer users without the right.
     with pytest.raises(OutcomeUnknown if scene.is_since("22.10") else AccessDenied):
         await conn.scavenge(credentials=JANE)
     if scene.is_since("23.10"):
@@ -428,7 +428,7 @@ async def consuming(scene):
     conn = scene.conn
     await conn.create_persistent("people", "group", GROUP)
     await conn.append("people", new_events(4))
-    # 4.1.1 is the first that tells; from 22.6 on servers leave out zeros.
+    # Servers report retry counts from 4.1.1 on, and leave out zeros from 22.6 on.
     first, second = (0 if scene.version in ("4.1.1", "5.0", "20.10") else None, 1 if scene.is_since("4.1.1") else None)
     async with conn.subscribe_persistent("people", "group", in_flight=1) as events:
         await events.ack(await soon(events))
@@ -440,7 +440,7 @@ async def consuming(scene):
         await events.nak(event, action=NakAction.PARK)
         assert await take(events, 1) == [2]
         scene.node.faults.restart()
-        # What was acked was not yet written down, so it comes again.
+        # No checkpoint was stored yet, so acked events come again.
         assert await hear(events, 2) == [Reconnected(gap_possible=False), 0]
     parked = [event.number async for event in conn.read_stream("$persistentsubscription-people::group-parked")]
     assert parked == [1]

@@ -1,6 +1,6 @@
-"""Appends of which it is not known whether they were executed, and the looking into their streams.
+"""Searching a stream for the events of an append whose outcome is unknown.
 
-What a look-up makes of its pages is in tests/operations/test_append_lookup.py.
+The verdicts are tested in tests/operations/test_append_lookup.py.
 """
 
 from contextlib import asynccontextmanager
@@ -31,7 +31,7 @@ OPS = Credentials("ops", "secret")
 
 
 def stored(numbers, ours=None, *, end=False, last=None):
-    """A page of these numbers, backwards; which of them are ours."""
+    """Return a backward page with these numbers. `ours` has our events by number."""
     numbers = list(numbers)
     message = page(numbers, numbers[-1] - 1, end=end, last=numbers[0] if last is None else last)
     for number, found in zip(numbers, message.events, strict=True):
@@ -41,7 +41,7 @@ def stored(numbers, ours=None, *, end=False, last=None):
 
 
 class Doubtful:
-    """An append that got no answer, and who is asked whether it is there."""
+    """An append that got no answer, and the peer on which its events are searched for."""
 
     def __init__(self, conn, peer, call, first, events):
         self.conn = conn
@@ -65,7 +65,7 @@ class Doubtful:
 
 @asynccontextmanager
 async def doubtful(how, nursery, settings=AT_ONCE, **options):
-    """Of two events; on the session that lives, because nobody answered in time, or on the next."""
+    """Append two events without an answer, because the attempt times out or the session is lost."""
     peers = (Peer(),) if how == "overdue" else (Peer(), Peer())
     events = new_events(2)
     async with open_over(*peers, settings=settings) as conn:
@@ -79,12 +79,12 @@ async def doubtful(how, nursery, settings=AT_ONCE, **options):
 each_doubt = pytest.mark.parametrize("how", ["lost", "overdue"])
 
 
-# --- what is asked, and what comes of it
+# --- the search and its result
 
 
 @each_doubt
 async def test_what_is_asked_for(how, nursery):
-    """Backwards from the end, of the master, links as they are, as whoever asked to append."""
+    """The search reads backwards on the master, with the append's credentials, and resolves no links."""
     async with doubtful(how, nursery, credentials=OPS) as append:
         request = await append.peer.receive(READ_BACKWARD)
         assert request.message == schema.ReadStreamEvents(
@@ -102,7 +102,7 @@ def as_answer(request, message):
 
 
 async def test_it_goes_on_where_a_page_ended(nursery):
-    """And asks for more at a time, where events are small."""
+    """Pages grow if the events are small."""
     async with doubtful("lost", nursery) as append:
         first, second = append.events
         append.peer.send(*as_answer(await append.peer.receive(READ_BACKWARD), stored(range(999, 991, -1))))
@@ -119,7 +119,7 @@ NOW = 1_700_000_000.0
 
 @pytest.mark.parametrize(("age", "sure"), [(301, True), (299, False)])
 async def test_an_event_older_than_the_call(age, sure, nursery):
-    """By five minutes, for the server's clock is not ours."""
+    """It must be five minutes older, because the server's clock may differ from ours."""
     peer = Peer()
     engine = Engine(AT_ONCE, peer.connect, now=lambda: NOW + trio.current_time())
     async with open_engine(engine) as conn:
@@ -143,7 +143,7 @@ def written_at(seconds):
     return message
 
 
-# --- not sure
+# --- inconclusive searches
 
 
 UNSURE = {
@@ -189,7 +189,7 @@ async def test_too_many_events_to_look_through(how, nursery):
 
 
 def answer_page(peer, request, size=0):
-    """As many events of an endless stream as are asked for."""
+    """Answer with a full page of an endless stream."""
     message = request.message
     first = 100_000 if message.from_event_number == -1 else message.from_event_number
     answer = stored(range(first, first - message.max_count, -1))

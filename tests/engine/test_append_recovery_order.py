@@ -1,4 +1,4 @@
-"""Appends that wait behind a look into their stream: what was before them may have been executed, or not yet."""
+"""Appends stay in order while their stream is searched for an earlier one with an unknown outcome."""
 
 import pytest
 import trio
@@ -34,7 +34,7 @@ async def append(nursery, conn, name, expected=ANY, *, stream="s", **options):
 
 
 def names(peer):
-    """What came to a peer: the types of appended events, and "look"."""
+    """Return the event type of each append that a peer received, and "look" for each search."""
     found = []
     for request in asked(peer):
         message = request.message
@@ -48,7 +48,7 @@ async def finish(*calls):
 
 
 async def test_the_original_order(nursery):
-    """What was before the one that is looked for goes before it, and what was behind it behind."""
+    """Earlier appends are retried at once, and later ones wait for the search."""
     peer, second = Peer(), Peer()
     write_all(second)
     async with open_over(peer, second) as conn:
@@ -84,7 +84,7 @@ async def test_what_was_sent_goes_before_what_already_waited_when_its_session_di
 
 
 async def test_everything_else_goes_on(nursery):
-    """Other streams, and what is no append."""
+    """Reads and appends to other streams do not wait."""
     peer, second = Peer(), Peer()
     answer_all(second, Command.READ_EVENT, (Command.READ_EVENT_COMPLETED, event_read()))
     async with open_over(peer, second) as conn:
@@ -147,7 +147,7 @@ async def test_when_nothing_comes_of_the_look(nursery):
 
 
 async def test_when_the_refusal_is_looked_for(nursery):
-    """It is not sent again, and what is behind it goes on."""
+    """The refused append is not retried, and the next one is sent."""
     peer, second = Peer(), Peer()
     async with open_over(peer, second) as conn:
         refused = await append(nursery, conn, "refused", 3)
@@ -182,11 +182,11 @@ async def test_so_many_looks_at_a_time(nursery):
         await finish(*calls)
 
 
-# --- who goes
+# --- cancellation, timeouts and closing
 
 
 async def test_cancelled(nursery):
-    """It is never sent; what is behind it is."""
+    """The cancelled append is never sent, but later ones are."""
     peer, second = Peer(), Peer()
     write_all(second)
     async with open_over(peer, second) as conn:
@@ -219,7 +219,7 @@ async def test_who_was_looked_for_is_cancelled(nursery):
 
 @pytest.mark.parametrize("when", ["offline", "looking"])
 async def test_all_are_cancelled(when, nursery):
-    """In one moment: chance decides who of them is first."""
+    """Trio runs the cancelled tasks in random order."""
     for _ in range(10):
         peer, second = Peer(), Peer()
         settings = MUCH_LATER if when == "offline" else AT_ONCE
@@ -235,7 +235,7 @@ async def test_all_are_cancelled(when, nursery):
 
 @pytest.mark.parametrize("when", ["offline", "looking"])
 async def test_all_are_out_of_time(when, nursery):
-    """Of those behind, nothing was ever sent."""
+    """The waiting appends were never sent, so their outcome is known."""
     peer, second = Peer(), Peer()
     settings = MUCH_LATER if when == "offline" else AT_ONCE
     async with open_connection(settings, connect=Network(peer, second).connect) as conn:

@@ -1,4 +1,4 @@
-"""Who waits for a look into a stream: many for one, over lost sessions, until they have gone."""
+"""Searches for unanswered appends: sharing them, losing the session, and cancellation."""
 
 import pytest
 import trio
@@ -44,12 +44,12 @@ def streams(peer, command):
     return [message.event_stream_id for message in messages]
 
 
-# --- one look for all
+# --- shared searches
 
 
 @pytest.mark.parametrize("how", ["lost", "overdue"])
 async def test_one_look_a_stream(how, nursery):
-    """What is not there is sent again, to each stream in the order in which it came."""
+    """Missing appends are retried in their original order for each stream."""
     peer, second = Peer(), Peer()
     peers = (peer, second) if how == "lost" else (peer,)
     follower = peers[-1]
@@ -76,7 +76,7 @@ async def test_one_look_a_stream(how, nursery):
 
 
 async def test_each_is_told_its_own(nursery):
-    """One is there, of one something is there, one is not: a look that is not over by then says nothing of it."""
+    """The search finds one append completely, one partly and one not at all."""
     peer, second = Peer(), Peer()
     async with open_over(peer, second) as conn:
         batches = [new_events(2) for _ in range(3)]
@@ -98,7 +98,7 @@ async def test_each_is_told_its_own(nursery):
 
 
 async def test_others_may_not_read_what_we_may(nursery):
-    """A look is taken as whoever appends."""
+    """Appends with different credentials get separate searches."""
     peer, second = Peer(), Peer()
     write_all(second)
     answer_all(second, READ_BACKWARD, NO_STREAM_YET)
@@ -114,7 +114,7 @@ async def test_others_may_not_read_what_we_may(nursery):
 
 
 async def test_who_comes_while_there_is_a_look_waits_for_the_next(nursery):
-    """What it has seen already may have been before."""
+    """The running search may have read the stream before the later append was executed."""
     peer = Peer()
     async with open_to(peer) as conn:
         first = await append(nursery, conn, peer)
@@ -147,7 +147,7 @@ async def test_a_node_that_is_not_ready_to_be_asked(nursery):
 
 
 async def test_a_look_that_nobody_answers_in_time(nursery):
-    """Under another id, so that the late answer to the first finds nobody."""
+    """The retry has a new correlation id, so the late answer is ignored."""
     peer, second = Peer(), Peer()
     write_all(second)
     async with open_over(peer, second) as conn:
@@ -172,12 +172,12 @@ def hang_up(peer, look):
 
 
 def break_for_all(peer, look):
-    """Of bytes that are none of this protocol, which were not for the look."""
+    """Send invalid bytes that belong to no request."""
     peer.send_bytes(bytes(4))
 
 
 def garble(peer, look):
-    """The look itself is answered with no answer."""
+    """Answer the search with an invalid payload."""
     peer.send(look.command + 1, look.correlation, b"\xff\xff")
 
 
@@ -189,8 +189,8 @@ each_end = pytest.mark.parametrize("end", [hang_up, break_for_all, garble, answe
 
 
 @each_end
-async def test_a_look_is_begun_anew(end, nursery):
-    """What was seen in the last session counts for nothing."""
+async def test_a_look_is_begun_again(end, nursery):
+    """Pages from the lost session are discarded."""
     peer, second, third = Peer(), Peer(), Peer()
     write_all(third)
     async with open_over(peer, second, third) as conn:
@@ -208,7 +208,7 @@ async def test_a_look_is_begun_anew(end, nursery):
 
 @each_end
 async def test_two_sessions_that_died_while_looking(end, nursery):
-    """They may have died of it: no third one tries, and everybody else goes on."""
+    """The search may be the cause, so it is given up. Other calls continue."""
     peer, second, third, fourth = Peer(), Peer(), Peer(), Peer()
     async with open_over(peer, second, third, fourth) as conn:
         call = await append(nursery, conn, peer)
@@ -221,7 +221,7 @@ async def test_two_sessions_that_died_while_looking(end, nursery):
 
 
 async def test_a_session_that_died_while_looking_for_who_has_gone(nursery):
-    """Who comes later has two sessions of their own."""
+    """The lost session does not count against a later append."""
     peers = peer, second, third, fourth = [Peer() for _ in range(4)]
     async with open_over(*peers) as conn:
         first = await append(nursery, conn, peer)
@@ -260,11 +260,11 @@ async def test_a_refusal_is_remembered_over_a_lost_session(nursery):
     assert [request.command for request in asked(third)] == [READ_BACKWARD]
 
 
-# --- nobody waits any more
+# --- cancellation and timeouts
 
 
 async def test_cancelled_while_there_is_a_look(nursery):
-    """It ends at once; another begins anew."""
+    """The search ends at once, and the next append starts a new one."""
     peer, second = Peer(), Peer()
     async with open_over(peer, second) as conn:
         call = await append(nursery, conn, peer)
@@ -300,7 +300,7 @@ async def test_one_of_two_is_cancelled(nursery):
 
 @pytest.mark.parametrize("answer", ["silence", "not ready"])
 async def test_out_of_time_while_there_is_a_look(answer, nursery):
-    """The look ends with whoever wanted it."""
+    """The search ends with its append."""
     peer, second = Peer(), Peer()
     if answer == "not ready":
         answer_all(second, READ_BACKWARD, (Command.NOT_HANDLED, not_handled(NotHandled.NotReady)))
@@ -317,7 +317,7 @@ async def test_out_of_time_while_there_is_a_look(answer, nursery):
 
 
 async def test_out_of_time_in_the_moment_it_is_told(nursery, autojump_clock):
-    """Chance decides who of them is first; but what its caller gave up is not sent."""
+    """The tasks run in random order, but an append that has timed out is never sent."""
     for _ in range(20):
         peer, second = Peer(), Peer()
         async with open_over(peer, second, settings=AT_ONCE.replace(operation_timeout=8)) as conn:

@@ -1,4 +1,4 @@
-"""What becomes of the connection, told to whoever watches: from the present state to the end, each at its own pace."""
+"""The changes of a connection: each watcher gets them from the present state to the end, at its own pace."""
 
 import pytest
 import trio

@@ -1,4 +1,4 @@
-"""Getting a stream, and the attempts that failed: how they are told, how long is waited, and what is kept of them."""
+"""Failed attempts to connect: their errors, their delays and the memory that they keep."""
 
 import gc
 import socket
@@ -20,7 +20,7 @@ HERE = ANONYMOUS.replace(host="db.example", port=1234)
 
 
 def refused_by_both_addresses():
-    """As trio says it."""
+    """Return the error that Trio raises for a host with two addresses."""
     error = OSError("all attempts to connect to localhost:1113 failed")
     error.__cause__ = ExceptionGroup("both", [ConnectionRefusedError(111, "Connection refused"), OSError("other")])
     return error
@@ -60,7 +60,7 @@ async def test_a_bug_is_not_taken_for_a_refusal():
 
 
 def test_where_the_first_attempt_comes_at_once_the_next_ones_do_not():
-    """Or it would go round without end, and let nobody else run."""
+    """Otherwise reconnecting would be a busy loop."""
     backoff, same = Backoff(HERE.replace(reconnect_delay=0, max_reconnect_delay=5), Random(7)), Random(7)
     delays = [backoff.next() for _ in range(100)]
     assert delays[0] == same.uniform(0, 0)
@@ -106,7 +106,7 @@ def test_of_endless_attempts_the_newest_are_kept():
 
 
 class Large:
-    """What a session holds."""
+    """A stand-in for the buffers of a session."""
 
 
 def fail_with_something_large(kept, cause=None):
@@ -124,7 +124,7 @@ def fail_with_something_large(kept, cause=None):
 
 
 def test_a_group_of_errors_keeps_nothing_alive():
-    """What Trio raises where none of a name's addresses accepts: each had a socket."""
+    """Trio raises a group if all addresses of a host refuse, and each of its errors refers to a socket."""
     kept = []
     group = OSError("all attempts failed")
     group.__cause__ = ExceptionGroup("attempts", [fail_with_something_large(kept) for _ in range(2)])

@@ -1,4 +1,4 @@
-"""Which node of a cluster next: seeds that answer, fail, hang and lie; and connections that go on from it."""
+"""Choosing a node of a cluster, with seeds that answer, fail, hang or are wrong."""
 
 import json
 import logging
@@ -45,11 +45,11 @@ THREE = gossip(("Slave", "n1", 1113), ("Master", "n2", 1113), ("Slave", "n3", 11
 
 
 class Web:
-    """A network of seeds, each of which says the same to whoever asks; and of nodes, which accept connections."""
+    """A network of seeds with scripted answers, and of nodes that accept connections."""
 
     def __init__(self, nursery, seeds, nodes=None):
         self._nursery = nursery
-        #: What a seed says: bytes, an error instead of a connection, or None for silence.
+        #: The answer of each seed: bytes, an error instead of a connection, or None for silence.
         self.seeds = seeds
         #: A peer, or an error.
         self.nodes = nodes or {}
@@ -77,7 +77,7 @@ class Web:
                     await trio.sleep_forever()
                 await stream.send_all(said)
             except trio.BrokenResourceError:
-                # Whoever asked has heard enough.
+                # The client has closed the connection.
                 pass
 
 
@@ -142,7 +142,7 @@ async def test_advertised_addresses_are_mapped(nursery):
         await find(web, SEEDS.replace(endpoint_map=lambda _host, _port: "x"))
 
 
-# --- by name
+# --- DNS
 
 
 class Names(trio.abc.HostnameResolver):
@@ -204,7 +204,7 @@ async def test_names_that_fail_and_heal(nursery):
 
 
 async def test_gossip_is_asked_for_again_at_every_attempt(nursery):
-    """X4: the node that was chosen first cannot be reached, and then another is the master."""
+    """The first master is unreachable, and then gossip names another."""
     other = gossip(("Master", "n1", 1113), ("Slave", "n2", 1113))
     web = Web(nursery, {"s": [*[answer(THREE)] * 3, answer(other)]}, {"n1": Peer(), "n2": OSError("gone")})
     async with open_connection(Settings(nodes=["s"]), connect=web.connect) as conn:
@@ -221,7 +221,7 @@ async def test_who_reads_goes_elsewhere_when_a_slave_cannot_be_reached(nursery):
 
 
 async def test_no_seed_is_an_attempt_like_any_other(nursery, caplog):
-    """X5."""
+    """Connecting is retried until a seed answers."""
     web = Web(nursery, {"s": [OSError("gone"), None, answer(b"", 500), answer(THREE)]}, {"n2": Peer()})
     async with open_connection(Settings(nodes=["s"]), connect=web.connect):
         assert trio.current_time() > 1
@@ -279,7 +279,7 @@ async def test_a_wrong_password_is_believed_of_the_master_or_of_two(nursery, sta
 
 
 async def test_cancelled_while_looking_for_a_node(nursery):
-    """At each checkpoint once; that no task and no socket is left is seen by whoever runs the test."""
+    """The check after every test proves that no task or socket is left."""
     web = Web(nursery, {"s1": answer(THREE), "s2": None, "s3": answer(THREE)}, {"n2": Peer()})
     for seconds in (0, 0.5, 1.5):
         with trio.move_on_after(seconds) as scope:
@@ -288,7 +288,7 @@ async def test_cancelled_while_looking_for_a_node(nursery):
 
 
 async def test_a_port_that_accepts_and_resets(nursery):
-    """X3: a load balancer without anything behind it, for half a minute; then there is something."""
+    """A load balancer has no server for half a minute."""
     healthy = Peer()
 
     async def connect(host, port):

@@ -22,7 +22,7 @@ def ids_of(request):
 
 
 def know_no_stream(peer):
-    """Answer every read of a stream that there is none."""
+    """Answer every read with NoStream."""
     missing = schema.ReadStreamEventsCompleted(result=1, next_event_number=-1, last_event_number=-1)
     peer.handlers[READ] = lambda request: peer.send(HAVE_READ, request.correlation, missing)
     return peer
@@ -30,7 +30,7 @@ def know_no_stream(peer):
 
 @pytest.mark.parametrize("expected", [0, NO_STREAM])
 async def test_a_swallowed_append_is_sent_again_soon(nursery, expected):
-    """Of each connection the first write gets no answer, and the next one does (electing.jsonl)."""
+    """The first write of a connection gets no answer, but the next one does (electing.jsonl)."""
     peer = know_no_stream(Peer())
 
     def swallow(_):
@@ -61,7 +61,7 @@ async def test_retries_are_ignored_until_something_else_is_written(nursery):
 
 
 async def test_a_search_goes_from_node_to_node_until_one_is_the_master(nursery):
-    """Nobody knows whether the dead master has written the events, and each node names another as the next."""
+    """The dead master may have written the events, and each node redirects to another."""
     dying, *lost, master = Peer(), Peer(), Peer(), Peer(), know_no_stream(accept(Peer()))
     dying.handlers[WRITE] = lambda _: dying.hang_up()
     for number, peer in enumerate(lost, 2):

@@ -1,4 +1,4 @@
-"""The limit on requests in flight: whatever happens to them, nobody is forgotten."""
+"""The limit on requests in flight."""
 
 import trio
 import trio.testing
@@ -25,7 +25,7 @@ class Sized(Ping):
 @settings(max_examples=50)
 @given(sizes=st.lists(st.integers(22, 1500), max_size=12), choose=st.randoms(use_true_random=False))
 async def test_whatever_happens_nobody_is_forgotten(sizes, choose):
-    """Sent, answered, cancelled or failed in any order: in the end nobody waits, and all counts are zero."""
+    """Requests are sent, answered, cancelled or failed in any order. In the end all counts are zero."""
     limiter = RequestLimiter(max_in_flight=3, max_queued_bytes=1000)
     requests = [PendingRequest(Sized(size), b"", 30, limiter) for size in sizes]
     scopes = {request: trio.CancelScope() for request in requests}

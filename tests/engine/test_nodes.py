@@ -1,4 +1,4 @@
-"""Following the master: what a node refuses goes to the one that it names, in order, and subscriptions move along."""
+"""Redirects to the master: refused requests follow in order, and so do subscriptions."""
 
 import pytest
 import trio
@@ -57,7 +57,7 @@ def accept(peer):
 
 
 def streams(peer):
-    """Those that were written to, in order."""
+    """Return the streams that were written to, in order."""
     return [decode_payload(WRITE, each.payload).event_stream_id for each in peer.log if each.command == WRITE]
 
 
@@ -71,7 +71,7 @@ def slaves(*hosts):
 
 
 async def test_what_is_refused_follows_to_the_master(nursery):
-    """X6, as far as it has to be understood by who connects."""
+    """The connection moves to the node that the refusal names."""
     slave, master = refuse(Peer(), not_master("n2", 1113)), accept(Peer())
     web = Web(nursery, {"s": slaves("n1")}, {"n1": slave, "n2": master})
     seen = []
@@ -82,10 +82,10 @@ async def test_what_is_refused_follows_to_the_master(nursery):
         assert conn.statistics().reconnects == 1
         assert_nothing_left(conn)
     await trio.testing.wait_all_tasks_blocked()
-    # Nobody is told of a loss: there was none.
+    # A redirect is not reported as a lost connection.
     assert seen[:-1] == [Connected("n1", 1113), Redirected(("n2", 1113)), Connected("n2", 1113)]
     assert isinstance(seen[-1], Closed)
-    # The cluster was not asked anew.
+    # Gossip was requested only once.
     assert web.log == ["s", "n1", "n2"]
     assert slave.closed
 
@@ -128,7 +128,7 @@ async def test_a_named_node_that_cannot_be_reached(nursery):
 
 
 async def test_the_order_is_kept(nursery):
-    """Whoever's task wakes up first, and whatever comes while the connection moves."""
+    """Tasks wake up in random order, and a new call arrives during the redirect."""
     slave, master = Peer(), accept(Peer())
     web = Web(nursery, {"s": slaves("n1")}, {"n1": slave, "n2": master})
     async with open_connection(SEED, connect=web.connect) as conn:
@@ -272,7 +272,7 @@ async def test_failing_over_without_anyone_noticing():
 
 
 async def test_a_master_that_is_deposed():
-    """It keeps its clients; what they write is refused there, and follows. Groups are consumed on at the new master."""
+    """The old master keeps its connections but refuses writes, so writers and consumers move to the new one."""
     got = []
 
     async def work(conn):
@@ -305,7 +305,7 @@ async def test_persistent_commands_at_a_slave_go_to_the_master(nursery):
         slave = cluster.replicas[0]
 
         async def connect(host, port):
-            """Gossip tells of slaves alone to begin with."""
+            """Serve gossip that lists only a slave."""
             if port == 1:
                 told = gossip(("Slave", slave.host, slave.port))
                 return await Web(nursery, {host: answer(told)}).connect(host, port)

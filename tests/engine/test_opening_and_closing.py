@@ -1,4 +1,4 @@
-"""Getting in, and leaving: the life of a connection. What comes between is in the other files of this name."""
+"""Opening and closing a connection."""
 
 import logging
 import os
@@ -47,7 +47,7 @@ async def fail_to_open(settings, connect):
     return info.value
 
 
-# --- who we are
+# --- the handshake
 
 
 async def test_it_says_who_it_is():
@@ -56,7 +56,7 @@ async def test_it_says_who_it_is():
         assert peer.log[0].message == schema.IdentifyClient(
             version=1, connection_name=f"{socket.gethostname()}:{os.getpid()}"
         )
-        # Who gave no name and password proves none, but the peer has to answer something.
+        # An anonymous client pings too, to see that the peer answers.
         assert [request.command for request in peer.log] == [Command.IDENTIFY_CLIENT, Command.PING]
         assert [request.credentials for request in peer.log] == [None, None]
 
@@ -85,13 +85,13 @@ async def test_a_server_that_is_silent_to_identify():
     async with open_to(peer, ADMIN) as conn:
         assert trio.current_time() == ADMIN.identify_timeout
         identify = await peer.receive(Command.IDENTIFY_CLIENT)
-        # Its answer, when it comes at last, finds nobody.
+        # The late answer is ignored.
         peer.send(Command.CLIENT_IDENTIFIED, identify.correlation)
         await trio.sleep(0.1)
         assert conn.statistics().stray_frames == 1
 
 
-# --- not getting in
+# --- failures to connect
 
 
 async def test_refused(caplog):
@@ -305,9 +305,9 @@ async def test_who_still_calls_when_the_block_is_left(nursery):
         read, append = Call(nursery, conn.read_event, "s", 0), Call(nursery, conn.append, "s", new_events(1))
         subscription = Call(nursery, conn.subscribe_live("s").__aenter__)
         await trio.testing.wait_all_tasks_blocked()
-        at_the_door = Call(nursery, conn.append, "s", new_events(1))
+        in_the_limiter = Call(nursery, conn.append, "s", new_events(1))
         await trio.testing.wait_all_tasks_blocked()
-    for call in (read, subscription, at_the_door):
+    for call in (read, subscription, in_the_limiter):
         assert isinstance(await call.error(), ConnectionClosed)
     unknown = await append.error()
     assert isinstance(unknown, OutcomeUnknown)
@@ -342,7 +342,7 @@ def hang_up(peer, text=b""):
 
 
 async def test_a_server_that_hangs_up_over_it_is_too_old():
-    """No further attempt could mend that."""
+    """A retry would not help."""
     network = Network(old_peer())
     with pytest.raises(Unsupported, match=r"bearer tokens: servers have it since 20\.6\.0") as caught:
         await open_and_leave(SHORT, network.connect)

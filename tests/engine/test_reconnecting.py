@@ -1,4 +1,4 @@
-"""Session after session: what ends one, how the next begins, and what is left of the last."""
+"""Reconnecting: the end of a session, the attempts to open the next one, and their limit."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ pytestmark = pytest.mark.usefixtures("autojump_clock")
 
 READ, READ_DONE = Command.READ_EVENT, Command.READ_EVENT_COMPLETED
 
-# --- what ends a session
+# --- the end of a session
 
 
 def hang_up(peer):
@@ -50,7 +50,7 @@ def hang_up(peer):
 
 
 def say_bad_request(peer):
-    """To nobody in particular: servers close after that."""
+    """Send a BadRequest without a correlation id, as servers do before they close."""
     peer.send(Command.BAD_REQUEST, NO_CORRELATION, b"Bad package")
 
 
@@ -98,7 +98,7 @@ each_end = pytest.mark.parametrize("end", ENDS, ids=[end.bring.__name__ for end 
 
 @each_end
 async def test_another_session_follows(end, nursery):
-    """What waits goes over it, whatever the reason; and why it was needed is told."""
+    """Pending calls continue in the new session, and `changes()` reports the reason."""
     peer, second = Peer(), Peer()
     answer_all(second, READ, (READ_DONE, event_read(7)))
     async with open_over(peer, second) as conn:
@@ -212,7 +212,7 @@ PATIENT = AT_ONCE.replace(connect_timeout=100, identify_timeout=100, attempt_tim
 
 
 async def test_delays_are_drawn_below_a_ceiling_that_doubles(nursery):
-    """And begins anew with each session that was opened."""
+    """The backoff is reset after each successful attempt."""
     peers = [Peer() for _ in range(3)]
     network = Network(peers[0], *[DOWN] * 12, peers[1], *[DOWN] * 12, peers[2])
     async with open_connection(ATTEMPTED, connect=network.connect) as conn:
@@ -270,7 +270,7 @@ FAILURES = [
 
 @pytest.mark.parametrize(("make", "words"), FAILURES)
 async def test_an_attempt_that_fails_is_followed_by_another(make, words, nursery, caplog):
-    """What would be told at once when the connection is opened may pass later: a password that is being changed."""
+    """Errors that are final when opening may be temporary later, for example while a password is changed."""
     peer, failing, third = Peer(), make(), Peer()
     answer_all(third, Command.READ_EVENT, (Command.READ_EVENT_COMPLETED, event_read(7)))
     settings = ADMIN.replace(reconnect_delay=0, max_reconnect_delay=0, heartbeat_interval=100)
@@ -286,7 +286,7 @@ async def test_an_attempt_that_fails_is_followed_by_another(make, words, nursery
 
 
 async def test_for_ever(nursery):
-    """By default, whatever `first_attempts` says."""
+    """`first_attempts` does not limit reconnecting."""
     network = Network(peer := Peer(), DOWN)
     async with open_connection(ANONYMOUS.replace(first_attempts=1), connect=network.connect):
         await lose(peer)
@@ -301,7 +301,7 @@ RUNNING_OUT = AT_ONCE.replace(max_attempts=3)
 
 
 async def test_attempts_run_out(nursery, caplog):
-    """Everybody is told, each anew, and the body is not cancelled."""
+    """Each caller gets its own error, and the body is not cancelled."""
     network = Network(peer := Peer(), DOWN, not_ready(Peer()), refuse_password(Peer()), Peer())
     settings = RUNNING_OUT.replace(max_in_flight=4)
     async with open_connection(settings, connect=network.connect) as conn:
@@ -312,10 +312,10 @@ async def test_attempts_run_out(nursery, caplog):
             append = Call(nursery, conn.append, "s", new_events(1))
             following = Call(nursery, anext, events)
             await settle()
-            at_the_door = Call(nursery, conn.append, "s", new_events(1))
+            in_the_limiter = Call(nursery, conn.append, "s", new_events(1))
             await settle()
             await lose(peer)
-            for call in (*calls, at_the_door, following):
+            for call in (*calls, in_the_limiter, following):
                 check_failed(await call.error())
             unknown = await append.error()
             assert isinstance(unknown, OutcomeUnknown)
@@ -350,7 +350,7 @@ def check_failed(error):
     assert "could not connect to localhost:1113 in 3 attempts" in str(error)
 
 
-async def test_attempts_are_counted_anew_after_each_session():
+async def test_attempts_are_counted_again_after_each_session():
     network = Network(first := Peer(), DOWN, DOWN, second := Peer(), DOWN, DOWN, Peer())
     async with open_connection(RUNNING_OUT, connect=network.connect) as conn:
         for peer in (first, second):
@@ -386,7 +386,7 @@ def proving():
 @pytest.mark.parametrize("where", [offline, connecting, identifying, proving])
 @pytest.mark.parametrize("how", ["left", "raised", "cancelled"])
 async def test_the_block_is_left_meanwhile(where, how, nursery):
-    """There is nobody to say goodbye to, so it takes no time; who still calls is told."""
+    """Closing without a session takes no time, and pending calls raise."""
     network = where()
     peers = [outcome for outcome in network._outcomes if isinstance(outcome, Peer)]
     settings = MUCH_LATER if where is offline else PATIENT

@@ -1,4 +1,4 @@
-"""Calls: their answers, being cancelled, and the door. What is sent twice is in the other files of this name."""
+"""Requests: answers, cancellation and the limiter."""
 
 import pytest
 import trio
@@ -48,7 +48,7 @@ async def test_an_answer_above_the_limit(nursery):
         answer_all(peer, Command.WRITE_EVENTS, (WRITE_DONE, bytes(2000)))
         with pytest.raises(FrameTooLarge):
             await conn.read_event("s", 0)
-        # An answer came, so the write was done or refused: nobody can tell which.
+        # The answer was skipped, so the write may have succeeded or failed.
         events = new_events(1)
         with pytest.raises(OutcomeUnknown, match="max_frame_size") as info:
             await conn.append("s", events)
@@ -64,7 +64,7 @@ async def test_an_answer_above_the_limit(nursery):
     "answer", [(READ_DONE, b"\xff\xff"), (Command.PONG, b""), (0x77, b""), (Command.NOT_HANDLED, b"\xff")]
 )
 async def test_an_answer_that_is_none(answer, nursery):
-    """Who got it is told, and it is not asked for again. The session ends: to all others it is a lost one."""
+    """The call raises without a retry. The session ends, and other calls continue in the next one."""
     peer, second = Peer(), Peer()
     answer_all(second, Command.READ_EVENT, (READ_DONE, event_read(7)))
     async with open_over(peer, second) as conn:
@@ -83,7 +83,7 @@ async def test_an_answer_that_is_none(answer, nursery):
 
 
 async def test_who_is_cancelled_already_sends_nothing():
-    """Trio draws lots for who runs first, the caller or the writer."""
+    """Trio runs the caller and the writer in random order."""
     peer = Peer()
     async with open_to(peer) as conn:
         for _ in range(20):
@@ -95,7 +95,7 @@ async def test_who_is_cancelled_already_sends_nothing():
     assert peer.commands() == []
 
 
-# --- the door
+# --- the limiter
 
 
 async def test_so_many_at_once_and_in_order(nursery):
@@ -151,7 +151,7 @@ async def test_many_that_are_not_handled_are_no_more_at_once_than_may_be():
 
 @pytest.mark.parametrize("cancelled", [True, False])
 async def test_who_waits_to_be_asked_again_can_be_stopped(cancelled):
-    """At the door for the second time, behind one that has no answer."""
+    """The retry waits in the limiter, which an unanswered request fills."""
     peer = Peer()
     async with (
         trio.open_nursery() as nursery,
@@ -172,7 +172,7 @@ async def test_who_waits_to_be_asked_again_can_be_stopped(cancelled):
 
 
 async def test_who_waits_to_be_asked_again_goes_over_the_next_session(nursery):
-    """Behind those who were inside when the session died."""
+    """It is sent after the requests that were in flight."""
     peer, second = Peer(), Peer()
     async with open_over(peer, second, settings=AT_ONCE.replace(max_in_flight=1)) as conn:
         first = Call(nursery, conn.read_event, "s", 7)

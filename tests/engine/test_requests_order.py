@@ -1,4 +1,4 @@
-"""Calls over lost sessions, many at a time: their order, the door, and what is never sent."""
+"""Concurrent calls across reconnects: their order, the limiter and timeouts."""
 
 import pytest
 import trio
@@ -33,7 +33,7 @@ def answer_everything(peer):
 
 
 def numbers(peer):
-    """What reads and appends of `call_number` came to a peer, in order."""
+    """Return the numbers of the `call_number` requests that a peer received, in order."""
     found = []
     for request in asked(peer):
         if request.command in {READ, WRITE}:
@@ -75,7 +75,7 @@ async def test_first_what_was_sent_then_what_was_queued_then_what_is_new(nursery
     assert numbers(second) == list(range(13))
 
 
-async def test_who_waits_at_the_door_comes_after_who_is_inside(nursery):
+async def test_who_waits_in_the_limiter_comes_after_who_is_inside(nursery):
     peer, second = Peer(), Peer()
     async with open_over(peer, second, settings=SOON.replace(max_in_flight=4)) as conn:
         calls = [await call_number(nursery, conn, number) for number in range(6)]
@@ -108,7 +108,7 @@ async def let_in_and_block(peer):
 
 
 async def test_subscriptions_come_before_all_requests(nursery):
-    """They were there before. What has to be looked for comes after what is certain."""
+    """Subscriptions are sent first, then safe retries, then searches."""
     peer, second = Peer(), Peer()
     answer_everything(second)
     async with open_over(peer, second, settings=SOON) as conn:
@@ -130,11 +130,11 @@ async def test_subscriptions_come_before_all_requests(nursery):
     ]
 
 
-# --- the door
+# --- the limiter
 
 
 async def test_places_and_bytes_while_there_is_no_session(nursery):
-    """What was sent counts again: all of it waits to be sent."""
+    """Requests that wait for a retry count as queued again."""
     peer, second = Peer(), Peer()
     answer_everything(second)
     async with open_over(peer, second, settings=SOON.replace(max_in_flight=6)) as conn:
@@ -157,7 +157,7 @@ def append_of(nursery, conn, size):
 
 
 async def test_a_lost_session_lets_nobody_in(nursery):
-    """What was queued is not gone: it waits for the next."""
+    """Queued requests keep their room until the next session."""
     *peers, last = [Peer(mute=[Command.PING]) for _ in range(4)]
     answer_everything(last)
     async with open_over(first := Peer(), *peers, last, settings=SOON.replace(max_queued_bytes=3 * FRAME)) as conn:
@@ -176,12 +176,12 @@ async def test_a_lost_session_lets_nobody_in(nursery):
         await finish(calls)
 
 
-# --- what its caller gave up before it was sent, is never sent
+# --- timeouts
 
 
 @pytest.mark.parametrize("number", [0, 1])
 async def test_out_of_time_in_the_moment_a_session_comes(number, nursery, autojump_clock):
-    """Chance decides who of them is first; but what its caller gave up is not sent."""
+    """The tasks run in random order, but a request that has timed out is never sent."""
     settings = AT_ONCE.replace(operation_timeout=8, attempt_timeout=10, heartbeat_interval=100)
     for _ in range(20):
         peer, second = Peer(), Peer(mute=[Command.PING])

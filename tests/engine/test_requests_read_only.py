@@ -1,4 +1,4 @@
-"""Connections that cannot write: what could change something is refused before anything is sent."""
+"""Read-only connections refuse changes before anything is sent."""
 
 import pytest
 import trio
@@ -54,7 +54,7 @@ async def test_a_transaction_that_was_begun_elsewhere():
 
 
 def test_both_are_told_apart():
-    """By every request of ours: what changes nothing may be asked again, and hardly anything else."""
+    """All harmless requests can simply be retried, and only one other can."""
     assert {kind.command for kind in OTHERS if kind.resend is not Resend.AGAIN} == set()
     again = {kind.name for kind in CHANGING if kind.resend is Resend.AGAIN}
     assert again == {"begin a transaction"}

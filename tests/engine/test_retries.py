@@ -1,4 +1,4 @@
-"""Asking again on the session that lives: what was not handled, what was not agreed upon, what nobody answered."""
+"""Retries within a session: after NotHandled, a server's timeout, or no answer."""
 
 from traceback import format_exception
 
@@ -35,7 +35,7 @@ WRITES = [
     kind for kind in KINDS if kind.command in {Command.WRITE_EVENTS, Command.DELETE_STREAM, Command.TRANSACTION_COMMIT}
 ]
 AGREEING = [kind for kind in WRITES if not kind.name.startswith("execute")]
-"""The verbs that look at the result; `execute` returns it as it came."""
+"""The calls that interpret the result. `execute` returns it unchanged."""
 
 each_disagreement = pytest.mark.parametrize(
     "result", [Written.PrepareTimeout, Written.CommitTimeout, Written.ForwardTimeout]
@@ -68,7 +68,7 @@ async def test_not_ready_until_the_deadline():
         with pytest.raises(NotReady) as info:
             await conn.read_event("s", 0)
         assert 1.5 <= trio.current_time() <= 2
-    # What told the loop to ask again is nobody else's business.
+    # The internal exception must not show in tracebacks.
     assert "RetryLater" not in "".join(format_exception(info.value))
 
 
@@ -100,7 +100,7 @@ async def test_servers_that_did_not_agree_in_time(kind, result, nursery):
 
 @each(Resend.SAME_IDS, Resend.LOOK_UP)
 async def test_servers_that_never_agree(kind):
-    """At the end nobody knows more than at the beginning."""
+    """The outcome is still unknown at the deadline."""
     peer = Peer()
     answer_all(peer, READ_BACKWARD, NO_STREAM_YET)
     answer_all(peer, kind.command, refusing(kind, Written.CommitTimeout))
@@ -120,7 +120,7 @@ async def test_no_answer_to_an_attempt_and_one_to_the_next(kind, nursery):
     async with open_over(peer) as conn:
         call, first = await send(nursery, conn, peer, kind)
         if kind.is_feed:
-            # The server may have opened it: it is told to end it.
+            # The server may have opened it, so the client unsubscribes.
             assert (await peer.receive(Command.UNSUBSCRIBE_FROM_STREAM)).correlation == first.correlation
         second = await peer.receive(kind.command)
         assert trio.current_time() == pytest.approx(kind.patience or ATTEMPT)
@@ -176,13 +176,13 @@ async def test_time_runs_out_before_it_was_sent(nursery):
         await settle()
         queued = Call(nursery, conn.append, "s", new_events(1))
         await settle()
-        at_the_door = Call(nursery, conn.append, "s", new_events(1))
+        in_the_limiter = Call(nursery, conn.append, "s", new_events(1))
         assert isinstance(await queued.error(), OperationTimedOut)
-        assert isinstance(await at_the_door.error(), OperationTimedOut)
+        assert isinstance(await in_the_limiter.error(), OperationTimedOut)
         assert isinstance(await sent.error(), OutcomeUnknown)
         assert trio.current_time() == pytest.approx(5)
         peer.release()
-    # What time ran out for in the queue is not sent afterwards.
+    # Requests that timed out in the queue are not sent afterwards.
     assert peer.commands() == [Command.WRITE_EVENTS]
 
 
@@ -205,7 +205,7 @@ async def test_a_short_deadline_among_long_ones(nursery):
 
 
 async def test_the_deadline_of_a_page_is_that_of_the_first_attempt(nursery):
-    """However often it is asked for, in smaller ones."""
+    """Retries with smaller pages do not extend it."""
     peer, second = Peer(), Peer()
     async with open_over(peer, second, settings=AT_ONCE.replace(operation_timeout=20)) as conn:
         page = Call(nursery, anext, conn.read_stream("s"))
@@ -216,7 +216,7 @@ async def test_the_deadline_of_a_page_is_that_of_the_first_attempt(nursery):
 
 
 async def test_an_attempt_counts_from_when_it_was_sent(nursery):
-    """Behind a blocked writer it is not overdue."""
+    """A request that waits for a blocked writer is not overdue."""
     peer = Peer()
     answer_all(peer, Command.READ_EVENT, (READ_DONE, event_read(7)))
     async with open_to(peer, ANONYMOUS.replace(heartbeat_timeout=100)) as conn:
@@ -228,11 +228,11 @@ async def test_an_attempt_counts_from_when_it_was_sent(nursery):
     assert len(asked(peer)) == 1
 
 
-# --- nothing is asked again for nobody
+# --- cancellation and closing
 
 
 def expire_attempts(conn):
-    """What the sweeper does, at the moment the test wants it."""
+    """Time out all current attempts now, as the sweeper would later."""
     calls = conn._engine.requests
     for slot in calls._requests:
         calls._expire(slot, slot.expires)
@@ -253,7 +253,7 @@ async def test_the_block_is_left_when_an_attempt_expires(kind, nursery):
 
 @each(Resend.AGAIN, Resend.AS_ONCE, Resend.SAME_IDS, Resend.LOOK_UP)
 async def test_cancelled_when_an_attempt_expires(kind, nursery):
-    """It was sent again in this moment, or not: chance decides. Nothing of it is left."""
+    """The retry may or may not have been sent. Either way no request is left."""
     peer = Peer()
     async with open_to(peer) as conn:
         peer.handlers.pop(kind.command, None)
@@ -283,7 +283,7 @@ async def test_the_block_is_left_before_it_is_asked_again(answer, kind, nursery)
 
 
 async def test_an_answer_in_time_is_no_expired_attempt(nursery):
-    """Where the program stood still, the answer and the end of its time are seen at once: the answer counts."""
+    """After a blocked event loop, the answer and the timeout are seen together. The answer wins."""
     peer = Peer()
     async with open_to(peer) as conn:
         append = Call(nursery, conn.append, "s", new_events(1))

@@ -1,4 +1,4 @@
-"""What becomes of each kind of request when its session dies: what the next one sends, and what its caller is told."""
+"""The retry or the error of each kind of request after its session is lost."""
 
 from functools import partial
 from uuid import UUID
@@ -51,7 +51,7 @@ async def test_still_queued(kind, nursery):
     assert len(of_kind(second, kind)) == 1
 
 
-# --- sent, and the session died
+# --- one lost session
 
 
 @each(Resend.AGAIN, Resend.AS_ONCE, Resend.SAME_IDS, sampled=False)
@@ -90,7 +90,7 @@ async def test_looked_for_and_then_sent_again(kind, nursery):
 
 @each(Resend.NEVER, sampled=False)
 async def test_not_known(kind, nursery):
-    """Told at once: the next session would not find out."""
+    """It raises at once, because the next session could not find out more."""
     peer, second = Peer(), ready(kind)
     async with open_over(peer, second) as conn:
         call, _ = await send(nursery, conn, peer, kind)
@@ -103,7 +103,7 @@ async def test_not_known(kind, nursery):
 
 @each(Resend.AGAIN, Resend.AS_ONCE, Resend.SAME_IDS, Resend.LOOK_UP)
 async def test_the_deadline_is_that_of_the_call(kind, nursery):
-    """However many attempts it takes, and however long there is no session."""
+    """Retries and reconnects do not extend it."""
     peer, second = Peer(), Peer()
     settings = AT_ONCE.replace(operation_timeout=20, attempt_timeout=15)
     async with open_over(peer, second, settings=settings) as conn:
@@ -116,12 +116,12 @@ async def test_the_deadline_is_that_of_the_call(kind, nursery):
         assert trio.current_time() == pytest.approx(20)
 
 
-# --- sent, and two sessions in a row died
+# --- two lost sessions in a row
 
 
 @each(Resend.AGAIN, Resend.AS_ONCE, Resend.SAME_IDS, Resend.LOOK_UP)
 async def test_two_sessions_died_of_it(kind, nursery):
-    """It may be what they die of: no third one gets it, and everybody else goes on."""
+    """The request may be the cause, so it is not sent a third time. Other calls continue."""
     peers = peer, second, third = Peer(), Peer(), ready(kind)
     if kind.resend is Resend.LOOK_UP:
         answer_all(second, READ_BACKWARD, NO_STREAM_YET)
@@ -172,7 +172,7 @@ async def test_of_one_event_two_sessions_may_die(kind, nursery):
 
 @each(Resend.AGAIN, Resend.AS_ONCE, Resend.SAME_IDS, Resend.LOOK_UP)
 async def test_two_sessions_that_died_of_it_not_in_a_row(kind, nursery):
-    """The session between them answered, and died of something else."""
+    """The session between them answered the request, which resets the count."""
     peers = peer, second, third, fourth = Peer(), Peer(), Peer(), ready(kind)
     for follower in (second, third, fourth):
         if kind.resend is Resend.LOOK_UP:
@@ -187,7 +187,7 @@ async def test_two_sessions_that_died_of_it_not_in_a_row(kind, nursery):
 
 
 async def test_the_delay_of_a_node_that_was_not_ready_is_kept(nursery):
-    """Over the loss of the session, too, and is no reason to ask twice."""
+    """A reconnect neither shortens the delay nor causes a second retry."""
     kind = next(kind for kind in KINDS if kind.command == Command.READ_EVENT)
     peer, second = Peer(), ready(kind)
     async with open_over(peer, second) as conn:

@@ -1,4 +1,4 @@
-"""A refusal is of one attempt alone: what it means to a write of which an earlier one may have been executed."""
+"""Refused retries of writes whose first attempt may have been executed."""
 
 from contextlib import asynccontextmanager
 
@@ -52,7 +52,7 @@ pytestmark = pytest.mark.usefixtures("autojump_clock")
 
 WRITES = [kind for kind in KINDS if kind.resend in {Resend.SAME_IDS, Resend.LOOK_UP}]
 APPENDS = [kind for kind in WRITES if kind.command in {Command.WRITE_EVENTS, Command.TRANSACTION_COMMIT}]
-"""And commits, which append too."""
+"""This includes commits."""
 DELETES = [kind for kind in WRITES if kind.command == Command.DELETE_STREAM]
 each_append = sample([kind for kind in APPENDS if kind.event_ids])
 each_delete = sample(DELETES)
@@ -90,7 +90,7 @@ class Resent:
 
 @asynccontextmanager
 async def resent(kind, doubt, nursery):
-    """For each reason to doubt: its session died, nobody answered, or the servers did not agree in time."""
+    """Retry a write after a lost session, a missing answer or a CommitTimeout."""
     peer = Peer()
     peers = (peer, Peer()) if doubt == "lost" else (peer,)
     answer_all(peers[-1], READ_BACKWARD, NO_STREAM_YET)
@@ -133,14 +133,14 @@ async def test_a_wrong_version_and_the_events_are_not_there(kind, doubt, nursery
         write.answer(kind, Written.WrongExpectedVersion)
         is_protected = kind.name.endswith("at a number")
         assert type(await write.call.error()) is (WrongExpectedVersion if is_protected else OutcomeUnknown)
-    # The look is the last that was asked for: nothing is sent a third time.
+    # The write is not sent a third time.
     assert asked(write.peer)[-1].command == READ_BACKWARD
 
 
 @each_doubt
 @each_append
 async def test_a_wrong_version_that_may_come_yet(kind, doubt, nursery):
-    """The first attempt may still lie in the server, behind one that brings the stream to that version."""
+    """The first attempt may still be queued in the server, after a write that brings the stream to that version."""
     async with resent(kind, doubt, nursery) as write:
         write.answer(kind, Written.WrongExpectedVersion)
         unknown = await write.call.error()
@@ -152,7 +152,7 @@ async def test_a_wrong_version_that_may_come_yet(kind, doubt, nursery):
 @each_doubt
 @each_append
 async def test_a_wrong_version_and_the_events_are_there(kind, doubt, nursery):
-    """A soft-deleted stream was numbered on; or it was another attempt of ours that made the version a wrong one."""
+    """The first attempt was executed, which made the expected version wrong."""
     async with resent(kind, doubt, nursery) as write:
         stored = page([8, 7, 6], 5, last=8)
         for event, new in zip(reversed(stored.events[1:]), EVENTS, strict=True):
@@ -165,7 +165,7 @@ async def test_a_wrong_version_and_the_events_are_there(kind, doubt, nursery):
 @each_doubt
 @each_delete
 async def test_a_hard_delete_that_finds_its_own_tombstone(kind, doubt, nursery):
-    """The stream is deleted, as was asked for; where the record of it is nobody said."""
+    """The delete succeeds, but its position is unknown."""
     async with resent(kind, doubt, nursery) as write:
         write.answer(kind, Written.StreamDeleted)
         assert await write.call.value() == DeleteResult(None)
@@ -196,7 +196,7 @@ async def test_a_hard_delete_that_finds_a_wrong_version(kind, doubt, nursery):
 @each_doubt
 @each(Resend.SAME_IDS, Resend.LOOK_UP)
 async def test_a_second_attempt_that_never_gets_through(kind, doubt, nursery):
-    """Not ready until the time is over: of the first attempt that tells nothing."""
+    """NotReady until the deadline proves nothing about the first attempt."""
     async with resent(kind, doubt, nursery) as write:
         answer_all(write.peer, kind.command, (Command.NOT_HANDLED, not_handled(NotHandled.NotReady)))
         write.answer(kind, (Command.NOT_HANDLED, not_handled(NotHandled.NotReady)))
@@ -234,7 +234,7 @@ async def test_the_block_is_left_after_a_first_attempt(kind, doubt, when, nurser
 @each_append
 @pytest.mark.parametrize("turns", range(5))
 async def test_the_block_is_left_when_a_refusal_comes(kind, turns, nursery):
-    """Before, when and after its caller hears of it: there is no time left to look."""
+    """The connection closes just before or after the refusal arrives, so no search is possible."""
     peer = Peer()
     async with open_connection(AT_ONCE, connect=Network(peer, second := Peer()).connect) as conn:
         answer_all(second, READ_BACKWARD, NO_STREAM_YET)
@@ -250,7 +250,7 @@ async def test_the_block_is_left_when_a_refusal_comes(kind, turns, nursery):
     assert_nothing_left(conn)
 
 
-# --- where there is no doubt
+# --- first attempts that were not executed
 
 
 @sample([*APPENDS, *DELETES])
@@ -302,7 +302,7 @@ async def test_the_block_is_left_after_it_was_not_handled(kind, lost, nursery):
 
 
 async def test_the_last_answer_before_the_end_counts(nursery):
-    """Sending fails first, and what the peer had said before is still read."""
+    """Sending fails, but answers that the peer has already sent are still read."""
     peer, second = Peer(), Peer()
     answer_all(second, Command.READ_EVENT, (Command.READ_EVENT_COMPLETED, event_read(7)))
     async with open_over(peer, second) as conn:

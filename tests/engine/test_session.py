@@ -110,7 +110,7 @@ async def test_who_talks_is_not_asked():
 @pytest.mark.parametrize("last_byte", [0, 1, 1.9, 2.1, 3, 3.9])
 @pytest.mark.parametrize(("interval", "patience"), [(2, 3), (3, 1), (0.5, 4.5)])
 async def test_silence_is_noticed_in_time(last_byte, interval, patience):
-    """Within interval and timeout, counted from the last byte; and one byte of a frame is a sign of life."""
+    """Interval and timeout count from the last byte, even if that is only part of a frame."""
     peer = Peer(mute=[Command.HEARTBEAT_REQUEST])
     settings = ANONYMOUS.replace(heartbeat_interval=interval, heartbeat_timeout=patience)
     async with opened(peer, settings) as session:
@@ -126,7 +126,7 @@ async def test_silence_is_noticed_in_time(last_byte, interval, patience):
 
 @pytest.mark.parametrize(("length", "seconds"), [(60_000_000, 5), (100_000_000, 7)], ids=["stored", "skipped"])
 async def test_a_frame_whose_length_arrived_wrong_does_not_last_for_days(length, seconds):
-    """Answers to heartbeats are taken for its rest; that is no life."""
+    """Heartbeat responses are read as the rest of the frame, and must not keep the session alive."""
     peer = quiet()
     async with opened(peer) as session:
         session.start()
@@ -135,7 +135,7 @@ async def test_a_frame_whose_length_arrived_wrong_does_not_last_for_days(length,
         began = trio.current_time()
         cause = await ended(session)
         assert trio.current_time() - began == pytest.approx(seconds)
-    # Its head and an answer to a heartbeat, or, where the head was told, two answers.
+    # These are the header and one heartbeat response, or two responses if the frame is skipped.
     assert "sent only 44 bytes of an unfinished frame in 5 s" in str(cause)
 
 
@@ -161,13 +161,13 @@ async def test_a_peer_that_answers_at_the_last_moment():
 
 @pytest.mark.parametrize("later", [0, 2.4, 2.5, 2.9, 2.999])
 async def test_a_program_that_stood_still_looks_before_it_gives_up(autojump_clock, later):
-    """However little time there was left; and whoever comes first after it, the reader or the watch."""
+    """This holds with any time left, and in any order of the reader and the watch."""
     for _ in range(10):
         peer = Peer(mute=[Command.HEARTBEAT_REQUEST])
         async with opened(peer) as session:
             request = await peer.receive(Command.HEARTBEAT_REQUEST)
             await trio.sleep(later)
-            # The answer is there, and then nobody of us runs for a minute.
+            # The answer arrives, and then the event loop is blocked for a minute.
             peer.send(Command.HEARTBEAT_RESPONSE, request.correlation)
             autojump_clock.jump(60)
             await trio.sleep(1)
@@ -202,7 +202,7 @@ async def test_a_program_that_stood_still_gives_the_peer_as_long_as_it_would_hav
 @pytest.mark.parametrize("work", [0.1, 0.6, 1.2, 7])
 @pytest.mark.parametrize("pause", [0, 0.01, 1])
 async def test_a_program_that_stands_still_again_and_again_notices_silence(autojump_clock, work, pause):
-    """While it works nobody can tell; what time it leaves between is time in which the peer says nothing."""
+    """Only the time in which the event loop runs counts as the peer's silence."""
     peer = Peer(mute=[Command.HEARTBEAT_REQUEST])
     async with opened(peer) as session:
         for _ in range(1000):
@@ -217,7 +217,7 @@ STOOD_STILL = "this program blocked all tasks for"
 
 
 async def test_who_was_cut_off_for_standing_still_is_told():
-    """Whoever looks first after it, the reader or the watch: it is chance."""
+    """The reader and the watch run in random order."""
     for _ in range(10):
         cause = await cut_off_after(60, 0, "the server closed it; ")
         assert re.search(
@@ -349,7 +349,7 @@ async def test_the_systems_own_words():
 
 
 async def test_the_peer_has_closed_before_anybody_of_us_has_looked():
-    """Whoever looks first, the reader or the watch: it is chance."""
+    """The reader and the watch run in random order."""
     for _ in range(10):
         peer = quiet()
         peer.hang_up()

@@ -1,4 +1,4 @@
-"""Servers that have just started, or are about to stop: for seconds they refuse and ignore what they otherwise do."""
+"""Servers that have just started refuse or ignore requests for some seconds."""
 
 import pytest
 import trio
@@ -17,7 +17,7 @@ pytestmark = pytest.mark.usefixtures("autojump_clock")
 
 
 def after(seconds, late, early):
-    """Answer with `early` until so many seconds have passed."""
+    """Answer with `early` until this many seconds have passed."""
 
     def answer(request):
         (late if trio.current_time() >= seconds else early)(request)

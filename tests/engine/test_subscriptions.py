@@ -1,6 +1,6 @@
-"""Feeds: opening what the server pushes, and closing it. What outlives its session is in test_feeds_lasting.py.
+"""Opening, reopening and closing subscriptions in the engine.
 
-What a live subscription makes of them is in tests/reading/test_live_reconnecting.py.
+Tests through the public interface are in tests/reading/test_live_reconnecting.py.
 """
 
 import pytest
@@ -31,7 +31,7 @@ pytestmark = pytest.mark.usefixtures("autojump_clock")
 
 
 @each_sort
-async def test_it_takes_no_place_at_the_door(lasting):
+async def test_it_takes_no_place_in_the_limiter(lasting):
     """Only while it is being opened."""
     peer = Peer()
     async with open_to(peer, ANONYMOUS.replace(max_in_flight=1)) as conn, opened(conn, peer, lasting=lasting):
@@ -71,7 +71,7 @@ async def test_in_the_order_in_which_they_were_opened(nursery):
 
 
 async def test_lost_again_before_it_is_confirmed():
-    """By as many sessions as it takes."""
+    """Any number of sessions may be lost."""
     peers = [Peer() for _ in range(5)]
     async with open_over(*peers) as conn, opened(conn, peers[0]) as feed:
         await lose(peers[0])
@@ -85,7 +85,7 @@ async def test_lost_again_before_it_is_confirmed():
 
 
 async def test_lost_while_it_waits_to_be_asked_for_again(nursery):
-    """Whoever sees to it goes with the session, wherever it waits; the next one opens it all the same."""
+    """The task that reopens it ends with the session, and the next session starts another."""
     peer, second, third = Peer(), Peer(), Peer()
     answer_all(third, Command.READ_EVENT, (Command.READ_EVENT_COMPLETED, event_read()))
     settings = AT_ONCE.replace(max_in_flight=1)
@@ -97,7 +97,7 @@ async def test_lost_while_it_waits_to_be_asked_for_again(nursery):
         read = Call(nursery, conn.read_event, "s", 0)
         await second.receive(Command.READ_EVENT)
         await trio.sleep(2 * RETRY_DELAY)
-        # At the door, for its place was free as soon as there was an answer.
+        # The retry waits in the limiter, because the answer freed its room.
         assert conn.statistics().waiting == 1
         await lose(second)
         await confirm(third)
@@ -109,7 +109,7 @@ async def test_lost_while_it_waits_to_be_asked_for_again(nursery):
 
 
 async def test_a_server_that_stops_in_the_moment_it_confirmed(nursery):
-    """Nobody has it yet; it is asked for again by whoever opens it."""
+    """The task that opens the subscription retries it."""
     peer = Peer()
     async with open_to(peer) as conn:
         opening = Call(nursery, open_feed, conn)
@@ -149,7 +149,7 @@ async def test_closed_before_it_is_asked_for_again():
 
 
 async def test_closed_in_the_moment_it_was_opened_again():
-    """Confirmed, and whoever sees to it has not had its turn: the server is told."""
+    """The client unsubscribes even if the reopening task has not seen the confirmation yet."""
     for _ in range(10):
         peer, second = Peer(), Peer()
         async with open_over(peer, second) as conn:

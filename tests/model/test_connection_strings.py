@@ -1,4 +1,4 @@
-"""Connection strings of the .NET client: what of them is understood, and what is refused by its name."""
+"""Connection strings of the .NET client: accepted and refused keys."""
 
 from contextlib import suppress
 

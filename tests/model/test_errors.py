@@ -111,7 +111,7 @@ def test_one_base_catches_all(error):
 
 
 def test_builtin_bases():
-    """So that code which knows nothing of us catches what it means."""
+    """Code that catches the built-in errors catches ours too."""
     assert issubclass(InvalidArgument, ValueError)
     assert issubclass(OperationTimedOut, TimeoutError)
 

@@ -23,7 +23,7 @@ ID = UUID("01234567-89ab-cdef-0123-456789abcdef")
 OTHER = UUID("11111111-2222-3333-4444-555555555555")
 
 
-# What is appended.
+# New events.
 
 
 def test_defaults():
@@ -119,7 +119,7 @@ def test_repr_of_a_new_event_shows_no_data():
     assert repr(NewEvent("t", b"secret", id=ID)) == f"<NewEvent t {ID}, 6 bytes>"
 
 
-# What is read.
+# Recorded events.
 
 
 def record(number=3, *, id=ID.bytes_le, **changes):
@@ -151,10 +151,10 @@ def test_json_that_is_none():
 
 
 def test_json_that_is_nested_too_deeply():
-    """Anybody who may write to the stream can write this; who reads looks out for ValueError."""
+    """Any writer can store such data, and readers expect a ValueError."""
     with pytest.raises(ValueError, match="the data of event 3 of stream 'people' is nested too deeply") as caught:
         RecordedEvent(record(data=b"[" * 1_000_000)).json()
-    # Its thousands of frames tell nobody anything.
+    # The thousands of frames of the RecursionError would not help.
     assert caught.value.__suppress_context__
 
 

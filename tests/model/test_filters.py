@@ -1,4 +1,4 @@
-"""Filters: what they say, what is refused, and what Python makes of them."""
+"""Filters: their fields, invalid ones, and matching in the client."""
 
 from dataclasses import FrozenInstanceError
 
@@ -39,7 +39,7 @@ def test_fields():
     assert (chosen.by, chosen.prefixes, chosen.regex) == ("stream", ("a", "b"), None)
     chosen = Filter.by_type(regex="^a")
     assert (chosen.by, chosen.prefixes, chosen.regex) == ("type", (), "^a")
-    # What .NET clients send: docs/protocol.md, 3.7.
+    # .NET clients send the same expression: docs/protocol.md, 3.7.
     assert Filter.exclude_system() == Filter("type", regex=r"^[^\$].*")
 
 

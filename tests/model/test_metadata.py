@@ -1,4 +1,4 @@
-"""Stream metadata and default rights as values: what is refused, what is stored, and what cannot be read."""
+"""Stream metadata and ACLs: validation, the stored JSON, and unreadable documents."""
 
 import base64
 import json
@@ -28,7 +28,7 @@ FULL_JSON = (
 ).encode()
 
 
-# --- what is given
+# --- arguments
 
 
 def test_nothing_is_said_by_default():
@@ -98,7 +98,7 @@ def test_what_was_given_can_change_and_this_does_not():
         metadata.max_count = 3
 
 
-# --- what is stored
+# --- stored JSON
 
 
 def test_all_of_it_there_and_back():
@@ -138,7 +138,7 @@ def test_keys_nobody_here_knows_come_back():
     ],
 )
 def test_json_that_servers_accept_although_it_is_invalid(text):
-    """As in the recordings `metadata_lenient` of all versions."""
+    """These texts are in the recordings `metadata_lenient` of all versions."""
     assert StreamMetadata.parse(text.encode()) == StreamMetadata(max_count=3)
 
 
@@ -219,7 +219,7 @@ def _bytes(text):
     return base64.b64decode(text)
 
 
-# --- what changes
+# --- changes
 
 
 def test_changes_keep_remove_and_set():
@@ -231,7 +231,7 @@ def test_changes_keep_remove_and_set():
     )
     assert FULL.changed({"custom": None, "acl": None}) == FULL.replace(custom={}, acl=Acl())
     assert FULL.changed({"max_count": KEEP}) == FULL
-    # A null that is there is no key that was removed.
+    # A stored null does not remove its key.
     assert StreamMetadata(custom={"a": None}).changed({"custom": {"b": 1}}).custom == {"a": None, "b": 1}
 
 
@@ -316,7 +316,7 @@ def test_whatever_is_said_comes_back(metadata):
 @given(st.binary() | VALUES.map(lambda value: json.dumps(value).encode()) | CUSTOM.map(dump), st.booleans())
 def test_no_bytes_make_it_fail(data, is_json):
     for document in (StreamMetadata.parse(data, is_json=is_json), DefaultAcl.parse(data)):
-        # What can be read can be written, and is then the same.
+        # Every readable document survives a round trip.
         if document.problem is None:
             assert type(document).parse(document.to_json()) == document
 
@@ -377,7 +377,7 @@ def test_what_is_stored():
     assert read_acl("$acl", {"$r": "a", "$mw": ["b", "c"], "$d": []}) == Acl(
         read="a", write_metadata=["b", "c"], delete=()
     )
-    # A role that nobody can have is one all the same: servers obey the rest.
+    # Servers accept an empty role and obey the rest.
     assert read_acl("$acl", {"$r": "", "$w": "a"}).read == ("",)
 
 

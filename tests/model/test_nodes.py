@@ -1,4 +1,4 @@
-"""Addresses of nodes as settings name them, and where nodes are reached that tell another address of themselves."""
+"""Addresses of seeds, and the mapping of advertised addresses."""
 
 import pytest
 

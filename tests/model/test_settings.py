@@ -214,7 +214,7 @@ def test_every_setting_can_stand_in_a_url():
     for name in DEFAULTS.keys() - {"host", "port"}:
         value = DEFAULTS[name]
         assert getattr(Settings.from_url(f"tcp://h?{name}={value}"), name) == value
-    # Those of clusters and TLS have tests of their own.
+    # The settings for clusters and TLS have their own tests.
     others = {"nodes", "cluster_dns", "gossip_port", "mode", "endpoint_map", "tls", "tls_server_name", "gossip_tls"}
     others |= {"max_attempts", "read_only", "grpc"}
     assert DEFAULTS.keys() | {*TEXTS, *others} == {field.name for field in fields(Settings)}

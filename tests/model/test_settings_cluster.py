@@ -155,7 +155,7 @@ def test_from_env():
         "TRIO_EXTREME_PASSWORD": "changeit",
         "TRIO_EXTREME_MODE": "read",
         "TRIO_EXTREME_GOSSIP_TIMEOUT": "2.5",
-        # Those of the command line.
+        # These belong to the command line.
         "TRIO_EXTREME_DEBUG": "1",
         "TRIO_EXTREME_NEW_PASSWORD": "x",
         "TRIO_EXTREME_USERS": "jane:x",

@@ -1,4 +1,4 @@
-"""Connection URLs taken apart, and what is told to who mistyped one; never the URL itself."""
+"""Parsing connection URLs. Errors explain the mistake but never show the URL."""
 
 from contextlib import suppress
 from urllib.parse import quote
@@ -26,7 +26,7 @@ OPTIONS = {"connection_name": str, "connect_timeout": float, "page_size": int, "
         ("eventstore://[::1]:1113", {"host": "::1", "port": 1113}),
         ("eventstore://admin:changeit@h", {"host": "h", "username": "admin", "password": "changeit"}),
         ("eventstore://admin@h", {"host": "h", "username": "admin", "password": ""}),
-        # What a URL's parts may not hold.
+        # Characters that are invalid in a URL.
         ("eventstore://a%3Ab:p%40s%2F%23%3F%25@h", {"host": "h", "username": "a:b", "password": "p@s/#?%"}),
         ("eventstore://h?connection_name=my%20app+x", {"host": "h", "connection_name": "my app x"}),
         ("eventstore://h?connection_name=", {"host": "h", "connection_name": ""}),

@@ -1,4 +1,4 @@
-"""Places, their order and their text; credentials; what operations return."""
+"""Positions, credentials and notices."""
 
 import operator
 from typing import get_args
@@ -41,7 +41,7 @@ IN_ORDER = [
     Position(5, 4),
     Position(5, 5, inclusive=True),
     Position(5, 5),
-    # The place after an event is (x, 0) now and then: pitfall 31.
+    # The position after an event is sometimes (x, 0): pitfall 31.
     Position(10, 0),
     Position(10, 9),
     Position(MAX_NUMBER, MAX_NUMBER),
@@ -160,7 +160,7 @@ CHANGES = [
 
 
 def test_each_is_a_notice_or_a_change():
-    """So that `isinstance(item, Notice)` tells."""
+    """Users rely on `isinstance(item, Notice)`."""
     assert set(get_args(Notice)) == {kind for kind, _ in NOTICES}
     assert set(get_args(Change)) == {kind for kind, _ in CHANGES}
     assert isinstance(CaughtUp(), Notice)

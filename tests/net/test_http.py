@@ -49,7 +49,7 @@ async def say(stream, said):
 
 
 async def tell(*said, handler=echo, most=1000):
-    """All that a server says to who sends this and then listens."""
+    """Send these bytes to a server, and return its whole answer."""
     ours, theirs = memory_connection()
     heard = b""
     async with open_plain_nursery() as nursery, ours:
@@ -339,7 +339,7 @@ async def test_expect_100_continue():
         (b"GET / HTTP/1.1\r\nHost: h\r\nTransfer-Encoding: gzip\r\n\r\n", b"501"),
         (b"GET / HTTP/1.1\r\nHost: h\r\nX: " + b"x" * 200_000, b"431"),
         (b"PUT / HTTP/1.1\r\nHost: h\r\nContent-Length: 1001\r\n\r\n" + bytes(1001), b"413"),
-        # Nobody is told to go on with what would be refused.
+        # A request that will be refused gets no 100 Continue.
         (b"PUT / HTTP/1.1\r\nHost: h\r\nExpect: 100-continue\r\nContent-Length: 1001\r\n\r\n", b"413"),
         (
             b"PUT / HTTP/1.1\r\nHost: h\r\nTransfer-Encoding: chunked\r\n\r\n" + b"1\r\nx\r\n" * 1001 + b"0\r\n\r\n",
@@ -368,7 +368,7 @@ async def test_a_request_to_switch_protocols_is_ignored():
 
 
 async def test_connect_is_not_implemented():
-    """The handler knows no methods; what it answers would open one."""
+    """The handler ignores the method, and its 200 would open a tunnel."""
     heard = await tell(b"CONNECT other:443 HTTP/1.1\r\nHost: h\r\nConnection: close\r\n\r\n")
     assert heard.startswith(b"HTTP/1.1 501 ")
 
@@ -439,7 +439,7 @@ async def test_cancelled_the_server_closes():
 
 
 async def test_a_refusal_arrives_over_a_real_socket():
-    """Where the client is still sending: closing at once would reset the connection, and the refusal with it."""
+    """Closing while the client still sends would reset the connection and lose the refusal."""
     refused = Response(0)
     async with open_plain_nursery() as nursery:
         listeners = await nursery.start(trio.serve_tcp, lambda stream: serve(stream, echo, max_body=1000), 0)

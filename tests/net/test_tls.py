@@ -1,4 +1,4 @@
-"""TLS: whose certificate is accepted, and what is said of one that is not. In memory, but for the last test."""
+"""TLS: accepted certificates, and the errors for refused ones."""
 
 import ssl
 from datetime import UTC, datetime, timedelta
@@ -90,7 +90,7 @@ async def test_a_good_certificate(autojump_clock):
     ids=["other name", "other address", "stranger", "expired", "not a system's"],
 )
 async def test_certificates_that_are_refused(autojump_clock, nursery, certificate, changes, words):
-    """At once: no further attempt could mend it."""
+    """It raises at once, because a retry would not help."""
     connect = listening(server(certificate), nursery)
     with pytest.raises(CertificateRefused, match="the server's certificate is refused") as caught:
         async with open_connection(TRUSTING.replace(**changes), connect=connect):
@@ -148,7 +148,7 @@ async def test_the_handshake_has_the_time_of_the_connecting(autojump_clock):
     with pytest.raises(ConnectionLost, match=r"3 s \(connect_timeout\)"):
         await open_stream(TRUSTING, connect)
     assert trio.current_time() == 3
-    # It was closed: whoever would answer hears of it.
+    # The stream was closed.
     with pytest.raises(trio.BrokenResourceError):
         await theirs.send_all(b"x")
 
@@ -182,7 +182,7 @@ def cluster_settings(count=3, **changes):
 
 @pytest.mark.parametrize("gossip", [None, False, True], ids=["follows", "plain", "https of each seed"])
 async def test_gossip_and_tcp_each_with_their_own(autojump_clock, gossip):
-    """5.x: secure TCP, plain gossip. And gossip that gives port 0 for the plain port."""
+    """5.x has secure TCP with plain gossip, which reports 0 as the plain port."""
     web = server() if gossip in (None, True) else None
     settings = cluster_settings(gossip_tls=False if gossip is False else None, tls_server_name="localhost")
     if gossip:

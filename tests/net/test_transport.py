@@ -1,4 +1,4 @@
-"""TCP streams, over a real port: on the real clock, because waiting for a socket looks idle to a mock one."""
+"""Opening TCP streams."""
 
 import pytest
 import trio

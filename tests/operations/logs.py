@@ -1,4 +1,4 @@
-"""A server's log, as property tests want it: records at places, with holes between them, shown late or at once."""
+"""A model of a server's log for property tests, with holes and with records that become visible late."""
 
 from hypothesis import strategies as st
 
@@ -25,7 +25,7 @@ SIZE = 10
 
 
 class Log:
-    """What a server has of its log: records of ten bytes, in order; `visible` is how many of them it shows."""
+    """A log with records of ten bytes, of which pages show the first `visible`."""
 
     def __init__(self, places):
         self.places = sorted(places)
@@ -49,7 +49,7 @@ class Log:
 
     @staticmethod
     def _behind(place):
-        """Where the next page begins: behind a record, or within a transaction behind one of its events."""
+        """Return the start of the next page: after a record, or after an event within a transaction."""
         if place.commit == place.prepare:
             return Position(place.commit + SIZE, 0)
         return Position(place.commit, place.prepare + SIZE)
@@ -99,7 +99,7 @@ class FilteredLog(Log):
         ]
 
     def sent_by(self, *places, filters):
-        """Those of these records that a server sends if it filters, or if it does not."""
+        """Return the records that a server sends, with or without filtering."""
         return self.send(*[place for place in places if not filters or place in self.matching])
 
 
@@ -112,7 +112,7 @@ def places_of(events):
 
 
 class Choices:
-    """What a server and a network do, drawn by Hypothesis."""
+    """Decisions of the server and the network, drawn by Hypothesis."""
 
     def __init__(self, data):
         self._data = data
@@ -125,7 +125,7 @@ class Choices:
 
 
 def some_log(gaps):
-    """Records with so many others between them, each a plain event or a transaction of some."""
+    """Return the positions of plain events and transactions, with hidden records between them."""
     places = []
     position = 0
     for hidden, events in gaps:
@@ -138,7 +138,7 @@ def some_log(gaps):
 
 
 def with_transaction(places, count):
-    """So many events, and the rest of the transaction that the last of them is in.
+    """Round a count of events up to the end of a transaction.
 
     A transaction shows as a whole: servers read it when they read its commit.
     """
@@ -146,4 +146,4 @@ def with_transaction(places, count):
 
 
 LOGS = st.lists(st.tuples(st.integers(0, 2), st.sampled_from([0, 0, 1, 3])), max_size=15).map(some_log)
-"""Places of all that a log has."""
+"""The positions of all events of a log."""

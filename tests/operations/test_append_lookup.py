@@ -1,4 +1,4 @@
-"""Whether an append that got no answer was executed: there, surely not there, or not sure."""
+"""The search for the events of an unanswered append: found, missing or uncertain."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ class Stored(NamedTuple):
 
 
 class Server:
-    """Its stream, of which some events may be gone; what was asked of it."""
+    """A stream in which some events may be gone. It records the requests."""
 
     def __init__(self, events, *, gone=(), size=0):
         self.events = [event if isinstance(event, Stored) else Stored(event) for event in events]
@@ -96,7 +96,7 @@ def others(count, created=NOW):
 
 
 def looked(server, *ids, count=4096):
-    """What is found out about one append."""
+    """Return the verdict on one append."""
     look = AppendLookup("s", [ids], NOW)
     server.search(look, count)
     return look.finding(ids)
@@ -182,7 +182,7 @@ def test_just_at_the_bound_of_what_is_read():
     assert looked(Server(others(MAX_EVENTS)), A) == ABSENT
 
 
-# --- not sure
+# --- uncertain results
 
 
 def test_what_cannot_be_read():
@@ -198,7 +198,7 @@ def test_what_cannot_be_read():
 
 
 def test_an_event_whose_age_nobody_tells():
-    """No time is none that is surely older."""
+    """An event without a creation time may be new."""
     assert looked(Server([*others(5), Stored(D, 0)], gone=range(5)), A) == UNSURE
 
 
@@ -269,11 +269,11 @@ class History(NamedTuple):
     events: list[Stored]
     gone: set[int]
     appends: list[list[bytes]]
-    #: Those that were written from their first event to their last.
+    #: The appends that were written completely.
     whole: list[list[bytes]]
 
     def written(self, event_id):
-        """Whether it was written, were it still there or not."""
+        """Return whether the event was ever written, even if it is gone."""
         return any(event.id == event_id for event in self.events)
 
 

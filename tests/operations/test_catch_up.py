@@ -1,4 +1,4 @@
-"""How far a catch-up subscription has come: of pages and pushes that overlap, each event once, and none left out."""
+"""The position of a catch-up subscription: overlapping pages and pushes deliver each event exactly once."""
 
 import pytest
 from hypothesis import given, strategies as st

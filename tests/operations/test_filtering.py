@@ -153,7 +153,7 @@ def test_refusals(requests, plain, result, error, text):
         operation.decide(plain, b"")
 
 
-# --- what the server can do
+# --- server features
 
 
 Completed = schema.FilteredReadAllEventsCompleted

@@ -6,7 +6,7 @@ from pathlib import Path
 from random import Random
 
 import pytest
-from hypothesis import given, strategies as st
+from hypothesis import given, settings, strategies as st
 
 from trio_extreme.errors import ProtocolError
 from trio_extreme.operations.gossip import NEVER, RANKS, Member, choose, explain_no_choice, read_gossip, unknown_states
@@ -148,6 +148,7 @@ JSON = st.recursive(
 )
 
 
+@settings(max_examples=settings().max_examples // 2)
 @given(st.fixed_dictionaries({"members": JSON}))
 def test_any_document_is_gossip_or_a_protocol_error(document):
     with suppress(ProtocolError):

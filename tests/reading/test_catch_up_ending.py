@@ -1,4 +1,4 @@
-"""Catch-up subscriptions that end: what the server says, and leaving them at any moment."""
+"""Catch-up subscriptions that the server drops or the user leaves."""
 
 import pytest
 import trio
@@ -61,7 +61,7 @@ async def test_a_server_that_stops_says_unsubscribed(chunks):
 
 
 async def test_unsubscribed_as_soon_as_it_is_confirmed():
-    """Again and again, which does not go without a pause; what comes after that trouble has none."""
+    """Repeated drops are retried with a backoff, which does not delay later work."""
     peer = Peer()
     async with open_to(peer, ANONYMOUS.replace(buffer_events=2)) as conn, followed(conn.subscribe("s")) as consumer:
         play(peer)
@@ -80,7 +80,7 @@ async def test_unsubscribed_as_soon_as_it_is_confirmed():
         await push(peer, request, 5, 6, 7)
         assert consumer.seen[-5:] == [FellBehind(), 5, 6, 7, CaughtUp()]
         assert trio.current_time() == before
-        # And what brought something begins anew with short pauses.
+        # A delivered event resets the backoff.
         request = [request for request in peer.log if request.command == SUBSCRIBE][-1]
         await push(peer, request, 8)
         play(peer, 8)
@@ -104,7 +104,7 @@ async def test_unsubscribed_while_the_rest_is_read():
 
 
 async def test_unsubscribed_instead_of_a_confirmation():
-    """It asks again, but not without a pause; and what was never open was not interrupted."""
+    """It retries with a delay. It reports no reconnect, because it was never open."""
     peer = Peer()
     play(peer)
     peer.handlers[SUBSCRIBE] = lambda request: peer.send(DROPPED, request.correlation, dropped(Drop.Unsubscribed))
@@ -121,7 +121,7 @@ async def test_unsubscribed_instead_of_a_confirmation():
     [(DROPPED, dropped(Drop.AccessDenied), AccessDenied), (DROPPED, dropped(Drop.NotFound), SubscriptionDropped)],
 )
 async def test_a_refusal(command, answer, kind):
-    """What may be read and not subscribed to is handed out before it."""
+    """Events that were read are delivered before the error."""
     peer = Peer()
     async with open_to_each(peer) as conn, followed(conn.subscribe("s")) as consumer:
         await give(peer, 0, 1, end=True)
@@ -138,7 +138,7 @@ async def test_a_refusal(command, answer, kind):
 
 @pytest.mark.parametrize("moment", MOMENTS)
 async def test_left_while_another_task_iterates(moment, nursery):
-    """It is woken at once: what it waits for may never come."""
+    """The task is woken at once, because its answer may never come."""
     peer = Peer()
     async with open_to_each(peer) as conn:
         events = conn.subscribe("s")
@@ -149,7 +149,7 @@ async def test_left_while_another_task_iterates(moment, nursery):
         await trio.sleep(PATIENCE)
         assert waiting.done
         assert (await waiting.error()).reason is DropReason.LEFT
-        # What comes late changes nothing.
+        # Late events are ignored.
         if moment == "the confirmation":
             await push(peer, request, 5)
         assert_nothing_left(conn)
@@ -159,7 +159,7 @@ async def test_left_while_another_task_iterates(moment, nursery):
 
 @pytest.mark.parametrize("moment", ["the first page", "the confirmation"])
 async def test_left_when_the_answer_is_just_there(moment, nursery):
-    """Another task iterates, and has not had its turn yet: what it gets then it must not keep open."""
+    """The iterating task has not seen its answer yet, and must leave nothing open when it does."""
     peer = Peer()
     async with open_to_each(peer) as conn:
         events = await conn.subscribe("s").__aenter__()

@@ -104,7 +104,7 @@ async def test_what_was_seen_already_is_left_out():
 
 
 async def test_a_gap_is_read():
-    """The feed stays open meanwhile, and what it brings beyond the gap comes after it."""
+    """The subscription stays open, and its later events are delivered after the missing ones."""
     async with opened("catching up") as subscription:
         peer, items = subscription.peer, subscription.events.with_notices()
         del peer.handlers[READ]

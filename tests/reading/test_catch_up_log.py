@@ -34,12 +34,12 @@ pytestmark = pytest.mark.usefixtures("autojump_clock")
 
 
 async def places(conn):
-    """Where all events are."""
+    """Return the positions of all events."""
     return [event.position.commit async for event in conn.read_all()]
 
 
 async def confirm_log(peer, last):
-    """Confirm the next subscription: the log's last record is at this place."""
+    """Confirm the next subscription with this position of the last record."""
     request = await peer.receive(SUBSCRIBE)
     confirmation = schema.SubscriptionConfirmation(last_commit_position=last)
     peer.send(CONFIRMATION, request.correlation, confirmation)
@@ -104,7 +104,7 @@ async def test_links_stay_links_unless_asked(conn):
         assert seen[0].position < seen[1].position
 
 
-# --- where it begins
+# --- start positions
 
 
 async def test_the_first_event_may_be_at_the_very_beginning():
@@ -131,11 +131,11 @@ async def test_what_was_said_goes_with_every_request():
     assert requests[READ_LOG].credentials == requests[SUBSCRIBE].credentials == ops
 
 
-# --- what is counted, and is not shown, or not yet
+# --- records that pages show late or never
 
 
 async def test_the_end_cannot_be_read_yet():
-    """What servers count they show a little later (docs/protocol.md, pitfall 32): ask again, with pauses."""
+    """Servers confirm records before pages show them (docs/protocol.md, pitfall 32), so the read is retried."""
     peer = Peer()
     async with open_to_each(peer) as conn, followed(conn.subscribe_all()) as consumer:
         await give_log(peer, 10)
@@ -155,7 +155,7 @@ def show_nothing(peer, request):
 
 
 async def test_the_last_record_is_never_shown():
-    """After a while it is live all the same; and then what is pushed is no proof that there was nothing before it."""
+    """It goes live after a while, but reads pages again before it delivers the next pushed event."""
     peer = Peer()
     async with open_to_each(peer) as conn, followed(conn.subscribe_all()) as consumer:
         await give_log(peer, 10)

@@ -1,4 +1,4 @@
-"""Catch-up subscriptions whose place is beyond the server's end: the store was reset, or a replica lags behind."""
+"""Catch-up subscriptions with a checkpoint past the server's end, after a reset or on a lagging replica."""
 
 import logging
 from contextlib import asynccontextmanager
@@ -49,7 +49,7 @@ def warnings(caplog):
 
 
 async def tell_end(peer, last):
-    """Answer the next question for a stream's last event; what was asked."""
+    """Answer the next request for a stream's last event, and return the request."""
     request = await peer.receive(READ_BACK)
     answer = page([last] if last >= 0 else [], -1, end=True, last=last)
     if last < 0:
@@ -59,7 +59,7 @@ async def tell_end(peer, last):
     return request
 
 
-# --- of a stream
+# --- streams
 
 
 async def test_it_is_told_and_waits(caplog):
@@ -73,7 +73,7 @@ async def test_it_is_told_and_waits(caplog):
         )
         request = await confirm_now(peer, 1)
         assert consumer.seen == [AheadOfServer(9, 1), CaughtUp()]
-        # What the server writes until it has passed our place is not what we have handled, nor what we want.
+        # Events up to our checkpoint are skipped.
         await push(peer, request, 2, 3, 4, 5, 6, 7, 8, 9)
         await push(peer, request, 10, 11)
         assert consumer.seen == [AheadOfServer(9, 1), CaughtUp(), 10, 11]
@@ -132,7 +132,7 @@ async def test_once_in_each_session(caplog):
 
 
 async def test_lost_again_and_again_while_the_master_is_asked():
-    """That is no reason to end: it is asked in a later session."""
+    """The check is repeated in a later session."""
     peers = [Peer() for _ in range(6)]
     for peer in peers:
         play(peer, 1, then=(10,))
@@ -146,7 +146,7 @@ async def test_lost_again_and_again_while_the_master_is_asked():
 
 
 async def test_the_store_was_reset_while_it_was_subscribed_to():
-    """The confirmation is the first that a later session says; so it is asked for its end before it is live."""
+    """The new session begins with the confirmation, and the end is still checked before going live."""
     first, second = Peer(), Peer()
     async with open_to_each(first, second) as conn, followed(conn.subscribe("s", after=9)) as consumer:
         await give(first, end=True)
@@ -173,7 +173,7 @@ async def test_a_page_from_before_tells_nothing_of_the_server_after():
         assert consumer.seen == [0, 1, 2, BACK, AheadOfServer(2, 0), CaughtUp()]
 
 
-# --- of the log
+# --- the log
 
 
 async def test_of_the_log(caplog):
@@ -197,7 +197,7 @@ async def test_of_the_log(caplog):
 
 
 async def answer_log(peer, *, at):
-    """Answer the next read of the log with nothing: the place that was asked for is understood as this."""
+    """Answer the next read of the log with an empty page at this position."""
     request = await peer.receive(READ_LOG)
     peer.send(READ_LOG_COMPLETED, request.correlation, log_page([], at, at))
     await wait_all_tasks_blocked()
@@ -210,7 +210,7 @@ async def test_of_the_log_its_end_is_not_beyond_it(conn):
         assert await take(events.with_notices(), 1) == [CaughtUp()]
 
 
-# --- another store behind the same address
+# --- another store at the same address
 
 
 @asynccontextmanager
@@ -256,7 +256,7 @@ async def test_the_store_was_reset():
 
 
 async def test_truncated_beyond_the_end(conn, node):
-    """Pages go on where the stream is truncated. That is no place that we ever had."""
+    """The next page begins at `$tb`, which must not be mistaken for our checkpoint."""
     await append(conn, 3)
     await set_metadata(conn, tb=100)
     async with followed(conn.subscribe("s", on_ahead="raise")) as consumer:

@@ -1,4 +1,4 @@
-"""Catch-up subscriptions: where one begins, the pages it reads, and that nothing lies between them and what is live."""
+"""Catch-up subscriptions: their start, their pages, and the switch to live events without a gap."""
 
 import pytest
 import trio
@@ -43,7 +43,7 @@ pytestmark = pytest.mark.usefixtures("autojump_clock")
 
 
 async def test_written_between_the_last_page_and_the_confirmation():
-    """What neither the page nor the server's pushing has is read: the commonest way to lose events."""
+    """These events are neither in the page nor pushed, so they must be read."""
     peer = Peer()
     async with open_to_each(peer) as conn, followed(conn.subscribe("s")) as consumer:
         await give(peer, 0, 1, end=True)
@@ -75,7 +75,7 @@ async def test_the_end_cannot_be_read_yet():
         await give(peer, 0, end=True)
         await confirm_now(peer, 2)
         await give(peer, 1, end=True)
-        # What can be read is not held back.
+        # Readable events are delivered at once.
         assert consumer.seen == [0, 1]
         assert trio.current_time() == 0
         for _ in range(5):
@@ -86,7 +86,7 @@ async def test_the_end_cannot_be_read_yet():
 
 
 async def test_the_end_can_never_be_read():
-    """After a while it is live all the same. Should the event come to light after all, the next one's number tells."""
+    """It goes live after a while. The number of the next event reveals the gap, which is then read."""
     peer = Peer()
     nothing = page((), 1, end=True, last=0)
     async with open_to_each(peer) as conn, followed(conn.subscribe("s")) as consumer:
@@ -104,7 +104,7 @@ async def test_the_end_can_never_be_read():
     assert peer.commands().count(SUBSCRIBE) == 1
 
 
-# --- where it begins
+# --- start positions
 
 
 async def test_entering_asks_for_nothing():
@@ -136,7 +136,7 @@ async def test_the_end_is_asked_for_once():
     assert asked_from(peer) == [42]
 
 
-# --- what is asked, and as whom
+# --- options and credentials
 
 
 async def test_what_was_said_goes_with_every_request():
@@ -197,7 +197,7 @@ async def test_no_task_of_its_own(conn):
         await events.__aexit__(None, None, None)
 
 
-# --- what can be seen of it
+# --- statistics
 
 
 async def test_how_far_behind_it_is():
@@ -231,7 +231,7 @@ MISSING = StreamMissing("s")
 
 
 async def test_a_stream_that_is_missing_twice():
-    """It was there between, and pages brought it: so it is told again."""
+    """The stream existed in between, so the notice is repeated."""
     first, second = Peer(), Peer()
     async with open_to_each(first, second) as conn, followed(conn.subscribe("s")) as consumer:
         await miss(first)

@@ -57,7 +57,7 @@ async def test_while_it_waits_for_the_server(moment, pushed):
         first.hang_up()
         await trio.sleep(5)
         assert consumer.numbers == list(range(12))
-        # Who had nothing yet was not interrupted.
+        # A reconnect before the first page is not reported.
         assert consumer.notices == ([CaughtUp()] if moment == "the first page" else [BACK, CaughtUp()])
     assert len(unsubscribed(second)) == 1
     assert second.commands().count(SUBSCRIBE) == 1
@@ -96,7 +96,7 @@ async def test_a_consumer_that_hears_of_several_breaks_at_once():
         await subscription.events.__aexit__(None, None, None)
 
 
-# --- there is no connection any more
+# --- closed connections
 
 
 @pytest.mark.parametrize("moment", [*MOMENTS, "live", "live with events"])
@@ -160,7 +160,7 @@ async def test_one_event_of_which_ten_sessions_die():
 
 
 async def test_sessions_that_die_while_it_waits_behind_the_end(conn, node):
-    """There is no event to blame, so that may be chance: each answer clears it, and so do five deaths in a row."""
+    """No event can be the cause. Five lost sessions in a row are tolerated, and each answer resets the count."""
     async with followed(conn.subscribe("s")) as consumer:
         await append(conn, 3)
         await trio.sleep(1)
@@ -174,7 +174,7 @@ async def test_sessions_that_die_while_it_waits_behind_the_end(conn, node):
 
 
 async def test_sessions_that_die_of_something_behind_the_end(conn, node):
-    """Many in a row are no chance any more, and nobody waits for ever."""
+    """After many lost sessions in a row it raises instead of waiting for ever."""
     async with followed(conn.subscribe("s")) as consumer:
         await append(conn, 3)
         await trio.sleep(1)
@@ -199,7 +199,7 @@ async def test_a_confirmation_that_does_not_come():
         second.send(Command.NOT_HANDLED, request.correlation, not_handled(NotHandled.NotReady))
         await push(second, request, 1)
         await confirm_now(second, 0, then=[1])
-        # What the first session said of its end need not be true of the second's.
+        # The stream may have another end in the new session.
         await give(second, end=True)
         assert consumer.seen == [0, BACK, CaughtUp(), 1]
 

@@ -1,4 +1,4 @@
-"""Reading the log with a filter: by the server, or here where it is older, and from one to the other on the way."""
+"""Reading the log with a filter, which the client applies if the server is too old."""
 
 import pytest
 import trio
@@ -42,7 +42,7 @@ async def places(reader):
     return [event.position.commit async for event in reader]
 
 
-# --- what is read
+# --- results
 
 
 @each_server
@@ -65,16 +65,16 @@ async def test_count_is_of_what_matches(filters, count):
         assert await places(conn.read_all(filter=YES, count=count)) == PLACES[:count]
 
 
-# --- what is asked for
+# --- requests
 
 
 def asked(start, count):
-    """As many are wanted as are looked through: docs/protocol.md, 3.7."""
+    """Return a request whose search window equals its count: docs/protocol.md, 3.7."""
     return Asked(FILTERED, start, count, count)
 
 
 async def test_a_server_that_filters_finds_what_it_can_among_so_many():
-    """However few are wanted: nobody knows how many that takes."""
+    """A small `count` does not limit pages, because matches may be rare."""
     server = LogServer(RARE)
     async with open_to(server) as conn:
         assert await places(conn.read_all(filter=YES, count=7)) == PLACES[:7]
@@ -82,7 +82,7 @@ async def test_a_server_that_filters_finds_what_it_can_among_so_many():
 
 
 async def test_what_is_sifted_here_comes_in_full_pages():
-    """However few match; their sizes are those of all that came."""
+    """Page sizes depend on all received events, not only on the matches."""
     server = LogServer(RARE, filters=False)
     async with open_to(server) as conn:
         assert await places(conn.read_all(filter=YES, count=2)) == PLACES[:2]
@@ -94,7 +94,7 @@ async def test_what_is_sifted_here_comes_in_full_pages():
 
 
 async def test_pages_of_a_server_that_filters_follow_the_size_of_what_it_sends():
-    """And not only that: should all that follows match, a page is not too large for servers to send."""
+    """A page must stay small enough for the server even if all following events match."""
     server = LogServer(["yes"] * 50, size=100_000)
     async with open_to(server) as conn:
         await places(conn.read_all(filter=YES))
@@ -105,7 +105,7 @@ async def test_pages_of_a_server_that_filters_follow_the_size_of_what_it_sends()
     assert max(asked.count for asked in server.asked) == 83
 
 
-# --- whether the server filters
+# --- detecting filter support
 
 
 async def test_who_asks_first_asks_for_all(nursery):
@@ -158,7 +158,7 @@ async def test_who_is_refused_leaves_the_question_to_the_next():
 
 @each_server
 async def test_who_may_not_read_the_log(filters):
-    """What a filtered read is refused with comes as if it had none: docs/protocol.md, pitfall 34."""
+    """The refusal comes as the reply to an unfiltered read: docs/protocol.md, pitfall 34."""
     server = LogServer(RARE, filters=filters)
     server.denies = True
     async with open_to(server) as conn:
@@ -194,7 +194,7 @@ async def test_an_expression_that_python_cannot_read():
 
 
 async def test_offline_the_time_counts(nursery):
-    """Of who asks, and of who waits for the answer."""
+    """The deadline applies to the reader that sends the probe and to the one that waits for it."""
     server = LogServer(RARE)
     async with open_to_servers(server, settings=AT_ONCE.replace(operation_timeout=20)) as conn:
         await lose(server)
@@ -233,7 +233,7 @@ async def test_what_the_system_said_of_the_last_death_is_the_cause():
             await places(conn.read_all(filter=YES))
         assert type(lost.value) is ConnectionLost
         assert lost.value.__cause__ is broken
-        # How it is said in here is not shown.
+        # The internal exception must not show in tracebacks.
         assert lost.value.__suppress_context__
 
 
@@ -274,7 +274,7 @@ async def test_a_page_that_is_overdue_is_asked_for_out_of_a_quarter(nursery):
 @pytest.mark.parametrize("backwards", [False, True])
 @each_server
 async def test_the_next_session_is_with_another_server(filters, backwards):
-    """In the middle of a read: what the one was asked for, the other need not know."""
+    """Filter support changes in the middle of a read."""
     servers = [LogServer(RARE, filters=filters), LogServer(RARE, filters=not filters), LogServer(RARE, filters=filters)]
     async with open_to_servers(*servers) as conn:
         reader = conn.read_all(filter=YES, page_size=2, backwards=backwards)

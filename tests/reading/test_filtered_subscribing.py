@@ -1,4 +1,4 @@
-"""Following the log with a filter: pages, then live, and places to go on from where nothing matches."""
+"""Subscribing to the log with a filter: pages, live events, and checkpoints while nothing matches."""
 
 from typing import Any
 
@@ -43,7 +43,7 @@ each_server = pytest.mark.parametrize("filters", [True, False], ids=["filters", 
 
 
 def between(commit, prepare=None):
-    """A place that is told: behind a record by pages, at one that was pushed by the server's checkpoints."""
+    """Return the notice of a checkpoint between events."""
     return Checkpoint(Position(commit, commit if prepare is None else prepare, inclusive=True))
 
 
@@ -90,12 +90,12 @@ async def test_what_was_said_goes_with_every_request(filters):
         assert feed.checkpoint_interval == CHECKPOINT_INTERVAL
 
 
-# --- places between events, while it reads
+# --- checkpoints while reading
 
 
 @each_server
 async def test_while_nothing_matches_the_place_is_told_now_and_then(filters):
-    """Not with each page, but at least about every so many events."""
+    """A checkpoint comes about every `CHECKPOINT_INTERVAL` events, not with each page."""
     server = LogServer(["no"] * 45_000, filters=filters)
     async with open_to(server) as conn, followed(subscribe(conn)) as consumer:
         await settle()
@@ -116,7 +116,7 @@ async def test_the_end_is_a_place_for_who_begins_there():
         assert consumer.seen[2:] == [20]
 
 
-# --- places between events, live
+# --- checkpoints while live
 
 
 async def test_the_server_says_how_far_it_has_looked():
@@ -136,7 +136,7 @@ async def test_the_server_says_how_far_it_has_looked():
 
 
 async def test_events_and_places_in_one_chunk():
-    """Of several places the last, behind the events before it."""
+    """Only the last checkpoint of a chunk is reported, after the events before it."""
     server = LogServer(["yes"])
     async with open_to(server) as conn, followed(subscribe(conn)) as consumer:
         await settle()
@@ -195,7 +195,7 @@ class Anything:
 
 @each_server
 async def test_one_event_of_which_sessions_die_by_chance(filters):
-    """Where a reader has long given up."""
+    """A subscription tolerates more lost sessions than a reader."""
     dying = [LogServer(["yes"], filters=filters, dies_of=Anything()) for _ in range(MAX_DEATHS_LASTING - 1)]
     async with (
         open_to_servers(*dying, LogServer(["yes"], filters=filters)) as conn,
@@ -206,12 +206,12 @@ async def test_one_event_of_which_sessions_die_by_chance(filters):
         assert consumer.error is None
 
 
-# --- what is counted, and is not shown, or not yet
+# --- records that pages show late or never
 
 
 @each_server
 async def test_after_what_was_never_shown_pages_must_come_as_far_as_what_is_pushed(filters):
-    """Whether it matches, or does not: something that does may have been missing before it."""
+    """Even a pushed event that does not match may follow a missing one that does."""
     server = LogServer(["yes", "yes"], filters=filters)
     server.visible = 1
     async with open_to(server) as conn, followed(subscribe(conn)) as consumer:
@@ -234,7 +234,7 @@ async def test_after_what_was_never_shown_pages_must_come_as_far_as_what_is_push
 @each_server
 @pytest.mark.parametrize("moment", ["reading", "live"])
 async def test_the_next_session_is_with_another_server(moment, filters):
-    """What the one was asked for the other need not know; it goes on where it was, without a gap or a repetition."""
+    """Filter support changes, and the subscription continues without a gap or a duplicate."""
     streams = ["no", "yes", "no"] * 30
     servers = [
         LogServer(streams, filters=filters),
@@ -263,7 +263,7 @@ async def test_the_next_session_is_with_another_server(moment, filters):
     assert used == ([{FILTERED}, {READ}, {FILTERED}] if filters else [{READ}, {FILTERED}, {READ}])
 
 
-# --- what goes wrong
+# --- failures
 
 
 @each_server
@@ -274,7 +274,7 @@ async def test_a_place_beyond_the_end(filters):
         async with followed(subscribe(conn, after=place)) as consumer:
             await settle()
             assert consumer.seen == [AheadOfServer(place, Position(50, 50)), Checkpoint(place), CaughtUp()]
-            # Nothing comes until the server has passed that place.
+            # Nothing comes until the server has passed that position.
             await write(server, *["yes"] * 46)
             assert consumer.seen[3:] == [500]
         async with subscribe(conn, after=Position(900, 900), on_ahead="raise") as events:

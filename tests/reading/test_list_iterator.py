@@ -74,7 +74,7 @@ async def test_cancellation_is_noticed_before_each_item_and_loses_none():
 
 @pytest.mark.parametrize("together", [1, 2])
 async def test_two_tasks_lose_nothing_between_them(together, mock_clock, nursery):
-    """Where other tasks get their turn, a second one finds the iterator busy, and takes nothing from the first."""
+    """A second task finds the iterator busy, and takes no items from the first."""
     items = Lists(MANY)
     got = []
 
@@ -119,7 +119,7 @@ async def run_beside(items, clock, seconds):
 
 async def test_others_get_their_turn_in_a_loop_that_never_waits(mock_clock):
     seen = await run_beside(Lists(MANY), mock_clock, TURN / ITEMS_PER_TURN * 1.5)
-    # One turn a run; whether the other task comes before or after this one in it is chance.
+    # Other tasks run once per `ITEMS_PER_TURN` items, randomly before or after this one.
     assert seen[0] < seen[2 * ITEMS_PER_TURN]
     assert seen[ITEMS_PER_TURN] < seen[-1]
 

@@ -52,12 +52,12 @@ async def test_what_is_sent():
     assert first.message == schema.SubscribeToStream(event_stream_id="s", resolve_link_tos=False)
     assert first.credentials == ops
     assert second.message == schema.SubscribeToStream(event_stream_id="", resolve_link_tos=False)
-    # Who may unsubscribe is not asked.
+    # Unsubscribing needs no credentials.
     assert (left.command, left.credentials) == (UNSUBSCRIBE, None)
 
 
 async def test_a_server_that_stops_is_asked_again(nursery):
-    """It says Unsubscribed, to who subscribes too."""
+    """A stopping server answers new subscriptions with Unsubscribed."""
     peer = Peer()
     async with open_to(peer, ANONYMOUS.replace(operation_timeout=2)) as conn:
         peer.handlers[SUBSCRIBE] = answering(DROPPED, dropped(Drop.Unsubscribed))(peer)
@@ -83,7 +83,7 @@ async def test_an_event_before_any_confirmation(nursery):
 
 @pytest.mark.parametrize("how", ["cancelled", "refused", "at the same time"])
 async def test_entered_once_however_that_ended(how, nursery):
-    """What came too late for the first time is not taken for the second's."""
+    """Otherwise late answers to the first attempt could be mistaken for those to the second."""
     peer = Peer()
     peer.handlers[UNSUBSCRIBE] = ignore
     async with open_to(peer) as conn:
@@ -103,7 +103,7 @@ async def test_entered_once_however_that_ended(how, nursery):
     assert peer.commands().count(SUBSCRIBE) == 1
 
 
-# --- what comes
+# --- events
 
 
 @pytest.mark.parametrize("last_number", [-1, 4])

@@ -1,4 +1,4 @@
-"""Live subscriptions across reconnects: what is told of the gap, and what the next session may say."""
+"""Live subscriptions across reconnects: the notice of the gap, and the answers of the next session."""
 
 import pytest
 import trio
@@ -46,7 +46,7 @@ async def open_live(peer, conn):
 
 
 async def test_it_goes_on_in_the_next_session(caplog):
-    """What came before the gap, the gap, what comes after it: whenever the consumer looks."""
+    """The notice stands between the right events, even if the consumer reads them later."""
     first, second = Peer(), Peer()
     play(second, 8, then=(9,))
     async with open_to_each(first, second) as conn:
@@ -57,7 +57,7 @@ async def test_it_goes_on_in_the_next_session(caplog):
         assert await take(live.events.with_notices(), 4) == [5, 6, GAP, 9]
         assert unsubscribed(first) == []
         await live.events.__aexit__(None, None, None)
-    # Who asked for notices needs no line in the log.
+    # The gap is not logged if the consumer receives notices.
     assert "events may be missing" not in caplog.text
     assert unsubscribed(second) == [second.log[-2].correlation]
     assert first.log[-1].correlation != second.log[-2].correlation
@@ -75,14 +75,14 @@ async def test_each_gap_is_told_where_it_is():
         for peer in peers[:3]:
             peer.hang_up()
             await trio.sleep(1)
-        # Of two gaps with nothing between them one is enough.
+        # Two gaps without events between them are reported once.
         assert await take(items, 4) == [GAP, 10, GAP, 30]
         await assert_silent(items)
         await live.events.__aexit__(None, None, None)
 
 
 async def test_lost_while_entering(nursery):
-    """Whoever has seen no confirmation has missed nothing: there is no gap."""
+    """There is no gap before the first confirmation."""
     first, second = Peer(), Peer()
     play(second, then=(7,))
     async with open_to_each(first, second) as conn:
@@ -96,7 +96,7 @@ async def test_lost_while_entering(nursery):
 
 
 async def test_lost_right_after_it_was_confirmed(nursery):
-    """In the same chunk, so that whoever enters did not know of it yet."""
+    """Both arrive in one chunk, before the entering task runs."""
     first, second = Peer(), Peer()
     play(second, then=(7,))
     async with open_to_each(first, second) as conn:
@@ -111,7 +111,7 @@ async def test_lost_right_after_it_was_confirmed(nursery):
 
 @pytest.mark.parametrize("chunks", [1, 2])
 async def test_a_server_that_stops_says_unsubscribed(chunks):
-    """That is no end: the next session goes on, or this one, if the server does not stop after all."""
+    """The subscription is opened again, in the same session if that stays alive."""
     async with opened("live", ANONYMOUS) as live:
         drop = encode(DROPPED, live.request.correlation, dropped(Drop.Unsubscribed))
         if chunks == 1:
@@ -143,7 +143,7 @@ async def test_unsubscribed_in_one_chunk_with_a_later_confirmation():
 
 
 async def lose(first, second, consumer):
-    """The connection is lost; the request by which it is opened anew."""
+    """Cut the connection, and return the request that reopens the subscription."""
     first.hang_up()
     request = await second.receive(SUBSCRIBE)
     assert consumer.seen == []
@@ -151,7 +151,7 @@ async def lose(first, second, consumer):
 
 
 async def test_a_next_session_that_does_not_answer():
-    """It is asked again, under another id; what comes late, under the first, is nobody's."""
+    """The retry has a new correlation id, and late events under the old one are ignored."""
     first, second = Peer(), Peer()
     play(first)
     async with open_to_each(first, second) as conn, followed(conn.subscribe_live("s")) as consumer:
@@ -214,7 +214,7 @@ async def test_what_an_earlier_session_pushed_ends_no_later_one():
 
 
 async def test_lost_again_when_it_was_just_confirmed():
-    """In the same chunk, so that nobody here had seen the confirmation."""
+    """Both arrive in one chunk, before any task has seen the confirmation."""
     peers = [Peer() for _ in range(3)]
     play(peers[0])
     play(peers[2], then=(9,))
@@ -235,7 +235,7 @@ async def test_left_while_it_is_opened_again():
         first.hang_up()
         request = await second.receive(SUBSCRIBE)
         await live.events.__aexit__(None, None, None)
-        # Confirmed all the same, it is nobody's.
+        # The late confirmation is ignored.
         second.send_bytes(encode(CONFIRMATION, request.correlation, confirmed()) + pushed(request, 5))
         await trio.sleep(60)
         assert unsubscribed(second) == [request.correlation]
@@ -244,7 +244,7 @@ async def test_left_while_it_is_opened_again():
 
 
 async def test_overflow_while_offline_and_after():
-    """What was buffered when the connection was lost counts on; the mark of the gap has its place among it."""
+    """Events from before the reconnect still count towards the limit, and the notice follows them."""
     first, second = Peer(), Peer()
     play(second, then=(8, 9, 10))
     async with open_to_each(first, second, settings=ANONYMOUS.replace(live_buffer_events=3)) as conn:
@@ -273,7 +273,7 @@ async def test_overflow_while_offline_and_after():
     ],
 )
 async def test_after_each_fault(conn, node, fault, options):
-    """For as long as it lasts; and told once."""
+    """It outlasts the fault and reports one gap."""
     await append(conn, 1)
     async with conn.subscribe_live("s") as events:
         items = events.with_notices()

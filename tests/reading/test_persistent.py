@@ -80,7 +80,7 @@ async def test_what_is_sent():
     ],
 )
 async def test_a_refusal_is_raised_at_entering(command, answer, kind, nursery):
-    """At once: nobody has been there yet who could have been cut off."""
+    """There is no retry, because no earlier connection of ours can be the cause."""
     peer = Peer()
     async with open_to(peer) as conn:
         entering = Call(nursery, conn.subscribe_persistent("s", "g").__aenter__)
@@ -113,7 +113,7 @@ async def test_events_before_the_confirmation_are_kept(nursery):
 
 @pytest.mark.parametrize("payload", [b"\xff\xff", b"\x12\x01\xff"])
 async def test_a_confirmation_that_is_none(payload, nursery):
-    """Neither bytes that are no message, nor an id that is no text."""
+    """The payload is invalid, or its subscription id is not UTF-8."""
     peer = Peer()
     async with open_to_each(peer) as conn:
         entering = Call(nursery, conn.subscribe_persistent("s", "g").__aenter__)
@@ -122,7 +122,7 @@ async def test_a_confirmation_that_is_none(payload, nursery):
         assert isinstance(await entering.error(), ProtocolError)
 
 
-# --- what is handed out
+# --- events
 
 
 async def test_events_as_they_came():
@@ -146,7 +146,7 @@ async def test_servers_that_leave_out_zeros():
 
 
 async def test_what_came_through_a_link():
-    """The link's id is to be acked, and its number is the event's place in the stream: pitfall 36."""
+    """The ack uses the link's id, and the checkpoint the link's number: pitfall 36."""
     async with opened() as group:
         await group.push(70, link=7)
         (event,) = await group.take(1)
@@ -203,7 +203,7 @@ async def test_a_cancelled_step_loses_nothing():
 
 
 async def test_a_loop_that_never_waits_lets_others_run(monkeypatch):
-    """Every so many steps, if it is time for it; under the mock clock no time passes in a loop."""
+    """`TURN` is patched because the mock clock stands still in such a loop."""
     monkeypatch.setattr("trio_extreme.reading.persistent.TURN", -1.0)
     turns = 0
 
@@ -223,7 +223,7 @@ async def test_a_loop_that_never_waits_lets_others_run(monkeypatch):
 
 
 async def test_the_tombstone_ends_it_and_is_not_acked():
-    """So that each consumer of the group gets to know. What came before it is handed out first."""
+    """Without an ack every consumer of the group receives it. Earlier events are delivered first."""
     async with opened(auto_ack=True) as group:
         tombstone = handed(2**63 - 1, id=id_of(9))
         tombstone.event.event.event_type = TOMBSTONE_TYPE
@@ -234,7 +234,7 @@ async def test_the_tombstone_ends_it_and_is_not_acked():
         )
         await settle()
         assert await group.numbers(2) == [5, 6]
-        # What comes behind the end, as what is delivered again does, is of no use to anybody.
+        # Events after the tombstone, such as redeliveries, are dropped.
         await group.push(8)
         assert isinstance(await group.end(), StreamDeleted)
         await settle()
@@ -276,7 +276,7 @@ async def test_an_event_above_the_limit_of_a_frame():
     ids=["no message", "nothing", "an event that is none", "an id that is none", "two at a time"],
 )
 async def test_a_frame_that_is_no_event(payload):
-    """The session ends with it, and so does the subscription: what it had is not handed out any more."""
+    """The session and the subscription end, and buffered events are dropped."""
     peer = Peer()
     play(peer, then=(1,))
     async with open_to_each(peer) as conn:
@@ -317,7 +317,7 @@ async def test_a_copy_that_nobody_took_is_replaced():
 
 
 async def test_what_was_taken_comes_again():
-    """Whoever has the first delivery may have given up; the ack of either is the server's."""
+    """The first handler may have given up. The server accepts the ack of either delivery."""
     async with opened() as group:
         await group.push(1)
         (first,) = await group.take(1)
@@ -332,7 +332,7 @@ async def test_what_was_taken_comes_again():
 
 
 async def test_an_ack_of_an_earlier_delivery_is_sent_too():
-    """The server knows events by their ids, and the event was handled. What has arrived again is handed out again."""
+    """The server identifies events by id. The redelivery that has already arrived is still handed out."""
     async with opened() as group:
         await group.push(1)
         (first,) = await group.take(1)
@@ -360,7 +360,7 @@ async def test_several_tasks_share_the_events(nursery):
             for name in range(5):
                 workers.start_soon(work, name)
             await settle()
-            # In one chunk, and each in its own: nobody sleeps while there is something to do.
+            # No worker is idle while events wait, whether they came in one chunk or in several.
             await group.push(*range(5))
             await trio.sleep(1.5)
             assert sorted(number for _, number in seen) == list(range(5))
@@ -380,6 +380,6 @@ async def test_an_end_is_told_to_each(nursery):
         errors = [await call.error() for call in waiting]
         assert [type(error) for error in errors] == [AccessDenied] * 3
         assert len({id(error) for error in errors}) == 3
-        # Of what it had nothing can be said any more.
+        # Acks raise the same error.
         with pytest.raises(AccessDenied):
             await group.events.ack(uuid4())

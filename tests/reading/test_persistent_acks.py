@@ -1,4 +1,4 @@
-"""Persistent subscriptions: what is said of events, by whom, and what of it leaves when the block is left."""
+"""Persistent subscriptions: acks and naks, automatic ones, and sending them when the block is left."""
 
 from contextlib import suppress
 
@@ -58,7 +58,7 @@ async def test_a_part_of_a_list_and_the_rest():
         batch = await anext(group.events.batches())
         await group.events.ack(batch[1:3])
         await group.events.nak(batch[4:], action=NakAction.PARK)
-        # What was said of some of it stays.
+        # Earlier acks and naks of these events stand.
         await group.events.ack(batch)
         await settle()
         assert said(group.peer) == [("ack", [1, 2, 0, 3]), (NakAction.PARK, "", [4, 5])]
@@ -108,7 +108,7 @@ async def test_by_id():
     async with opened() as group:
         await group.push(70, link=7)
         (event,) = await group.take(1)
-        # That of the event behind the link is not what the server waits for.
+        # The server waits for the id of the link, not of its target.
         await group.events.ack(event.id)
         assert group.held == (0, 1, 1)
         await group.events.ack(event.ack_id)
@@ -118,7 +118,7 @@ async def test_by_id():
 
 
 async def test_twice():
-    """Of one event one thing is said."""
+    """Only the first ack or nak of a delivery counts."""
     async with opened(then=(1, 2)) as group:
         first, second = await group.take(2)
         await group.events.ack(first, first)
@@ -140,26 +140,26 @@ async def as_some(group, *events):
 
 
 @pytest.mark.parametrize("ack", [as_one, as_some])
-async def test_an_ack_of_what_was_naked_is_not_meant_for_its_next_delivery(ack):
+async def test_an_ack_of_what_was_nacked_is_not_meant_for_its_next_delivery(ack):
     async with opened(then=(1, 2)) as group:
-        naked, handled = await group.take(2)
-        await group.events.nak(naked)
+        nacked, handled = await group.take(2)
+        await group.events.nak(nacked)
         await group.push(1, retry=1)
         (again,) = await group.take(1)
-        await ack(group, naked, handled)
+        await ack(group, nacked, handled)
         await settle()
         assert said(group.peer) == [(NakAction.RETRY, "", [1]), ("ack", [2])]
         assert group.held == (0, 1, 1)
         await group.events.nak(again, action=NakAction.PARK)
-        # And of that, too, one thing is said.
+        # The nak of the second delivery stands too.
         await group.push(1, retry=2)
-        await ack(group, naked, again)
+        await ack(group, nacked, again)
         await group.events.ack(*await group.take(1))
         await settle()
         assert said(group.peer)[2:] == [(NakAction.PARK, "", [1]), ("ack", [1])]
 
 
-async def test_who_had_it_longer_and_handled_it_acks_though_another_naked_it(nursery):
+async def test_who_had_it_longer_and_handled_it_acks_though_another_nacked_it(nursery):
     """That it was handled is true."""
     async with opened(then=(1,)) as group:
         (first,) = await group.take(1)
@@ -173,7 +173,7 @@ async def test_who_had_it_longer_and_handled_it_acks_though_another_naked_it(nur
         assert said(group.peer) == [(NakAction.RETRY, "", [1]), ("ack", [1])]
 
 
-async def test_what_was_naked_is_not_remembered_for_ever():
+async def test_what_was_nacked_is_not_remembered_for_ever():
     async with opened(in_flight=2) as group:
         for number in range(20):
             await group.push(number)
@@ -199,7 +199,7 @@ async def test_what_is_no_event(event):
         for say in (group.events.ack, group.events.nak):
             with pytest.raises(InvalidArgument, match="events must come from this subscription, not "):
                 await say(mine, event)
-        # And nothing is said of the one that is.
+        # The valid event was not acked either.
         assert group.held == (0, 1, 0)
 
 
@@ -242,7 +242,7 @@ async def test_said_is_said_even_by_who_is_cancelled():
 
 
 async def test_acks_never_wait_behind_requests(nursery):
-    """Only behind the one send that is under way, with what was joined to that."""
+    """They wait only for the send that is in progress."""
     async with opened(then=(1, 2, 3)) as group:
         events = await group.take(3)
         await block_writer(group.peer)
@@ -259,7 +259,7 @@ async def test_acks_never_wait_behind_requests(nursery):
 
 
 async def test_who_says_too_much_waits_for_the_writer():
-    """So that a peer that reads nothing cannot make us keep ever more."""
+    """This back-pressure bounds memory if the peer stops reading."""
     async with opened(in_flight=20_000) as group, trio.open_nursery() as nursery:
         for first in range(0, MAX_UNSENT + 100, 4000):
             await group.push(*range(first, first + 4000))
@@ -311,7 +311,7 @@ async def test_asking_for_the_next_acks():
         assert await group.numbers(1) == [2]
         await settle()
         assert acked(group.peer) == [1]
-        # What came next has not come yet: the last is acked all the same.
+        # The last event is acked even though no next one has arrived.
         assert await group.numbers(1) == [3]
         with trio.move_on_after(1):
             await anext(group.events)
@@ -353,7 +353,7 @@ async def fail(how, scope):
 
 
 async def run_failing(events, how, taken=0):
-    """Take so many events, and fail; what it fails with is done with."""
+    """Take this many events, fail, and suppress the error."""
     with trio.CancelScope() as scope, suppress(ZeroDivisionError, KeyboardInterrupt):
         async with events:
             for _ in range(taken):
@@ -398,7 +398,7 @@ async def test_with_it_nobody_acks_what_another_task_is_handling(nursery):
         assert said(group.peer) == []
         holding.set()
         await holder.value()
-        # It has ended: what it had was handled.
+        # The task has ended, so its event counts as handled.
         assert await group.numbers(1) == [2]
         await settle()
         assert said(group.peer) == [("ack", [1])]
@@ -409,7 +409,7 @@ async def test_with_it_nobody_acks_what_another_task_is_handling(nursery):
 
 @pytest.mark.parametrize("auto_ack", [False, True])
 async def test_a_body_that_fails_naks_what_it_had_where_it_was_asked_to(auto_ack):
-    """Not what was acked, and not what it never saw."""
+    """Acked events and events that it never took are not nacked."""
     peer = Peer()
     play(peer, then=(1, 2, 3, 4))
     async with open_to(peer) as conn:
@@ -434,7 +434,7 @@ async def test_a_body_that_was_interrupted_naks_nothing(how):
 
 
 async def test_one_of_two_workers_fails():
-    """What the other one had is naked too: it was cancelled, and cannot tell."""
+    """The event of the cancelled worker is nacked too."""
     peer = Peer()
     play(peer, then=(1, 2))
 

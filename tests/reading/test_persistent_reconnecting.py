@@ -55,7 +55,7 @@ async def lose(peer):
 
 
 async def test_it_goes_on_in_the_next_session():
-    """What nobody had taken is dropped: the server delivers it again, perhaps to others."""
+    """Buffered events are dropped, because the server delivers them again, perhaps to others."""
     first, second = Peer(), Peer()
     play(first, then=(1, 2, 3))
     play(second, then=(2, 5), retry=1)
@@ -132,7 +132,7 @@ async def test_each_interruption_is_told_once():
 
 
 async def test_lost_while_entering(nursery):
-    """Whoever was not confirmed was not interrupted."""
+    """A reconnect before the first confirmation is not reported."""
     first, second = Peer(), Peer()
     play(second, then=(7,))
     async with open_to_each(first, second) as conn:
@@ -198,7 +198,7 @@ async def test_what_the_next_session_refuses_is_raised_where_it_is_iterated_over
 
 
 async def test_an_update_of_the_group():
-    """The server says Unsubscribed, as it does to who unsubscribes: pitfall 43. The same session goes on."""
+    """The server sends Unsubscribed (pitfall 43), and the consumer reconnects in the same session."""
     async with opened(then=(1, 2, 3)) as group:
         (event,) = await group.take(1)
         before = group.correlation
@@ -257,7 +257,7 @@ async def test_a_server_that_stops_does_not_handle_acks(then):
 
 
 async def test_a_server_that_ends_it_each_time_is_asked_ever_less_often():
-    """As one that cannot read its store: it confirms, and then ends it."""
+    """A server that cannot read its store confirms and then drops each consumer."""
     async with opened() as group:
         times = []
 
@@ -288,7 +288,7 @@ async def test_a_server_that_ends_it_each_time_is_asked_ever_less_often():
 )
 @pytest.mark.parametrize("seconds", [2, 100])
 async def test_what_may_pass_is_waited_for(seconds, answer, error):
-    """The connection that died may still count as a consumer; an election takes its time: pitfall 44.
+    """The lost connection may still count as a consumer, or an election may be running: pitfall 44.
 
     For as long as a call would wait.
     """
@@ -310,7 +310,7 @@ async def test_what_may_pass_is_waited_for(seconds, answer, error):
 
 
 async def test_lost_while_it_waits_for_what_may_pass():
-    """The next session begins anew."""
+    """The next session tries again."""
     first, second, third = Peer(), Peer(), Peer()
     play(first)
     second.handlers[CONNECT] = answering(DROPPED, dropped(Drop.SubscriberMaxCountReached))(second)
@@ -340,7 +340,7 @@ async def test_more_than_twice_as_many_as_were_asked_for(caplog):
         assert group.unsubscribed() == [before]
         assert group.held == (0, 0, 0)
         assert "group 'g' of stream 's': 5 events" in caplog.text
-        # Nobody connects for a consumer that is not there.
+        # It does not reconnect until the consumer asks for an event.
         await trio.sleep(100)
         assert len(connects(group.peer)) == 1
         await group.events.ack(event)
@@ -395,7 +395,7 @@ async def test_more_bytes_than_are_kept():
 
 
 async def test_one_event_larger_than_all_that_is_kept():
-    """It alone is let in, or nobody would ever get it."""
+    """A single event may exceed the limit, or it could never be delivered."""
     async with opened(ANONYMOUS.replace(buffer_bytes=10_000), in_flight=5) as group:
         await group.push(1, data=bytes(50_000))
         assert await group.numbers(1) == [1]
@@ -491,7 +491,7 @@ async def test_offline_while_it_has_to_connect_again(nursery):
         group = await open_on(first, conn)
         await overflowed(group, answered=True)
         await lose(first)
-        # Nobody asked yet.
+        # The consumer has not asked for an event yet.
         assert connects(second) == []
         assert await numbers(group.events.with_notices(), 2) == [FellBehind(), 7]
         await group.events.__aexit__(None, None, None)

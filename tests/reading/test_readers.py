@@ -26,7 +26,7 @@ BACKWARD = Command.READ_STREAM_EVENTS_BACKWARD
 
 
 class Library(Peer):
-    """A peer with one stream of `length` events, each of so many bytes. It dies of pages with certain counts."""
+    """A peer with one stream of `length` events. It hangs up if a page has a count in `dies_of`."""
 
     def __init__(self, length, size=lambda _: 10, *, dies_of=()):
         super().__init__()
@@ -78,7 +78,7 @@ async def test_so_many_in_all(count):
         reader = conn.read_stream("s", count=count)
         assert await numbers(reader) == list(range(count))
         assert await numbers(reader) == []
-    # Not one more is asked for.
+    # No extra event is requested.
     assert sum(asked for _, asked in peer.asked) == count
 
 
@@ -92,7 +92,7 @@ async def test_pages_in_lists():
 
 
 async def test_an_empty_page_is_not_the_end():
-    """What was truncated or scavenged away leaves pages without events."""
+    """Truncating and scavenging leave pages without events."""
     peer = Peer()
     answers = iter([page([], 50), page([], 90), page([90], 91, end=True)])
     peer.handlers[FORWARD] = lambda request: peer.send(FORWARD + 1, request.correlation, next(answers))
@@ -139,7 +139,7 @@ async def test_one_event_too_large():
 
 
 async def test_a_plain_loop_reads_ahead_from_its_second_page_on():
-    """One that looks at a few events only does not ask for more."""
+    """A loop that takes only a few events requests no further page."""
     peer = Library(100)
     async with open_to(peer) as conn:
         reader = conn.read_stream("s")
@@ -214,10 +214,10 @@ async def test_under_async_with_the_next_page_is_under_way():
             await anext(reader)
             await trio.testing.wait_all_tasks_blocked()
             assert peer.asked == [(0, 8), (8, 64)]
-            # It is there already, so it takes no place from others.
+            # The page has arrived, so it needs no room in the limiter.
             assert conn.statistics().in_flight == 0
             assert await numbers(reader) == list(range(1, 100))
-            # Nothing is asked for behind the end.
+            # Nothing is requested past the end.
             await trio.testing.wait_all_tasks_blocked()
             assert peer.asked == [(0, 8), (8, 64), (72, 500)]
         assert conn.statistics().in_flight == 0
@@ -245,22 +245,22 @@ async def test_what_is_ahead_is_abandoned_when_the_block_is_left():
         assert peer.asked == [(0, 8), (8, 64), (8, 64), (72, 500)]
 
 
-async def test_where_the_door_is_shut_nothing_is_ahead(nursery):
+async def test_if_the_limiter_is_full_nothing_is_ahead(nursery):
     peer = Library(100)
     async with open_to(peer, ANONYMOUS.replace(max_in_flight=1)) as conn, conn.read_stream("s") as reader:
-        peer.handlers[FORWARD] = partial(answer_and_then_fill_the_door, peer, conn, nursery)
+        peer.handlers[FORWARD] = partial(answer_and_then_fill_the_limiter, peer, conn, nursery)
         await anext(reader)
         assert await numbers(reader) == list(range(1, 100))
 
 
-def answer_and_then_fill_the_door(peer, conn, nursery, request):
-    """Another caller waits at the door whenever a page arrives."""
+def answer_and_then_fill_the_limiter(peer, conn, nursery, request):
+    """Answer a page, and start another call that fills the limiter."""
     peer.forward(request)
     Call(nursery, conn.ping)
 
 
-async def test_who_reads_ahead_keeps_nobody_from_the_door():
-    """Not even itself: what is done with each event needs a place too."""
+async def test_who_reads_ahead_keeps_nobody_from_the_limiter():
+    """The body of the loop needs room in the limiter for its own calls."""
     peer = Library(100)
     async with open_to(peer, ANONYMOUS.replace(max_in_flight=1)) as conn, conn.read_stream("s") as reader:
         got = []
@@ -272,7 +272,7 @@ async def test_who_reads_ahead_keeps_nobody_from_the_door():
 
 
 async def test_a_page_ahead_is_fetched_late(nursery):
-    """Its time counts from when somebody wants it; what came of it before is mended then."""
+    """Its deadline starts when the page is needed, and an earlier refusal is retried then."""
     peer = Library(100)
     async with open_to(peer) as conn, conn.read_stream("s") as reader:
         got = [(await anext(reader)).number]
@@ -286,7 +286,7 @@ async def test_a_page_ahead_is_fetched_late(nursery):
 
 
 async def test_a_page_ahead_that_cannot_be_sent(nursery):
-    """It waits in the queue, and its time runs all the same once it is wanted."""
+    """Its deadline starts when the page is needed, even if it is still queued."""
     peer = Library(100)
     del peer.handlers[FORWARD]
     async with open_to(peer, ANONYMOUS.replace(heartbeat_timeout=60)) as conn, conn.read_stream("s") as reader:
@@ -343,7 +343,7 @@ async def test_a_page_ahead_whose_session_died_while_nobody_looked():
         assert (await anext(reader)).number == 0
         await settle()
         assert first.closed
-        # It waits for somebody who wants it.
+        # The retry waits until the page is needed.
         assert second.asked == []
         assert await numbers(reader) == list(range(1, 100))
     assert second.asked == [(8, 16), (24, 128)]
@@ -371,12 +371,12 @@ async def test_of_one_event_two_sessions_may_die_and_no_third():
             ConnectionLost, match=r"the server closed it.*more than 10 MiB, read it on a connection"
         ) as info:
             await anext(reader)
-        # What the library tells itself is not what users are told.
+        # Users do not see the internal exception.
         assert type(info.value) is ConnectionLost
         assert info.value.__suppress_context__
         assert [peer.asked[-1] for peer in dying] == [(8, 64), (8, 16), (8, 4), (8, 1), (8, 1)]
         assert last.asked == []
-        # Who tries all the same misses nothing.
+        # Reading on after the error misses no event.
         assert got + await numbers(reader) == list(range(100))
     assert last.asked[0] == (8, 1)
 
@@ -412,7 +412,7 @@ async def test_garbage_of_a_session_that_has_ended_ends_no_other():
 
 
 def answer_garbage_later(peer, request):
-    """The first page is one, and what comes after it is none."""
+    """Answer the first page properly, and later ones with garbage."""
     if peer.asked:
         peer.send(FORWARD + 1, request.correlation, b"\xff\xff")
     else:

@@ -1,7 +1,4 @@
-"""What all subscriptions have in common: the block, who iterates, what is pushed, and the ways that end each of them.
-
-What only the live ones do is in test_live.py, what only those that catch up do in test_catching_up_*.py.
-"""
+"""Behaviour that live and catch-up subscriptions share: the block, iterating, pushed events and errors."""
 
 import pytest
 import trio
@@ -59,7 +56,7 @@ async def test_left_while_another_task_waits_for_events(kind, nursery):
     assert subscription.unsubscribed() == [subscription.request.correlation]
 
 
-# --- what comes
+# --- events
 
 
 async def test_in_lists(kind):
@@ -85,7 +82,7 @@ async def test_with_notices_and_without_in_turns(kind):
 
 
 async def test_a_task_that_was_refused_takes_no_notice_away(kind, nursery):
-    """Whoever waits for notices gets them, whoever else has asked meanwhile."""
+    """The waiting task gets its notice although another task tried to iterate."""
     first, second = Peer(), Peer()
     play(first)
     play(second)
@@ -152,7 +149,7 @@ async def test_an_end_is_a_checkpoint_and_an_error_of_its_own_each_time(kind):
         assert len(set(map(id, errors))) == 3
 
 
-# --- what no server sends
+# --- invalid frames
 
 GARBAGE = [
     pytest.param(APPEARED, b"\xff\xff", id="garbage"),
@@ -168,7 +165,7 @@ GARBAGE = [
 @pytest.mark.parametrize("before", [(), (5, 6)])
 @pytest.mark.parametrize(("command", "body"), GARBAGE)
 async def test_events_before_garbage_are_handed_out(kind, command, body, before):
-    """It ends with an error, and so does the session: who sends one such frame cannot be trusted with the next."""
+    """The session ends too, because the peer's later frames cannot be trusted."""
     first, second = Peer(), Peer()
     play(first)
     play(second)

@@ -1,4 +1,4 @@
-"""Feeds, as the tests of them open them."""
+"""Helpers that open subscriptions directly on the engine."""
 
 from contextlib import asynccontextmanager
 
@@ -20,7 +20,7 @@ each_sort = pytest.mark.parametrize("lasting", [False, True], ids=["once", "last
 
 
 class Feed:
-    """An open feed."""
+    """An open subscription."""
 
     def __init__(self, mailbox, confirmation, close):
         self.mailbox = mailbox
@@ -43,7 +43,7 @@ async def open_feed(conn, *, lasting=True, stream="s", **options):
 
 @asynccontextmanager
 async def opened(conn, peer, *, lasting=True):
-    """A feed that this peer has confirmed."""
+    """Open a subscription that this peer confirms."""
     async with trio.open_nursery() as nursery:
         nursery.start_soon(confirm, peer)
         feed = await open_feed(conn, lasting=lasting)

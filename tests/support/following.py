@@ -35,7 +35,7 @@ async def append(conn, count, first=0, *, stream="s"):
 
 
 async def set_metadata(conn, **metadata):
-    """Of stream "s": `tb=3` sets `$tb`."""
+    """Set the metadata of stream "s": `tb=3` sets `$tb`."""
     data = json.dumps({f"${name}": value for name, value in metadata.items()}).encode()
     await conn.append("$$s", NewEvent("$metadata", data, is_json=True))
 
@@ -44,19 +44,19 @@ async def set_metadata(conn, **metadata):
 
 
 def place_of(item):
-    """Of an event its place: its number, a link's where there is one; in the log its position. A notice as it is."""
+    """Return an event's checkpoint as a number, or a notice unchanged."""
     if isinstance(item, Notice):
         return item
     return item.position.commit if isinstance(item, LogEvent) else item.checkpoint
 
 
 async def take(items, count):
-    """The next ones, by their places."""
+    """Return the next items, as `place_of` shows them."""
     return [place_of(await anext(items)) for _ in range(count)]
 
 
 async def take_until(items, last):
-    """The next ones up to this, by their places."""
+    """Return the next items up to and including `last`."""
     seen = []
     while not seen or seen[-1] != last:
         seen += await take(items, 1)

@@ -59,7 +59,7 @@ def play(peer, *, last=4, subscription_id="s::g", then=(), **options):
 
 
 def told(peer):
-    """The commands of all that the client said, but for signs of life."""
+    """Return the commands that the client sent, without heartbeats."""
     return [command for command in peer.commands() if command != Command.HEARTBEAT_RESPONSE]
 
 
@@ -99,7 +99,7 @@ class Group:
 
     @property
     def correlation(self):
-        """Of the latest connection to the group."""
+        """The correlation id of the latest connection to the group."""
         return connects(self.peer)[-1].correlation
 
     async def push(self, *numbers, **options):

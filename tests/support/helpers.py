@@ -4,7 +4,7 @@ from trio_extreme import NewEvent
 
 
 def new_events(count, first=0):
-    """Return events whose data is their place in the list."""
+    """Return events whose data counts up from `first`."""
     return [NewEvent("happened", str(number).encode()) for number in range(first, first + count)]
 
 

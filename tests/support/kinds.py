@@ -46,7 +46,7 @@ if TYPE_CHECKING:
 
 
 EVENTS = new_events(2)
-"""What every append here appends."""
+"""The events of every append in this module."""
 _IDS = tuple(event.id for event in EVENTS)
 
 Answer = tuple[int, Any]
@@ -174,7 +174,7 @@ NO_STREAM_YET = (
     READ_BACKWARD + 1,
     schema.ReadStreamEventsCompleted(result=Read.NoStream, last_event_number=-1),
 )
-"""What a look-up is told where nothing was ever written."""
+"""The answer to a search of a stream that never existed."""
 
 CONFIRMED = (Command.SUBSCRIPTION_CONFIRMATION, confirmed())
 STREAM_PAGE = (Command.READ_STREAM_EVENTS_FORWARD_COMPLETED, page([0], 1, end=True))
@@ -243,7 +243,7 @@ def _kinds():
 
 
 def _pages():
-    """Of several events, so that there is a smaller page to ask for."""
+    """Yield reads of several events, so that a retry can request fewer."""
     reading = partial(Kind, resend=Resend.AGAIN, is_page=True)
     yield reading("read a stream", verb=read_stream, command=Command.READ_STREAM_EVENTS_FORWARD, answer=STREAM_PAGE)
     yield reading(

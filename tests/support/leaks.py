@@ -32,7 +32,7 @@ def tasks_below(task):
 
 
 def open_sockets():
-    """The sockets this process has open; none where the system has no /proc to tell."""
+    """Return the open sockets of this process, or none on systems without /proc."""
     if not FILE_DESCRIPTORS.exists():
         return set()
     # The listing's own descriptor is among those it lists, and gone when it is looked at.

@@ -1,4 +1,4 @@
-"""Listeners in tests: handlers that record their events, and listeners that run beside a test."""
+"""Listeners in tests: handlers that record their events, and listeners that run in the background."""
 
 from contextlib import asynccontextmanager
 
@@ -48,6 +48,6 @@ async def running(listener):
 
 
 def listen(conn, handle, stream="people", **options):
-    """A listener that remembers nothing, unless it is told."""
+    """Return a listener, by default with checkpoints in memory."""
     options.setdefault("checkpoints", MemoryCheckpoints())
     return Listener(conn, stream, handle, **options)

@@ -44,7 +44,7 @@ def answer_all(peer, command, answer):
 
 
 def not_handled_by(peer, request, reason):
-    """The peer refuses to look at a request."""
+    """Answer a request with NotHandled."""
     peer.send(Command.NOT_HANDLED, request.correlation, not_handled(reason))
 
 

@@ -29,7 +29,7 @@ ANSWERS = {
     Command.PING: Command.PONG,
     Command.HEARTBEAT_REQUEST: Command.HEARTBEAT_RESPONSE,
 }
-"""What any server says to these, and so does a peer unless told otherwise."""
+"""The default answers of a peer, which are those of any server."""
 
 _FILTERED = Command.FILTERED_READ_ALL_EVENTS_FORWARD
 
@@ -48,7 +48,7 @@ class Request(NamedTuple):
 
     @property
     def asks_for_filters(self):
-        """Whether this is the question whether the server knows filters, which is no read."""
+        """True for the probe that detects filter support."""
         return self.command == _FILTERED and self.message.filter.data == ["$"]
 
 
@@ -198,7 +198,7 @@ class Network:
 
 
 class Call:
-    """A call that runs beside the test."""
+    """A call that runs in the background."""
 
     def __init__(self, nursery, function, *args, **options):
         self._function = partial(function, *args, **options)

@@ -1,4 +1,4 @@
-"""A server's web interface that gives the answers it is told to."""
+"""A web interface with scripted answers."""
 
 import json
 from contextlib import suppress

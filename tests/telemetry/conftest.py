@@ -19,11 +19,11 @@ class Recorder:
 
     @property
     def tracer(self):
-        """For spans of the user's own."""
+        """A tracer for the user's own spans."""
         return self.provider.get_tracer("user")
 
     def take(self):
-        """Those since it was asked last."""
+        """Return the spans that have ended since the last call."""
         found = list(self._exporter.get_finished_spans())
         self._exporter.clear()
         return found

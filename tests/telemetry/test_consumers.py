@@ -48,7 +48,7 @@ async def test_an_event_is_handled_in_the_trace_of_its_append(traced, spans):
         "db.kurrentdb.event.id": str(event.id),
         "db.kurrentdb.event.type": "happened",
     }
-    # What the body did is below the event's span.
+    # The body's span is a child of the event's span.
     assert below.parent is not None
     assert below.parent.span_id == handled.context.span_id
 
@@ -86,7 +86,7 @@ async def test_what_the_body_fails_with_is_told_by_its_kind(traced, spans):
 
 
 async def test_every_kind_of_subscription_is_traced(traced, spans):
-    """And every way to iterate."""
+    """So is every way of iterating."""
     subscriptions = [
         traced.subscribe("people"),
         traced.subscribe_all(filter=Filter.by_stream("people")),

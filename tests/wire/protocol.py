@@ -1,4 +1,4 @@
-"""protocol.txt, read: what the servers' own definitions say, to hold ours against."""
+"""Parses protocol.txt, the servers' definitions that ours are compared with."""
 
 from __future__ import annotations
 

@@ -38,10 +38,10 @@ def test_names():
     [
         (b"", ""),
         (b"  Not Authenticated\r\n", "Not Authenticated"),
-        # What looks like another line of a log, in any way there is to begin one.
+        # Line breaks of any kind could forge a log entry.
         (b"no\n\nERROR: a lie", "no ERROR: a lie"),
         ("a\u2028b\u2029c\x85d\x0be\x0cf".encode(), "a b c d e f"),
-        # What a terminal would obey: colours, the bell, backspaces, letters from right to left.
+        # Terminal controls: colours, the bell, backspaces and right-to-left marks.
         (b"\x1b[31mred\x1b[0m\x07\x08\x00\x7f", "[31mred [0m"),
         ("\x9b2Ja\u202eb\u200fc".encode(), "2Ja b c"),
         (b"caf\xe9 \xff", "caf\ufffd \ufffd"),
@@ -95,7 +95,7 @@ def check(command, payload):
         message = decode_payload(command, payload)
     except ProtocolError:
         return
-    # What was read can be read wholly: texts are decoded when they are asked for.
+    # Texts are decoded lazily, so access all of them.
     repr(message)
     assert decode_payload(command, message.SerializeToString()) == message
 

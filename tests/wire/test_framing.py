@@ -40,7 +40,7 @@ def splits(data, cuts):
 
 
 def reference(data, limit):
-    """The frames of `data`, and whether a length that none may have follows them: as simply as it can be said."""
+    """Return the frames of `data` and whether an invalid length follows, in the simplest possible way."""
     frames = []
     while len(data) >= LENGTH_SIZE:
         length = int.from_bytes(data[:4], "little", signed=True)
@@ -111,7 +111,7 @@ def test_a_large_frame_in_pieces_of_one_size(size):
 
 @given(st.lists(st.sampled_from([1, 2, 100, 4095, 4096, 5000]), min_size=1, max_size=8))
 def test_chunks_of_mixed_sizes_and_types_stay_the_callers_own(sizes):
-    """TLS streams give bytearrays; what was fed is neither changed nor still looked at."""
+    """TLS streams return bytearrays, which the buffer must neither change nor keep."""
     data = encode_frame(0xB3, ID.bytes_le, bytes(range(256)) * (sum(sizes) // 256 + 1))
     buffer = FrameBuffer()
     at = 0
@@ -158,7 +158,7 @@ def check_against_reference(data, cuts, limit):
         assert broken
     else:
         assert not broken
-    # What came before the damage is not lost.
+    # Frames before the damage are not lost.
     assert got == expected
 
 
@@ -248,7 +248,7 @@ def test_what_on_oversize_raises_is_raised():
         FrameBuffer(1000, refuse).feed(raw_head(1001))
 
 
-# What it costs.
+# Memory use.
 
 
 @pytest.mark.parametrize("size", [1, 4096])

@@ -40,7 +40,7 @@ def type_name(field):
 
 
 def fields_on_the_wire(data):
-    """What is written, read without our schema."""
+    """Decode the fields without our schema."""
     found = {}
     while data:
         tag, data = varint(data)
@@ -75,7 +75,7 @@ def test_fields_are_those_of_the_servers(name):
     for field in MESSAGES[name]:
         mine = ours[field.number]
         assert mine.name == OLD_NAMES.get(field.names[0], field.names[0])
-        # What was widened from int32 to int64 is the same on the wire, for who reads 64 bits.
+        # int32 and int64 have the same encoding, so a widened field stays compatible.
         assert type_name(mine) == field.types[-1]
         value = getattr(message_class(name)(), mine.name)
         assert hasattr(value, "extend") == (field.label == "repeated")

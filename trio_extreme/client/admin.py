@@ -267,7 +267,7 @@ class Admin:
         raise AccessDenied(msg)
 
     async def _can_replay(self, call: _Call[Any], request: admin.ReplayParked) -> bool:
-        """Whether this server can replay parked events as requested. False if there is nothing to replay.
+        """True if this server can replay parked events as requested. False if there is nothing to replay.
 
         Before 4.0 a replay never ends if no event was ever parked, and the group then ignores all later ones.
         """

@@ -74,7 +74,7 @@ class AppendRecovery:
         search.requests[request] = None
 
     def holds_back(self, request: PendingRequest[Any]) -> bool:
-        """Whether a request has to wait for a search of its stream. If so, it is sent afterwards."""
+        """True if a request has to wait for a search of its stream. If so, it is sent afterwards."""
         stream = request.operation.lookup_stream
         if stream not in self.searches:
             return False
@@ -114,7 +114,7 @@ class AppendRecovery:
                 async with self._limit:
                     completed = await self._read(lookup, search.credentials)
                 waiting = [request for request in requests if request in search.requests]
-                # Those that are sent again come before those that wait behind the search.
+                # Retries are sent before the appends that wait for the search.
                 for request in waiting:
                     if completed or not (self._current.is_left or request.can_repeat_lookup()):
                         request.looked_up(lookup.finding(_ids(request), _first_number(request)), lookup.last_number)

@@ -109,7 +109,7 @@ class ConnectAttempts:
         self._began = trio.current_time() if deadline < inf else 0.0
         self._backoff = Backoff(settings, rng)
         self._errors: deque[TrioExtremeError] = deque(maxlen=KEPT_ATTEMPTS)
-        #: How many have failed.
+        #: The number of failed attempts.
         self.count = 0
 
     def lost(self, error: TrioExtremeError, address: Address | None = None) -> float:

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 logger = logging.getLogger("trio_extreme.connection")
 
 MAX_DEATHS = 10
-"""How many sessions in a row may end over the question before the reader gets an error. Fewer may be chance."""
+"""The number of sessions in a row that may end during the probe before the reader gets an error."""
 
 
 class FilterSupport:
@@ -42,12 +42,12 @@ class FilterSupport:
 
     @property
     def known(self) -> bool | None:
-        """Whether the server supports filters; None if it was not asked in this session."""
+        """True if the server supports filters; None if it was not asked in this session."""
         return self._answer.filters if self._session == self._current.sessions else None
 
     @property
     def skips_events(self) -> bool | None:
-        """Whether `$all` must be read with a filter that matches everything; None if unknown in this session."""
+        """True if `$all` must be read with a filter that matches everything; None if unknown in this session."""
         return self._answer.skips_events if self._session == self._current.sessions else None
 
     async def find_out(self, credentials: Credentials | None, deadline: float) -> bool:

@@ -1,4 +1,4 @@
-"""Where to connect next: to the only node, or to one that the cluster's gossip names.
+"""Chooses the next node to connect to: the only one, or one from the cluster's gossip.
 
 The seeds are asked each time, one after another in random order.
 """
@@ -49,7 +49,7 @@ class NodeAddress(NamedTuple):
 
     address: Address
     is_master: bool
-    #: What the node says of itself. With an `endpoint_map` it is reached elsewhere.
+    #: The address that the node advertises, before `endpoint_map` is applied.
     advertised: Endpoint
 
 
@@ -67,7 +67,7 @@ class NodeSelector:
     def __init__(self, settings: Settings, connect: Connect, rng: Random) -> None:
         self._settings = settings
         self._discovery = Discovery(settings, connect, rng)
-        #: Where the present attempt or session connects to; None while that is being looked for.
+        #: The address of the present attempt or session; None during discovery.
         self.address: Address | None = None
         self._chosen: NodeAddress | None = None
         self._named_master: NodeAddress | None = None
@@ -86,7 +86,7 @@ class NodeSelector:
 
     @property
     def follows(self) -> bool:
-        """Whether the connection goes where the master is."""
+        """True if the connection follows the master."""
         return self._settings.is_cluster and self._settings.mode == "write"
 
     def leave_for_master(self, refusal: NotMaster) -> None:
@@ -133,7 +133,7 @@ class NodeSelector:
         self._backoff.reset()
 
     def is_final(self) -> bool:
-        """Whether the present node's refusal counts for all: it is the only one, the master, or not the first."""
+        """True if the present node's refusal counts for all: it is the only one, the master, or not the first."""
         if self._chosen is None or self._chosen.is_master:
             return True
         self._refusing.add(self._chosen.address)
@@ -141,7 +141,7 @@ class NodeSelector:
 
 
 class SeedAddress(NamedTuple):
-    """Where and how a seed is asked."""
+    """The address and TLS settings of a seed."""
 
     seed: Seed
     #: For its certificate.

@@ -44,10 +44,10 @@ class ProjectionDetails:
 
     @property
     def is_running(self) -> bool:
-        """Whether it processes new events."""
+        """True if it processes new events."""
         return self.status.startswith("Running")
 
     @property
     def is_faulted(self) -> bool:
-        """Whether it has failed; `reason` says why."""
+        """True if it has failed; `reason` says why."""
         return "Faulted" in self.status

@@ -212,12 +212,12 @@ class RecordedEvent:
 
     @property
     def is_json(self) -> bool:
-        """Whether the writer marked data and metadata as JSON."""
+        """True if the writer marked data and metadata as JSON."""
         return self._record.data_content_type == JSON_CONTENT
 
     @property
     def is_system(self) -> bool:
-        """Whether it is a system event: its type begins with `$`."""
+        """True if it is a system event: its type begins with `$`."""
         return self.type.startswith("$")
 
     @property
@@ -295,7 +295,7 @@ class Event(RecordedEvent):
 
     @property
     def checkpoint(self) -> int:
-        """What to save to resume after this event: its number (the link's, if there is one)."""
+        """The value to save to resume after this event: its number (the link's, if there is one)."""
         link = self.link
         return self.number if link is None else link.number
 
@@ -378,7 +378,7 @@ class LogEvent(PushedEvent):
     # An event number is not enough to resume in the log.
     @property
     def checkpoint(self) -> Position:  # type: ignore[override]
-        """What to save to resume after this event: its position."""
+        """The value to save to resume after this event: its position."""
         return self.position
 
 

@@ -33,7 +33,7 @@ class Filter:
     match everything.
     """
 
-    #: Whether the name of the stream or the event type counts.
+    #: The field to match: the stream name or the event type.
     by: Literal["stream", "type"]
     #: The name begins with one of these; empty if there is a regular expression.
     prefixes: tuple[str, ...] = ()

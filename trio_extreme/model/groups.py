@@ -32,7 +32,7 @@ class ConsumerStrategy(StrEnum):
 
 
 class NakAction(IntEnum):
-    """What the server does with an event that a consumer could not handle."""
+    """The server's action for an event that a consumer could not handle."""
 
     #: Put a link to it into the group's stream of parked events, until somebody replays them.
     PARK = 1

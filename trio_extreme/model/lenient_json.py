@@ -17,7 +17,7 @@ _TOKEN = re.compile(
 )
 
 _QUOTES = {"\\'": "'", '"': '\\"'}
-"""What changes inside a string when single quotes around it become double quotes."""
+"""The replacements inside a string when single quotes around it become double quotes."""
 
 
 def to_strict_json(text: str) -> str:

@@ -257,7 +257,7 @@ class StreamMetadata(_Document):
     truncate_before: int | None = None
     #: How long HTTP clients may cache the stream's newest page: whole seconds.
     cache_control: timedelta | None = None
-    #: Who may access the stream.
+    #: The access rights of the stream.
     acl: Acl = NO_ACL
 
     def __post_init__(self) -> None:

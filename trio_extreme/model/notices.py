@@ -1,4 +1,4 @@
-"""What subscriptions and connections report besides events: notices, changes and statistics."""
+"""Notices, changes and statistics of subscriptions and connections."""
 
 from __future__ import annotations
 
@@ -61,7 +61,7 @@ class Checkpoint:
 
 
 Notice: TypeAlias = CaughtUp | FellBehind | Reconnected | StreamMissing | AheadOfServer | Checkpoint
-"""What `with_notices()` yields besides events."""
+"""The items of `with_notices()` that are not events."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -111,7 +111,7 @@ class Closed:
 
 
 Change: TypeAlias = Connected | Lost | Reconnecting | Redirected | Closed
-"""What `conn.changes()` yields."""
+"""The items of `conn.changes()`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -135,7 +135,7 @@ class SubscriptionStatistics:
 
 @dataclass(frozen=True, slots=True)
 class Statistics:
-    """What a connection has sent and received so far, and what it is waiting for.
+    """The traffic of a connection so far, and its pending work.
 
     `in_flight` counts requests that are pending, `waiting` those that are queued because of `max_in_flight`, and
     `queued_bytes` what has not been written to the socket yet. `stray_frames` counts frames that nobody waited for,

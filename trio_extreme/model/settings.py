@@ -32,7 +32,7 @@ Mode: TypeAlias = Literal["write", "read", "any"]
 
 @dataclass(frozen=True, kw_only=True)
 class Settings:
-    """Where to connect, as whom, and with which timeouts and limits.
+    """The address, credentials, timeouts and limits of a connection.
 
     Name one node by `host` and `port`, or a cluster by `nodes` or `cluster_dns`. The defaults of all other settings
     suit most programs. Times are in seconds. Impossible values raise `InvalidArgument`. The repr shows no password or
@@ -188,7 +188,7 @@ class Settings:
 
     @property
     def is_cluster(self) -> bool:
-        """Whether the settings name a cluster and not a single node."""
+        """True if the settings name a cluster and not a single node."""
         return bool(self.nodes or self.cluster_dns)
 
     @property
@@ -205,7 +205,7 @@ class Settings:
 
     @property
     def address(self) -> str:
-        """Where this connects to, for messages: `localhost:1113`, or the nodes of a cluster."""
+        """The address for messages: `localhost:1113`, or the nodes of a cluster."""
         if self.cluster_dns:
             return f"the cluster {join_address(self.cluster_dns, self.gossip_port)}"
         if self.nodes:

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 
 class _Scheme(NamedTuple):
-    #: What the URL names: one node, several seeds, or a DNS name for all nodes.
+    #: The kind of address: one node, several seeds, or a DNS name for all nodes.
     names: Literal["node", "seeds", "dns"]
     tls: bool = False
 

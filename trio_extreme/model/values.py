@@ -25,7 +25,7 @@ ALL: Final = "$all"
 
 
 class ExpectedVersion(IntEnum):
-    """What an append expects of its stream, if not a certain last event number."""
+    """The expected state of a stream, as an alternative to its last event number."""
 
     #: Append in any case. Only a hard-deleted stream refuses.
     ANY = -2

@@ -44,7 +44,7 @@ def _raise_single(group: BaseExceptionGroup[BaseException]) -> NoReturn:
 
 
 def _is_real(error: BaseException) -> bool:
-    """Whether an error is not just a cancellation, or a group of cancellations from a user's nursery."""
+    """True if an error is not just a cancellation, or a group of cancellations from a user's nursery."""
     if isinstance(error, BaseExceptionGroup):
         return error.split(trio.Cancelled)[1] is not None
     return not isinstance(error, trio.Cancelled)

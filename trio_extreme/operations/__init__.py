@@ -1,1 +1,1 @@
-"""What can be asked of a server, and what its answers mean. Nothing here knows of sockets, tasks or time."""
+"""Requests and the meaning of their answers, without sockets, tasks or time."""

@@ -65,7 +65,7 @@ class AdminRequest(Generic[V]):
 
     @property
     def changes(self) -> bool:
-        """Whether it changes something. If no answer comes, the change may have been made."""
+        """True if it changes something. If no answer comes, the change may have been made."""
         return self.method != "GET"
 
     def read(self, status: int, body: bytes, secrets: tuple[str, ...] = ()) -> V:
@@ -98,7 +98,7 @@ class AdminRequest(Generic[V]):
 
 
 def is_success(status: int) -> bool:
-    """Whether a status means success."""
+    """True if a status means success."""
     return 200 <= status < 300  # noqa: PLR2004 - as HTTP has it
 
 

@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
 MAX_EVENTS = MAX_READ
 MAX_BYTES = 16 * 1024 * 1024
-"""How much of the stream is read at most."""
+"""The limits of one search."""
 
 SURELY_OLDER = 300.0
 """How many seconds an event must be older than the append, because the server's clock may differ from ours."""
@@ -37,7 +37,7 @@ OLD_BYTES = 4 * 1024 * 1024
 
 
 class Verdict(Enum):
-    """Whether the events of an append are in the stream."""
+    """The result of searching a stream for the events of an append."""
 
     THERE = "there"
     ABSENT = "absent"

@@ -1,4 +1,4 @@
-"""What every request has in common: its command, its payload, what each answer means, and whether it may be sent twice.
+"""The base of all requests: command, payload, the meaning of each answer, and the retry rule.
 
 Operations know nothing of connections. The engine handles correlation ids, credentials, deadlines and retries.
 """
@@ -39,7 +39,7 @@ _Reason = schema.NotHandled.NotHandledReason
 
 
 class Resend(Enum):
-    """What may be done with a request that was sent and got no answer."""
+    """The retry rule for a request that was sent and got no answer."""
 
     #: Send it again: it changes nothing, or has the same effect twice as once.
     AGAIN = "again"
@@ -79,7 +79,7 @@ class Operation(ABC, Generic[T]):
     lookup_stream: str | None = None
     #: Whether the server should answer within `attempt_timeout`. Some requests take longer by nature.
     prompt = True
-    #: What it can mean if no answer comes, for the error.
+    #: A possible reason for a missing answer, which is added to the error.
     if_ignored = ""
     #: Seconds without an answer after which the server has surely ignored the request, as it does with those about
     #: groups until it has loaded them. It is then sent again, and no earlier attempt was executed.
@@ -117,7 +117,7 @@ class Operation(ABC, Generic[T]):
         raise refusal
 
     def is_conclusive(self, refusal: ServerError) -> bool:  # noqa: ARG002 - for subclasses
-        """Whether the refusal of a retry proves that no earlier attempt was executed."""
+        """True if the refusal of a retry proves that no earlier attempt was executed."""
         return False
 
     def refused(self, command: int, payload: bytes) -> T:
@@ -186,7 +186,7 @@ _UNKNOWN = re.compile(r"Could not unwrap network package for command ([0-9]{1,3}
 
 
 def is_unknown(command: int, payload: bytes) -> bool:
-    """Whether a BadRequest says that the server does not know this command.
+    """True if a BadRequest says that the server does not know this command.
 
     Only then does its text have the command's number. If the server knows the command and dislikes the content, the
     text has the name.

@@ -60,11 +60,11 @@ class CatchUpPosition(ABC, Generic[E, P]):
     @property
     @abstractmethod
     def reached(self) -> bool:
-        """Whether everything up to the target has been read."""
+        """True if everything up to the target has been read."""
 
     @property
     def holds_back_events(self) -> bool:
-        """Whether pushed events wait for pages."""
+        """True if pushed events wait for pages."""
         return bool(self._held_back)
 
     @abstractmethod
@@ -73,7 +73,7 @@ class CatchUpPosition(ABC, Generic[E, P]):
 
     @abstractmethod
     def may_be_ahead(self, page: P | None, last_number: int | None) -> bool:
-        """Whether we may be past the server's end, judged by a page or by the last number of a missing stream."""
+        """True if we may be past the server's end, judged by a page or by the last number of a missing stream."""
 
     @abstractmethod
     def probe(self) -> Operation[P]:
@@ -86,7 +86,7 @@ class CatchUpPosition(ABC, Generic[E, P]):
     @property
     @abstractmethod
     def lag(self) -> int | None:
-        """How many events were left when the server last told us, or None if it does not tell."""
+        """The number of events left as the server last reported it, or None if it reports none."""
 
 
 class StreamCatchUpPosition(CatchUpPosition[Event, StreamPage]):
@@ -153,7 +153,7 @@ class StreamCatchUpPosition(CatchUpPosition[Event, StreamPage]):
 
     @property
     def reached(self) -> bool:
-        """Whether everything up to the target has been read."""
+        """True if everything up to the target has been read."""
         return self.next > self._target
 
     def stop_waiting_for_pages(self) -> Sequence[Event]:
@@ -166,7 +166,7 @@ class StreamCatchUpPosition(CatchUpPosition[Event, StreamPage]):
         return Events(PushedEvent, new)
 
     def may_be_ahead(self, page: StreamPage | None, last_number: int | None) -> bool:
-        """Whether the stream ends before the last event that we had."""
+        """True if the stream ends before the last event that we had."""
         return self.ahead_of(page, last_number) is not None
 
     def probe(self) -> ReadStream:
@@ -182,7 +182,7 @@ class StreamCatchUpPosition(CatchUpPosition[Event, StreamPage]):
 
     @property
     def lag(self) -> int | None:
-        """How many events were left when the server last told us."""
+        """The number of events left as the server last reported it."""
         return max(0, self._last_known + 1 - self.next)
 
 
@@ -260,7 +260,7 @@ class LogCatchUpPosition(CatchUpPosition[LogEvent, LogPage]):
 
     @property
     def reached(self) -> bool:
-        """Whether everything up to the target has been read."""
+        """True if everything up to the target has been read."""
         if self.next > self._target or self.place >= self._target:
             return True
         # The target can be the commit of an explicit transaction, whose events come before it. Servers return all of
@@ -280,7 +280,7 @@ class LogCatchUpPosition(CatchUpPosition[LogEvent, LogPage]):
         return Events(LogEvent, new)
 
     def may_be_ahead(self, page: LogPage | None, last_number: int | None) -> bool:  # noqa: ARG002 - `$all` always exists
-        """Whether nothing was left to read, not even events that do not match."""
+        """True if nothing was left to read, not even events that do not match."""
         return page is not None and not page.events and not is_beyond(page.next, self.next)
 
     def probe(self) -> ReadAll:

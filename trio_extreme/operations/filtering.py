@@ -193,7 +193,7 @@ class LogRequests:
 
 
 class ServerTraits(NamedTuple):
-    """What a server can do with `$all`, as `CheckFilterSupport` finds out."""
+    """A server's support for reading `$all`, as detected by `CheckFilterSupport`."""
 
     #: It filters, which servers do from 20.6 on.
     filters: bool
@@ -265,7 +265,7 @@ class SubscribeFiltered(Subscribe):
 
 
 def is_beyond(place: Position, other: Position) -> bool:
-    """Whether a position comes later in the log, as servers see it: they know nothing of `inclusive`."""
+    """True if a position comes later in the log, as servers see it: they know nothing of `inclusive`."""
     return (place.commit, place.prepare) > (other.commit, other.prepare)
 
 

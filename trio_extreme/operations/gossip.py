@@ -64,7 +64,7 @@ class Member(NamedTuple):
 
     @property
     def is_master(self) -> bool:
-        """Whether the node is the master and alive. Gossip keeps the last state of dead nodes."""
+        """True if the node is the master and alive. Gossip keeps the last state of dead nodes."""
         return self.is_alive and self.state in MASTERS
 
     def endpoint(self, *, tls: bool) -> Endpoint | None:
@@ -109,7 +109,7 @@ def _read_endpoint(fields: dict[str, Any], host: str, port: str) -> Endpoint | N
 
 
 def is_usable(member: Member) -> bool:
-    """Whether a node accepts requests."""
+    """True if a node accepts requests."""
     return member.is_alive and member.state not in NEVER
 
 

@@ -119,7 +119,7 @@ class ConfigureGroup(_ChangeGroup):
         )
 
     def is_conclusive(self, refusal: ServerError) -> bool:
-        """Whether the refusal concerns the settings, which were the same each time, or a group that does not exist."""
+        """True if the refusal concerns the settings, which were the same each time, or a group that does not exist."""
         return isinstance(refusal, BadRequest | Unsupported | GroupNotFound)
 
 

@@ -224,7 +224,7 @@ FIRST_PAGE = 8
 """Events of the first page, before their size is known. With 1 MiB each it still stays below the servers' limit."""
 
 GROWTH = 8
-"""How many times as many events the next page may have at most."""
+"""The largest factor by which a page grows."""
 
 MAX_FILTERED = 8
 """How many times `PAGE_BYTES` a filtered page may have if all the examined events match."""

@@ -21,7 +21,7 @@ TOMBSTONE_NUMBERS = (MAX_NUMBER, MAX_NARROW_NUMBER)
 
 
 def is_tombstone(number: int, type: str) -> bool:
-    """Whether an event marks the end of a hard-deleted stream, of its own one or of one that links to it.
+    """True if an event marks the end of a hard-deleted stream, of its own one or of one that links to it.
 
     Anybody may use this type for an event, and a very long stream has one of these numbers, so both must match.
     """
@@ -40,7 +40,7 @@ class Confirmation(NamedTuple):
 
     @property
     def is_of_deleted(self) -> bool:
-        """Whether the stream is hard-deleted. Servers confirm the subscription and never push anything."""
+        """True if the stream is hard-deleted. Servers confirm the subscription and never push anything."""
         return self.last_number in TOMBSTONE_NUMBERS
 
 
@@ -77,7 +77,7 @@ class Subscribe(Operation[Confirmation]):
 
 
 def is_unsubscribed(payload: bytes) -> bool:
-    """Whether a SubscriptionDropped has the reason Unsubscribed. False if it cannot be decoded."""
+    """True if a SubscriptionDropped has the reason Unsubscribed. False if it cannot be decoded."""
     try:
         return parse(schema.SubscriptionDropped, payload).reason == _Reason.Unsubscribed
     except ProtocolError:

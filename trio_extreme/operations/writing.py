@@ -118,7 +118,7 @@ class Delete(Operation[DeleteResult]):
         return DeleteResult(_position_of(done))
 
     def is_conclusive(self, refusal: ServerError) -> bool:
-        """Whether the stream has a version, which a hard-deleted one has not."""
+        """True if the stream has a version, which a hard-deleted one has not."""
         return self._hard and isinstance(refusal, WrongExpectedVersion)
 
     def recover_value(self, refusal: ServerError) -> DeleteResult:
