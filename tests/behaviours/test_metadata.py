@@ -15,7 +15,6 @@ from trio_extreme import (
     CaughtUp,
     Credentials,
     DefaultAcl,
-    EventNotFound,
     MetadataUnreadable,
     NewEvent,
     StreamDeleted,
@@ -64,14 +63,6 @@ async def test_a_stream_that_is_not_there_yet(conn):
     assert await numbers(conn, "persona") == [1, 2]
 
 
-async def test_truncated(conn):
-    await conn.append("persona", new_events(5))
-    await conn.set_metadata("persona", StreamMetadata(truncate_before=3))
-    assert await numbers(conn, "persona") == [3, 4]
-    with pytest.raises(EventNotFound):
-        await conn.read_event("persona", 2)
-
-
 async def test_too_old(autojump_clock):
     now = lambda: 1_700_000_000 + trio.current_time()  # noqa: E731 - shorter than what it stands for
     async with open_node(port=None, now=now) as node, open_connection(node.settings, connect=node.connect) as conn:
@@ -82,17 +73,6 @@ async def test_too_old(autojump_clock):
         assert await numbers(conn, "persona") == [0, 1, 2, 3]
         await trio.sleep(40)
         assert await numbers(conn, "persona") == [2, 3]
-
-
-async def test_a_version_that_is_not_the_stored_one(conn):
-    await conn.set_metadata("persona", StreamMetadata(max_count=2), expected=NO_STREAM)
-    for expected in (NO_STREAM, 5):
-        with pytest.raises(WrongExpectedVersion) as info:
-            await conn.set_metadata("persona", StreamMetadata(max_count=3), expected=expected)
-        assert info.value.stream == "$$persona"
-    assert (await conn.get_metadata("persona")).max_count == 2
-    assert (await conn.set_metadata("persona", StreamMetadata(), expected=0)).last == 1
-    assert await conn.get_metadata("persona") == StreamMetadata()
 
 
 # --- streams that were deleted

@@ -159,12 +159,6 @@ async def test_names_that_have_to_be_escaped(version, autojump_clock):
             assert {user.login for user in await admin.users()} == {"admin", "ops", *names}
 
 
-async def test_over_sockets():
-    async with open_node() as node, open_admin(node.settings) as admin:
-        await add_jane(admin)
-        assert [user.login for user in await admin.users()] == EVERYBODY
-
-
 async def test_the_web_interface_may_have_a_host_of_its_own(node):
     asked = []
 

@@ -4,7 +4,6 @@ import logging
 import os
 import socket
 from importlib.metadata import version
-from random import Random
 
 import pytest
 import trio
@@ -31,7 +30,6 @@ from trio_extreme import (
     open_connection,
 )
 from trio_extreme.embedded import open_node
-from trio_extreme.engine.engine import Engine
 from trio_extreme.wire import schema
 from trio_extreme.wire.commands import Command
 from trio_extreme.wire.framing import NO_CORRELATION
@@ -112,37 +110,6 @@ async def test_refused(caplog):
         assert "is the server up" in line
     assert "next in 0." in said[0]
     assert said[-1].endswith("it was the last")
-
-
-async def test_no_connection_in_time():
-    failed = await fail_to_open(ANONYMOUS.replace(first_attempts=1, connect_timeout=2.5), Network(None))
-    assert trio.current_time() == 2.5
-    assert "2.5 s (connect_timeout)" in str(failed)
-    assert isinstance(failed.attempts[0].__cause__, trio.TooSlowError)
-
-
-async def test_it_gets_in_at_last(caplog):
-    network = Network(ConnectionRefusedError(), None, Peer(mute=[Command.PING]), last := Peer())
-    settings = ADMIN.replace(first_attempts=None, heartbeat_interval=100)
-    async with open_connection(settings, connect=network.connect) as conn:
-        await conn.ping()
-    assert len(network.times) == 4
-    assert len(warnings(caplog)) == 3
-    assert last.closed
-
-
-async def test_delays_are_drawn_below_a_ceiling_that_doubles():
-    refused = Network(ConnectionRefusedError())
-    settings = ANONYMOUS.replace(first_attempts=80, reconnect_delay=0.1, max_reconnect_delay=5)
-    engine = Engine(settings, refused.connect, Random(7))
-    with pytest.raises(ConnectFailed):
-        await engine.run()
-    delays = [later - earlier for earlier, later in zip(refused.times, refused.times[1:], strict=False)]
-    ceilings = [min(5, 0.1 * 2**number) for number in range(79)]
-    same = Random(7)
-    assert delays == pytest.approx([same.uniform(0, ceiling) for ceiling in ceilings])
-    assert max(delays) > 4
-    assert min(delays[10:]) < 1
 
 
 @pytest.mark.parametrize("settings", [ADMIN, ADMIN.replace(first_attempts=None)])

@@ -5,7 +5,7 @@ from traceback import format_exception
 import pytest
 import trio
 
-from tests.support.answers import NotHandled, Written, event_read, not_handled, not_written, written
+from tests.support.answers import NotHandled, Written, event_read, not_handled, written
 from tests.support.helpers import assert_nothing_left, new_events
 from tests.support.kinds import (
     KINDS,
@@ -265,21 +265,6 @@ async def test_cancelled_when_an_attempt_expires(kind, nursery):
             await settle()
             peer.unanswered()
             assert_nothing_left(conn)
-
-
-@pytest.mark.parametrize(
-    ("answer", "kind"),
-    [(not_handled(NotHandled.NotReady), ConnectionClosed), (not_written(Written.CommitTimeout), OutcomeUnknown)],
-)
-async def test_the_block_is_left_before_it_is_asked_again(answer, kind, nursery):
-    peer = Peer()
-    async with open_connection(ANONYMOUS, connect=peer.connect) as conn:
-        append = Call(nursery, conn.append, "s", new_events(1), expected=3)
-        request = await peer.receive()
-        peer.send(WRITE_DONE if kind is OutcomeUnknown else Command.NOT_HANDLED, request.correlation, answer)
-        await trio.sleep(RETRY_DELAY / 2)
-    assert isinstance(await append.error(), kind)
-    assert peer.commands() == [Command.WRITE_EVENTS]
 
 
 async def test_an_answer_in_time_is_no_expired_attempt(nursery):

@@ -2,7 +2,6 @@
 
 import pytest
 import trio
-from trio.testing import wait_all_tasks_blocked
 
 from tests.support.answers import NotHandled, not_handled
 from tests.support.following import (
@@ -29,7 +28,6 @@ from trio_extreme import (
     CaughtUp,
     ConnectionClosed,
     ConnectionLost,
-    ProtocolError,
     Reconnected,
     open_connection,
 )
@@ -61,23 +59,6 @@ async def test_while_it_waits_for_the_server(moment, pushed):
         assert consumer.notices == ([CaughtUp()] if moment == "the first page" else [BACK, CaughtUp()])
     assert len(unsubscribed(second)) == 1
     assert second.commands().count(SUBSCRIBE) == 1
-
-
-async def test_what_an_earlier_session_pushed_ends_no_later_one():
-    """Garbage that waited in the mailbox until its session was gone: the one there is has nothing to do with it."""
-    first, second = Peer(), Peer()
-    play(first)
-    async with open_to_each(first, second) as conn:
-        subscription = await open_on(first, conn, "catching up")
-        subscription.send(Command.STREAM_EVENT_APPEARED, b"\xff\xff")
-        await wait_all_tasks_blocked()
-        first.hang_up()
-        await trio.sleep(1)
-        assert isinstance(await subscription.end(), ProtocolError)
-        await trio.sleep(1)
-        assert not second.closed
-        assert conn.statistics().reconnects == 1
-        await subscription.events.__aexit__(None, None, None)
 
 
 async def test_a_consumer_that_hears_of_several_breaks_at_once():

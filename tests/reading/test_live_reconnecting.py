@@ -3,7 +3,6 @@
 import pytest
 import trio
 import trio.testing
-from trio.testing import wait_all_tasks_blocked
 
 from tests.support.answers import Drop, confirm, confirmed, dropped, pushed
 from tests.support.following import (
@@ -194,23 +193,6 @@ async def test_a_next_session_whose_confirmation_is_none():
         assert isinstance(consumer.error, ProtocolError)
         assert conn.statistics().reconnects == 2
     assert third.commands() == []
-
-
-async def test_what_an_earlier_session_pushed_ends_no_later_one():
-    """Garbage that waited in the mailbox until its session was gone: the one there is has nothing to do with it."""
-    first, second = Peer(), Peer()
-    play(second)
-    async with open_to_each(first, second) as conn:
-        live = await open_live(first, conn)
-        live.send(Command.STREAM_EVENT_APPEARED, b"\xff\xff")
-        await wait_all_tasks_blocked()
-        first.hang_up()
-        await trio.sleep(1)
-        assert isinstance(await live.end(), ProtocolError)
-        await trio.sleep(1)
-        assert not second.closed
-        assert conn.statistics().reconnects == 1
-        await live.events.__aexit__(None, None, None)
 
 
 async def test_lost_again_when_it_was_just_confirmed():

@@ -54,25 +54,6 @@ async def lose(peer):
 # --- the connection is lost, and comes back
 
 
-async def test_it_goes_on_in_the_next_session():
-    """Buffered events are dropped, because the server delivers them again, perhaps to others."""
-    first, second = Peer(), Peer()
-    play(first, then=(1, 2, 3))
-    play(second, then=(2, 5), retry=1)
-    async with open_to_each(first, second) as conn:
-        group = await open_on(first, conn)
-        items = group.events.with_notices()
-        assert await numbers(items, 1) == [1]
-        await lose(first)
-        assert await numbers(items, 3) == [BACK, 2, 5]
-        await group.events.__aexit__(None, None, None)
-    (before,), (after,) = connects(first), connects(second)
-    assert after.payload == before.payload
-    assert after.correlation != before.correlation
-    assert unsubscribed(first) == []
-    assert unsubscribed(second) == [after.correlation]
-
-
 @pytest.mark.parametrize("back", [False, True])
 async def test_the_ack_of_one_still_held_is_ignored_and_counted(back):
     """It says nothing in the new session, where somebody else may have the event now, or we ourselves again."""

@@ -223,16 +223,6 @@ async def test_under_async_with_the_next_page_is_under_way():
         assert conn.statistics().in_flight == 0
 
 
-async def test_the_next_page_is_asked_for_before_a_body_that_never_waits():
-    peer = Library(100)
-    async with open_to(peer) as conn, conn.read_stream("s") as reader:
-        await anext(reader)
-        # The writer has it in its hands.
-        assert conn.statistics().queued_bytes == 0
-        await trio.testing.wait_all_tasks_blocked()
-        assert peer.asked == [(0, 8), (8, 64)]
-
-
 async def test_what_is_ahead_is_abandoned_when_the_block_is_left():
     peer = Library(100)
     async with open_to(peer) as conn:

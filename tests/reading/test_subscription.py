@@ -179,3 +179,20 @@ async def test_events_before_garbage_are_handed_out(kind, command, body, before)
         assert first.closed
         assert conn.statistics().reconnects == 1
         await subscription.events.__aexit__(None, None, None)
+
+
+async def test_garbage_from_a_lost_session_does_not_end_the_next_one(kind):
+    first, second = Peer(), Peer()
+    play(first)
+    play(second)
+    async with open_to_each(first, second) as conn:
+        subscription = await open_on(first, conn, kind)
+        subscription.send(APPEARED, b"\xff\xff")
+        await wait_all_tasks_blocked()
+        first.hang_up()
+        await trio.sleep(1)
+        assert isinstance(await subscription.end(), ProtocolError)
+        await trio.sleep(1)
+        assert not second.closed
+        assert conn.statistics().reconnects == 1
+        await subscription.events.__aexit__(None, None, None)
