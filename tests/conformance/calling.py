@@ -1,12 +1,11 @@
-"""What the lines of `calls/` say besides the library's own names, and how their results are written."""
+"""Helpers for the lines in `calls/`, and the format of their results."""
 
 from __future__ import annotations
 
 import json
 import re
-from collections.abc import AsyncIterable, Awaitable
+from collections.abc import AsyncIterable
 from inspect import isawaitable
-from typing import TYPE_CHECKING, Any
 
 import trio
 
@@ -21,19 +20,13 @@ from trio_extreme import (
     WriteResult,
 )
 
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-    from contextlib import AbstractAsyncContextManager
-
-    from trio_extreme import Connection, Filter, GroupDetails, GroupSummary, PersistentSubscription, ProjectionDetails
-
 _FREE = {r"Position\(.*?\)": "POS", r"problem='.*'": "problem"}
 _ATTRIBUTES = ("stream", "right", "actual", "last_number")
 _PATIENCE = 6.0
 
 
-async def outcome(value: object) -> object:
-    """Wait for what a call returns. An error is a result too."""
+async def outcome(value):
+    """Return the result of a call, or its error."""
     try:
         if isawaitable(value):
             return await value
@@ -44,8 +37,8 @@ async def outcome(value: object) -> object:
     return value
 
 
-def told(value: object) -> str:
-    """Return a result as the files have it."""
+def told(value):
+    """Format a result as in the files."""
     if isinstance(value, list):
         return f"[{', '.join(map(told, value))}]"
     if isinstance(value, TrioExtremeError):
@@ -63,49 +56,49 @@ def told(value: object) -> str:
     return text
 
 
-def event(type: str = "A", data: bytes = b"{}", metadata: bytes = b"") -> NewEvent:
+def event(type="A", data=b"{}", metadata=b""):
     return NewEvent(type, data, metadata, is_json=True)
 
 
-def behind(written: WriteResult, bytes: int) -> Position:
+def behind(written, bytes):
     assert written.position is not None
     return Position(written.position.commit + bytes, written.position.prepare + bytes)
 
 
-async def succeeds(call: Awaitable[object]) -> bool:
+async def succeeds(call):
     await call
     return True
 
 
-async def has_event(events: AsyncIterable[Event]) -> bool:
+async def has_event(events):
     async for _ in events:
         return True
     return False
 
 
-async def names(events: AsyncIterable[LogEvent]) -> str:
-    """The numbers of those that no server wrote by itself."""
+async def names(events):
+    """List the events that are not system events."""
     return repr([f"{event.stream}/{event.number}" async for event in events if not event.stream.startswith("$")])
 
 
-async def types(events: AsyncIterable[Event]) -> str:
+async def types(events):
     return repr([event.type[:6] async for event in events])
 
 
-async def transact(connection: Connection, stream: str, *writes: Sequence[NewEvent], **options: Any) -> WriteResult:
+async def transact(connection, stream, *writes, **options):
     async with connection.transaction(stream, **options) as transaction:
         for events in writes:
             await transaction.write(events)
     return transaction.result
 
 
-async def enters(subscription: AbstractAsyncContextManager[object]) -> bool:
+async def enters(subscription):
     async with subscription:
         return True
 
 
-async def pushes(subscription: AbstractAsyncContextManager[AsyncIterable[object]]) -> bool:
-    """Whether an event comes within a few seconds."""
+async def pushes(subscription):
+    """Return whether an event arrives within a few seconds."""
     async with subscription as events:
         with trio.move_on_after(_PATIENCE):
             async for _ in events:
@@ -113,8 +106,8 @@ async def pushes(subscription: AbstractAsyncContextManager[AsyncIterable[object]
     return False
 
 
-async def notices(subscription: AbstractAsyncContextManager[Any]) -> str:
-    """What kinds of things come until the subscription has caught up."""
+async def notices(subscription):
+    """List the types of the items up to `CaughtUp`."""
     kinds = []
     async with subscription as events:
         async for item in events.with_notices():
@@ -124,7 +117,7 @@ async def notices(subscription: AbstractAsyncContextManager[Any]) -> str:
     return repr(kinds)
 
 
-async def caught_up(subscription: AbstractAsyncContextManager[Any]) -> list[Event]:
+async def caught_up(subscription):
     """The events until the subscription has caught up."""
     found = []
     async with subscription as events:
@@ -135,7 +128,7 @@ async def caught_up(subscription: AbstractAsyncContextManager[Any]) -> list[Even
     return found
 
 
-async def follow(connection: Connection, filter: Filter) -> str:
+async def follow(connection, filter):
     """The events that a filter selects, and whether one comes that is written later."""
     found = []
     async with connection.subscribe_all(filter=filter) as events:
@@ -155,13 +148,13 @@ async def follow(connection: Connection, filter: Filter) -> str:
 # Groups
 
 
-async def figures(group: Awaitable[GroupDetails]) -> str:
+async def figures(group):
     details = await group
     known = {name: getattr(details.summary, name) for name in ("processed", "checkpoint", "last_known")}
     return ", ".join(f"{name}={value}" for name, value in [*known.items(), ("parked", details.parked)])
 
 
-async def delivered(subscription: AbstractAsyncContextManager[PersistentSubscription], *, acks: bool = True) -> str:
+async def delivered(subscription, *, acks=True):
     """The numbers and retry counts of all that a group delivers within a few seconds."""
     found = []
     with trio.move_on_after(_PATIENCE):
@@ -173,7 +166,7 @@ async def delivered(subscription: AbstractAsyncContextManager[PersistentSubscrip
     return repr(sorted(found, key=str))
 
 
-async def handle(subscription: AbstractAsyncContextManager[PersistentSubscription]) -> str:
+async def handle(subscription):
     """The same for twelve events, of which 1 is parked, 2 retried once, 3 skipped, 4 always retried and 5 forgotten."""
     found = []
     async with subscription as events:
@@ -191,38 +184,36 @@ async def handle(subscription: AbstractAsyncContextManager[PersistentSubscriptio
     return repr(sorted(found, key=str))
 
 
-async def groups(found: Awaitable[Sequence[GroupSummary]]) -> str:
+async def groups(found):
     return repr(sorted((group.stream, group.group) for group in await found))
 
 
-async def projections(found: Awaitable[Sequence[ProjectionDetails]]) -> str:
+async def projections(found):
     return repr(sorted(projection.name for projection in await found))
 
 
-async def parked(links: AsyncIterable[Event]) -> str:
+async def parked(links):
     """The numbers of parked events, with the reasons in the metadata of the links to them."""
     return repr([(event.number, json.loads(event.link.metadata)["reason"]) async for event in links if event.link])
 
 
-async def both_enter(one: AbstractAsyncContextManager[object], other: AbstractAsyncContextManager[object]) -> bool:
+async def both_enter(one, other):
     async with one, other:
         return True
 
 
-async def delivered_until(
-    subscription: AbstractAsyncContextManager[PersistentSubscription], end: Awaitable[None]
-) -> None:
+async def delivered_until(subscription, end):
     async with subscription as events:
         await end
         async for _ in events:
             pass
 
 
-async def share(connection: Connection, stream: str, group: str, attribute: str) -> bool:
-    """Whether two consumers get events with the same value of an attribute."""
-    found: list[set[object]] = [set(), set()]
+async def share(connection, stream, group, attribute):
+    """Return whether two consumers get events with the same value of an attribute."""
+    found = [set(), set()]
 
-    async def consume(values: set[object], task_status: trio.TaskStatus[None]) -> None:
+    async def consume(values, task_status):
         async with connection.subscribe_persistent(stream, group, in_flight=3) as events:
             task_status.started()
             async for event in events:

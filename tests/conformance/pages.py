@@ -8,7 +8,7 @@ from ast import literal_eval
 from base64 import b64encode
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 from urllib.parse import quote
 
 import h11
@@ -18,17 +18,14 @@ import trio.testing
 from tests.conformance.compare import unequal_parts
 from tests.conformance.recorded import FOLDER, VERSIONS
 from trio_extreme import Credentials, NewEvent, PersistentSettings, open_connection
-from trio_extreme.embedded import Node, open_cluster, open_node, run_inline
+from trio_extreme.embedded import open_cluster, open_node, run_inline
 from trio_extreme.wire import schema
 from trio_extreme.wire.commands import MESSAGES, Command, decode_payload
 from trio_extreme.wire.framing import FrameBuffer, encode_credentials, encode_frame
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping, Sequence
+    from collections.abc import Mapping
 
-    from google.protobuf.message import Message
-
-    from trio_extreme import Connection
 
 _STREAM = "rec-000000-orders"
 _FROM_START = PersistentSettings(start_from=0)
@@ -48,16 +45,16 @@ _MEASURED = frozenset(
         "progress",
     )
 )
-"""Fields whose values depend on the time, or on what else is in the log."""
+"""Fields that depend on the time or on the rest of the log."""
 _NAMESPACE = re.compile(r' xmlns:\w+="[^"]*"')
 _ORIGIN = re.compile(r"https?://[^/]+")
 _EVERY = 0.05
-"""Seconds between two looks for something that takes time."""
+"""The polling interval, in seconds."""
 _PATIENCE = 12.0
 
 
 class Page(NamedTuple):
-    """What was answered to one request; nothing, if nobody answered."""
+    """A response. `status` is None if the request was never answered."""
 
     status: int | None
     headers: Mapping[str, str]
@@ -71,18 +68,17 @@ class PageRecording:
     version: str
     scenario: str
 
-    def __str__(self) -> str:
+    def __str__(self):
         return f"{self.version}-http_{self.scenario}"
 
     @property
-    def lines(self) -> Sequence[Mapping[str, Any]]:
+    def lines(self):
         """All notes and requests, in their order."""
         text = (FOLDER / self.version / f"http_{self.scenario}.jsonl").read_text(encoding="utf-8")
         return [json.loads(line) for line in text.splitlines()[1:]]
 
 
-def page_recordings() -> list[PageRecording]:
-    """Return all that there are."""
+def page_recordings():
     return [
         PageRecording(version, path.stem.removeprefix("http_"))
         for version in VERSIONS
@@ -90,9 +86,9 @@ def page_recordings() -> list[PageRecording]:
     ]
 
 
-async def replay_pages(recording: PageRecording) -> list[str]:
+async def replay_pages(recording):
     """Return how the answers of the embedded node of this version differ from the recorded ones."""
-    found: list[str] = []
+    found = []
     async with _opened(recording) as node, trio.open_nursery() as nursery:
         groups = _Groups(node, nursery)
         last = 0.0
@@ -110,10 +106,10 @@ async def replay_pages(recording: PageRecording) -> list[str]:
 
 
 @asynccontextmanager
-async def _opened(recording: PageRecording) -> AsyncIterator[Node]:
+async def _opened(recording):
     """Open a node like the one that was recorded."""
 
-    def now() -> float:
+    def now():
         return _START + trio.current_time()
 
     if recording.scenario == "slave":
@@ -134,18 +130,19 @@ async def _opened(recording: PageRecording) -> AsyncIterator[Node]:
             yield node
 
 
-async def _ask_until(node: Node, line: Mapping[str, Any]) -> Page:
+async def _ask_until(node, line):
     """Ask once, or until the status is the one that the recorded client waited for."""
+    start = trio.current_time()
     with trio.move_on_after(_PATIENCE):
         while "until" in line:
             page = await _ask(node, line)
             if page.status == line["until"]:
                 return page
-            await trio.sleep(_EVERY)
+            await trio.sleep(max(_EVERY, trio.current_time() - start))
     return await _ask(node, line)
 
 
-async def _ask(node: Node, line: Mapping[str, Any]) -> Page:
+async def _ask(node, line):
     headers = [("host", "127.0.0.1:2113"), *line["headers"].items()]
     if line["login"] is not None:
         login = b64encode(line["login"].encode(line.get("login_coding", "utf-8"))).decode()
@@ -175,8 +172,8 @@ async def _ask(node: Node, line: Mapping[str, Any]) -> Page:
     return Page(status, answered, content.replace(node.host.encode(), b"127.0.0.1"))
 
 
-def page_differences(line: Mapping[str, Any], page: Page) -> Iterator[str]:
-    """Yield what of an answer differs from the recorded one and may not."""
+def page_differences(line, page):
+    """Describe each forbidden difference from the recorded response."""
     if line["status"] != page.status:
         yield f"status: recorded {line['status']}, here {page.status} {page.body[:100]!r}"
         return
@@ -199,15 +196,15 @@ def page_differences(line: Mapping[str, Any], page: Page) -> Iterator[str]:
             yield f"answer{where}: recorded {one!r}, here {other!r}"
 
 
-def _read_body(body: bytes) -> Any:
+def _read_body(body):
     try:
         return json.loads(body)
     except ValueError:
         return body.decode()
 
 
-def _kinds(value: Any) -> Any:
-    """Return a document with the names of kinds in place of its values; of a list, the kinds of the first item."""
+def _kinds(value):
+    """Replace values with the names of their types, keeping only the first item of lists."""
     if isinstance(value, dict):
         return {key: _kinds(inner) for key, inner in value.items()}
     if isinstance(value, list):
@@ -217,17 +214,17 @@ def _kinds(value: Any) -> Any:
     return {type(None): "null", str: "text"}.get(type(value), "number")
 
 
-def _only(value: Any, keys: Sequence[str]) -> Any:
+def _only(value, keys):
     if isinstance(value, list):
         return [_only(inner, keys) for inner in value]
     return {key: inner for key, inner in value.items() if key in keys} if isinstance(value, dict) else value
 
 
-def _plain(value: Any) -> Any:
+def _plain(value):
     """Return a document without the scheme, host and port of its links."""
     if isinstance(value, dict):
         if "members" in value:
-            # Each node begins with another one.
+            # Each node lists them in a different order.
             value = value | {"members": sorted(value["members"], key=lambda member: str(member["state"]))}
         return {key: _plain(inner) for key, inner in value.items()}
     if isinstance(value, list):
@@ -236,8 +233,8 @@ def _plain(value: Any) -> Any:
     return _NAMESPACE.sub("", _ORIGIN.sub("", value)) if isinstance(value, str) else value
 
 
-def _may_differ(where: str, theirs: object, ours: object) -> bool:
-    """Whether the recorded server itself answered something else each time, or this is the text of an error."""
+def _may_differ(where, theirs, ours):
+    """Return True for error texts, and for values that differed between the recorded runs."""
     if theirs == "~text" or where.endswith((".reason", ".dateLastUpdated", ".timeStamp", "Id")):
         return isinstance(ours, str) and theirs is not None
     name = where.rpartition(".")[2]
@@ -245,16 +242,16 @@ def _may_differ(where: str, theirs: object, ours: object) -> bool:
 
 
 class _Groups:
-    """What the recorded client did over TCP while it looked at the pages, as the notes tell it."""
+    """Repeats the TCP requests that the notes of a recording describe."""
 
-    def __init__(self, node: Node, nursery: trio.Nursery) -> None:
+    def __init__(self, node, nursery):
         self._node = node
         self._nursery = nursery
         self._group = "billing"
-        self._consumer: _Consumer | None = None
+        self._consumer = None
 
-    async def follow(self, note: str) -> list[str]:
-        """Do what a note says. Return what did not come out as it says."""
+    async def follow(self, note):
+        """Carry out a note, and return the differences from its result."""
         do = {
             "a group of a stream that is not there yet": self._create,
             "6 events, no consumer": self._append,
@@ -282,36 +279,36 @@ class _Groups:
             return [] if here == json.loads(handed[1]) else [f"{note}, here {here}"]
         return []
 
-    async def _create(self) -> None:
+    async def _create(self):
         await self._manage(lambda connection: connection.create_persistent(_STREAM, self._group, _FROM_START))
 
-    async def _create_another(self) -> None:
+    async def _create_another(self):
         self._group = "early"
         await self._create()
 
-    async def _append(self) -> None:
+    async def _append(self):
         events = [NewEvent("tested", b"{}") for _ in range(6)]
         await self._manage(lambda connection: connection.append(_STREAM, events))
 
-    async def _vanish(self) -> None:
+    async def _vanish(self):
         assert self._consumer is not None
         await self._consumer.stream.aclose()
 
-    async def _delete(self) -> None:
+    async def _delete(self):
         await self._manage(lambda connection: connection.delete_persistent(_STREAM, self._group))
 
-    async def _delete_users(self) -> None:
+    async def _delete_users(self):
         admin = {"login": "admin:changeit", "headers": {}, "body": None, "status": 200}
         users = json.loads((await _ask(self._node, admin | {"method": "GET", "path": "/users/"})).body)["data"]
         for login in (user["loginName"] for user in users if user["loginName"].startswith("rec-")):
             path = f"/users/{quote(quote(login, safe=''), safe='')}"
             await _ask(self._node, admin | {"method": "DELETE", "path": path})
 
-    async def _manage(self, do: Callable[[Connection], Awaitable[object]]) -> None:
+    async def _manage(self, do):
         async with open_connection(self._node.settings, connect=self._node.connect) as connection:
             await do(connection)
 
-    async def _consume(self) -> _Consumer:
+    async def _consume(self):
         stream = await self._node.connect(self._node.host, self._node.port)
         self._consumer = _Consumer(stream)
         self._nursery.start_soon(self._consumer.run, self._group)
@@ -321,13 +318,13 @@ class _Groups:
 class _Consumer:
     """A consumer of a group that holds what it is handed until it is told to answer."""
 
-    def __init__(self, stream: trio.abc.Stream) -> None:
+    def __init__(self, stream):
         self.stream = stream
         #: Numbers of the events that it has not answered, with the ids to answer with.
-        self.handed: dict[int, bytes] = {}
+        self.handed = {}
         self._subscription = ""
 
-    async def run(self, group: str) -> None:
+    async def run(self, group):
         request = schema.ConnectToPersistentSubscription(
             subscription_id=group, event_stream_id=_STREAM, allowed_in_flight_messages=10
         )
@@ -339,15 +336,15 @@ class _Consumer:
                     if command == Command.HEARTBEAT_REQUEST:
                         await self.stream.send_all(encode_frame(Command.HEARTBEAT_RESPONSE, correlation))
                     elif command in MESSAGES:
-                        message: Any = decode_payload(command, payload)
+                        message = decode_payload(command, payload)
                         if command == Command.PERSISTENT_SUBSCRIPTION_CONFIRMATION:
                             self._subscription = message.subscription_id
                         elif command == Command.PERSISTENT_SUBSCRIPTION_STREAM_EVENT_APPEARED:
                             event, link = message.event.event, message.event.link
-                            # What was parked comes by a link, and is answered with the id of that.
+                            # A replayed event is acked with the id of its link.
                             self.handed[event.event_number] = link.event_id or event.event_id
 
-    async def answer(self, *, parked: Sequence[int], acked: Sequence[int]) -> None:
+    async def answer(self, *, parked, acked):
         for number in parked:
             nak = schema.PersistentSubscriptionNakEvents(
                 subscription_id=self._subscription, processed_event_ids=[self.handed.pop(number)], action="Park"
@@ -359,6 +356,6 @@ class _Consumer:
         if acked:
             await self._send(Command.PERSISTENT_SUBSCRIPTION_ACK_EVENTS, ack)
 
-    async def _send(self, command: Command, message: Message) -> None:
+    async def _send(self, command, message):
         credentials = encode_credentials(Credentials("admin", "changeit"))
         await self.stream.send_all(encode_frame(command, _CORRELATION, message.SerializeToString(), credentials))

@@ -1,4 +1,4 @@
-"""The recordings of real servers as objects. recordings/README.md says what they are."""
+"""Loads the recordings of real servers, described in recordings/README.md."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from functools import cached_property
 from pathlib import Path
 from typing import Any
 
-from trio_extreme.wire.framing import AUTHENTICATED, Frame, FrameBuffer, decode_credentials
+from trio_extreme.wire.framing import AUTHENTICATED, FrameBuffer, decode_credentials
 
 FOLDER = Path(__file__).parent / "recordings"
 VERSIONS = ("3.9.4", "4.1.1", "5.0.11", "20.10", "22.10", "23.10")
@@ -17,7 +17,7 @@ CLOSED = "the server closed the connection"
 
 @dataclass(frozen=True)
 class Note:
-    """What was being tried, or was seen, from here on."""
+    """A comment on the frames that follow."""
 
     t: float
     text: str
@@ -41,18 +41,18 @@ class RecordedFrame:
     raw: bytes | None
 
     @cached_property
-    def frame(self) -> Frame:
+    def frame(self):
         """Command, flags, correlation id, and the rest, as the client's own buffer cuts it."""
         assert self.raw is not None, "this frame was left out of the recording"
         (frame,) = FrameBuffer().feed(self.raw)
         return frame
 
     @property
-    def correlation(self) -> bytes:
+    def correlation(self):
         return bytes(self.frame[2])
 
     @property
-    def payload(self) -> bytes:
+    def payload(self):
         rest = bytes(self.frame[3])
         return decode_credentials(rest)[1] if self.flags & AUTHENTICATED else rest
 
@@ -65,39 +65,39 @@ class Recording:
     scenario: str
 
     @cached_property
-    def entries(self) -> tuple[Note | RecordedFrame, ...]:
+    def entries(self):
         """All notes and frames, in their order."""
         lines = (FOLDER / self.version / f"{self.scenario}.jsonl").read_text(encoding="utf-8").splitlines()
         return tuple(_entry(json.loads(line)) for line in lines[1:])
 
-    def __str__(self) -> str:
+    def __str__(self):
         return f"{self.version}-{self.scenario}"
 
     @property
-    def frames(self) -> list[RecordedFrame]:
+    def frames(self):
         return [entry for entry in self.entries if isinstance(entry, RecordedFrame)]
 
     @property
-    def answers(self) -> list[RecordedFrame]:
+    def answers(self):
         return [frame for frame in self.frames if not frame.from_client]
 
     @property
-    def closed(self) -> bool:
-        """Whether the server ended it."""
+    def closed(self):
+        """True if the server closed the connection."""
         return any(isinstance(entry, Note) and entry.text == CLOSED for entry in self.entries)
 
 
-def load(version: str, scenario: str) -> Recording:
+def load(version, scenario):
     """Return one recording, by the version of the server and the name of the file."""
     return Recording(version, scenario)
 
 
-def scenarios(version: str) -> list[str]:
+def scenarios(version):
     """Return the names of the conversations over TCP with this server."""
     return sorted(path.stem for path in (FOLDER / version).glob("*.jsonl") if not path.stem.startswith("http_"))
 
 
-def _entry(line: dict[str, Any]) -> Note | RecordedFrame:
+def _entry(line):
     if "dir" not in line:
         return Note(line.get("t", 0.0), line["note"])
     message = line.get("message")

@@ -5,33 +5,29 @@ from __future__ import annotations
 import re
 from bisect import bisect_left
 from contextlib import asynccontextmanager, suppress
-from typing import TYPE_CHECKING, Any
+from functools import lru_cache
 from uuid import UUID
 
 import trio
 import trio.testing
 
 from tests.conformance.compare import LEFT_OUT, Answer, Conversation, name_event, read_answer
-from tests.conformance.recorded import Note, RecordedFrame, Recording
+from tests.conformance.recorded import Note
 from trio_extreme import NewEvent, open_connection
-from trio_extreme.embedded import Node, open_cluster, open_node, run_inline
+from trio_extreme.embedded import open_cluster, open_node, run_inline
 from trio_extreme.wire import schema
 from trio_extreme.wire.commands import Command, decode_payload
 from trio_extreme.wire.framing import AUTHENTICATED, FrameBuffer, decode_credentials, encode_credentials, encode_frame
 
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
-    from pathlib import Path
-
 CLUSTERED = ("cluster_slave", "cluster_follower")
-"""Recordings of the replica of a cluster, whose log is in memory."""
+"""Recordings of a replica. Embedded clusters have no files."""
 PROJECTING = ("category_projection",)
-"""Recordings of what projections do."""
+"""Recordings that need projections."""
 FED = ("large",)
 """Recordings in which another connection appends to the stream that is subscribed to."""
 
 BUSY = ("filtered",)
-"""Recordings of servers whose log had events of others behind those of the conversation when it was read."""
+"""Recordings in which other clients appended to the log before it was read."""
 
 _COMMAND = 4
 _ABOUT_TRANSACTIONS = frozenset((Command.TRANSACTION_WRITE, Command.TRANSACTION_COMMIT))
@@ -57,8 +53,8 @@ _ELSEWHERE = "appended to it on another connection: "
 _NEW_CONNECTION = "from here on, a new connection"
 
 
-def recorded_conversation(recording: Recording) -> Conversation:
-    """Return what the real server answered."""
+@lru_cache(maxsize=1)
+def recorded_conversation(recording):
     ids = {frame.label: frame.correlation for frame in recording.frames if frame.raw is not None}
     answers = [
         Answer(Command(frame.code).name, ids[frame.label], LEFT_OUT) if frame.raw is None else read_answer(frame.frame)
@@ -67,8 +63,8 @@ def recorded_conversation(recording: Recording) -> Conversation:
     return Conversation(answers, recording.closed)
 
 
-def own_streams(recording: Recording) -> set[str]:
-    """Return the streams that the conversation writes or deletes, and what the recorded projections make of them."""
+def own_streams(recording):
+    """Return the streams that the conversation writes or deletes, including their category streams."""
     writing = ("WriteEvents", "DeleteStream", "TransactionStart")
     messages = [frame.message for frame in recording.frames if frame.command in writing]
     streams = {message["event_stream_id"] for message in messages if message is not None}
@@ -79,7 +75,7 @@ def own_streams(recording: Recording) -> set[str]:
     return streams
 
 
-def count_earlier_events(recording: Recording) -> int:
+def count_earlier_events(recording):
     """Return how many events the recorded server had before those of this conversation: 1, if it does not show them."""
     streams = own_streams(recording)
     for answer in recorded_conversation(recording).answers:
@@ -91,25 +87,18 @@ def count_earlier_events(recording: Recording) -> int:
     return 1
 
 
-def own_ids(recording: Recording) -> set[str]:
+def own_ids(recording):
     """Return the ids of the events that the conversation writes, as JSON has them."""
     writing = ("WriteEvents", "TransactionWrite")
     messages = [frame.message for frame in recording.frames if frame.command in writing and frame.message]
     return {event["event_id"] for message in messages for event in message.get("events", ())}
 
 
-async def replay(
-    recording: Recording,
-    path: Path | None = None,
-    *,
-    phase: float = 0.39,
-    lateness: float = 0.0,
-    projections: bool = False,
-) -> Conversation:
-    """Return what the embedded node of this version answers, with its log in memory or in a file.
+async def replay(recording, path=None, *, phase=0.39, lateness=0.0, projections=False):
+    """Replay a recording against the node of its version, and return the answers.
 
-    `phase` says when the conversation begins: this many seconds after a full second of the node's life. `lateness` is
-    by how many seconds the timers of the connection come later than in the recording.
+    The conversation starts `phase` seconds after a full second of the node's uptime. `lateness` delays the timers of
+    the connection.
     """
     born = trio.current_time()
     async with _opened(recording, path, projections=projections) as node, trio.open_nursery() as nursery:
@@ -129,33 +118,33 @@ async def replay(
 
 
 class _Client:
-    """Does what the recorded client did, and collects what the node answers."""
+    """Sends the recorded requests and collects the node's answers."""
 
-    def __init__(self, recording: Recording, node: Node, nursery: trio.Nursery) -> None:
+    def __init__(self, recording, node, nursery):
         self._recording = recording
         self._node = node
         self._nursery = nursery
-        self.answers: list[Answer] = []
+        self.answers = []
         #: For each connection whether the node has closed it.
-        self.closings: list[trio.Event] = []
+        self.closings = []
         self._stream: trio.abc.Stream
         self._translator = _Translator(recording, self.answers, node)
         self._note = ""
         self._is_busy = False
 
-    async def connect(self) -> None:
+    async def connect(self):
         self._stream = await self._node.connect(self._node.host, self._node.port)
         self.closings.append(trio.Event())
         self._nursery.start_soon(self._collect, self._stream, self.closings[-1])
 
-    async def _collect(self, stream: trio.abc.Stream, closed: trio.Event) -> None:
+    async def _collect(self, stream, closed):
         buffer = FrameBuffer()
         while chunk := await stream.receive_some():
             self.answers.extend(map(read_answer, buffer.feed(chunk)))
         closed.set()
 
-    async def follow(self, entry: Note | RecordedFrame) -> None:
-        """Send a frame of the client again, or do what a note says."""
+    async def follow(self, entry):
+        """Send a recorded request, or carry out a note."""
         if isinstance(entry, Note):
             self._note = entry.text
             if entry.text in _PREFIXES:
@@ -177,20 +166,19 @@ class _Client:
                 await self._stream.send_all(data)
 
 
-def subscribed_stream(recording: Recording) -> str:
+def subscribed_stream(recording):
     """Return the one stream to which a conversation subscribes."""
     (message,) = (frame.message for frame in recording.frames if frame.command == "SubscribeToStream")
     assert message is not None
-    name: str = message["event_stream_id"]
-    return name
+    return message["event_stream_id"]
 
 
-def _now() -> float:
+def _now():
     return _START + trio.current_time()
 
 
 @asynccontextmanager
-async def _opened(recording: Recording, path: Path | None, *, projections: bool) -> AsyncIterator[Node]:
+async def _opened(recording, path, *, projections):
     """Open a node like the one that was recorded, or a cluster, and yield the node that is talked to."""
     version = recording.version
     if recording.scenario in CLUSTERED:
@@ -204,7 +192,7 @@ async def _opened(recording: Recording, path: Path | None, *, projections: bool)
             yield node
 
 
-async def _append(node: Node, stream: str, events: Sequence[NewEvent]) -> None:
+async def _append(node, stream, events):
     """Append on a connection of its own."""
     async with open_connection(node.settings, connect=node.connect) as connection:
         await connection.append(stream, events)
@@ -216,12 +204,13 @@ class _Translator:
     The logs of the two hold the same events of this conversation, but other events between them.
     """
 
-    def __init__(self, recording: Recording, ours: Sequence[Answer], node: Node) -> None:
+    def __init__(self, recording, ours, node):
         self._theirs = recorded_conversation(recording).answers
         self._ours = ours
+        self._listed = {}
         self._node = node
         streams = own_streams(recording)
-        # Where the recorded server had the events of this conversation.
+        # The recorded positions of this conversation's events.
         self._recorded = sorted(
             (_read_position(event), name_event(event))
             for answer in self._theirs
@@ -230,15 +219,15 @@ class _Translator:
             if "commit_position" in event and name_event(event)[0] in streams
         )
 
-    async def translate(self, data: bytes) -> bytes:
-        """Return the same request for the node. What no answer of the recorded server had stays as it is."""
+    async def translate(self, data):
+        """Translate the ids and positions that came from recorded answers, and leave others alone."""
         (frame,) = FrameBuffer().feed(data)
         command, flags, correlation, payload = frame
         credentials = b""
         if flags & AUTHENTICATED:
             given, payload = decode_credentials(bytes(payload))
             credentials = encode_credentials(given)
-        message: Any = decode_payload(command, payload)
+        message = decode_payload(command, payload)
         answered = dict(self._answered())
         if command in _ABOUT_TRANSACTIONS:
             message.transaction_id = answered.get(message.transaction_id, message.transaction_id)
@@ -249,15 +238,18 @@ class _Translator:
                 message.prepare_position = 0
         return encode_frame(command, correlation, message.SerializeToString(), credentials)
 
-    async def _find(self, position: tuple[int, int], *, backwards: bool) -> tuple[int, int] | None:
+    async def _find(self, position, *, backwards):
         """Return where the node's log has the same place: before an event of this conversation."""
         # Backwards from the middle of a transaction, the first number is the end of its commit, and the second exact.
         same = [name for (_, prepare), name in self._recorded if backwards and prepare == position[1]]
         later = [name for _, name in self._recorded[bisect_left(self._recorded, (position, ("", 0))) :]]
-        here = await self._list_places(backwards=backwards)
+        key = self._node.store.log.end, backwards
+        if key not in self._listed:
+            self._listed[key] = await self._list_places(backwards=backwards)
+        here = self._listed[key]
         return next((here[name] for name in same + later if name in here), None)
 
-    async def _list_places(self, *, backwards: bool) -> dict[tuple[str, int], tuple[int, int]]:
+    async def _list_places(self, *, backwards):
         """Return for each event of the node's log the position just before it, as pages of that direction have it."""
         command = Command.READ_ALL_EVENTS_BACKWARD if backwards else Command.READ_ALL_EVENTS_FORWARD
         start = (-1, -1) if backwards else (0, 0)
@@ -265,7 +257,7 @@ class _Translator:
         async with open_connection(self._node.settings, connect=self._node.connect) as connection:
             while True:
                 request = schema.ReadAllEvents(commit_position=start[0], prepare_position=start[1], max_count=1)
-                page: Any = await connection.execute(request, command=command)
+                page = await connection.execute(request, command=command)
                 if not page.events:
                     return places
                 (event,) = page.events
@@ -273,9 +265,9 @@ class _Translator:
                 place = start if backwards else (event.commit_position, event.prepare_position)
                 places[event.event.event_stream_id, event.event.event_number] = place
 
-    def _answered(self) -> Iterator[tuple[Any, Any]]:
+    def _answered(self):
         """Yield each position and transaction id that the recorded server answered, and the one that the node did."""
-        ours: dict[bytes, list[Answer]] = {}
+        ours = {}
         for answer in self._ours:
             ours.setdefault(answer.correlation, []).append(answer)
         for answer in self._theirs:
@@ -290,11 +282,11 @@ class _Translator:
                     yield int(their["transaction_id"]), int(our["transaction_id"])
 
 
-def _read_position(content: Mapping[str, Any], prefix: str = "") -> tuple[int, int]:
+def _read_position(content, prefix=""):
     return int(content.get(f"{prefix}commit_position", 0)), int(content.get(f"{prefix}prepare_position", 0))
 
 
-def _large_append(recording: Recording, request: RecordedFrame, note: str) -> bytes:
+def _large_append(recording, request, note):
     """Return a request that was too long to record, made from its note."""
     (answer,) = (frame for frame in recording.answers if frame.label == request.label)
     events = [
@@ -305,7 +297,7 @@ def _large_append(recording: Recording, request: RecordedFrame, note: str) -> by
     return encode_frame(Command.WRITE_EVENTS, answer.correlation, message.SerializeToString())
 
 
-def _large_events(note: str) -> Sequence[NewEvent]:
+def _large_events(note):
     match = _LARGE.fullmatch(note)
     assert match is not None, f"{note!r} does not say what was appended"
     count = 1 if match[1] == "one" else int(match[1])

@@ -10,7 +10,6 @@ import re
 from dataclasses import replace
 from datetime import timedelta
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import pytest
 import trio
@@ -20,16 +19,13 @@ from tests.conformance import calling
 from trio_extreme import open_admin, open_connection
 from trio_extreme.embedded import open_node, run_inline
 
-if TYPE_CHECKING:
-    from collections.abc import Iterator
-
 CALLS = sorted((Path(__file__).parent / "calls").glob("*.txt"))
 _LIBRARY = {name: getattr(trio_extreme, name) for name in trio_extreme.__all__}
 _WORDS = _LIBRARY | vars(calling) | {"sleep": trio.sleep, "timedelta": timedelta, "replace": replace}
 _ASSIGNMENT = re.compile(r"(\w+) = (.*)")
 
 
-def read_calls(path: Path, version: str) -> Iterator[tuple[str, str]]:
+def read_calls(path, version):
     """Yield the calls with their results on this version, empty where none was noted."""
     for block in re.split(r"\n(?! )", path.read_text(encoding="utf-8").rstrip()):
         line, *others = block.split("\n    ")
@@ -39,7 +35,7 @@ def read_calls(path: Path, version: str) -> Iterator[tuple[str, str]]:
 
 @pytest.mark.parametrize("version", ["20.10", "22.10", "23.10"])
 @pytest.mark.parametrize("path", CALLS, ids=lambda path: path.stem)
-async def test_calls_return_what_they_do_on_running_servers(path: Path, version: str, autojump_clock: None) -> None:
+async def test_calls_return_what_they_do_on_running_servers(path, version, autojump_clock):
     found = []
     async with (
         open_node(

@@ -1,21 +1,17 @@
-"""The comparison of conversations finds what it must find: a conformance test that cannot fail shows nothing."""
+"""The comparison detects differences. Otherwise the replays could never fail."""
 
 from __future__ import annotations
 
 import copy
 from base64 import b64decode, b64encode
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any
 
 import pytest
 
 from tests.conformance.compare import Answer, Conversation, differences
-from tests.conformance.recorded import VERSIONS, Recording, load
+from tests.conformance.recorded import VERSIONS, load
 from tests.conformance.replay import own_ids, own_streams, recorded_conversation
 from trio_extreme.wire import schema
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
 
 SCENARIOS = (
     "append",
@@ -26,18 +22,24 @@ SCENARIOS = (
     "subscribe_stream",
     "category_projection",
 )
-RECORDINGS = [load(version, scenario) for version in VERSIONS for scenario in SCENARIOS]
+RECORDINGS = [
+    pytest.param(
+        load(version, scenario), marks=() if (version, scenario) == ("4.1.1", "delete_soft") else pytest.mark.long
+    )
+    for version in VERSIONS
+    for scenario in SCENARIOS
+]
 
 MAY_CHANGE = ("created", "created_epoch", "last_commit_position", "error", "message")
 POSITIONS = ("commit_position", "prepare_position")
 
 
-def compared(recording: Recording, theirs: Conversation, ours: Conversation) -> list[str]:
+def compared(recording, theirs, ours):
     return differences(theirs, ours, own_streams=own_streams(recording), own_ids=own_ids(recording))
 
 
-def leaves(content: Any, path: tuple[str | int, ...] = ()) -> Iterator[tuple[str | int, ...]]:
-    """The places of all values in a message."""
+def leaves(content, path=()):
+    """Yield the path of each value in a message."""
     items = content.items() if isinstance(content, dict) else enumerate(content)
     for key, value in items:
         if isinstance(value, dict | list):
@@ -46,10 +48,10 @@ def leaves(content: Any, path: tuple[str | int, ...] = ()) -> Iterator[tuple[str
             yield (*path, key)
 
 
-def with_change(conversation: Conversation, index: int, path: tuple[str | int, ...], *, drop: bool) -> Conversation:
+def with_change(conversation, index, path, *, drop):
     """One value changed, or left out."""
     content = copy.deepcopy(conversation.answers[index].content)
-    holder: Any = content
+    holder = content
     for key in path[:-1]:
         holder = holder[key]
     if drop:
@@ -61,7 +63,7 @@ def with_change(conversation: Conversation, index: int, path: tuple[str | int, .
     return Conversation(answers, conversation.closed)
 
 
-def changed(value: Any) -> Any:
+def changed(value):
     if isinstance(value, bool):
         return not value
     if isinstance(value, str) and value.lstrip("-").isdigit():
@@ -69,15 +71,15 @@ def changed(value: Any) -> Any:
     return value + 1 if isinstance(value, int) else f"{value}x"
 
 
-def places(conversation: Conversation) -> Iterator[tuple[int, tuple[str | int, ...]]]:
+def places(conversation):
     for index, answer in enumerate(conversation.answers):
         if isinstance(answer.content, dict):
             yield from ((index, path) for path in leaves(answer.content))
 
 
-def may_change(recording: Recording, conversation: Conversation, index: int, path: tuple[str | int, ...]) -> bool:
-    """Whether the rules of the recordings allow another value here."""
-    value: Any = conversation.answers[index].content
+def may_change(recording, conversation, index, path):
+    """Return whether the rules allow a different value here."""
+    value = conversation.answers[index].content
     for key in path:
         value = value[key]
     if path[-1] in POSITIONS:
@@ -88,13 +90,13 @@ def may_change(recording: Recording, conversation: Conversation, index: int, pat
 
 
 @pytest.mark.parametrize("recording", RECORDINGS, ids=str)
-def test_a_conversation_agrees_with_itself(recording: Recording) -> None:
+def test_a_conversation_agrees_with_itself(recording):
     conversation = recorded_conversation(recording)
     assert compared(recording, conversation, conversation) == []
 
 
 @pytest.mark.parametrize("recording", RECORDINGS, ids=str)
-def test_every_changed_value_is_found_but_those_that_may_differ(recording: Recording) -> None:
+def test_every_changed_value_is_found_but_those_that_may_differ(recording):
     theirs = recorded_conversation(recording)
     for index, path in places(theirs):
         found = compared(recording, theirs, with_change(theirs, index, path, drop=False))
@@ -102,7 +104,7 @@ def test_every_changed_value_is_found_but_those_that_may_differ(recording: Recor
 
 
 @pytest.mark.parametrize("recording", RECORDINGS, ids=str)
-def test_every_missing_and_every_added_field_is_found(recording: Recording) -> None:
+def test_every_missing_and_every_added_field_is_found(recording):
     theirs = recorded_conversation(recording)
     for index, path in places(theirs):
         if path[-1] not in {"commit_position", "event_stream_id"}:
@@ -112,7 +114,7 @@ def test_every_missing_and_every_added_field_is_found(recording: Recording) -> N
 
 
 @pytest.mark.parametrize("recording", RECORDINGS, ids=str)
-def test_a_missing_a_doubled_and_another_answer_are_found(recording: Recording) -> None:
+def test_a_missing_a_doubled_and_another_answer_are_found(recording):
     theirs = recorded_conversation(recording)
     for index, answer in enumerate(theirs.answers):
         before, after = list(theirs.answers[:index]), list(theirs.answers[index + 1 :])
@@ -121,13 +123,13 @@ def test_a_missing_a_doubled_and_another_answer_are_found(recording: Recording) 
             assert compared(recording, theirs, Conversation(answers, theirs.closed)), index
 
 
-def test_a_connection_that_closes_is_found() -> None:
+def test_a_connection_that_closes_is_found():
     recording = load("4.1.1", "append")
     theirs = recorded_conversation(recording)
     assert compared(recording, theirs, replace(theirs, closed=True)) == ["the connection: recorded open, here closed"]
 
 
-def test_the_order_of_events_counts_within_one_id_only() -> None:
+def test_the_order_of_events_counts_within_one_id_only():
     recording = load("3.9.4", "subscribe_stream")
     theirs = recorded_conversation(recording)
     answers = list(theirs.answers)
@@ -141,11 +143,11 @@ def test_the_order_of_events_counts_within_one_id_only() -> None:
     assert compared(recording, theirs, Conversation(answers, closed=False)) == []
 
 
-def test_of_what_a_projection_signs_only_positions_may_differ() -> None:
+def test_of_what_a_projection_signs_only_positions_may_differ():
     recording = load("4.1.1", "category_projection")
     theirs = recorded_conversation(recording)
 
-    def found(before: bytes, after: bytes) -> list[str]:
+    def found(before, after):
         content = copy.deepcopy(theirs.answers[-1].content)
         assert isinstance(content, dict)
         event = content["events"][0]["event"]
@@ -166,7 +168,7 @@ def test_of_what_a_projection_signs_only_positions_may_differ() -> None:
         assert found(before, after)
 
 
-def test_positions_must_grow() -> None:
+def test_positions_must_grow():
     recording = load("4.1.1", "append")
     theirs = recorded_conversation(recording)
     written = [answer for answer in theirs.answers if answer.command == "WRITE_EVENTS_COMPLETED"]
@@ -176,13 +178,13 @@ def test_positions_must_grow() -> None:
     assert any("do not grow" in found for found in compared(recording, theirs, Conversation(same, closed=False)))
 
 
-def test_events_of_other_streams_do_not_count() -> None:
+def test_events_of_other_streams_do_not_count():
     recording = load("4.1.1", "subscribe_all")
     theirs = recorded_conversation(recording)
     own = own_streams(recording)
 
-    def is_own(answer: Answer) -> bool:
-        content: Any = answer.content
+    def is_own(answer):
+        content = answer.content
         return answer.command != "STREAM_EVENT_APPEARED" or content["event"]["event"]["event_stream_id"] in own
 
     ours = Conversation([answer for answer in theirs.answers if is_own(answer)], closed=False)
@@ -190,7 +192,7 @@ def test_events_of_other_streams_do_not_count() -> None:
     assert compared(recording, theirs, ours) == []
 
 
-def test_the_last_word_of_a_server_that_hangs_up_may_be_lost() -> None:
+def test_the_last_word_of_a_server_that_hangs_up_may_be_lost():
     recording = load("4.1.1", "frame_too_long")
     theirs = recorded_conversation(recording)
     assert [answer.command for answer in theirs.answers] == ["BAD_REQUEST"]
@@ -198,13 +200,13 @@ def test_the_last_word_of_a_server_that_hangs_up_may_be_lost() -> None:
     assert compared(recording, theirs, Conversation(theirs.answers, closed=False))
 
 
-def test_of_where_the_master_is_the_address_may_differ_and_how_it_is_told_not() -> None:
+def test_of_where_the_master_is_the_address_may_differ_and_how_it_is_told_not():
     told = schema.NotHandled.MasterInfo(external_tcp_address="10.0.0.1", external_tcp_port=1113)
     elsewhere = schema.NotHandled.MasterInfo(external_tcp_address="10.0.0.2", external_tcp_port=1114)
     secure = schema.NotHandled.MasterInfo(external_secure_tcp_address="10.0.0.1", external_secure_tcp_port=1113)
     recording = load("4.1.1", "cluster_slave")
 
-    def conversation(info: schema.NotHandled.MasterInfo) -> Conversation:
+    def conversation(info):
         content = {"reason": "NotMaster", "additional_info": b64encode(info.SerializeToString()).decode()}
         return Conversation([Answer("NOT_HANDLED", bytes(16), content)], closed=False)
 

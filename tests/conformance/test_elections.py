@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from random import Random
-from typing import TYPE_CHECKING
 
 import pytest
 import trio
@@ -12,36 +11,31 @@ from trio_extreme import NO_STREAM, NewEvent, PersistentSettings, Settings, open
 from trio_extreme.embedded import open_cluster
 from trio_extreme.embedded.versions import VERSIONS
 
-if TYPE_CHECKING:
-    from trio_extreme import Connection
-
-CHANGES = 20
 SOON = 1.0
 """Seconds after an election in which an append has to succeed."""
-OFTEN = ("4.1.1", "23.10")
 
 
 class Program:
     """Any error in it ends the test: an `OutcomeUnknown` would say that the new master was not asked."""
 
-    def __init__(self, connection: Connection, nursery: trio.Nursery) -> None:
+    def __init__(self, connection, nursery):
         self._connection = connection
         self._wrote = trio.lowlevel.ParkingLot()
         self.orders = 0
         self.written = 0
-        self.read: list[int] = []
-        self.handled: set[int] = set()
+        self.read = []
+        self.handled = set()
         for task in (self._order, self._append, self._read, self._handle):
             nursery.start_soon(task)
 
-    async def _order(self) -> None:
+    async def _order(self):
         """Create streams, which must not be there yet."""
         while True:
             await self._connection.append(f"order-{self.orders}", NewEvent("placed"), expected=NO_STREAM)
             self.orders += 1
             await trio.sleep(0.07)
 
-    async def _append(self) -> None:
+    async def _append(self):
         """Append to one stream at its end."""
         while True:
             expected = self.written - 1 if self.written else NO_STREAM
@@ -50,25 +44,25 @@ class Program:
             self._wrote.unpark_all()
             await trio.sleep(0.05)
 
-    async def _read(self) -> None:
+    async def _read(self):
         async with self._connection.subscribe("log") as events:
             async for event in events:
                 self.read.append(event.number)
 
-    async def _handle(self) -> None:
+    async def _handle(self):
         async with self._connection.subscribe_persistent("log", "group") as events:
             async for event in events:
                 self.handled.add(event.number)
                 await events.ack(event)
 
-    async def wait_for_append(self) -> None:
+    async def wait_for_append(self):
         await self._wrote.park()
 
 
 @pytest.mark.parametrize(
-    "version", [version if version in OFTEN else pytest.param(version, marks=pytest.mark.long) for version in VERSIONS]
+    ("version", "changes"), [("23.10", 4), *(pytest.param(version, 20, marks=pytest.mark.long) for version in VERSIONS)]
 )
-async def test_a_program_outlives_its_masters(version: str, autojump_clock: None) -> None:
+async def test_a_program_outlives_its_masters(version, changes, autojump_clock):
     random = Random(version)
     async with open_cluster(3, port=None, version=version, random=random) as cluster:
         nodes = [node.settings.web_endpoint for node in cluster.nodes]
@@ -76,11 +70,11 @@ async def test_a_program_outlives_its_masters(version: str, autojump_clock: None
         async with open_connection(settings, connect=cluster.connect) as connection, trio.open_nursery() as nursery:
             await connection.create_persistent("log", "group", PersistentSettings(start_from=0))
             program = Program(connection, nursery)
-            for change in range(CHANGES):
+            for change in range(changes):
                 await trio.sleep(random.uniform(0, 2))
                 old = await cluster.wait_for_master()
                 old.faults.restart(3, graceful=change % 2 == 0)
-                # One that is told to stop takes a moment.
+                # A graceful stop takes a moment.
                 await trio.sleep(0.2)
                 assert await cluster.wait_for_master() is not old
                 with trio.fail_after(SOON):
@@ -92,4 +86,4 @@ async def test_a_program_outlives_its_masters(version: str, autojump_clock: None
             assert [event.number async for event in connection.read_stream("log")][: len(numbers)] == numbers
     assert program.read[: len(numbers)] == numbers[: len(program.read)]
     assert program.handled >= set(numbers[:-5])
-    assert program.orders > CHANGES
+    assert program.orders > changes

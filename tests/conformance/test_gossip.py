@@ -1,56 +1,53 @@
-"""What the nodes of a cluster said of each other while its master was killed and came back, and what ours say then."""
+"""Gossip before, during and after a failover, compared with that of a real cluster."""
 
 from __future__ import annotations
 
 import json
-from typing import TYPE_CHECKING, Any
+
+import pytest
 
 from tests.conformance.recorded import FOLDER
 from tests.embedded.cluster.clustering import master_of, settle, small_cluster
 from tests.embedded.web.visiting import document, get
 
-if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
 
-    from trio_extreme.embedded import Node
-
-
-def recorded(moment: str) -> Mapping[str, Any]:
-    document: Mapping[str, Any] = json.loads((FOLDER / "gossip" / f"4.1.1-{moment}.json").read_text())
-    return document
+def recorded(moment, version="4.1.1"):
+    if version != "4.1.1":
+        moment = moment.replace("master", "leader")
+    return json.loads((FOLDER / "gossip" / f"{version}-{moment}.json").read_text())
 
 
-def told(document: Mapping[str, Any]) -> Sequence[tuple[object, ...]]:
-    """What counts: each member's fields, state and life, and whether its master is the latest there was."""
+def told(document):
+    """Reduce gossip to each member's state, liveness, field names, and whether its epoch is the latest."""
     latest = max(member["epochNumber"] for member in document["members"])
     return sorted(
         (member["state"], member["isAlive"], member["epochNumber"] == latest, *member) for member in document["members"]
     )
 
 
-async def gossip(node: Node) -> Mapping[str, Any]:
-    found: Mapping[str, Any] = document(await get(node, "/gossip?format=json"))
-    return found
+async def gossip(node):
+    return document(await get(node, "/gossip?format=json"))
 
 
-async def test_the_story_of_a_master(autojump_clock: None) -> None:
-    """Between two of these moments, "electing" shows a gossip that is on its way; here it is everywhere at once."""
-    async with small_cluster() as cluster:
+@pytest.mark.parametrize("version", ["4.1.1", "20.10", "22.10", "23.10"])
+async def test_gossip_during_a_failover(version, autojump_clock):
+    """The recording "electing" is left out, because gossip between embedded nodes spreads at once."""
+    async with small_cluster(version=version) as cluster:
         old, viewer = master_of(cluster), cluster.replicas[0]
-        assert told(await gossip(viewer)) == told(recorded("three-alive"))
+        assert told(await gossip(viewer)) == told(recorded("three-alive", version))
         cluster.kill()
-        assert told(await gossip(viewer)) == told(recorded("master-just-killed"))
+        assert told(await gossip(viewer)) == told(recorded("master-just-killed", version))
         await cluster.wait_for_master()
         await settle()
-        assert told(await gossip(viewer)) == told(recorded("new-master"))
+        assert told(await gossip(viewer)) == told(recorded("new-master", version))
         cluster.start(old)
         await settle()
         for node in cluster.nodes:
-            assert told(await gossip(node)) == told(recorded("old-master-back"))
+            assert told(await gossip(node)) == told(recorded("old-master-back", version))
 
 
-async def test_the_members_say_the_same_of_themselves(autojump_clock: None) -> None:
-    """In the recordings and here: places in the log that all have, one epoch for all, an id for each."""
+async def test_the_members_say_the_same_of_themselves(autojump_clock):
+    """All members share the log positions and the epoch, and each has its own id."""
     async with small_cluster() as cluster:
         for one in (recorded("three-alive"), await gossip(cluster.nodes[0])):
             members = one["members"]

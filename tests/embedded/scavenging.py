@@ -1,16 +1,9 @@
 """A scavenge in one go."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING
-
 from trio_extreme.embedded.requests.scavenging import scavenge_in_steps
 
-if TYPE_CHECKING:
-    from trio_extreme.embedded.storage.store import Store
 
-
-def scavenge(store: Store) -> int:
+def scavenge(store):
     """Return how many bytes were removed."""
     saved = 0
     steps = scavenge_in_steps(store)

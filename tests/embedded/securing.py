@@ -1,31 +1,24 @@
-"""TLS for tests of the node: a certificate, and a client that believes it."""
-
-from __future__ import annotations
+"""Certificates and TLS connections for tests."""
 
 import ssl
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 import trio
 import trustme
-
-if TYPE_CHECKING:
-    from pathlib import Path
-
-    from trio_extreme.net.transport import Connect
 
 NAME = "node.example"
 
 
 class Secret(NamedTuple):
-    """What a server and its client need, and the same as files."""
+    """The TLS contexts of a server and of a client that trusts it."""
 
     server: ssl.SSLContext
     client: ssl.SSLContext
     certificate: trustme.LeafCert
 
 
-def make_secret(*names: str) -> Secret:
-    """A certificate for these names, or for NAME, by an authority of its own."""
+def make_secret(*names):
+    """Issue a certificate from a new authority."""
     authority = trustme.CA()
     certificate = authority.issue_cert(*(names or (NAME,)))
     server = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
@@ -35,7 +28,7 @@ def make_secret(*names: str) -> Secret:
     return Secret(server, client, certificate)
 
 
-def write_files(secret: Secret, folder: Path) -> tuple[str, str]:
+def write_files(secret, folder):
     """The certificate and its key as files."""
     paths = folder / "cert.pem", folder / "key.pem"
     blobs = secret.certificate.cert_chain_pems[0], secret.certificate.private_key_pem
@@ -44,10 +37,10 @@ def write_files(secret: Secret, folder: Path) -> tuple[str, str]:
     return str(paths[0]), str(paths[1])
 
 
-def over_tls(connect: Connect, context: ssl.SSLContext, name: str = NAME) -> Connect:
-    """Connect so, and speak TLS."""
+def over_tls(connect, context, name=NAME):
+    """Wrap a connect function in TLS."""
 
-    async def connect_securely(host: str, port: int) -> trio.abc.Stream:
+    async def connect_securely(host, port):
         stream = trio.SSLStream(await connect(host, port), context, server_hostname=name, https_compatible=True)
         try:
             await stream.do_handshake()

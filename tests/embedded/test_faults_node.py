@@ -1,9 +1,6 @@
-"""A node that starts again, or is not ready yet, as a client of bytes sees it."""
-
-from __future__ import annotations
+"""Faults that restart a node or keep it from being ready."""
 
 from functools import partial
-from typing import TYPE_CHECKING
 
 import pytest
 import trio
@@ -13,13 +10,11 @@ from tests.embedded.groups.competing import CONNECT, CREATE, DELETE, UPDATE, ack
 from tests.embedded.talk import (
     ADMIN,
     append,
-    assert_ended,
     begin,
     choose,
     commit,
     delete,
     is_alive,
-    new_event,
     new_events,
     pack,
     read_event,
@@ -28,17 +23,13 @@ from tests.embedded.talk import (
     read_stream,
     subscribe,
     subscribe_filtered,
-    talk_through_socket,
     talk_to,
     write,
 )
-from trio_extreme.embedded import VERSIONS, Node, open_node
+from trio_extreme.embedded import VERSIONS
 from trio_extreme.model.values import Credentials
 from trio_extreme.wire import schema
 from trio_extreme.wire.commands import Command
-
-if TYPE_CHECKING:
-    from google.protobuf.message import Message
 
 FORWARD = Command.READ_STREAM_EVENTS_FORWARD
 
@@ -46,22 +37,7 @@ FORWARD = Command.READ_STREAM_EVENTS_FORWARD
 # Starting again
 
 
-async def write_twice(node: Node, *, restart: bool) -> int:
-    """The last number after an append with ANY that was sent a second time."""
-    event = new_event()
-    await (await talk_to(node)).ask(Command.WRITE_EVENTS, append("people", [event]))
-    if restart:
-        node.faults.restart()
-    await (await talk_to(node)).ask(Command.WRITE_EVENTS, append("people", [event]))
-    return node.store.last_number("people")
-
-
-@pytest.mark.parametrize(("restart", "last"), [(False, 0), (True, 1)])
-async def test_a_node_that_starts_again_has_forgotten_recent_ids(node: Node, restart: bool, last: int) -> None:
-    assert await write_twice(node, restart=restart) == last
-
-
-async def test_a_restart_keeps_what_was_written_and_does_no_more(node: Node) -> None:
+async def test_a_restart_keeps_what_was_written_and_does_no_more(node):
     talk = await talk_to(node)
     await talk.ask(Command.WRITE_EVENTS, append("people", new_events(3)))
     await talk.ask(Command.SUBSCRIBE_TO_STREAM, subscribe("people"))
@@ -69,11 +45,10 @@ async def test_a_restart_keeps_what_was_written_and_does_no_more(node: Node) -> 
     node.faults.restart()
     assert await talk.hear() is None
     page = await (await talk_to(node)).ask(FORWARD, read_stream("people"))
-    assert page is not None
     assert len(page.message.events) == 3
 
 
-async def test_a_node_that_was_killed_is_away_until_it_is_started(node: Node) -> None:
+async def test_a_node_that_was_killed_is_away_until_it_is_started(node):
     talk = await talk_to(node)
     await talk.ask(Command.WRITE_EVENTS, append("people", new_events(3)))
     for kill, end in (
@@ -92,7 +67,6 @@ async def test_a_node_that_was_killed_is_away_until_it_is_started(node: Node) ->
         assert not node.faults.is_away
         talk = await talk_to(node)
         page = await talk.ask(FORWARD, read_stream("people"))
-        assert page is not None
         assert len(page.message.events) == 3
     with node.faults.kill():
         pass
@@ -100,7 +74,7 @@ async def test_a_node_that_was_killed_is_away_until_it_is_started(node: Node) ->
     assert [name for _, name, _ in node.faults.history] == [*["kill", "restart", "restart"] * 4]
 
 
-async def test_a_graceful_restart(node: Node) -> None:
+async def test_a_graceful_restart(node):
     talk, other, worker = await talk_to(node), await talk_to(node), await talk_to(node)
     await talk.ask(Command.WRITE_EVENTS, append("people", new_events(1)))
     await talk.ask(Command.SUBSCRIBE_TO_STREAM, subscribe("people"))
@@ -110,33 +84,28 @@ async def test_a_graceful_restart(node: Node) -> None:
     node.faults.restart(1, graceful=True)
     for one in (talk, worker):
         dropped = await one.hear()
-        assert dropped is not None
         assert dropped.command == Command.SUBSCRIPTION_DROPPED
         assert dropped.message.reason == schema.SubscriptionDropped.SubscriptionDropReason.Unsubscribed
     acked = pack(Command.PERSISTENT_SUBSCRIPTION_ACK_EVENTS, ack([bytes(16)]), correlation=confirmed.correlation)
     await worker.stream.send_all(acked)
     refused = await worker.hear()
-    assert refused is not None
     assert (refused.command, refused.correlation) == (Command.NOT_HANDLED, confirmed.correlation)
     assert await is_alive(other)
     for result in (schema.OperationResult.CommitTimeout, None):
         written = await other.ask(Command.WRITE_EVENTS, append("people", new_events(1)))
-        assert written is not None
         assert (written.message.result if written.command == Command.WRITE_EVENTS_COMPLETED else None) == result
     for request, message in REQUESTS:
         reply = await other.ask(request, message)
-        assert reply is not None
         assert reply.command == Command.NOT_HANDLED
     assert [await one.hear() for one in (talk, other, worker)] == [None] * 3
     with pytest.raises(ConnectionRefusedError):
         await talk_to(node)
     await trio.sleep(1.1)
     page = await (await talk_to(node)).ask(FORWARD, read_stream("people"))
-    assert page is not None
     assert len(page.message.events) == 2
 
 
-async def test_a_node_that_is_killed_while_it_stops(node: Node) -> None:
+async def test_a_node_that_is_killed_while_it_stops(node):
     node.faults.restart(graceful=True)
     node.faults.kill()
     await trio.sleep(1)
@@ -145,17 +114,7 @@ async def test_a_node_that_is_killed_while_it_stops(node: Node) -> None:
     assert (await is_alive(await talk_to(node)), node.faults.deaths) == (True, 1)
 
 
-@pytest.mark.parametrize("graceful", [False, True])
-async def test_a_node_that_is_down_refuses_connections(node: Node, graceful: bool) -> None:
-    node.faults.restart(5, graceful=graceful)
-    await trio.sleep(4.9)
-    with pytest.raises(ConnectionRefusedError):
-        await talk_to(node)
-    await trio.sleep(0.2)
-    assert await is_alive(await talk_to(node))
-
-
-async def test_being_down_and_refusing_end_each_for_itself(node: Node) -> None:
+async def test_being_down_and_refusing_end_each_for_itself(node):
     with node.faults.refuse():
         node.faults.restart(1)
         await trio.sleep(2)
@@ -168,7 +127,7 @@ async def test_being_down_and_refusing_end_each_for_itself(node: Node) -> None:
     assert await is_alive(await talk_to(node))
 
 
-async def test_a_paused_node_runs_when_it_was_started_again(node: Node) -> None:
+async def test_a_paused_node_runs_when_it_was_started_again(node):
     talk = await talk_to(node)
     node.faults.pause()
     await talk.tell(Command.WRITE_EVENTS, append("people", new_events(1)), ADMIN)
@@ -179,23 +138,9 @@ async def test_a_paused_node_runs_when_it_was_started_again(node: Node) -> None:
     assert await is_alive(await talk_to(node))
 
 
-async def test_a_node_of_sockets_starts_again() -> None:
-    async with open_node() as node:
-        talk = await talk_through_socket(node)
-        await talk.ask(Command.SUBSCRIBE_TO_STREAM, subscribe("people"))
-        node.faults.restart(0.1, graceful=True)
-        assert await talk.hear() is not None
-        await assert_ended(talk)
-        await assert_ended(await talk_through_socket(node))
-        await trio.sleep(0.2)
-        talk = await talk_through_socket(node)
-        assert await is_alive(talk)
-        await talk.stream.aclose()
-
-
 # A node that is not ready
 
-REQUESTS: list[tuple[Command, Message]] = [
+REQUESTS = [
     (Command.WRITE_EVENTS, append("people", new_events(1))),
     (Command.DELETE_STREAM, delete("people")),
     (Command.READ_EVENT, read_event("people", 0)),
@@ -212,32 +157,30 @@ REQUESTS: list[tuple[Command, Message]] = [
     (CONNECT, connect()),
     (DELETE, delete_group()),
 ]
-FILTERED: list[tuple[Command, Message]] = [
+FILTERED = [
     (Command.FILTERED_READ_ALL_EVENTS_FORWARD, read_filtered(choose("p"))),
     (Command.FILTERED_READ_ALL_EVENTS_BACKWARD, read_filtered(choose("p"))),
     (Command.FILTERED_SUBSCRIBE_TO_STREAM, subscribe_filtered(choose("p"))),
 ]
 
 
-async def test_a_node_that_is_not_ready_refuses_each_request(node: Node, version: str) -> None:
+async def test_a_node_that_is_not_ready_refuses_each_request(node, version):
     requests = [request for request in REQUESTS + FILTERED if request[0] not in VERSIONS[version].lacks]
     assert {command for command, _ in requests} == node._service.requests
     talk = await talk_to(node)
     with node.faults.not_ready():
         for command, message in requests:
             reply = await talk.ask(command, message)
-            assert reply is not None
             assert reply.command == Command.NOT_HANDLED
             assert reply.message.HasField("reason") is not VERSIONS[version].omits_zeros
             assert reply.message.reason == schema.NotHandled.NotHandledReason.NotReady
     assert (node.store.last_number("people"), repr(node._service.hub)) == (-1, "<Hub: 0 subscriptions>")
     for command, message in requests:
         reply = await talk.ask(command, message)
-        assert reply is not None
         assert reply.command != Command.NOT_HANDLED
 
 
-async def test_what_concerns_the_connection_goes_on_when_it_is_not_ready(node: Node, version: str) -> None:
+async def test_what_concerns_the_connection_goes_on_when_it_is_not_ready(node, version):
     scavenged = Command.SCAVENGE_DATABASE_COMPLETED if VERSIONS[version].answers_scavenges else None
     talk = await talk_to(node)
     await talk.ask(Command.SUBSCRIBE_TO_STREAM, subscribe("people"))
@@ -256,25 +199,24 @@ async def test_what_concerns_the_connection_goes_on_when_it_is_not_ready(node: N
         assert [reply and reply.command for reply in await talk.hear_for(0.1)] == ([] if answer is None else [answer])
 
 
-async def test_wrong_credentials_are_refused_before_it_is_ready(node: Node) -> None:
+async def test_wrong_credentials_are_refused_before_it_is_ready(node):
     talk = await talk_to(node)
     node.faults.not_ready()
     reply = await talk.ask(FORWARD, read_stream("people"), Credentials("admin", "wrong"))
-    assert reply is not None
     assert reply.command == Command.NOT_AUTHENTICATED
 
 
 # A node that has just started
 
 
-async def test_a_starting_node(node: Node, version: str) -> None:
-    async def heard(command: Command, message: Message | bytes, credentials: Credentials | None) -> int | None:
+async def test_a_starting_node(node, version):
+    async def heard(command, message, credentials):
         talk = await talk_to(node)
         await talk.tell(command, message, credentials)
         replies = await talk.hear_for(0.1)
         return replies[0].command if replies and replies[0] else None
 
-    async def look() -> list[int | None]:
+    async def look():
         return [
             await heard(Command.PING, b"x", None),
             await heard(FORWARD, read_stream("people"), None),

@@ -1,11 +1,11 @@
-"""What can go wrong with a node, for tests: `node.faults`. docs/testing.md says what a client sees of each.
+"""Fault injection for tests: `node.faults`. docs/testing.md describes how each fault looks to a client.
 
     async with open_node(port=None) as node, open_connection(node.settings, connect=node.connect) as conn:
         with node.faults.pause(): ...
         node.faults.drop_reply(Command.WRITE_EVENTS, kill=True)
         await conn.append(...)
 
-Nothing here waits, but `play`, and all times are Trio's: under a mock clock and a seed, the same happens each time.
+Only `play` is async. All times are Trio's, so faults are deterministic under a mock clock and a seed.
 """
 
 from __future__ import annotations
@@ -41,10 +41,8 @@ _SUBSCRIBING = (
     Command.FILTERED_SUBSCRIBE_TO_STREAM,
     Command.CONNECT_TO_PERSISTENT_SUBSCRIPTION,
 )
-
-
 _STOPPING_TIME = 0.1
-"""Seconds for which a server that was told to stop refuses what it is asked, before it closes its connections."""
+"""Seconds for which a stopping server refuses requests before it closes its connections."""
 
 
 class Happening(NamedTuple):
@@ -53,17 +51,17 @@ class Happening(NamedTuple):
     time: float
     #: The method of `Faults`.
     name: str
-    #: With what it began; "over" where it ended; "hit: " and whom, where a package was what it waited for.
+    #: The arguments when the fault begins, "over" when it ends, or "hit: …" when it affects a frame.
     details: str
 
 
 class Lasting(AbstractContextManager["Lasting"]):
-    """A fault that lasts until it is ended: by its own time, by the method for it, or with the block it is held in."""
+    """A fault that lasts until its time is up, its `with` block is left, or `end` is called."""
 
-    def __init__(self, timetable: Scheduler, note: Callable[[str], None], end: Callable[[], None]) -> None:
+    def __init__(self, scheduler: Scheduler, record: Callable[[str], None], end: Callable[[], None]) -> None:
         self.active = False
-        self._timetable = timetable
-        self._note = note
+        self._scheduler = scheduler
+        self._record = record
         self._end = end
         self._end_time = float("inf")
 
@@ -71,19 +69,19 @@ class Lasting(AbstractContextManager["Lasting"]):
         return f"<Lasting, {'active' if self.active else 'over'}>"
 
     def begin(self, details: str, seconds: float | None) -> Self:
-        """Begin, or begin again with another end."""
+        """Start the fault. If it is active already, replace its end time."""
         self.active = True
         self._end_time = float("inf") if seconds is None else trio.current_time() + seconds
-        self._note(details + ("" if seconds is None else f" for {seconds:g} s"))
+        self._record(details + ("" if seconds is None else f" for {seconds:g} s"))
         if seconds is not None:
-            self._timetable.after(seconds, self._end_in_time)
+            self._scheduler.after(seconds, self._end_in_time)
         return self
 
     def end(self) -> None:
-        """End it, where it has not ended yet."""
+        """End the fault if it is active."""
         if self.active:
             self.active = False
-            self._note("over")
+            self._record("over")
             self._end()
 
     def _end_in_time(self) -> None:
@@ -98,99 +96,98 @@ class Lasting(AbstractContextManager["Lasting"]):
 class Faults:
     """The faults of one node.
 
-    Those that last take their `seconds`; without, they last until they are ended, and are a context manager that ends
-    them. Begun again while it lasts, a fault has the new end.
+    A fault that takes `seconds` ends after that time. Without it, the fault lasts until you end it or leave its `with`
+    block. Starting an active fault again replaces its end time.
 
-    Those that wait for answers (`answer_late`, `answer_twice`, `drop_reply`) are for the next `count` answers to
-    requests of `command`; without one, to any request that reads, writes or subscribes: pings, heartbeats,
-    unsubscribing and what identifies a client only count where they are named. Where several wait for the same answer,
-    the first one gets it.
+    `answer_late`, `answer_twice` and `drop_reply` affect the next `count` answers to `command`. By default that is any
+    read, write or subscription; pings, heartbeats, unsubscribes and the handshake have to be named. If several faults
+    wait for the same answer, the oldest one applies.
     """
 
     def __init__(
         self,
         service: Service,
         connections: dict[Connection, None],
-        visits: HttpConnections,
-        line: FaultInjector,
+        http: HttpConnections,
+        injector: FaultInjector,
         *,
-        timetable: Scheduler,
+        scheduler: Scheduler,
         random: Random,
     ) -> None:
-        #: All that was done and all that it hit, oldest first.
+        #: Every start, end and hit of a fault, oldest first.
         self.history: list[Happening] = []
         #: How often the node was killed or restarted.
         self.deaths = 0
-        #: Told when the process has stopped, ended, begun or gone on: what a cluster does then.
+        #: Called when the node pauses, resumes, dies or starts, so that its cluster can react.
         self.watch: Callable[[], None] = lambda: None
         self._service = service
         self._connections = connections
-        self._visits = visits
-        self._line = line
+        self._http = http
+        self._injector = injector
         self._random = random
-        self._timetable = timetable
+        self._scheduler = scheduler
         self._pause = self._lasting("pause", self._resume)
         self._refusal = self._lasting("refuse")
         self._down = self._lasting("restart", self._come_back)
         self._starting = self._lasting("not_ready", partial(service.set_ready, ready=True))
         self._next_startup: Callable[[], None] | None = None
-        self._delay = self._lasting("delay", partial(line.set_delay, 0))
+        self._delay = self._lasting("delay", partial(injector.set_delay, 0))
         self._is_stopping = False
 
     def __repr__(self) -> str:
         return f"<Faults: {len(self.history)} happened>"
 
     def _lasting(self, name: str, end: Callable[[], None] = lambda: None) -> Lasting:
-        return Lasting(self._timetable, partial(self._note, name), end)
+        return Lasting(self._scheduler, partial(self._record, name), end)
 
-    # Of connections
+    # Connections
 
     def kill_connections(self) -> None:
-        """Cut every connection without a word, as a network does that fails. New ones are welcome."""
-        self._note("kill_connections", self._everybody())
-        self._visits.cut()
+        """Cut every connection without warning, like a network failure. New connections are accepted."""
+        self._record("kill_connections", self._count_connections())
+        self._http.cut()
         for connection in self._connections:
             connection.cut()
 
     def half_open(self) -> None:
-        """Let every connection die without its client being told: what is sent, either way, goes nowhere.
+        """Make every open connection lose all data in both directions, without closing it.
 
-        New ones are fine. The node forgets these, and nothing brings them back; what a socket still has to deliver,
-        it delivers. They are closed when the client closes them, or with the node.
+        These connections never recover, and stay open until the client or the node closes. Bytes that are already in a
+        socket are still delivered. New connections work.
         """
-        self._note("half_open", self._everybody())
+        self._record("half_open", self._count_connections())
         for connection in self._all:
             connection.vanish()
-            self._line.forget(connection)
+            self._injector.forget(connection)
         self._connections.clear()
-        self._visits.grpc.clear()
+        self._http.grpc.clear()
 
     def cut_inside_frame(self, where: int | Random | None = None, *, each: bool = True) -> None:
-        """Send only the first `where` bytes of the next package to each connection there is, and then cut that one.
+        """Send only the first `where` bytes of the next frame on each connection, then close that connection.
 
-        At least one byte is sent and one left out. A `Random` draws how many; without, the node's own does. Not `each`:
-        only the next package is cut, whichever connection it is for.
+        At least one byte is sent and one left out. If `where` is a `Random` or None, the length is random. With
+        `each=False`, only the very next frame is cut, on any connection.
         """
-        _check(not isinstance(where, int) or where > 0, f"where: {where} bytes are no part of a frame")
-        self._note("cut_inside_frame", f"waits for {self._everybody() if each else 'one package'}")
+        _check(not isinstance(where, int) or where > 0, f"where: must be at least 1 byte, not {where}")
+        self._record("cut_inside_frame", f"waits for {self._count_connections() if each else 'one package'}")
         treat = partial(self._cut_inside, self._random if where is None else where)
         if each:
-            self._line.treat_each(self._all, treat)
+            self._injector.treat_each(self._all, treat)
         else:
-            self._line.treat_next(treat)
+            self._injector.treat_next(treat)
 
     def _cut_inside(self, where: int | Random, connection: FaultyConnection, frame: bytes) -> None:
         most = len(frame) - 1
         size = where.randint(1, most) if isinstance(where, Random) else min(where, most)
-        self._note("cut_inside_frame", f"hit: {size} of {len(frame)} bytes to {connection.client!r}")
-        self._line.send(connection, frame[:size])
+        self._record("cut_inside_frame", f"hit: {size} of {len(frame)} bytes to {connection.client!r}")
+        self._injector.send(connection, frame[:size])
         connection.hang_up()
 
     def refuse(self, seconds: float | None = None) -> Lasting:
-        """Refuse new connections; those that exist live on.
+        """Refuse new connections, and keep the open ones.
 
-        `node.connect` raises `ConnectionRefusedError`. A socket is accepted and reset at once: closing the port would
-        let others have it.
+        `node.connect` raises `ConnectionRefusedError`. A socket is accepted and reset at once, because another process
+        could take a closed port.
         """
         _check_seconds(seconds)
         return self._refusal.begin("new connections", seconds)
@@ -201,24 +198,24 @@ class Faults:
 
     @property
     def refuses_connections(self) -> bool:
-        """Whether new connections are refused at present: by `refuse`, or because the node is down."""
+        """True during `refuse`, and while the node is down."""
         return self._refusal.active or self._down.active
 
     @property
-    def refuses_visits(self) -> bool:
-        """Whether the web interface refuses them: also as soon as the node was told to stop."""
+    def refuses_http(self) -> bool:
+        """True if the web interface refuses connections, as it also does during a graceful stop."""
         return self.refuses_connections or self._is_stopping
 
-    # Of the node
+    # The process
 
     def pause(self, seconds: float | None = None) -> Lasting:
-        """Stop the node's process: it reads, answers and sends nothing, heartbeats neither.
+        """Freeze the node, like SIGSTOP: it reads and sends nothing, not even heartbeats.
 
-        Connections can be made, for that is what a system does for its processes, and wait. When it goes on, it does
-        so where it was: with what was sent to it meanwhile.
+        Clients can still connect, because the operating system accepts connections. When the node resumes, it handles
+        everything that arrived in the meantime.
         """
         _check_seconds(seconds)
-        self._line.stop()
+        self._injector.stop()
         pause = self._pause.begin("the process is stopped", seconds)
         self.watch()
         return pause
@@ -228,18 +225,18 @@ class Faults:
         self._pause.end()
 
     def _resume(self) -> None:
-        self._line.resume()
+        self._injector.resume()
         self.watch()
 
     @property
     def is_away(self) -> bool:
-        """Whether the process is stopped, or there is none."""
+        """True while the node is paused or down."""
         return self._pause.active or self._down.active
 
     def not_ready(self, seconds: float | None = None) -> Lasting:
-        """Answer NotHandled with the reason NotReady whatever reads, writes or subscribes, as a node that starts.
+        """Answer reads, writes and new subscriptions with NotHandled (NotReady), like a starting server.
 
-        Pings, heartbeats and subscriptions that exist go on.
+        Pings, heartbeats and existing subscriptions keep working.
         """
         _check_seconds(seconds)
         self._service.set_ready(ready=False)
@@ -250,19 +247,19 @@ class Faults:
         self._starting.end()
 
     def starting(self, *, silent: float = 0.5, refusing: float = 0.4, groupless: float = 7.0) -> None:
-        """Behave as a server does in its first seconds: from now on, or from when the node is back, if it is down.
+        """Behave like a server in its first seconds. If the node is down, this begins when it is back.
 
-        For `silent` seconds it leaves requests with credentials unanswered, and refuses others with NotReady. For
-        `refusing` seconds more it refuses the right password, as a server does that has yet to create its users. And it
-        ignores requests about groups until `groupless` seconds have passed. These are the longest times recorded of
-        servers with small logs; with a large one, `silent` was 2.3 seconds.
+        For `silent` seconds it ignores requests with credentials, and answers others with NotReady. For another
+        `refusing` seconds it refuses correct passwords, like a server that has not created its users yet. It ignores
+        requests about groups for the first `groupless` seconds. The defaults are the longest times recorded with a
+        small log; with a large one, `silent` was 2.3 seconds.
         """
-        for seconds in (silent, refusing, groupless):
-            _check_seconds(seconds)
+        for name, seconds in (("silent", silent), ("refusing", refusing), ("groupless", groupless)):
+            _check_seconds(seconds, name)
 
         def begin() -> None:
             now = trio.current_time()
-            self._note(
+            self._record(
                 "starting", f"silent for {silent:g} s, refusing for {refusing:g} s, no groups for {groupless:g} s"
             )
             times = now + silent, now + silent + refusing, now + groupless
@@ -274,50 +271,49 @@ class Faults:
             begin()
 
     def restart(self, down: float = 0.0, *, graceful: bool = False) -> None:
-        """Stop the node and start it again: connections end, and new ones are refused for `down` seconds.
+        """Restart the node: connections end, and new ones are refused for `down` seconds.
 
-        The node keeps its events but forgets recent event ids, so an append with ANY that is repeated afterwards writes
-        its events twice. A node with a file opens it again and loses what was not committed, and so not answered. A
-        node that was paused runs again.
+        The node keeps its events but forgets recent event ids, so repeating an append with ANY afterwards writes its
+        events twice. A node with a file loses uncommitted writes, none of which were acknowledged. A pause ends.
 
-        With `graceful` it ends its subscriptions and refuses requests and acks for a tenth of a second before it closes
-        the connections, as servers do on SIGTERM. It carries out the first write of that time, but answers that the
-        commit timed out.
+        With `graceful`, it behaves like a server on SIGTERM: it drops its subscriptions, then refuses requests and acks
+        for a tenth of a second before it closes the connections. It carries out the first write during that time, but
+        answers that the commit timed out.
         """
-        _check_seconds(down)
-        self._note("restart", f"{'graceful' if graceful else 'killed'}, {self._everybody()}")
+        _check_seconds(down, "down")
+        self._record("restart", f"{'graceful' if graceful else 'killed'}, {self._count_connections()}")
         if graceful:
             self._pause.end()
             self._service.stop()
             self._is_stopping = True
             for connection in self._connections:
                 self._service.drop_all(connection.client)
-            for client in self._visits.grpc:
+            for client in self._http.grpc:
                 client.ask_to_leave()
-            self._timetable.after(_STOPPING_TIME, partial(self._end_stopped, self.deaths, down))
+            self._scheduler.after(_STOPPING_TIME, partial(self._finish_stopping, self.deaths, down))
         else:
-            self._begin_again(down, graceful=False)
+            self._restart_now(down, graceful=False)
 
-    def _end_stopped(self, deaths: int, down: float) -> None:
+    def _finish_stopping(self, deaths: int, down: float) -> None:
         # It may have been killed since.
         if self.deaths == deaths:
-            self._begin_again(down, graceful=True)
+            self._restart_now(down, graceful=True)
 
-    def _begin_again(self, down: float, *, graceful: bool) -> None:
+    def _restart_now(self, down: float, *, graceful: bool) -> None:
         if down:
             self._down.begin("down", down)
         self._end(graceful=graceful)
 
     def kill(self, seconds: float | None = None) -> Lasting:
-        """Kill the node: as `restart`, but it is started again by `start`, or after so many seconds."""
+        """Kill the node as `restart` does, and keep it down for `seconds` or until `start` is called."""
         _check_seconds(seconds)
-        self._note("kill", self._everybody())
+        self._record("kill", self._count_connections())
         down = self._down.begin("down", seconds)
         self._end(graceful=False)
         return down
 
     def start(self) -> None:
-        """End `kill`, or the time that a `restart` takes."""
+        """Start a node that is down after `kill` or `restart`."""
         self._down.end()
 
     def _come_back(self) -> None:
@@ -329,7 +325,7 @@ class Faults:
     def _end(self, *, graceful: bool) -> None:
         self.deaths += 1
         self._is_stopping = False
-        self._visits.cut()
+        self._http.cut()
         for connection in self._connections:
             if graceful:
                 connection.shut_down()
@@ -340,45 +336,45 @@ class Faults:
         self._pause.end()
         self.watch()
 
-    # Of packages
+    # Frames
 
     def delay(self, seconds: float, *, lasting: float | None = None) -> Lasting:
-        """Let every package of the node leave that much later, in the same order; 0 ends it.
+        """Delay every frame that the node sends by `seconds`, keeping their order.
 
-        What is on its way when it ends leaves at once. `lasting`: the seconds after which it ends by itself.
+        The fault ends after `lasting` seconds or with `delay(0)`. Delayed frames are then sent at once.
         """
         _check_seconds(seconds)
-        _check_seconds(lasting)
+        _check_seconds(lasting, "lasting")
         if not seconds:
             self._delay.end()
             return self._delay
-        self._line.set_delay(seconds)
+        self._injector.set_delay(seconds)
         return self._delay.begin(f"{seconds:g} s", lasting)
 
     def answer_late(self, seconds: float, command: Command | None = None, *, count: int = 1) -> None:
-        """Send the next answers that much later, and let others pass them.
+        """Delay the next answers by `seconds`, while other answers overtake them.
 
-        Requests are done when they come. What else is sent under the same correlation id waits with the answer: no
-        server pushes an event before it confirmed the subscription.
+        The requests are carried out at once. Later frames with the same correlation id wait too, because no server
+        pushes an event before it has confirmed the subscription.
         """
         _check_seconds(seconds)
-        self._add("answer_late", f", {seconds:g} s late", command, count, partial(self._line.keep, seconds))
+        self._add("answer_late", f", {seconds:g} s late", command, count, partial(self._injector.keep, seconds))
 
     def answer_twice(self, command: Command | None = None, *, count: int = 1) -> None:
-        """Send the next answers twice. What is pushed to subscriptions is no answer."""
+        """Send the next answers twice. Events pushed to subscriptions do not count as answers."""
         self._add("answer_twice", "", command, count, self._send_twice)
 
     def _send_twice(self, connection: FaultyConnection, _: Frame, answer: bytes) -> None:
-        self._line.pass_on(connection, answer)
-        self._line.pass_on(connection, answer)
+        self._injector.pass_on(connection, answer)
+        self._injector.pass_on(connection, answer)
 
     def drop_reply(self, command: Command | None = None, *, count: int = 1, kill: bool = False) -> None:
-        """Do what the next requests ask, and never answer them; `kill` cuts the connection instead of the answer.
+        """Carry out the next requests but never answer them. With `kill`, cut the connection as well.
 
-        Who has sent a write then cannot know whether it was written. A subscription of which this is the confirmation
-        is none: no server pushes events of one that it has not confirmed.
+        The client then cannot know if its write succeeded. A subscription that loses its confirmation is removed,
+        because servers push no events without one.
         """
-        treat = _cut if kill else self._drop
+        treat: AnswerTreatment = (lambda connection, *_: connection.cut()) if kill else self._drop
         self._add("drop_reply", ", and cuts the connection" if kill else "", command, count, treat)
 
     def _drop(self, connection: FaultyConnection, request: Frame, _: bytes) -> None:
@@ -387,26 +383,26 @@ class Faults:
             self._service.remove(connection.client, correlation)
 
     def _add(self, name: str, details: str, command: Command | None, count: int, treat: AnswerTreatment) -> None:
-        _check(count > 0, f"count: {count} answers are none")
+        _check(count > 0, f"count: must be at least 1, not {count}")
         is_answered = command is None or command in self._service.answered
-        _check(is_answered, f"command: {command!r} is no request this node answers")
+        _check(is_answered, f"command: must be a request that this node answers, not {command!r}")
         commands: Container[int] = self._service.requests if command is None else (command,)
-        self._note(name, f"waits for {count} × {command.name if command else 'any request'}{details}")
+        self._record(name, f"waits for {count} × {command.name if command else 'any request'}{details}")
 
         def hit(connection: FaultyConnection, request: Frame, answer: bytes) -> None:
-            self._note(name, f"hit: {command_name(request[0])} of {connection.client!r}")
+            self._record(name, f"hit: {command_name(request[0])} of {connection.client!r}")
             treat(connection, request, answer)
 
-        self._line.add(Rule(commands, count, hit))
+        self._injector.add(Rule(commands, count, hit))
 
-    # All of them
+    # All faults
 
     def clear(self) -> None:
-        """End every fault that lasts, and those that wait for a package. What is late leaves at once."""
+        """End all active and waiting faults, and send delayed frames at once."""
         self._service.startup = self._next_startup = None
         for fault in (self._pause, self._refusal, self._down, self._delay, self._starting):
             fault.end()
-        self._line.clear()
+        self._injector.clear()
 
     async def play(
         self,
@@ -417,16 +413,19 @@ class Faults:
         longest: float = 5.0,
         names: Iterable[str] | None = None,
     ) -> None:
-        """Let faults happen for a while, drawn from a seed: when, which, and how long each lasts.
+        """Inject random faults for `seconds`. The same seed gives the same faults at the same times.
 
-        On average there are `rate` a second, and none lasts longer than `longest`; `names` are those to draw from, all
-        of `PLAYED` without. When it returns, or is cancelled, all faults are over.
+        There are `rate` faults per second on average, and none lasts longer than `longest`. They are drawn from
+        `names`, by default all of `PLAYED`. All faults end when this returns or is cancelled.
         """
-        random = seed if isinstance(seed, Random) else Random(seed)  # noqa: S311 - chance that can be repeated
-        known = _check_names(PLAYED if names is None else names)
-        _check(seconds >= 0, f"seconds: {seconds!r} is no time that faults can be played for")
-        _check(rate > 0, f"rate: {rate!r} faults a second are none")
-        _check_seconds(longest)
+        random = seed if isinstance(seed, Random) else Random(seed)  # noqa: S311 - must be repeatable
+        known = tuple(PLAYED if names is None else names)
+        _check(bool(known), "names: must contain at least one fault")
+        for name in known:
+            _check(name in PLAYED, f"names: {name!r} is not a fault; choose from {', '.join(PLAYED)}")
+        _check(seconds >= 0, f"seconds: must be 0 or more, not {seconds!r}")
+        _check(rate > 0, f"rate: must be more than 0 faults per second, not {rate!r}")
+        _check_seconds(longest, "longest")
         try:
             with trio.move_on_after(seconds):
                 while True:
@@ -437,13 +436,13 @@ class Faults:
 
     @property
     def _all(self) -> Sequence[Connection | GrpcConnection]:
-        return [*self._connections, *self._visits.grpc]
+        return [*self._connections, *self._http.grpc]
 
-    def _everybody(self) -> str:
+    def _count_connections(self) -> str:
         number = len(self._all)
         return f"{number} connection{'' if number == 1 else 's'}"
 
-    def _note(self, name: str, details: str) -> None:
+    def _record(self, name: str, details: str) -> None:
         happening = Happening(trio.current_time(), name, details)
         self.history.append(happening)
         logger.info("fault at %.3f: %s, %s", *happening)
@@ -462,26 +461,14 @@ PLAYED: Mapping[str, Callable[[Faults, Random, float], object]] = {
     "answer_twice": lambda faults, random, _: faults.answer_twice(count=random.randint(1, 3)),
     "drop_reply": lambda faults, random, _: faults.drop_reply(kill=random.choice((True, False))),
 }
-"""What `Faults.play` draws from: a fault with chance for what it needs to know, and seconds for how long it lasts."""
+"""The faults of `Faults.play`. Each function takes a source of random arguments and a duration."""
 
 
-def _cut(connection: FaultyConnection, _: Frame, __: bytes) -> None:
-    connection.cut()
-
-
-def _check_names(names: Iterable[str]) -> Sequence[str]:
-    known = tuple(names)
-    _check(bool(known), "names: there are none to draw from")
-    for name in known:
-        _check(name in PLAYED, f"names: {name!r} is none of {', '.join(PLAYED)}")
-    return known
-
-
-def _check_seconds(seconds: float | None) -> None:
-    text = f"seconds: {seconds!r} is no time that can be waited for"
+def _check_seconds(seconds: float | None, name: str = "seconds") -> None:
+    text = f"{name}: must be a finite time of 0 seconds or more, not {seconds!r}"
     _check(seconds is None or (isfinite(seconds) and seconds >= 0), text)
 
 
-def _check(condition: bool, text: str) -> None:  # noqa: FBT001 - as `assert` has it
+def _check(condition: bool, text: str) -> None:  # noqa: FBT001 - like `assert`
     if not condition:
         raise InvalidArgument(text)

@@ -1,7 +1,6 @@
-"""What a node answers to each package (docs/protocol.md, 1.2 and 1.3). Pure: packages in, packages out.
+"""Authenticates each frame and passes it to its handler, without I/O (docs/protocol.md, 1.2 and 1.3).
 
-Everything is answered at once, in the order in which it came. Real servers answer out of order; who relies on the
-order here will be surprised there.
+Requests are answered at once and in order. Clients must not rely on that: real servers answer out of order.
 """
 
 from __future__ import annotations
@@ -47,41 +46,33 @@ _UNANSWERED = frozenset(
         Command.NOT_HANDLED,
     )
 )
-"""What nodes send each other when they forward requests: from a client it is taken and ignored."""
+"""Nodes send these to each other when they forward requests. From a client they are ignored."""
 _NAMES: dict[int, str] = {
     command: "".join(part.capitalize() for part in command.name.split("_")) for command in Command
 }
 _ABOUT_CONNECTIONS = frozenset((Command.HEARTBEAT_REQUEST, Command.PING, Command.IDENTIFY_CLIENT, Command.AUTHENTICATE))
-"""What concerns the connection itself: the node answers it in every state."""
+"""The node answers these in every state."""
 
-_NEVER_REFUSED = frozenset(
-    (
-        Command.UNSUBSCRIBE_FROM_STREAM,
-        Command.PERSISTENT_SUBSCRIPTION_ACK_EVENTS,
-        Command.PERSISTENT_SUBSCRIPTION_NAK_EVENTS,
-        Command.SCAVENGE_DATABASE,
-    )
-)
-"""What a node takes that is starting."""
 _ACKS = frozenset((Command.PERSISTENT_SUBSCRIPTION_ACK_EVENTS, Command.PERSISTENT_SUBSCRIPTION_NAK_EVENTS))
-_Result, _TOLD = schema.OperationResult, "Request canceled by server"
+_ACCEPTED_WHILE_STARTING = _ACKS | {Command.UNSUBSCRIBE_FROM_STREAM, Command.SCAVENGE_DATABASE}
+_Result, _CANCELED_TEXT = schema.OperationResult, "Request canceled by server"
 _CANCELLED = {
     Command.WRITE_EVENTS: (
         Command.WRITE_EVENTS_COMPLETED,
         schema.WriteEventsCompleted(
-            result=_Result.CommitTimeout, message=_TOLD, first_event_number=INVALID, last_event_number=INVALID
+            result=_Result.CommitTimeout, message=_CANCELED_TEXT, first_event_number=INVALID, last_event_number=INVALID
         ),
     ),
     Command.DELETE_STREAM: (
         Command.DELETE_STREAM_COMPLETED,
-        schema.DeleteStreamCompleted(result=_Result.CommitTimeout, message=_TOLD),
+        schema.DeleteStreamCompleted(result=_Result.CommitTimeout, message=_CANCELED_TEXT),
     ),
     Command.TRANSACTION_START: (
         Command.TRANSACTION_START_COMPLETED,
-        schema.TransactionStartCompleted(result=_Result.PrepareTimeout, message=_TOLD, transaction_id=-1),
+        schema.TransactionStartCompleted(result=_Result.PrepareTimeout, message=_CANCELED_TEXT, transaction_id=-1),
     ),
 }
-"""What is said of a write over which a server stops."""
+"""The answers to a write that is in progress when the server stops."""
 _ABOUT_GROUPS = frozenset(
     (
         Command.CREATE_PERSISTENT_SUBSCRIPTION,
@@ -94,14 +85,11 @@ _ABOUT_GROUPS = frozenset(
 
 @dataclass(frozen=True, slots=True)
 class Startup:
-    """Until when a server does what it does in its first seconds. `clock` has the time."""
+    """The times, by `clock`, at which the phases of a server's start end. See `Faults.starting`."""
 
     clock: Callable[[], float]
-    #: Until then it leaves requests with credentials unanswered, and others are refused with NotReady.
     silent: float
-    #: Until then it refuses every password, because it has not created its users yet.
     refusing: float
-    #: Until then it ignores requests about groups, because it has not loaded them yet.
     groupless: float
 
 
@@ -112,13 +100,11 @@ class Service:
         self.store = store
         self.hub = Hub(store)
         self.groups = Groups(store, self.hub)
-        #: What the node projects, where it does.
         self.projections: Projections | None = None
-        #: The accounts that it was opened with.
+        #: The users that it was opened with. `accounts` includes later changes.
         self.users = users
-        #: Those who can log in at the moment: these, and who was added, disabled or deleted since.
         self.accounts = StoredAccounts(store, self.hub, users)
-        #: Bearer tokens that are known, and whose each is.
+        #: Login names by bearer token.
         self.tokens = tokens
         self.scavenging = Scavenging(store)
         reads, writes, transactions = Reads(store), Writes(store, self.hub), Transactions(store, self.hub)
@@ -147,70 +133,61 @@ class Service:
             Command.UNSUBSCRIBE_FROM_STREAM: self._unsubscribe,
         }
         served = {command: handler for command, handler in served.items() if command not in store.version.lacks}
-        #: Whatever reads, writes or subscribes: what a node that is starting refuses (docs/protocol.md, 1.4).
-        self.requests = served.keys() - _NEVER_REFUSED
-        #: Every command that has another answer than BadRequest.
+        #: Reads, writes and subscriptions. A starting node refuses them (docs/protocol.md, 1.4).
+        self.requests = served.keys() - _ACCEPTED_WHILE_STARTING
+        #: All other commands get BadRequest.
         self.answered = served.keys() | _ABOUT_CONNECTIONS
         self._served = self._handlers = served
         self._is_ready = True
-        #: What it still does of what a server does in its first seconds.
         self.startup: Startup | None = None
-        #: What it is in its cluster, once it has started; a node that is alone is its own master.
+        #: Its state once it is ready. A single node is its own master.
         self.role = State.MASTER
-        #: Where not all requests are served here: whether this one is. It answers itself those that are not.
+        #: In a cluster: returns True if this node should serve a request, and otherwise forwards or refuses it.
         self.admits: Callable[[Request], bool] | None = None
 
-    def __repr__(self) -> str:
-        return f"<Service of {self.store!r}>"
-
     def set_ready(self, *, ready: bool) -> None:
-        """Serve requests, or refuse them as a node does that is starting."""
-        self._handlers = self._served if ready else self._served | dict.fromkeys(self.requests, _refuse_for_now)
+        """Serve requests, or refuse them like a starting server."""
+        self._handlers = self._served if ready else self._served | dict.fromkeys(self.requests, _reply_not_ready)
         self._is_ready = ready
 
     def stop(self) -> None:
-        """Refuse all that comes, acks among it, as a server does that was told to stop.
-
-        The first write is done, but the answer is that this is not known.
-        """
-        refused = dict.fromkeys(self.requests | _ACKS, _refuse_for_now)
+        """Refuse requests and acks like a stopping server. The first write succeeds, but reports a timeout."""
+        refused = dict.fromkeys(self.requests | _ACKS, _reply_not_ready)
         self._handlers = self._served | refused | dict.fromkeys(_CANCELLED, self._cancel)
         self._is_ready = False
 
     def _cancel(self, request: Request) -> None:
-        self._handlers |= dict.fromkeys(_CANCELLED, _refuse_for_now)
-        nobody = Client(self.store.version, lambda _: None, lambda: None)
-        self._served[request.command](request._replace(client=nobody))
-        command, message = _CANCELLED[request.command]
-        request.reply(command, message)
+        self._handlers |= dict.fromkeys(_CANCELLED, _reply_not_ready)
+        discarding = Client(self.store.version, lambda _: None, lambda: None)
+        self._served[request.command](request._replace(client=discarding))
+        request.reply(*_CANCELLED[request.command])
 
     @property
     def state(self) -> State:
-        """What it is at present."""
+        """The state that it reports in gossip."""
         return self.role if self._is_ready else State.INITIALIZING
 
     def _unsubscribe(self, request: Request) -> None:
-        """UnsubscribeFromStream, from a stream or a group."""
         if not self.groups.unsubscribe(request):
             self.hub.unsubscribe(request)
 
     def remove(self, client: Client, correlation: bytes) -> None:
-        """End the subscription of this id, if there is one, without a word."""
+        """End the subscription with this id, if there is one, without telling the client."""
         if not self.groups.remove(client, correlation):
             self.hub.remove(client, correlation)
 
     def forget(self, client: Client) -> None:
-        """The client is gone: nothing more is pushed to it."""
+        """Remove the subscriptions of a client that has disconnected."""
         self.hub.forget(client)
         self.groups.forget(client)
 
     def drop_all(self, client: Client) -> None:
-        """Tell a client that its subscriptions end, as a server does that shuts down."""
+        """End the subscriptions of a client and tell it, like a stopping server."""
         self.hub.drop_all(client)
         self.groups.drop_all(client)
 
     def restart(self, *, crashed: bool) -> None:
-        """Begin anew with what the log has; where it `crashed`, that is what was on the disk."""
+        """Reload everything from the log. If the node `crashed`, uncommitted writes are lost."""
         self.scavenging.stop()
         self.store.restart(crashed=crashed)
         self.accounts.restart()
@@ -222,18 +199,17 @@ class Service:
             self.groups.rest()
 
     def receive(self, client: Client, frame: Frame) -> None:
-        """Answer one package, if it is to be answered.
+        """Handle one frame. Raises `StorageError` if the node's file cannot be read.
 
-        A bug that it finds here costs whoever sent it a BadRequest, as on real servers, and nobody the node. Raises
-        `StorageError` where the node's file cannot be read.
+        A bug in a handler is answered with BadRequest and does not stop the node, as on real servers.
         """
         command, _, correlation, _ = frame
         self._try(client, command, correlation, lambda: self._receive(client, frame))
 
     def perform(self, request: Request) -> None:
-        """Do what another node of the cluster was asked for, and answer that."""
+        """Handle a request that another node of the cluster has forwarded."""
         client, correlation, _, command, _ = request
-        self._try(client, command, correlation, lambda: self._handle(request))
+        self._try(client, command, correlation, lambda: self._handlers[command](request))
 
     def _try(self, client: Client, command: int, correlation: bytes, do: Callable[[], None]) -> None:
         try:
@@ -242,12 +218,12 @@ class Service:
             raise
         except NeverAnswered:
             if self.store.version.refuses_early_logins:
-                _refuse_for_now(Request(client, correlation, None, Command(command), None))
+                _reply_not_ready(Request(client, correlation, None, Command(command), None))
         except (Refusal, ProtocolError) as error:
             self._refuse(client, command, correlation, str(error))
         except Exception as error:
             logger.exception("the embedded node failed to answer %s", self._name(command))
-            text = f"the embedded node failed: {type(error).__name__}; its log {logger.name} says where"
+            text = f"the embedded node failed: {type(error).__name__}; the logger {logger.name} has the traceback"
             self._refuse(client, command, correlation, text)
 
     def _receive(self, client: Client, frame: Frame) -> None:
@@ -269,7 +245,7 @@ class Service:
             self._request(client, frame, credentials, payload)
 
     def hang_up(self, client: Client, text: str) -> None:
-        """Say why to the connection as a whole, and close it."""
+        """Send a BadRequest that belongs to no request, and close the connection."""
         client.reply(Command.BAD_REQUEST, NO_CORRELATION, text.encode())
         client.close()
 
@@ -279,28 +255,17 @@ class Service:
             client.reply(Command.BAD_REQUEST, correlation, b"Trusted writes aren't supported over clear socket.")
             client.close()
             return
-        try:
-            self._dispatch(client, command, correlation, self._find_identity(client, credentials), payload)
-        except _NotAuthenticated:
+        login = credentials or client.login
+        identity = client.identity
+        if login is not None and (credentials is not None or self.store.version.rechecks_logins):
+            identity = self.identify(login)
+        if login is not None and identity is None:
             client.reply(Command.NOT_AUTHENTICATED, correlation, b"Not Authenticated")
-
-    def _find_identity(self, client: Client, credentials: Credentials | None) -> Identity | None:
-        """Who asks: whom the package names, else whom Authenticate named, else nobody."""
-        if credentials is not None:
-            identity = self.identify(credentials)
-        elif client.login is None:
-            return None
         else:
-            identity = self.identify(client.login) if self.store.version.rechecks_logins else client.identity
-        if identity is None:
-            raise _NotAuthenticated
-        return identity
+            self._dispatch(client, command, correlation, identity, payload)
 
     def identify(self, credentials: Credentials) -> Identity | None:
-        """Return whose credentials these are, or None if they are wrong.
-
-        Raises `NeverAnswered` while the server has just started and cannot look.
-        """
+        """Return the user with these credentials, or None. Raises `NeverAnswered` if the node is still starting."""
         if self.startup is not None:
             now = self.startup.clock()
             if now < self.startup.silent:
@@ -321,27 +286,21 @@ class Service:
                 raise Refusal
             require(correlation != NO_CORRELATION, "the correlation id is empty")
             request = Request(client, correlation, identity, Command(command), decode_payload(command, payload))
-            if self.startup is not None and self._is_too_early(request, self.startup):
-                return
+            if self.startup is not None:
+                now = self.startup.clock()
+                if now < self.startup.silent and command in self.requests:
+                    _reply_not_ready(request)
+                    return
+                if now < self.startup.groupless and command in _ABOUT_GROUPS:
+                    return
             if self.admits is None or not self._is_ready or self.admits(request):
-                self._handle(request)
-
-    def _is_too_early(self, request: Request, startup: Startup) -> bool:
-        """Return whether a server that has just started does not serve this. It refuses it, or says nothing."""
-        now = startup.clock()
-        if now < startup.silent and request.command in self.requests:
-            _refuse_for_now(request)
-            return True
-        return now < startup.groupless and request.command in _ABOUT_GROUPS
-
-    def _handle(self, request: Request) -> None:
-        self._handlers[request.command](request)
+                self._handlers[command](request)
 
     def _authenticate(self, client: Client, correlation: bytes, credentials: Credentials | None) -> None:
         if credentials is None:
             client.reply(Command.NOT_AUTHENTICATED, correlation, b"No user credentials provided.")
             return
-        # Wrong ones stay too, and spoil every later package that has none of its own (docs/protocol.md, 1.3).
+        # Wrong credentials are kept too, so later frames without their own fail (docs/protocol.md, 1.3).
         client.login, client.identity = credentials, self.identify(credentials)
         if client.identity is None:
             client.reply(Command.NOT_AUTHENTICATED, correlation, b"Unauthorized")
@@ -353,13 +312,13 @@ class Service:
         client.reply(Command.BAD_REQUEST, correlation, text.encode())
 
     def _name(self, command: int) -> str:
-        """A command as this server calls it in its texts: by its name, or by its number where it knows none."""
+        """Return the name of a command for error texts, or its number if this version does not know it."""
         if command in self.store.version.lacks or command not in _NAMES:
             return str(command)
         return _NAMES[command]
 
     def _split_credentials(self, body: bytes) -> tuple[Credentials, bytes]:
-        """The header's credentials, and the payload behind them (docs/protocol.md, 1.2)."""
+        """Return the credentials and the payload after them (docs/protocol.md, 1.2)."""
         version = self.store.version
         credentials, payload = decode_credentials(body, tokens=version.takes_tokens)
         is_empty = not (credentials.password or credentials.token or payload)
@@ -368,13 +327,13 @@ class Service:
             msg = "Login length is too big, it doesn't fit into the package"
             raise ProtocolError(msg)
         if max(len(credentials.login.encode()), len(credentials.password.encode())) > version.longest_name:
-            msg = f"login and password must be of {version.longest_name} bytes at most"
+            msg = f"login and password must be at most {version.longest_name} bytes long"
             raise ProtocolError(msg)
         return credentials, payload
 
 
 def _identify(client: Client, correlation: bytes, payload: bytes) -> None:
-    """IdentifyClient; one that cannot be read is logged by real servers, and not answered."""
+    """Handle IdentifyClient. Servers do not answer an invalid one."""
     try:
         message = parse(schema.IdentifyClient, payload)
     except ProtocolError:
@@ -384,9 +343,5 @@ def _identify(client: Client, correlation: bytes, payload: bytes) -> None:
     client.reply(Command.CLIENT_IDENTIFIED, correlation)
 
 
-class _NotAuthenticated(Exception):
-    pass
-
-
-def _refuse_for_now(request: Request) -> None:
+def _reply_not_ready(request: Request) -> None:
     request.reply(Command.NOT_HANDLED, schema.NotHandled(reason=schema.NotHandled.NotHandledReason.NotReady))

@@ -1,10 +1,8 @@
-"""What differs between the servers this node can be: one table, so that no other module asks for a version.
+"""The differences between server versions, in one table, so that no other module compares version numbers.
 
-Rule: a field is named after what the server does, and each release names only what it does otherwise than the one
-before it. Where docs/protocol.md says nothing of a release, it does what the nearest one does that it speaks of.
-
-3.9.4 and 4.1.1 do what was recorded of them (`tests/conformance/recordings`). The others are from the servers' public
-sources, and no recording has confirmed them.
+The defaults describe 3.9.4, and each later release lists only its changes. The annotation of a field is its evidence:
+the name of a recording of running servers that shows it, or `SOURCES`. `tests/conformance/test_evidence.py` checks that
+the TCP and HTTP recordings match only with these values.
 """
 
 from __future__ import annotations
@@ -12,7 +10,7 @@ from __future__ import annotations
 import re
 from dataclasses import dataclass, replace
 from enum import Enum
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Annotated
 
 from trio_extreme.errors import InvalidArgument
 from trio_extreme.wire.commands import Command
@@ -20,278 +18,234 @@ from trio_extreme.wire.commands import Command
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-FILTERING = frozenset(
-    (
-        Command.FILTERED_READ_ALL_EVENTS_FORWARD,
-        Command.FILTERED_READ_ALL_EVENTS_FORWARD_COMPLETED,
-        Command.FILTERED_READ_ALL_EVENTS_BACKWARD,
-        Command.FILTERED_READ_ALL_EVENTS_BACKWARD_COMPLETED,
-        Command.FILTERED_SUBSCRIBE_TO_STREAM,
-        Command.CHECKPOINT_REACHED,
-    )
-)
-"""The commands of filtered reads and subscriptions, which servers have since 20.6."""
+SOURCES = "sources"
+"""Marks a field that is taken from the servers' public source code, and that no replayed recording confirms."""
+_MIB = 1024 * 1024
+FILTERING = frozenset(command for command in Command if command.name.startswith(("FILTERED_", "CHECKPOINT_")))
+"""The commands of filtered reads and subscriptions, added in 20.6."""
 
 
 class Nameless(Enum):
-    """What becomes of a SubscribeToStream that names no stream, not even the empty name of the log."""
+    """The result of a SubscribeToStream without the field for the stream's name."""
 
-    IGNORED = "the server fails inside, and never answers"
-    DENIED = "it is refused as one to a forbidden stream"
-    EVERYTHING = "it is one to the log of all streams"
+    IGNORED = "never answered"
+    DENIED = "access is denied"
+    EVERYTHING = "subscribes to $all"
 
 
 class GroupChecks(Enum):
-    """What becomes of a group that could hand out nothing, for it reads as many events at a time as it has room for."""
+    """The result of creating a group with a `read_batch_size` that does not fit its `buffer_size`."""
 
-    NONE = "it is created, and hands out nothing"
-    SILENT = "the server fails inside, and never answers"
-    TOLD = "it is refused with a reason"
+    NONE = "created, but delivers nothing"
+    SILENT = "never answered"
+    TOLD = "refused with a reason, as is a start below -1"
 
 
 @dataclass(frozen=True, kw_only=True)
 class WebRules:
-    """How a server's web interface answers, whatever the page. All of it is recorded."""
+    """The behaviour that all pages of a server share. Every field is from the `http_…` recordings."""
 
-    #: The `WWW-Authenticate` header for a wrong password.
-    challenge: str
-    #: The same header where a page itself refuses.
-    page_challenge: str
-    #: Whether somebody who lacks a right gets that header too.
-    challenges_everybody: bool
-    #: Whether a page without content has a `Content-Type`, which is empty.
-    names_no_content: bool
-    #: Whether a POST without `Content-Length` is refused.
-    needs_length: bool
-    #: Whether `/users` is the same page as `/users/`.
-    allows_short_users: bool
-    #: Whether somebody with a colon in the password counts as anonymous.
-    ignores_colons: bool
-    #: In which encoding it reads names and passwords: no user with other letters can log in over ASCII.
-    login_coding: str
-    #: Whether a path is decoded before it is split, so that names with `/`, `?`, `#` or a backslash lead elsewhere.
-    splits_decoded_paths: bool
-    #: The status for a body that cannot be read.
-    bad_body: int
-    #: Whether a request that is never handled gets 408 after ten seconds, or no answer at all.
-    gives_up: bool
-    #: Whether fields without a value are null, or left out.
-    writes_nulls: bool
-    #: The internal numbers, and names, of the messages that its pages show.
+    #: The `WWW-Authenticate` header for a wrong password, and for a refusal by the page itself.
+    challenge: str = 'Basic realm="ES"'
+    page_challenge: str = 'Basic realm="ES"'
+    #: A user without the required role gets that header too.
+    challenges_everybody: bool = True
+    #: An empty response has an empty `Content-Type` header.
+    sends_empty_content_type: bool = True
+    #: A POST without `Content-Length` is refused.
+    needs_length: bool = True
+    #: `/users` is the same page as `/users/`.
+    allows_short_users: bool = False
+    #: A user with a colon in the password counts as anonymous.
+    ignores_colons: bool = False
+    login_coding: str = "utf-8"
+    #: A path is decoded before it is split, which breaks names with `/`, `?`, `#` or a backslash.
+    splits_decoded_paths: bool = True
+    #: The status for an invalid body.
+    bad_body: int = 500
+    #: A request that is never handled gets 408 after ten seconds, instead of no answer.
+    gives_up: bool = True
+    #: Fields without a value are null, instead of left out.
+    writes_nulls: bool = False
+    #: The internal numbers and labels of the messages that pages show.
     messages: Mapping[str, tuple[int, str]]
 
 
 @dataclass(frozen=True, kw_only=True)
 class ServerVersion:
-    """One released server, as far as its clients can tell it from another. Sections are those of docs/protocol.md."""
+    """The behaviour of one server release. Section numbers refer to docs/protocol.md."""
 
-    #: The release, in full.
     name: str
-    #: What it is called for short, and in `VERSIONS`.
+    #: Its key in `VERSIONS`.
     short: str
-    #: Whether it does what was recorded of that server; otherwise it does what its sources say.
-    is_recorded: bool
-    #: What is new in it to its clients, for who has to choose one.
+    #: There are recordings of this release.
+    is_recorded: bool = True
+    #: The main changes for clients, shown by `--help`.
     summary: str
-    #: Commands that only later servers know. This one has no name for them in its refusal, but the number; that is how
-    #: clients learn that it lacks them.
-    lacks: frozenset[int]
+    web: WebRules
 
-    # Connections: sections 1.1 to 1.3
+    # Connections and messages: sections 1.1 to 1.3, and 2.4
 
-    #: Bytes that may wait to be sent when a package is queued; beyond them the connection is closed. None: any.
-    send_limit: int | None
-    #: Packages that may wait to be sent, likewise.
-    queue_limit: int = 50_000
-    #: Seconds of silence before the server asks for a sign of life, and what it waits for one before it hangs up.
-    heartbeat_interval: float = 2.0
-    heartbeat_timeout: float = 1.0
-    #: Whether it also asks when it sent nothing itself in an interval, and looks again while it waits for an answer.
-    watches_both_ways: bool
-    #: Whether a negative 16-bit length before the credentials is that of a bearer token.
-    takes_tokens: bool
-    #: Bytes of a login, and of a password.
-    longest_name: int
-    #: Whether an empty password before an empty payload is a bad package.
-    refuses_empty_passwords: bool
-    #: Whether what Authenticate said is checked with each package that has no credentials of its own, or never again.
-    rechecks_logins: bool
-    #: Whether credentials that cannot be checked yet, because the server has just started, are refused with NotReady.
-    #: Otherwise nobody answers.
-    refuses_early_logins: bool
-    #: Whether a client that never identified, or as version 0, gets numbers of 32 bits.
-    narrows_numbers: bool
-
-    #: Whether it speaks the TCP protocol, and whether it speaks gRPC on its web port.
-    has_tcp: bool = True
-    has_grpc: bool = False
+    #: Commands of later versions. The refusal shows their number instead of a name, which is how clients detect this.
+    lacks: Annotated[frozenset[int], "filtered"] = FILTERING
+    #: The connection is closed if more bytes or frames than this are waiting when another frame is queued.
+    send_limit: Annotated[int | None, "large"] = None
+    queue_limit: Annotated[int, SOURCES] = 50_000
+    #: Seconds of silence before a heartbeat, and seconds to answer it.
+    heartbeat_interval: Annotated[float, "heartbeat_unanswered"] = 2.0
+    heartbeat_timeout: Annotated[float, "heartbeat_unanswered"] = 1.0
+    #: It also sends a heartbeat after its own silence, and its interval keeps running during the timeout.
+    heartbeats_when_idle: Annotated[bool, "persistent_nack_stop"] = False
+    #: A negative 16-bit length before the credentials introduces a bearer token.
+    takes_tokens: Annotated[bool, SOURCES] = False
+    #: The limit for a login or password, in bytes.
+    longest_name: Annotated[int, SOURCES] = 255
+    #: A frame with an empty password and an empty payload is invalid.
+    refuses_empty_passwords: Annotated[bool, SOURCES] = True
+    #: The credentials of Authenticate are checked again for each frame without its own.
+    rechecks_logins: Annotated[bool, SOURCES] = True
+    #: While starting, it answers requests with credentials with NotReady, instead of not at all.
+    refuses_early_logins: Annotated[bool, "starting"] = False
+    #: Clients of protocol version 0 get 32-bit event numbers.
+    narrows_numbers: Annotated[bool, "subscribe_stream"] = True
+    #: Replies leave out fields that are 0, false or empty.
+    omits_zeros: Annotated[bool, "append"] = False
+    nameless_subscription: Annotated[Nameless, SOURCES] = Nameless.IGNORED
 
     # gRPC
 
-    #: Whether a subscription reports that it has caught up.
-    says_caught_up: bool = False
-    #: Whether it is one of the kind that came with 25.1. That reports how far it has come, and does so also in a stream
-    #: that does not exist; it waits for a slow consumer, who is dropped elsewhere; and it is confirmed before its
-    #: position is checked.
-    has_new_subscriptions: bool = False
-    #: Bytes of data that one append may have.
-    max_append: int = 1024 * 1024
-    #: Whether a read that does not say how it wants ids is refused, or never answered.
-    requires_id_option: bool = False
-    #: Whether a missing projection has a status of its own.
-    names_missing_projections: bool = False
-    #: Whether a call to a service that there is none of gets the status 404 of HTTP.
-    hides_missing_services: bool = False
-    #: Whether answers are compressed for clients that take that.
-    compresses_answers: bool = False
-    #: What the server calls itself.
-    product: str = "Event Store"
-
-    # Messages: section 2.4
-
-    #: Whether fields that are 0, false or empty are left out of all replies.
-    omits_zeros: bool
-    nameless_subscription: Nameless
+    has_tcp: Annotated[bool, SOURCES] = True
+    has_grpc: Annotated[bool, "grpc_http2"] = False
+    #: Subscriptions report that they have caught up.
+    says_caught_up: Annotated[bool, "grpc_subscribe_stream"] = False
+    #: Subscriptions work as from 25.1 on: they report their position, even in a missing stream, wait for a slow
+    #: consumer instead of dropping it, and are confirmed before their start position is checked.
+    has_new_subscriptions: Annotated[bool, "grpc_subscribe_slow"] = False
+    #: The limit for the data of one append, in bytes.
+    max_append: Annotated[int, "grpc_append_large"] = _MIB
+    #: A read without a format for ids is refused, instead of never answered.
+    requires_id_option: Annotated[bool, "grpc_read_options"] = False
+    #: A missing projection has its own status.
+    names_missing_projections: Annotated[bool, "grpc_projections"] = False
+    #: A call to an unknown service gets HTTP 404.
+    hides_missing_services: Annotated[bool, "grpc_errors"] = False
+    compresses_answers: Annotated[bool, "grpc_http2"] = False
+    product: Annotated[str, "grpc_users"] = "Event Store"
 
     # Writing: sections 3.1 to 3.3
 
-    #: What stands for "the whole stream" in `$tb` of a soft-deleted stream, and as the number of a tombstone.
-    tombstone: int
-    #: Bytes of the event number in a record of the log, of which positions are made.
-    number_size: int
-    #: Whether WriteEventsCompleted says `current_version`.
-    says_current_version: bool
-    #: Whether DeleteStreamCompleted says it too.
-    says_current_version_of_deletes: bool
-    #: Whether an append that was written already is told where, and not -1.
-    says_where_it_was: bool
-    #: Whether a stream that never was can be soft-deleted.
-    deletes_what_never_was: bool
-    #: Whether only the data of an event counts for its greatest size, and neither its metadata nor its type.
-    counts_data_only: bool
-    #: Whether live events are pushed before the append that wrote them is answered.
-    pushes_first: bool
-    #: Whether a write to a transaction is acknowledged before it is known that there is one, and who may write to it.
-    acknowledges_before_looking: bool
+    #: The event number of a tombstone, and `$tb` of a soft-deleted stream.
+    tombstone: Annotated[int, "delete_soft"] = 2**31 - 1
+    #: The size of an event number in the log, in bytes. Positions depend on it.
+    number_size: Annotated[int, "transaction"] = 4
+    #: The replies to appends, and to deletes, have `current_version`.
+    says_current_version: Annotated[bool, "append"] = False
+    says_current_version_of_deletes: Annotated[bool, "delete_soft"] = False
+    #: The reply to an idempotent repeat has the original position, instead of -1.
+    says_where_it_was: Annotated[bool, "append_idempotence"] = False
+    #: A stream that never existed can be soft-deleted.
+    deletes_what_never_was: Annotated[bool, "delete_soft"] = True
+    #: The size limit of an event ignores its metadata and type.
+    counts_data_only: Annotated[bool, SOURCES] = False
+    #: Live events are usually pushed before their append is answered.
+    pushes_first: Annotated[bool, "subscribe_stream"] = False
+    #: TransactionWrite is acknowledged without checking the id or the user's rights.
+    accepts_any_transaction_write: Annotated[bool, "transaction"] = True
 
-    # Reading: sections 3.4 to 3.6
+    # Reading, filters and subscriptions: sections 3.4 to 3.8
 
-    #: Whether a link whose data is no `number@stream` comes as an ordinary event where links are followed.
-    shows_unreadable_links: bool
-    #: Whether `$` and any character are taken for the beginning of a metastream's name, where no event is found.
-    takes_any_for_metastream: bool
-    #: Whether a link to a stream that may not be read refuses the page it is in.
-    checks_link_targets: bool
-    #: Whether a page of the log counts the mark that a server writes at its start and at each election as an event,
-    #: and skips the rest of an explicit transaction once it has counted enough.
-    counts_epochs: bool
-    #: Whether a page in which all has expired says where what has not expired begins.
-    skips_expired: bool
-
-    # Filters: section 3.7
-
-    #: Whether a search window of 0 or less is as wide as a page, as one that is not said is.
-    ignores_empty_windows: bool
-    #: Whether of an explicit transaction nothing more is looked at once as many events were as are wanted.
-    skips_in_transactions: bool
-
-    # Subscriptions: section 3.8
-
-    #: Whether streams of names that begin with `$mem-` are in memory, and their subscriptions confirmed as from -1 on.
-    has_memory_streams: bool
+    #: A link that is not `number@stream` is returned as an ordinary event, instead of a dead link.
+    shows_unreadable_links: Annotated[bool, "read_links"] = False
+    #: If ReadEvent finds nothing, `$` followed by any character counts as the prefix of a metastream.
+    has_loose_metastream_prefix: Annotated[bool, SOURCES] = True
+    #: One link to a forbidden stream denies the whole page.
+    checks_link_targets: Annotated[bool, SOURCES] = True
+    #: A page of the log counts the epoch records of starts and elections, and then skips events of transactions.
+    counts_epochs: Annotated[bool, "all_after_a_start"] = False
+    #: After a page of expired events, the next page starts at the first event that has not expired.
+    skips_expired: Annotated[bool, SOURCES] = False
+    #: A search window of 0 or less means the page size, as a missing one does.
+    ignores_empty_windows: Annotated[bool, "filtered"] = False
+    #: A filtered read skips the rest of a transaction after examining `max_count` events.
+    skips_in_transactions: Annotated[bool, SOURCES] = True
+    #: Streams named `$mem-…` are not read from the log, and subscriptions to them start at -1.
+    has_memory_streams: Annotated[bool, SOURCES] = False
 
     # Persistent subscriptions: section 3.10
 
-    #: Who can be asked to choose between consumers.
-    strategies: tuple[str, ...]
-    #: What is looked at when a group is created or updated; with TOLD also whether it begins before the first event.
-    group_checks: GroupChecks
-    #: Whether groups are created, updated and deleted by who may write `$settings`, or by the admins and operators.
-    lets_settings_rule_groups: bool
-    #: Whether nobody anonymous can be a consumer, not even where everybody may read.
-    refuses_anonymous_consumers: bool
-    #: Whether a consumer is told how often an event was delivered before.
-    tells_retries: bool
-    #: Whether what a consumer had that left counts as delivered once, however often it was.
-    forgets_retries: bool
-    #: Whether a group that has caught up finds nothing behind links to streams of which the names have an @ in them.
-    loses_live_links: bool
-    #: Whether an event that was delivered again before it was late is taken for late when that time has come.
-    keeps_deadlines: bool
-    #: Whether 0 milliseconds to ack in are as many as one likes, or none.
-    waits_forever_for_0: bool
-    #: Whether a checkpoint is the first event that was not handled, or the last one before it.
-    notes_what_is_not_handled: bool
-    #: Whether a group that is to replay before it has parked anything never replays again.
-    stalls_over_nothing_parked: bool
-    #: Whether the number in a checkpoint is a text.
-    writes_checkpoints_as_text: bool
-    #: Whether an ack, or nak, of nothing is a bad package.
-    refuses_empty_acks: bool
+    strategies: Annotated[tuple[str, ...], SOURCES] = ("RoundRobin", "DispatchToSingle", "Pinned")
+    group_checks: Annotated[GroupChecks, "persistent_admin"] = GroupChecks.NONE
+    #: Changing groups needs write access to `$settings`, instead of the role `$admins` or `$ops`.
+    lets_settings_rule_groups: Annotated[bool, "http_groups"] = True
+    refuses_anonymous_consumers: Annotated[bool, SOURCES] = False
+    #: Events are delivered with their retry count.
+    sends_retry_count: Annotated[bool, "persistent_nack_stop"] = False
+    #: When a consumer leaves, the retry count of its events is reset to 1.
+    forgets_retries: Annotated[bool, SOURCES] = True
+    #: A live group does not resolve links to streams with `@` in their name.
+    loses_live_links: Annotated[bool, SOURCES] = True
+    #: A retried event still times out at the deadline of its earlier delivery.
+    keeps_deadlines: Annotated[bool, "persistent_consume"] = True
+    #: A message timeout of 0 means never, instead of at once.
+    waits_forever_for_0: Annotated[bool, SOURCES] = True
+    #: A checkpoint is the first unhandled event, instead of the one before it.
+    notes_what_is_not_handled: Annotated[bool, "persistent_consume"] = True
+    #: A replay before anything was parked blocks all later replays.
+    stalls_after_empty_replay: Annotated[bool, "http_groups"] = True
+    writes_checkpoints_as_text: Annotated[bool, "persistent_consume"] = False
+    refuses_empty_acks: Annotated[bool, SOURCES] = True
 
-    # Scavenging: section 3.11
+    # Scavenging and access: sections 3.11 and 3.12
 
-    #: Whether a scavenge is answered when it is finished, and not when it has begun.
-    reports_end_of_scavenge: bool
-    #: Whether it is answered at all, and whether someone is who may not do it.
-    answers_scavenges: bool
-    refuses_scavenges: bool
-
-    # Access: section 3.12
-
-    #: What replies say to who may not do it.
-    denial: str
-    #: Whether rights are looked at before anything else of a request; a refusal then has no numbers but 0 and -1.
-    checks_access_first: bool
-    #: Whether someone anonymous can have any rights on streams.
-    allows_anonymous: bool
-    #: Whether `$$$$x` can be read and written by who may read and write the metadata of system streams, or by nobody.
-    opens_nested_metastreams: bool
+    #: A scavenge is answered when it finishes, instead of when it starts.
+    reports_end_of_scavenge: Annotated[bool, "not_ready_scavenge"] = True
+    answers_scavenges: Annotated[bool, "not_ready_scavenge"] = True
+    #: A user without the right to scavenge gets a refusal, instead of no answer.
+    refuses_scavenges: Annotated[bool, "not_ready_scavenge"] = True
+    denial: Annotated[str, "metadata"] = "Access denied."
+    #: Rights are checked before the arguments, and all numbers in a refusal are 0 or -1.
+    checks_access_first: Annotated[bool, "metadata"] = False
+    allows_anonymous: Annotated[bool, "persistent_consume"] = True
+    #: `$$$$x` has the metadata rights of a system stream, instead of being forbidden.
+    opens_nested_metastreams: Annotated[bool, SOURCES] = False
 
     # Projections: section 3.13
 
-    #: The standard projections, in the order of the numbers that they sign with.
-    projections: tuple[str, ...]
-    #: The number at the end of what they sign with.
-    projection_format: int
-    #: Whether all metadata of a stream is taken for an event of its category, or only what deletes it.
-    categorizes_metadata: bool
+    #: The standard projections, in the order of their ids. `$v` in a link starts with the id, and ends with the format.
+    projections: Annotated[tuple[str, ...], "category_projection"]
+    projection_format: Annotated[int, "category_projection"] = 3
+    #: `$by_category` links to every metadata event, not only to soft deletes.
+    categorizes_metadata: Annotated[bool, SOURCES] = True
 
     # Clusters and the web interface: sections 1.4 and 5
 
-    web: WebRules
-    #: Whether it says leader and follower, where others say master and slave.
-    says_leader: bool
-    #: Whether a node that is alone answers to `/gossip` without being told to.
-    gossips_alone: bool
-    #: Whether a node has one HTTP endpoint in gossip, or an internal and an external one.
-    has_one_http_endpoint: bool
-    #: Whether gossip tells each node's version.
-    gossips_version: bool
-    #: Whether `/info` tells what a node can do and how it knows its users, and not how it projects.
-    tells_features: bool
-    #: Whether anybody may see its statistics.
-    opens_statistics: bool
-
-    # Users, projections and groups in the web interface: section 5
-
-    #: Whether anybody may see who its users are and what its projections do, and whoever knows a password change it.
-    opens_administration: bool
-    #: Whether other groups of a user count soon, or only once the password changes: until then the old ones are cached.
-    refreshes_groups: bool
-    #: Whether nobody may change a password but whose it is, be it known or not.
-    owns_passwords: bool
-    #: Whether members of `$ops` may stop and start projections, as those of `$admins` may.
-    lets_operators_project: bool
-    #: Whether a group can be told to replay no more than some of what it has parked, and tells its consumers' names.
-    replays_some: bool
-    #: Whether the page of a group says how many events its consumers have not answered, once more.
-    counts_outstanding: bool
-    #: Whether places of groups are told as texts too, and how many events a group has parked.
-    tells_parked: bool
-
-
-_MIB = 1024 * 1024
+    #: States are called leader and follower, instead of master and slave.
+    says_leader: Annotated[bool, "http_info"] = False
+    #: Followers keep their state when the leader dies, and after the election gossip shows the dead one as Unknown.
+    demotes_dead_leaders: Annotated[bool, "gossip"] = False
+    #: A single node serves `/gossip` by default.
+    gossips_alone: Annotated[bool, "http_gossip"] = False
+    #: Gossip has one HTTP endpoint per node, instead of an internal and an external one.
+    has_one_http_endpoint: Annotated[bool, "http_gossip"] = False
+    gossips_version: Annotated[bool, "http_gossip"] = False
+    #: `/info` has `features` and `authentication`, instead of `projectionsMode`.
+    shows_features: Annotated[bool, "http_info"] = False
+    #: `/stats` needs no login.
+    opens_statistics: Annotated[bool, "http_gossip"] = True
+    #: Viewing users, groups and projections needs no login, and neither does changing a known password.
+    opens_administration: Annotated[bool, "http_users"] = True
+    #: A change of a user's groups applies soon, instead of only after the next change of password.
+    refreshes_groups: Annotated[bool, "http_users"] = False
+    #: Users can change only their own password, even if they know another one.
+    owns_passwords: Annotated[bool, "http_users"] = False
+    #: `$ops` may start and stop projections.
+    lets_operators_project: Annotated[bool, "http_projections"] = False
+    #: `replayParked` supports `stopAt`, and consumers are listed with their connection names.
+    replays_some: Annotated[bool, "http_groups"] = False
+    #: The page of a group has `outstandingMessagesCount`.
+    counts_outstanding: Annotated[bool, "http_groups"] = False
+    #: The page of a group has `parkedMessageCount`, and its positions as text too.
+    tells_parked: Annotated[bool, "http_groups"] = False
 
 
 def _messages(users: int, ping: int, groups: int, projections: int, config: int) -> Mapping[str, tuple[int, str]]:
@@ -304,27 +258,13 @@ def _messages(users: int, ping: int, groups: int, projections: int, config: int)
     }
 
 
-_WEB_3 = WebRules(
-    challenge='Basic realm="ES"',
-    page_challenge='Basic realm="ES"',
-    challenges_everybody=True,
-    names_no_content=True,
-    needs_length=True,
-    allows_short_users=False,
-    ignores_colons=False,
-    login_coding="utf-8",
-    splits_decoded_paths=True,
-    bad_body=500,
-    gives_up=True,
-    writes_nulls=False,
-    messages=_messages(50, 175, 155, 285, 0),
-)
+_WEB_3 = WebRules(messages=_messages(50, 175, 155, 285, 0))
 _WEB_4 = replace(_WEB_3, messages=_messages(50, 177, 157, 293, 308))
 _WEB_5 = replace(
     _WEB_4,
     challenge='BasicCustom realm="ES"',
     page_challenge='BasicCustom realm="ES"',
-    names_no_content=False,
+    sends_empty_content_type=False,
     allows_short_users=True,
     messages=_messages(124, 15, 179, 270, 285),
 )
@@ -356,87 +296,23 @@ _WEB_23 = replace(
 _V3 = ServerVersion(
     name="3.9.4",
     short="3.9.4",
-    is_recorded=True,
     web=_WEB_3,
     summary="32-bit event numbers",
-    lacks=FILTERING,
-    send_limit=None,
-    watches_both_ways=False,
-    takes_tokens=False,
-    longest_name=255,
-    refuses_empty_passwords=True,
-    rechecks_logins=True,
-    refuses_early_logins=False,
-    narrows_numbers=True,
-    omits_zeros=False,
-    nameless_subscription=Nameless.IGNORED,
-    tombstone=2**31 - 1,
-    number_size=4,
-    says_current_version=False,
-    says_current_version_of_deletes=False,
-    says_where_it_was=False,
-    deletes_what_never_was=True,
-    counts_data_only=False,
-    pushes_first=False,
-    acknowledges_before_looking=True,
-    shows_unreadable_links=False,
-    takes_any_for_metastream=True,
-    checks_link_targets=True,
-    counts_epochs=False,
-    skips_expired=False,
-    ignores_empty_windows=False,
-    skips_in_transactions=True,
-    has_memory_streams=False,
-    strategies=("RoundRobin", "DispatchToSingle", "Pinned"),
-    group_checks=GroupChecks.NONE,
-    lets_settings_rule_groups=True,
-    refuses_anonymous_consumers=False,
-    tells_retries=False,
-    forgets_retries=True,
-    loses_live_links=True,
-    keeps_deadlines=True,
-    waits_forever_for_0=True,
-    notes_what_is_not_handled=True,
-    stalls_over_nothing_parked=True,
-    writes_checkpoints_as_text=False,
-    refuses_empty_acks=True,
-    reports_end_of_scavenge=True,
-    answers_scavenges=True,
-    refuses_scavenges=True,
-    denial="Access denied.",
-    checks_access_first=False,
-    allows_anonymous=True,
-    opens_nested_metastreams=False,
     projections=("$streams", "$stream_by_category", "$by_category", "$by_event_type"),
-    projection_format=3,
-    categorizes_metadata=True,
-    says_leader=False,
-    gossips_alone=False,
-    has_one_http_endpoint=False,
-    gossips_version=False,
-    tells_features=False,
-    opens_statistics=True,
-    opens_administration=True,
-    refreshes_groups=False,
-    owns_passwords=False,
-    lets_operators_project=False,
-    replays_some=False,
-    counts_outstanding=False,
-    tells_parked=False,
 )
 _V4 = replace(
     _V3,
     name="4.1.1",
     short="4.1.1",
     web=_WEB_4,
-    summary="64-bit event numbers; who leaves 10 MiB unread is cut off",
+    summary="64-bit event numbers; disconnects at 10 MiB unread",
     send_limit=10 * _MIB,
     tombstone=2**63 - 1,
     number_size=8,
     says_current_version=True,
     pushes_first=True,
-    stalls_over_nothing_parked=False,
-    tells_retries=True,
+    stalls_after_empty_replay=False,
+    sends_retry_count=True,
     keeps_deadlines=False,
     notes_what_is_not_handled=False,
     projections=("$stream_by_category", "$by_category", "$streams", "$by_event_type"),
@@ -446,8 +322,8 @@ _V5 = replace(
     name="5.0.11",
     short="5.0",
     web=_WEB_5,
-    summary="asks for signs of life also where it says nothing",
-    watches_both_ways=True,
+    summary="also sends heartbeats after its own silence",
+    heartbeats_when_idle=True,
     counts_outstanding=True,
     lets_operators_project=True,
     shows_unreadable_links=True,
@@ -464,7 +340,7 @@ _V20 = replace(
     name="20.10.5",
     short="20.10",
     web=_WEB_20,
-    summary="filters; bearer tokens; links lead to whatever they name",
+    summary="filters; bearer tokens; no access check on link targets",
     lacks=frozenset(),
     takes_tokens=True,
     longest_name=127,
@@ -473,7 +349,8 @@ _V20 = replace(
     nameless_subscription=Nameless.DENIED,
     says_current_version_of_deletes=True,
     says_where_it_was=True,
-    acknowledges_before_looking=False,
+    pushes_first=False,
+    accepts_any_transaction_write=False,
     checks_link_targets=False,
     counts_epochs=True,
     skips_expired=True,
@@ -488,10 +365,11 @@ _V20 = replace(
     checks_access_first=True,
     opens_nested_metastreams=True,
     says_leader=True,
+    demotes_dead_leaders=True,
     gossips_alone=True,
     has_grpc=True,
     has_one_http_endpoint=True,
-    tells_features=True,
+    shows_features=True,
     owns_passwords=True,
     replays_some=True,
 )
@@ -500,7 +378,7 @@ _V22 = replace(
     name="22.10.5",
     short="22.10",
     web=_WEB_22,
-    summary="leaves zeros out; soft-deletes nothing that never was",
+    summary="leaves zeros out; cannot soft-delete a missing stream",
     refuses_early_logins=True,
     narrows_numbers=False,
     omits_zeros=True,
@@ -508,7 +386,7 @@ _V22 = replace(
     nameless_subscription=Nameless.EVERYTHING,
     deletes_what_never_was=False,
     counts_data_only=True,
-    takes_any_for_metastream=False,
+    has_loose_metastream_prefix=False,
     ignores_empty_windows=True,
     tells_parked=True,
     group_checks=GroupChecks.TOLD,
@@ -548,21 +426,15 @@ _V26 = replace(
 )
 
 VERSIONS = {version.short: version for version in (_V3, _V4, _V5, _V20, _V22, _V23)}
-"""The servers this node can be that speak TCP, by their short names."""
-GRPC_VERSIONS = {version.short: version for version in (_V26,)}
-"""Those that speak gRPC only."""
-ALL_VERSIONS = VERSIONS | GRPC_VERSIONS
+"""The versions that speak TCP, by their short names."""
+ALL_VERSIONS = VERSIONS | {_V26.short: _V26}
 
 
 def find_version(name: str) -> ServerVersion:
-    """Return the version of this name, short or in full; any release of 20.10 is like the one that was recorded.
-
-    Raises `InvalidArgument`, which lists those there are.
-    """
+    """Return the version with this short or full name, or raise `InvalidArgument`. Any "20.10.x" finds 20.10."""
     for version in ALL_VERSIONS.values():
         is_release = version.short != version.name and re.fullmatch(re.escape(version.short) + r"\.\d+", name)
         if name in (version.short, version.name) or is_release:
             return version
-    known = ", ".join(ALL_VERSIONS)
-    msg = f"version: {name!r} is none of those the node can be: {known}"
+    msg = f"version: must be one of {', '.join(ALL_VERSIONS)}, not {name!r}"
     raise InvalidArgument(msg)

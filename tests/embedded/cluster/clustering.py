@@ -1,6 +1,4 @@
-"""Clusters under a mock clock, and what their nodes tell."""
-
-from __future__ import annotations
+"""Helpers for clusters under a mock clock."""
 
 from contextlib import asynccontextmanager
 from random import Random
@@ -20,14 +18,14 @@ FAILOVER = 1.0
 
 @asynccontextmanager
 async def small_cluster(size=3, seed=0, **options):
-    """A cluster in memory that does the same each time."""
+    """Open a deterministic cluster in memory."""
     options = {"port": None, "failover_time": FAILOVER, "now": Clock(), "random": Random(seed)} | options
     async with open_cluster(size, **options) as cluster:
         yield cluster
 
 
 class Awake(Talk):
-    """A talk that goes on for longer than a server waits for a sign of life."""
+    """A connection that answers heartbeats."""
 
     async def hear(self):
         while (reply := await super().hear()) and reply.command == Command.HEARTBEAT_REQUEST:
@@ -40,7 +38,7 @@ async def talk_with(node):
 
 
 class Told(NamedTuple):
-    """What gossip says of one node."""
+    """One member in gossip."""
 
     port: int
     state: str
@@ -54,7 +52,7 @@ async def gossip(node):
 
 
 async def states(node):
-    """The states of all nodes, as this one knows them; those of the dead in brackets."""
+    """Return the states in this node's gossip, with dead nodes in parentheses."""
     return [told.state if told.is_alive else f"({told.state})" for told in await gossip(node)]
 
 
@@ -65,16 +63,15 @@ async def write(talk, stream="people", count=1, expected=-2):
 
 
 async def count(node, stream="people"):
-    """How many events this node shows."""
+    """Count the events that this node returns."""
     talk = await talk_to(node)
     reply = await talk.ask(Command.READ_STREAM_EVENTS_FORWARD, read_stream(stream), ADMIN)
     await talk.stream.aclose()
-    assert reply is not None
     return len(reply.message.events)
 
 
 async def settle(seconds=0.01):
-    """Long enough for what nodes say to each other."""
+    """Wait for replication and gossip."""
     await trio.sleep(seconds)
 
 
@@ -84,10 +81,9 @@ def master_of(cluster):
 
 
 async def master_told_by(talk):
-    """Whom a node names that is asked for what the master should do."""
+    """Return the master to which a replica redirects a write."""
     request = append("people", new_events(1))
     request.require_master = True
     reply = await talk.ask(Command.WRITE_EVENTS, request)
-    assert reply is not None
     assert (reply.command, reply.message.reason) == (Command.NOT_HANDLED, schema.NotHandled.NotHandledReason.NotMaster)
     return schema.NotHandled.MasterInfo.FromString(reply.message.additional_info)

@@ -1,6 +1,4 @@
-"""Clusters of which nodes die, stop and are cut off at random, while clients write: what was promised is so."""
-
-from __future__ import annotations
+"""A cluster keeps its guarantees while random nodes are killed, paused and isolated."""
 
 from dataclasses import dataclass, field
 from random import Random
@@ -21,18 +19,17 @@ STREAM = "people"
 
 
 class Witness:
-    """What clients of the cluster were told."""
+    """Clients that remember every answer."""
 
     def __init__(self, cluster, random):
         self._cluster = cluster
         self._random = random
         #: Ids of events, each with the number that it was acknowledged with.
         self.acknowledged = {}
-        #: By number, the id of an event that somebody was shown.
+        #: The ids that readers saw, by event number.
         self.seen = {}
 
     async def write(self):
-        """One append after another, to whatever node answers."""
         while True:
             await self._try(self._append)
 
@@ -76,7 +73,7 @@ class Witness:
 
 
 async def disturb(cluster, random, history):
-    """Let something happen to some node, now and then."""
+    """Inject faults into random nodes."""
 
     def kill(node):
         node.faults.kill(random.uniform(0, 4))
@@ -100,7 +97,7 @@ async def disturb(cluster, random, history):
 
 @dataclass
 class Life:
-    """A cluster's life, told by those who watched it, and what each node had in the end."""
+    """The faults of a run, the answers to clients, and the final log of each node."""
 
     witness: Witness
     history: list[str] = field(default_factory=list)
@@ -131,7 +128,6 @@ async def _live(seed, size, seconds):
 
 
 def live(seed, size, seconds):
-    """The same each time."""
     lives = []
 
     async def main():
@@ -141,7 +137,7 @@ def live(seed, size, seconds):
     return lives[0]
 
 
-@pytest.mark.parametrize("size", [3, 5])
+@pytest.mark.parametrize("size", [3, pytest.param(5, marks=pytest.mark.long)])
 @pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(1, 100))])
 def test_nothing_that_was_acknowledged_or_seen_is_ever_lost(seed, size):
     life = live(seed, size, SECONDS)
@@ -157,7 +153,7 @@ def test_nothing_that_was_acknowledged_or_seen_is_ever_lost(seed, size):
 
 
 def test_the_same_seed_makes_the_same_life():
-    first, second = [live(7, 3, 15) for _ in range(2)]
+    first, second = [live(7, 3, 5) for _ in range(2)]
     assert (first.history, first.ends) == (second.history, second.ends)
-    # The ids of events are counted on.
+    # Event ids come from a global counter, so they differ.
     assert list(first.witness.acknowledged.values()) == list(second.witness.acknowledged.values())

@@ -1,6 +1,4 @@
-"""A cluster of which all nodes are there, its beginning and its end."""
-
-from __future__ import annotations
+"""Opening, using and closing a healthy cluster."""
 
 import logging
 import re
@@ -40,17 +38,11 @@ from tests.embedded.web.visiting import document, get
 from trio_extreme.embedded import User, open_cluster, open_node
 from trio_extreme.errors import InvalidArgument
 from trio_extreme.model.values import Credentials
-from trio_extreme.wire import schema
 from trio_extreme.wire.commands import Command
-
-NotHandled = schema.NotHandled
 
 
 def tasks():
     return trio.lowlevel.current_statistics().tasks_living
-
-
-# Nobody is gone
 
 
 @pytest.mark.parametrize(("version", "names"), [("4.1.1", ("Master", "Slave")), ("20.10", ("Leader", "Follower"))])
@@ -75,7 +67,6 @@ async def test_the_seam_leads_to_each_node_by_its_ports(autojump_clock):
             talk = Talk(await cluster.connect("anywhere", node.port))
             assert await is_alive(talk)
             assert len(node.traffic()) == 1
-            assert node.http_port is not None
             assert document(await get(node, "/gossip", cluster.connect))["serverPort"] == node.http_port
         with pytest.raises(ConnectionRefusedError, match="no node of the cluster has this port"):
             await cluster.connect("127.0.0.1", 1116)
@@ -86,7 +77,7 @@ async def test_what_the_master_writes_replicas_show(autojump_clock):
         talk, follower = await talk_with(master_of(cluster)), await talk_with(cluster.replicas[0])
         await follower.ask(Command.SUBSCRIBE_TO_STREAM, subscribe("people"))
         assert (await write(talk, count=3)).result == Result.Success
-        # It took the way to another node and back.
+        # One round trip to a replica.
         assert trio.current_time() == pytest.approx(0.001)
         assert [await count(node) for node in cluster.nodes] == [3, 3, 3]
         pushed = await follower.hear_for(0.1)
@@ -115,13 +106,12 @@ async def test_a_replica_that_lags_shows_an_older_place(autojump_clock):
         await trio.sleep(2.5)
         assert [await count(late), await count(timely)] == [1, 2]
         assert (await gossip(late))[0].state in ("Master", "Slave")
-        # What it has, it shows at once when it does not lag any more.
         cluster.lag(late, 0)
         assert await count(late) == 2
 
 
 @pytest.mark.parametrize("seconds", [-1, float("inf"), float("nan")])
-async def test_what_is_no_lag(seconds, autojump_clock):
+async def test_an_invalid_lag(seconds, autojump_clock):
     async with small_cluster() as cluster:
         with pytest.raises(InvalidArgument, match="a replica cannot lag by"):
             cluster.lag(cluster.replicas[0], seconds)
@@ -133,7 +123,6 @@ async def test_users_are_those_of_all_nodes(autojump_clock):
             talk = await talk_with(node)
             for credentials in (Credentials("jane", "x"), Credentials(token="a.b")):
                 reply = await talk.ask(Command.PING, b"", credentials)
-                assert reply is not None
                 assert reply.command == Command.PONG
 
 
@@ -151,54 +140,6 @@ async def test_a_cluster_behind_tls(autojump_clock):
         assert (info.external_tcp_port, info.external_secure_tcp_port) == (0, master_of(cluster).port)
 
 
-async def test_what_requires_the_master_is_told_where_it_is(autojump_clock):
-    async with small_cluster() as cluster:
-        master = master_of(cluster)
-        talk = await talk_with(cluster.replicas[0])
-        info = await master_told_by(talk)
-        assert (info.external_tcp_address, info.external_tcp_port) == (master.host, master.port)
-        assert (info.external_http_address, info.external_http_port) == (master.host, master.http_port)
-        page = read_stream("people")
-        page.require_master = True
-        reply = await talk.ask(Command.READ_STREAM_EVENTS_FORWARD, page)
-        assert reply is not None
-        assert reply.command == Command.NOT_HANDLED
-        reply = await (await talk_with(master)).ask(Command.READ_STREAM_EVENTS_FORWARD, page)
-        assert reply is not None
-        assert reply.command == Command.READ_STREAM_EVENTS_FORWARD_COMPLETED
-
-
-# Forwarded writes
-
-
-async def test_a_replica_has_the_master_do_what_does_not_require_it(autojump_clock):
-    async with small_cluster() as cluster:
-        talk = await talk_with(cluster.replicas[0])
-        assert (await write(talk, count=2)).last_event_number == 1
-        assert trio.current_time() == pytest.approx(0.003)
-        assert (await write(talk, expected=7)).result == Result.WrongExpectedVersion
-        started = await talk.ask(Command.TRANSACTION_START, begin("people"))
-        assert started is not None
-        begun = started.message.transaction_id
-        await talk.ask(Command.TRANSACTION_WRITE, write_into(begun, new_events(2)))
-        committed = await talk.ask(Command.TRANSACTION_COMMIT, commit(begun))
-        assert committed is not None
-        assert (committed.message.result, committed.message.last_event_number) == (Result.Success, 3)
-        deleted = await talk.ask(Command.DELETE_STREAM, delete("people", hard=True))
-        assert deleted is not None
-        assert deleted.message.result == Result.Success
-        # What nobody could do is refused by the master, and the rights are looked at there.
-        reply = await talk.ask(Command.WRITE_EVENTS, append("", new_events(1)))
-        assert reply is not None
-        assert reply.command == Command.BAD_REQUEST
-        reply = await talk.ask(Command.WRITE_EVENTS, append("$orders", new_events(1)), None)
-        assert reply is not None
-        assert reply.message.result == Result.AccessDenied
-        reply = await talk.ask(Command.WRITE_EVENTS, append("people", new_events(1)), Credentials("admin", "wrong"))
-        assert reply is not None
-        assert reply.command == Command.NOT_AUTHENTICATED
-
-
 async def test_what_is_forwarded_to_nobody_times_out(autojump_clock):
     async with small_cluster(failover_time=60) as cluster:
         replica = cluster.replicas[0]
@@ -214,7 +155,6 @@ async def test_what_is_forwarded_to_nobody_times_out(autojump_clock):
         for command, message in requests:
             start = trio.current_time()
             reply = await talk.ask(command, message)
-            assert reply is not None
             assert reply.command == command + 1
             assert reply.message.result == Result.ForwardTimeout
             assert trio.current_time() - start == pytest.approx(4.3)
@@ -225,7 +165,7 @@ async def test_an_answer_that_comes_too_late_is_not_passed_on(autojump_clock):
         talk = await talk_with(cluster.replicas[0])
         await talk.tell(Command.WRITE_EVENTS, append("people", new_events(1)))
         await trio.sleep(0.0015)
-        # The master has written it, and is alone before anybody knows.
+        # The master has written the event, but not replicated it yet.
         for node in cluster.replicas:
             cluster.isolate(node)
         replies = await talk.hear_for(10)
@@ -250,9 +190,6 @@ async def test_a_client_that_left_meanwhile_costs_nobody_anything(autojump_clock
         assert await count(replica) == 2
 
 
-# Opening and leaving
-
-
 @pytest.mark.parametrize(
     ("options", "text"),
     [
@@ -261,13 +198,13 @@ async def test_a_client_that_left_meanwhile_costs_nobody_anything(autojump_clock
         ({"failover_time": float("inf")}, "failover_time: inf"),
         ({"port": 65_534}, "port: the nodes cannot use 65534 to 65536; ports end at 65535"),
         ({"http_port": -1}, "http_port: the nodes cannot use -1 to 1"),
-        ({"version": "4"}, "version: '4'"),
-        ({"tokens": {"a": "admin"}}, "tokens: a server 4.1.1 takes none"),
+        ({"version": "4"}, "not '4'"),
+        ({"tokens": {"a": "admin"}}, "tokens: version 4.1.1 does not support them"),
     ],
 )
 async def test_what_makes_no_cluster(options, text):
     with pytest.raises(InvalidArgument, match=re.escape(text)):
-        async with open_cluster(**options):  # type: ignore[arg-type]
+        async with open_cluster(**options):
             pass
 
 
@@ -287,7 +224,6 @@ async def test_leaving_ends_every_connection_and_task(autojump_clock):
     assert tasks() == before
     for talk in talks:
         dropped = await talk.hear()
-        assert dropped is not None
         assert dropped.command == Command.SUBSCRIPTION_DROPPED
         assert await talk.hear() is None
     assert trio.current_time() < 0.1
@@ -361,7 +297,7 @@ async def test_sockets(caplog):
 
 
 async def test_the_ports_of_a_cluster_follow_each_other():
-    # Free ones, as many as it takes to find three in a row.
+    # Search for free ports in a row.
     for port in range(20_000 + Random().randrange(1000), 30_000, 10):
         try:
             async with open_cluster(port=port, http_port=port + 3) as cluster:

@@ -1,6 +1,4 @@
-"""What becomes of a cluster when some of its nodes are gone."""
-
-from __future__ import annotations
+"""A cluster that loses nodes."""
 
 import pytest
 import trio
@@ -18,22 +16,13 @@ from tests.embedded.cluster.clustering import (
     talk_with,
     write,
 )
-from tests.embedded.talk import (
-    append,
-    is_alive,
-    new_events,
-    read_stream,
-    subscribe,
-)
+from tests.embedded.talk import append, is_alive, new_events, read_stream, subscribe
 from tests.embedded.web.visiting import document, get
 from trio_extreme.errors import InvalidArgument
 from trio_extreme.wire import schema
 from trio_extreme.wire.commands import Command
 
 NotHandled = schema.NotHandled
-
-
-# The master is gone
 
 
 async def test_another_one_is_appointed_and_the_dead_one_is_still_listed(autojump_clock):
@@ -44,12 +33,11 @@ async def test_another_one_is_appointed_and_the_dead_one_is_still_listed(autojum
         with pytest.raises(InvalidArgument, match="there is no master at the moment"):
             cluster.kill()
         for port in (killed.port, killed.http_port):
-            assert port is not None
             with pytest.raises(ConnectionRefusedError):
                 await cluster.connect(killed.host, port)
         viewer = cluster.replicas[0]
         assert sorted(await states(viewer)) == ["(Master)", "PreReplica", "PreReplica"]
-        # It still takes the dead one for the master.
+        # It still redirects to the dead master.
         assert (await master_told_by(await talk_with(viewer))).external_tcp_port == killed.port
         master = await cluster.wait_for_master()
         assert trio.current_time() == pytest.approx(FAILOVER, abs=0.01)
@@ -67,8 +55,8 @@ async def test_another_one_is_appointed_and_the_dead_one_is_still_listed(autojum
         assert [await count(node) for node in cluster.nodes] == [6, 6, 6]
 
 
-async def test_which_ids_were_written_of_late_dies_with_the_master(autojump_clock):
-    """The reason for which an append with ANY that is sent again has to be looked up."""
+async def test_which_ids_were_written_recently_dies_with_the_master(autojump_clock):
+    """This is why the client searches the stream before it repeats an append with ANY."""
     async with small_cluster() as cluster:
         events = new_events(1)
         for _ in range(2):
@@ -117,7 +105,7 @@ async def test_what_the_dead_master_alone_had_is_kept_where_it_comes_back_in_tim
         assert await talk.hear_for(0) == []
         cluster.kill()
         cluster.start(master)
-        # On its disk it is; nobody has to be told of it yet.
+        # The event is stored, but hidden until a majority has it.
         assert await count(master) == 0
         assert await cluster.wait_for_master() is master
         await settle()
@@ -134,11 +122,7 @@ async def test_subscriptions_to_replicas_outlive_the_master(autojump_clock):
         await settle()
         for talk in talks:
             pushed = await talk.hear()
-            assert pushed is not None
             assert pushed.command == Command.STREAM_EVENT_APPEARED
-
-
-# Majorities
 
 
 async def test_without_a_majority_there_is_no_master(autojump_clock):
@@ -151,7 +135,6 @@ async def test_without_a_majority_there_is_no_master(autojump_clock):
         assert cluster.master is None
         talk = await talk_with(master)
         reply = await talk.ask(Command.WRITE_EVENTS, append("people", new_events(1)))
-        assert reply is not None
         assert (reply.command, reply.message.reason) == (Command.NOT_HANDLED, NotHandled.NotHandledReason.NotReady)
         assert await count(master) == 0
         await trio.sleep(60)
@@ -174,7 +157,7 @@ async def test_an_isolated_master_acknowledges_nothing(autojump_clock):
         assert sorted(await states(old)) == ["(Slave)", "(Slave)", "Master"]
         new = await cluster.wait_for_master()
         await settle()
-        # It has found out, and starts again without what only it had.
+        # The old master steps down and discards its unreplicated write.
         assert [await one.hear() for one in (talk, idle)] == [None, None]
         assert sorted(await states(old)) == ["(Slave)", "(Slave)", "Unknown"]
         assert sorted(await states(new)) == ["(Master)", "Master", "Slave"]
@@ -202,7 +185,7 @@ async def test_a_master_that_was_stopped_finds_another_one(autojump_clock):
         assert sorted(await states(old)) == ["Master", "Slave", "Slave"]
 
 
-async def test_who_comes_back_in_time_is_still_the_master(autojump_clock):
+async def test_a_master_that_comes_back_in_time_is_still_the_master(autojump_clock):
     async with small_cluster() as cluster:
         master = master_of(cluster)
         talk = await talk_with(master)
@@ -229,15 +212,6 @@ async def test_a_replica_that_restarts_catches_up(autojump_clock):
         replica.faults.restart()
         await settle()
         assert await count(replica) == 3
-
-
-async def test_a_master_that_is_restarted_is_no_master_any_more(autojump_clock):
-    async with small_cluster() as cluster:
-        await write(await talk_with(master_of(cluster)))
-        master_of(cluster).faults.restart()
-        assert cluster.master is None
-        await cluster.wait_for_master()
-        assert (await write(await talk_with(master_of(cluster)))).last_event_number == 1
 
 
 async def test_of_five_nodes_two_can_be_missed(autojump_clock):

@@ -1,7 +1,5 @@
 """A node's copy of the log: received, shown, and taken back."""
 
-from __future__ import annotations
-
 from tests.embedded.talk import new_events
 from trio_extreme.embedded.cluster.log_copy import LogCopy
 from trio_extreme.embedded.storage.records import LogPosition
@@ -16,7 +14,6 @@ def new_store():
 
 
 def contents(copy):
-    """All that can be asked of a storage."""
     records = copy.forward(LogPosition(0, 0), 1000)
     streams = {
         name: (copy.last_number(name), list(copy.events(name, 0, 99))) for name in ("people", "orders", "$$people")

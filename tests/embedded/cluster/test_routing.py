@@ -1,7 +1,5 @@
 """Which requests a node of a cluster serves, as docs/protocol.md, 1.4, says."""
 
-from __future__ import annotations
-
 import pytest
 
 from trio_extreme.embedded.cluster.gossip import Endpoints

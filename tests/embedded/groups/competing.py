@@ -1,6 +1,4 @@
-"""Groups at a desk, for tests of the node: requests about them, and workers that take their events."""
-
-from __future__ import annotations
+"""Requests about groups, and a consumer for a `Desk`."""
 
 from tests.embedded.talk import ADMIN, new_id, pack
 from trio_extreme.wire import schema
@@ -64,7 +62,7 @@ def nak(ids, action=NakAction.Retry, key="jobs::group", message="why"):
 
 
 class Worker:
-    """A consumer at a desk; `take` gives what was pushed since it was asked last."""
+    """A consumer of a group."""
 
     def __init__(self, desk, size=10, *, key="jobs::group", caller=None):
         self.caller = caller or desk.new_caller()
@@ -86,7 +84,7 @@ class Worker:
         return reply.message
 
     def pushed(self):
-        """The messages that came, as they are."""
+        """Return the messages pushed since the last call."""
         found = [reply for reply in self.caller.replies if reply.correlation == self.correlation]
         events = []
         for reply in found:
@@ -99,7 +97,7 @@ class Worker:
         return events
 
     def take(self):
-        """Numbers in the group's stream, and how often each was delivered before."""
+        """Return the event number and retry count of each new message."""
         return [
             (
                 push.event.link.event_number if push.event.HasField("link") else push.event.event.event_number,
@@ -122,7 +120,7 @@ class Worker:
         self.dropped()
 
     def dropped(self):
-        """It was told that this is over; what came before is thrown away."""
+        """Assert that the subscription was dropped, ignoring earlier events."""
         self.pushed()
         message = self._next(DROPPED)
         assert not message.HasField("reason")
@@ -130,7 +128,7 @@ class Worker:
 
 
 def tick(desk, seconds=1.0):
-    """Let some time pass, and the groups look at the clock."""
+    """Advance the clock and run the timers of all groups."""
     desk.clock.seconds += seconds
     desk.service.groups.tick()
 

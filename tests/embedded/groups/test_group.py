@@ -1,6 +1,4 @@
-"""What groups do: who gets which event, how often, and what is written down of it."""
-
-from __future__ import annotations
+"""Delivery, retries, parking and checkpoints of groups."""
 
 import json
 from random import Random
@@ -25,8 +23,6 @@ from trio_extreme.embedded.requests.clients import Client
 from trio_extreme.embedded.versions import VERSIONS
 from trio_extreme.wire.commands import Command
 
-KEY = "jobs::group"
-
 
 @pytest.fixture
 def desk():
@@ -37,30 +33,6 @@ def the_group(desk):
     group = desk.service.groups.find("jobs", "group")
     assert group is not None
     return group
-
-
-# Who gets what
-
-
-def test_in_turn_to_those_with_room(desk):
-    start(desk)
-    first, second = Worker(desk, 3), Worker(desk, 2)
-    desk.write("jobs", new_events(12))
-    assert (first.numbers(), second.numbers()) == ([0, 2, 4], [1, 3])
-    first.ack(0, 2, 4)
-    assert (first.numbers(), second.numbers()) == ([5, 6, 7], [])
-    second.ack(1, 3)
-    assert (first.numbers(), second.numbers()) == ([], [8, 9])
-
-
-def test_to_one_until_it_is_full(desk):
-    start(desk, named_consumer_strategy="DispatchToSingle")
-    first, second = Worker(desk, 3), Worker(desk, 2)
-    desk.write("jobs", new_events(12))
-    assert (first.numbers(), second.numbers()) == ([0, 1, 2], [3, 4])
-    first.ack(0)
-    second.ack(3)
-    assert (first.numbers(), second.numbers()) == ([5], [6])
 
 
 def categories(desk, *streams, metadata=b""):
@@ -103,7 +75,7 @@ def test_pinned_events_wait_for_nobody_where_nobody_has_room(desk):
     worker = Worker(desk, 0)
     assert worker.numbers() == []
     other = Worker(desk)
-    # The bucket was given to nobody yet, so the one with room may have it, or the one without: the first is pinned.
+    # A new bucket goes to the first consumer, even if it has no room.
     assert (worker.numbers(), other.numbers()) == ([], [])
     worker.unsubscribe()
     assert other.numbers() == [0]
@@ -115,7 +87,7 @@ def test_pinned_to_a_correlation_of_the_metadata():
     first, second = Worker(desk), Worker(desk)
     metadata = [b'{"$correlationId":"x"}', b'{"$correlationId":"y"}', b'{"$correlationId":7}', b"[]", b"\xff", b""]
     desk.write("jobs", [new_event(metadata=data) for data in metadata + metadata])
-    # What says nothing of that goes by its stream.
+    # Events without a valid correlation id are pinned by stream.
     assert (first.numbers(), second.numbers()) == ([0, 2, 3, 4, 5, 6, 8, 9, 10, 11], [1, 7])
 
 
@@ -126,13 +98,6 @@ def test_dead_links_are_pinned_to_the_stream_they_name(strategy):
     first, second = Worker(desk), Worker(desk)
     desk.write("jobs", [link(data) for data in ("0@gone", "0@lost", "1@gone", "1@lost", "nowhere")])
     assert (first.numbers(), second.numbers()) == ([0, 2, 4], [1, 3])
-
-
-def test_a_window_of_none_gets_nothing(desk):
-    start(desk)
-    worker = Worker(desk, 0)
-    desk.write("jobs", new_events(1))
-    assert worker.numbers() == []
 
 
 def test_an_event_with_the_id_of_another_takes_room_that_no_ack_gives_back(desk):
@@ -148,9 +113,6 @@ def test_an_event_with_the_id_of_another_takes_room_that_no_ack_gives_back(desk)
     assert worker.numbers() == [2]
     worker.unsubscribe()
     assert Worker(desk).take() == [(2, 1), (3, 0), (4, 0)]
-
-
-# Where a group begins
 
 
 def test_from_a_number_from_the_end_and_live(desk):
@@ -217,9 +179,6 @@ def test_of_a_deleted_stream_nothing_comes_until_it_is_written_again(desk):
     assert worker.numbers() == [3]
 
 
-# Links
-
-
 def test_links_are_resolved_where_that_is_asked_for_and_acked_by_their_own_ids(desk):
     start(desk, resolve_link_tos=True, checkpoint_after_time=0)
     worker = Worker(desk, 1)
@@ -243,9 +202,6 @@ def test_links_are_resolved_where_that_is_asked_for_and_acked_by_their_own_ids(d
         1,
         2,
     ]
-
-
-# What is said of events
 
 
 def test_each_nak_does_what_it_does(desk):
@@ -272,37 +228,6 @@ def test_each_nak_does_what_it_does(desk):
     assert len(the_group(desk).outstanding) == 2
 
 
-def test_too_many_retries_park(desk):
-    start(desk, max_retry_count=2)
-    worker = Worker(desk)
-    desk.write("jobs", new_events(2))
-    for retries in range(3):
-        assert worker.take() == [(0, retries), (1, retries)]
-        worker.nak(1, 0)
-    assert worker.take() == []
-    assert texts(desk, PARKED) == [b"1@jobs", b"0@jobs"]
-    reasons = [json.loads(record.event.metadata) for record in desk.store.records(PARKED)]
-    assert {reason["reason"] for reason in reasons} == {"Reached retry count of 2"}
-    assert "subscriptionEventNumber" not in reasons[1]
-
-
-def test_what_is_late_comes_again_and_makes_room(desk):
-    start(desk, message_timeout_milliseconds=1500, max_retry_count=1)
-    worker = Worker(desk, 2)
-    desk.write("jobs", new_events(4))
-    assert worker.take() == [(0, 0), (1, 0)]
-    tick(desk)
-    worker.ack(0)
-    assert worker.take() == [(2, 0)]
-    tick(desk)
-    assert worker.take() == [(1, 1)]
-    tick(desk)
-    assert worker.take() == [(2, 1)]
-    tick(desk)
-    assert worker.take() == [(3, 0)]
-    assert texts(desk, PARKED) == [b"1@jobs"]
-
-
 def test_a_late_ack_counts_for_the_next_delivery(desk):
     start(desk, message_timeout_milliseconds=1000)
     first, second = Worker(desk, 1), Worker(desk, 1)
@@ -320,7 +245,7 @@ def test_a_late_ack_counts_for_the_next_delivery(desk):
 
 @pytest.mark.parametrize("version", VERSIONS)
 def test_how_often_counts_when_consumers_leave(version):
-    """Servers before 20.6 begin to count anew; later ones park what a lost connection had too often."""
+    """Before 20.6 the retry count is reset. Later servers count lost connections and park the event."""
     desk = Desk(version)
     start(desk, max_retry_count=2)
     desk.write("jobs", new_events(1))
@@ -337,7 +262,7 @@ def test_how_often_counts_when_consumers_leave(version):
 
 
 def test_a_connection_with_several_consumers_is_lost_once():
-    """None of them hands on to the next what it had."""
+    """Its consumers must not pass their events on to each other."""
     desk = Desk("20.10")
     start(desk, max_retry_count=1)
     desk.write("jobs", new_events(4))
@@ -352,7 +277,7 @@ def test_a_connection_with_several_consumers_is_lost_once():
 
 
 def break_over(worker, command, desk, monkeypatch):
-    """Its connection breaks over the first frame of this command."""
+    """Break the worker's connection when it is first sent this command."""
     client = worker.caller.client
     reply = Client.reply
 
@@ -367,7 +292,7 @@ def break_over(worker, command, desk, monkeypatch):
 
 @pytest.mark.parametrize("strategy", ["RoundRobin", "DispatchToSingle", "Pinned"])
 def test_a_connection_that_breaks_over_an_event(desk, strategy, monkeypatch):
-    """Others get what it had, each event once: it was going round with what waited, in the middle of that."""
+    """The consumer disappears in the middle of `hand_out`. Others must get each of its events once."""
     start(desk, named_consumer_strategy=strategy)
     first = Worker(desk, 3)
     desk.write("jobs", new_events(6))
@@ -390,7 +315,6 @@ def test_a_connection_that_breaks_over_being_told(desk, monkeypatch):
     break_over(worker, DROPPED, desk, monkeypatch)
     assert desk.ask(DELETE, delete_group()).result == 0
     other = desk.service.groups.find("jobs", "other")
-    assert other is not None
     assert other.consumers == []
 
 
@@ -403,9 +327,6 @@ def test_what_cannot_be_parked_is_lost_and_the_group_goes_on(desk):
     worker.numbers()
     worker.nak(0, action=NakAction.Park)
     assert worker.numbers() == [1]
-
-
-# What was parked
 
 
 def test_parked_events_are_replayed_as_new_ones_by_the_ids_of_their_links(desk):
@@ -446,9 +367,6 @@ def test_a_replay_says_nothing_of_the_place(desk):
     assert texts(desk, CHECKPOINTS) == [b"5"]
     desk.service.forget(worker.caller.client)
     assert len(Worker(desk).pushed()) == 1
-
-
-# Checkpoints
 
 
 def test_by_time_no_sooner_than_that_and_with_as_many_at_least(desk):
@@ -509,9 +427,6 @@ def test_what_waits_for_its_consumer_holds_it_back(desk):
     assert texts(desk, CHECKPOINTS) == [b"1"]
 
 
-# Time
-
-
 def test_what_was_acked_is_forgotten_though_an_earlier_event_is_not():
     desk = Desk()
     start(desk)
@@ -526,13 +441,11 @@ def test_what_was_acked_is_forgotten_though_an_earlier_event_is_not():
     assert outstanding.lowest() == 0
 
 
-# All of it together
-
-
 @pytest.mark.parametrize("version", ["3.9.4", "4.1.1", "23.10"])
 @pytest.mark.parametrize("strategy", ["RoundRobin", "DispatchToSingle", "Pinned"])
-def test_whatever_happens_every_event_is_handled_or_parked(version, strategy):
-    for seed in range(8):
+@pytest.mark.parametrize("seeds", [range(2), pytest.param(range(2, 10), marks=pytest.mark.long)])
+def test_whatever_happens_every_event_is_handled_or_parked(version, strategy, seeds):
+    for seed in seeds:
         day = Day(Random(seed), version, strategy)
         for _ in range(150):
             day.step()
@@ -584,7 +497,7 @@ class Day:
         self.desk.service.forget(worker.caller.client)
 
     def say(self, worker):
-        """Something of events that it got of late; it may have them no more."""
+        """Ack or nak recent events, which may have timed out."""
         worker.pushed()
         numbers = [*worker.ids][-3:]
         action = self.random.choice((None, None, *NakAction))

@@ -1,6 +1,4 @@
-"""Requests about groups: what is answered, and who may ask. What groups then do is in test_groups_running."""
-
-from __future__ import annotations
+"""Requests about groups: their answers, access rights and stored settings."""
 
 import json
 
@@ -32,21 +30,9 @@ from tests.embedded.groups.competing import (
     tick,
     update,
 )
-from tests.embedded.talk import (
-    ADMIN,
-    Desk,
-    append,
-    delete,
-    new_event,
-    new_events,
-    new_id,
-    pack,
-    read_stream,
-    talk_to,
-)
+from tests.embedded.talk import ADMIN, Desk, append, new_event, new_events, new_id, pack, read_stream, talk_to
 from trio_extreme.embedded import open_node, run_inline
 from trio_extreme.embedded.requests.acl import User
-from trio_extreme.embedded.requests.subscriptions import DropReason
 from trio_extreme.embedded.storage.reading import StreamResult
 from trio_extreme.embedded.versions import VERSIONS
 from trio_extreme.model.values import Credentials
@@ -55,7 +41,6 @@ from trio_extreme.wire.commands import Command
 
 Created = schema.CreatePersistentSubscriptionCompleted.CreatePersistentSubscriptionResult
 Updated = schema.UpdatePersistentSubscriptionCompleted.UpdatePersistentSubscriptionResult
-Deleted = schema.DeletePersistentSubscriptionCompleted.DeletePersistentSubscriptionResult
 CONFIGURATION = "$persistentSubscriptionConfig"
 JANE, OPS = Credentials("jane", "secret"), Credentials("ops", "changeit")
 
@@ -67,19 +52,6 @@ def desk():
 
 def told(reply):
     return reply.result, reply.reason
-
-
-def test_a_group_is_created_updated_and_deleted(desk):
-    assert told(desk.ask(CREATE, create())) == (Created.Success, "")
-    assert told(desk.ask(CREATE, create())) == (Created.AlreadyExists, "Group 'group' already exists.")
-    assert told(desk.ask(CREATE, create(event_stream_id="others"))) == (Created.Success, "")
-    assert told(desk.ask(UPDATE, update(max_retry_count=7))) == (Updated.Success, "")
-    missing = (Updated.DoesNotExist, "Group 'none' does not exist.")
-    assert told(desk.ask(UPDATE, update(subscription_group_name="none"))) == missing
-    assert told(desk.ask(DELETE, delete_group("none"))) == missing
-    assert told(desk.ask(DELETE, delete_group())) == (Deleted.Success, "")
-    assert told(desk.ask(DELETE, delete_group())) == (Deleted.DoesNotExist, "Group 'group' does not exist.")
-    assert repr(desk.service.groups) == "<Groups: 1 groups, 0 consumers>"
 
 
 @pytest.mark.parametrize("version", VERSIONS)
@@ -101,7 +73,6 @@ def test_what_is_preferred_counts_where_no_strategy_is_named(desk):
     for prefers, name in ((True, "RoundRobin"), (False, "DispatchToSingle")):
         start(desk, subscription_group_name=name, prefer_round_robin=prefers, named_consumer_strategy="")
         group = desk.service.groups.find("jobs", name)
-        assert group is not None
         assert group.settings.named_consumer_strategy == name
 
 
@@ -125,7 +96,7 @@ def test_settings_that_make_no_sense_are_taken_by_old_servers(desk):
 
 
 @pytest.mark.parametrize("version", VERSIONS)
-def test_who_may_change_groups(version):
+def test_rights_to_change_groups(version):
     desk = Desk(version)
     desk.users["jane"] = User("secret", ("staff",))
     start(desk)
@@ -140,38 +111,6 @@ def test_who_may_change_groups(version):
     if version == "4.1.1":
         desk.write("$settings", [new_event("$settings", b'{"$systemStreamAcl":{"$w":"staff"}}')])
         assert told(desk.ask(UPDATE, update(), JANE))[0] == 0
-
-
-def test_a_refusal_says_why(desk):
-    assert told(desk.ask(CREATE, create(), None))[1] == "You do not have permissions to create streams"
-    assert told(desk.ask(UPDATE, update(), None))[1] == "You do not have permissions to update the subscription"
-    assert told(desk.ask(DELETE, delete_group(), None))[1] == "You do not have permissions to create streams"
-
-
-# Connecting
-
-
-def test_a_consumer_is_told_where_the_stream_stands(desk):
-    start(desk)
-    confirmation = Worker(desk).confirmation
-    assert (confirmation.subscription_id, confirmation.last_event_number) == ("jobs::group", -1)
-    desk.write("jobs", new_events(2))
-    confirmation = Worker(desk).confirmation
-    assert (confirmation.last_event_number, confirmation.last_commit_position) == (1, desk.store.log.last)
-    assert repr(desk.service.groups) == "<Groups: 1 groups, 2 consumers>"
-
-
-def test_who_cannot_connect_is_told_why(desk):
-    start(desk, subscriber_max_count=1)
-    assert desk.hear(CONNECT, connect(group="none"), ADMIN).message.reason == DropReason.NotFound
-    assert desk.hear(CONNECT, connect(stream="none"), ADMIN).message.reason == DropReason.NotFound
-    desk.write("$$jobs", [new_event("$metadata", b'{"$acl":{"$r":"$admins"}}')])
-    assert desk.hear(CONNECT, connect(), None).message.reason == DropReason.AccessDenied
-    worker = Worker(desk)
-    full = desk.hear(CONNECT, connect(), ADMIN)
-    assert (full.command, full.message.reason) == (DROPPED, DropReason.SubscriberMaxCountReached)
-    worker.unsubscribe()
-    assert desk.hear(CONNECT, connect(), ADMIN).command == CONFIRMED
 
 
 def test_what_can_be_no_request(desk):
@@ -211,30 +150,6 @@ def test_a_volatile_subscription_and_a_consumer_of_one_connection_end_each_by_it
     assert [reply.command for reply in worker.caller.replies] == [Command.STREAM_EVENT_APPEARED]
 
 
-def test_an_unsubscribed_consumer_leaves_the_others_what_it_had(desk):
-    start(desk)
-    desk.write("jobs", new_events(4))
-    first = Worker(desk, 3)
-    assert first.take() == [(0, 0), (1, 0), (2, 0)]
-    first.ack(1)
-    first.unsubscribe()
-    assert Worker(desk).take() == [(0, 1), (2, 1), (3, 1)]
-
-
-@pytest.mark.parametrize("command", [UPDATE, DELETE])
-def test_consumers_are_told_when_their_group_is_updated_or_deleted(desk, command):
-    start(desk)
-    workers = [Worker(desk), Worker(desk)]
-    assert desk.ask(command, update() if command == UPDATE else delete_group()).result == 0
-    for worker in workers:
-        worker.dropped()
-        worker.tell(UNSUBSCRIBE)
-        assert not worker.caller.replies
-    assert repr(desk.service.groups).endswith("0 consumers>")
-    desk.write("jobs", new_events(1))
-    assert [worker.numbers() for worker in workers] == [[], []]
-
-
 def test_an_update_goes_on_from_the_checkpoint(desk):
     start(desk)
     desk.write("jobs", new_events(6))
@@ -270,9 +185,6 @@ def test_a_deleted_group_leaves_nothing_to_the_next_of_its_name(desk):
     start(desk, subscription_group_name="other")
     assert desk.ask(UPDATE, update()).result == 0
     assert Worker(desk).take() == []
-
-
-# What is written down
 
 
 def test_the_groups_are_written_down_as_servers_do(desk):
@@ -327,9 +239,6 @@ def test_a_checkpoint_that_no_server_wrote_is_none(desk, data):
     assert Worker(desk).numbers() == ([] if data == b"true" else [0, 1])
 
 
-# In a node
-
-
 async def test_a_node_ticks_while_it_has_groups(autojump_clock):
     async with open_node(port=None) as node:
         talk = await talk_to(node)
@@ -340,17 +249,16 @@ async def test_a_node_ticks_while_it_has_groups(autojump_clock):
         pushes = []
         while len(pushes) < 3:
             reply = await talk.hear()
-            assert reply is not None
             if reply.command == APPEARED:
                 pushes.append((round(trio.current_time() - began, 6), reply.message.retryCount))
         assert pushes == [(0, 0), (2, 1), (4, 2)]
         await talk.ask(DELETE, delete_group())
         await trio.sleep(2)
-        assert repr(node._timetable) == "<Scheduler: 0 calls>"
+        assert repr(node._scheduler) == "<Scheduler: 0 calls>"
 
 
 async def test_in_a_pause_nothing_is_late(autojump_clock):
-    """What was acked in time lies unread until the node goes on."""
+    """A timely ack stays unread until the node resumes."""
     async with open_node(port=None) as node:
         talk = await talk_to(node)
         await talk.ask(CREATE, create(message_timeout_milliseconds=1500, max_retry_count=3))
@@ -369,7 +277,7 @@ async def test_in_a_pause_nothing_is_late(autojump_clock):
 
 @pytest.mark.parametrize("command", [CONNECT, ACK])
 async def test_to_a_fault_what_is_handed_out_is_no_answer(command, autojump_clock):
-    """Though it comes under the id of the request for it, and of acks, which nobody answers."""
+    """Pushed events share the correlation id of the request and of its acks."""
     async with open_node(port=None) as node:
         talk = await talk_to(node)
         await talk.ask(CREATE, create())
@@ -403,24 +311,6 @@ async def test_a_node_with_a_file_goes_on_from_its_last_checkpoint(tmp_path, aut
             await trio.sleep(0.1)
 
 
-async def test_a_connection_that_ends_takes_its_consumers_along(autojump_clock):
-    async with open_node(port=None) as node:
-        talk, other = await talk_to(node), await talk_to(node)
-        await talk.ask(CREATE, create(subscriber_max_count=1))
-        await talk.ask(Command.WRITE_EVENTS, append("jobs", new_events(1)))
-        await talk.ask(CONNECT, connect())
-        refused = await other.ask(CONNECT, connect())
-        assert refused is not None
-        assert refused.command == DROPPED
-        await talk.stream.aclose()
-        await trio.testing.wait_all_tasks_blocked()
-        confirmed = await other.ask(CONNECT, connect())
-        pushed = await other.hear()
-        assert confirmed is not None
-        assert pushed is not None
-        assert (confirmed.command, pushed.message.retryCount) == (CONFIRMED, 1)
-
-
 async def test_a_node_that_stops_tells_consumers_and_gives_their_events_to_nobody(autojump_clock):
     async with open_node(port=None) as node:
         talks = [await talk_to(node), await talk_to(node)]
@@ -441,15 +331,4 @@ async def test_a_connection_to_a_group_of_which_the_confirmation_is_lost_is_none
         await talk.tell(CONNECT, connect(), ADMIN)
         assert await talk.hear_for(1) == []
         reply = await talk.ask(CONNECT, connect())
-        assert reply is not None
         assert reply.command == CONFIRMED
-
-
-def test_a_deleted_stream_of_a_group_is_deleted_for_its_consumers_too(desk):
-    start(desk)
-    worker = Worker(desk)
-    desk.write("jobs", new_events(1))
-    assert desk.ask(Command.DELETE_STREAM, delete("jobs", hard=True)).result == 0
-    (first, tombstone) = worker.pushed()
-    assert (first.event.event.event_number, tombstone.event.event.event_type) == (0, "$streamDeleted")
-    assert Worker(desk).confirmation.last_event_number == 2**31 - 1

@@ -1,10 +1,7 @@
-"""Whatever a client sends, the node goes on, and so does the test that runs it."""
-
-from __future__ import annotations
+"""No input from a client crashes the node."""
 
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING
 from unittest import TestCase
 
 import trio
@@ -30,15 +27,14 @@ from trio_extreme.wire import schema
 from trio_extreme.wire.commands import Command
 from trio_extreme.wire.framing import encode_frame
 
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-
 # Deeper than Python 3.11 can recurse; much more would make a failing example unreadable.
 DEEP = 2000
 HIDES_ALL = b"9223372036854775807"
+# These examples are expensive. The long run has a larger default.
+FEWER_EXAMPLES = settings(max_examples=settings.default.max_examples // 4)
 
 TEXTS = st.text(st.characters(exclude_categories=["Cs"]), max_size=5)
-# So few streams that what one request leaves behind, the next one finds.
+# Few streams, so that requests affect each other.
 STREAMS = st.sampled_from(
     ["s", "s", "$$s", "$$s", "$$$$s", "l", "$settings", "$$$settings", "$all", "$$$all", "$", "$$", "$$$", ""]
 )
@@ -57,7 +53,7 @@ METADATA = st.builds(
     b'{"$maxCount":%s,"$maxAge":%s,"$tb":%s,"$acl":{"$r":%s,"$mw":"$all"},"x":"\\ud800"}'.__mod__,
     st.tuples(NUMBERS_IN_JSON, NUMBERS_IN_JSON, NUMBERS_IN_JSON, ROLES_IN_JSON),
 )
-# One extreme value each: among several, one that is wrong makes the server see none.
+# One extreme value at a time, because a single invalid one makes the server ignore all metadata.
 METADATA |= st.builds(
     b'{"x":"\\ud800","%s":%s}'.__mod__,
     st.tuples(st.sampled_from([b"$tb", b"$tb", b"$maxCount", b"$maxAge"]), NUMBERS_IN_JSON),
@@ -103,7 +99,7 @@ MESSAGES = {
     ),
 }
 BOTH = st.sampled_from(["s", "l"])
-# What an administrator may do to two streams, all of it right but for what the metadata and the links say.
+# Valid requests with odd metadata and links.
 RIGHT_MESSAGES = [
     (
         Command.WRITE_EVENTS,
@@ -127,7 +123,7 @@ REQUESTS = st.one_of(
 )
 
 
-def with_flags(frame: bytes, flags: int) -> bytes:
+def with_flags(frame, flags):
     return frame[:5] + bytes([flags]) + frame[6:]
 
 
@@ -139,14 +135,13 @@ FRAMES_OF_GARBAGE = st.builds(
 STREAMS_OF_BYTES = st.lists(REQUESTS | RIGHT_REQUESTS | FRAMES_OF_GARBAGE, max_size=30).map(b"".join)
 
 
-async def read_all(talk: Talk) -> None:
-    """Never mind what it says, until it hangs up."""
+async def read_all(talk):
     with suppress(trio.BrokenResourceError):
         async for _ in talk.stream:
             pass
 
 
-async def attack(attacks: Sequence[bytes], version: str) -> None:
+async def attack(attacks, version):
     """Send each of them over a connection of its own, while one client subscribes to everything and another pings."""
     async with open_node(port=None, version=version) as node, trio.open_nursery() as nursery:
         subscriber, pinger = [Talk(await node.connect("", 0)) for _ in range(2)]
@@ -159,30 +154,29 @@ async def attack(attacks: Sequence[bytes], version: str) -> None:
                 await attacker.stream.send_all(data)
             await trio.testing.wait_all_tasks_blocked()
             pong = await pinger.ask(Command.PING, b"echo")
-            assert pong is not None
             assert (pong.command, pong.message) == (Command.PONG, b"echo")
         nursery.cancel_scope.cancel()
 
 
-def run_attack(attacks: Sequence[bytes], version: str) -> None:
-    # The node's last resort is for bugs nobody knows: what can be thought of is answered without it.
-    with TestCase().assertNoLogs("trio_extreme.embedded"):
+def run_attack(attacks, version):
+    # The handler for unexpected exceptions logs an error, and must not be needed.
+    with TestCase().assertNoLogs("trio_extreme.embedded", "ERROR"):
         trio.run(attack, attacks, version)
 
 
-@settings(max_examples=150)
+@FEWER_EXAMPLES
 @given(attacks=st.lists(STREAMS_OF_BYTES, min_size=1, max_size=2), version=st.sampled_from(list(VERSIONS)))
-def test_no_requests_bring_the_node_down(attacks: Sequence[bytes], version: str) -> None:
+def test_no_requests_bring_the_node_down(attacks, version):
     run_attack(attacks, version)
 
 
-@settings(max_examples=200)
+@FEWER_EXAMPLES
 @given(requests=st.lists(RIGHT_REQUESTS, max_size=30), version=st.sampled_from(list(VERSIONS)))
-def test_no_metadata_and_no_links_bring_the_node_down(requests: Sequence[bytes], version: str) -> None:
+def test_no_metadata_and_no_links_bring_the_node_down(requests, version):
     run_attack([b"".join(requests)], version)
 
 
-def damage(data: bytes, changes: Sequence[tuple[int, int]]) -> bytes:
+def damage(data, changes):
     damaged = bytearray(data)
     for place, byte in changes:
         if damaged:
@@ -193,6 +187,7 @@ def damage(data: bytes, changes: Sequence[tuple[int, int]]) -> bytes:
 CHANGES = st.lists(st.tuples(st.integers(0, 1000), st.integers(0, 255)), max_size=5)
 
 
+@FEWER_EXAMPLES
 @given(attacks=st.lists(st.binary(max_size=200) | st.builds(damage, STREAMS_OF_BYTES, CHANGES), max_size=3))
-def test_no_bytes_bring_the_node_down(attacks: Sequence[bytes]) -> None:
+def test_no_bytes_bring_the_node_down(attacks):
     run_attack(attacks, "4.1.1")

@@ -4,8 +4,6 @@ SQLite calls its "VFS" for every operation on a file (https://sqlite.org/vfs.htm
 one, in which writing, truncating and syncing go through Python.
 """
 
-from __future__ import annotations
-
 import _sqlite3
 import ctypes
 from contextlib import contextmanager
@@ -48,13 +46,13 @@ class Vfs(Structure):
 
 
 class Disk:
-    """The files of a node. `operations` counts what SQLite did to them, and `on_operation` is called before each."""
+    """Counts the file operations of SQLite, and calls `on_operation` before each."""
 
     def __init__(self):
         self.operations = 0
         self.on_operation = lambda: None
         self.is_full = False
-        # What is on the disk for certain, and each change that followed and may be lost in a power cut.
+        # The synced contents, and the later changes that a power cut may lose.
         self._synced = {}
         self._changes = {}
         self._names = {}
@@ -78,7 +76,7 @@ class Disk:
             sqlite.sqlite3_vfs_unregister(ctypes.byref(ours))
 
     def after_kill(self):
-        """What the files hold if the process is killed now, by name."""
+        """Return the contents of each file if the process were killed now."""
         return {name: Path(name).read_bytes() for name in self._synced if Path(name).exists()}
 
     def after_power_cut(self, random):
@@ -101,7 +99,7 @@ class Disk:
         result = self._open_usual(ctypes.cast(self._usual, c_void_p), name, file, flags, out_flags)
         opened = ctypes.cast(file, POINTER(OpenFile)).contents
         if result == 0 and name is not None and opened.methods:
-            # SQLite reads more behind the name, so it has to get its own pointer back.
+            # SQLite stores parameters after the name, so it needs its original pointer.
             path = ctypes.string_at(name).decode()
             self._names[file] = path
             content = Path(path).read_bytes()
@@ -140,7 +138,7 @@ class Disk:
         return methods
 
     def _begin(self):
-        """Count an operation. Returns whether there is no room for it."""
+        """Count an operation, and return True if the disk is full."""
         self.operations += 1
         self.on_operation()
         return self.is_full

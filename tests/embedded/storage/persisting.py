@@ -3,8 +3,6 @@
 It prints its port, and runs until it is killed or its standard input ends.
 """
 
-from __future__ import annotations
-
 import sys
 from contextlib import contextmanager
 from pathlib import Path
@@ -26,11 +24,10 @@ async def _serve(path):
 
 @contextmanager
 def running_node(path):
-    """The process, and its port. It is killed at the end, where it still runs."""
+    """Yield the process and its port, and kill it afterwards."""
     command = [sys.executable, "-m", "tests.embedded.storage.persisting", str(path)]
     with Popen(command, cwd=ROOT, stdin=PIPE, stdout=PIPE) as process:
         try:
-            assert process.stdout is not None
             yield process, int(process.stdout.readline())
         finally:
             process.kill()

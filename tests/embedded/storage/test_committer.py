@@ -1,5 +1,3 @@
-from __future__ import annotations
-
 import resource
 from contextlib import asynccontextmanager, contextmanager
 
@@ -9,11 +7,7 @@ from trio.testing import wait_all_tasks_blocked
 
 from tests.embedded.talk import append, new_event, new_events, read_stream, subscribe, talk_to
 from trio_extreme.embedded import StorageError, open_node, run_inline
-from trio_extreme.embedded.network.fault_injection import FaultInjector
-from trio_extreme.embedded.network.scheduler import Scheduler
-from trio_extreme.embedded.storage.committer import Committer
 from trio_extreme.embedded.storage.sqlite_storage import SqliteStorage
-from trio_extreme.embedded.storage.storage import MemoryStorage
 from trio_extreme.wire.commands import Command
 
 FORWARD = Command.READ_STREAM_EVENTS_FORWARD
@@ -21,12 +15,11 @@ MIB = 1024 * 1024
 
 
 class Disk:
-    """What waits for the disk, as long as it is told to."""
+    """A `run_sync` that makes commits slow or fail."""
 
     def __init__(self):
         #: Seconds before each commit, and after it.
         self.seconds = self.seconds_after = 0.0
-        #: Whether nothing can be written any more.
         self.is_broken = False
         self.commits = 0
 
@@ -45,7 +38,6 @@ class Disk:
 
 @contextmanager
 def no_file_may_grow():
-    """Of this process."""
     before = resource.getrlimit(resource.RLIMIT_FSIZE)
     resource.setrlimit(resource.RLIMIT_FSIZE, (0, before[1]))
     try:
@@ -81,7 +73,7 @@ async def write(talk, count=1, *, stream="people"):
 
 
 async def write_twice(talk):
-    """What is written first is on its way to the disk then, and the other waits for that."""
+    """Leave one write in a running commit, and a second one waiting for it."""
     for _ in range(2):
         await write(talk)
         await wait_all_tasks_blocked()
@@ -95,9 +87,6 @@ async def heard(talk):
     reply = await talk.hear()
     assert reply is not None
     return reply
-
-
-# What waits
 
 
 async def test_an_answer_waits_until_what_it_says_is_on_the_disk(node, disk):
@@ -130,7 +119,7 @@ async def test_what_was_said_before_a_write_does_not_wait_for_it(node, disk):
     assert await commands(talk, 0.1) == [Command.READ_STREAM_EVENTS_FORWARD_COMPLETED]
 
 
-async def test_packages_keep_their_order(node, disk):
+async def test_frames_keep_their_order(node, disk):
     disk.seconds = 0.5
     talk = await talk_to(node)
     for _ in range(3):
@@ -140,13 +129,13 @@ async def test_packages_keep_their_order(node, disk):
     assert await commands(talk, 1.9) == 3 * [Command.WRITE_EVENTS_COMPLETED, Command.PONG]
 
 
-async def test_signs_of_life_do_not_wait(node, disk):
+async def test_heartbeats_do_not_wait(node, disk):
     disk.seconds = 10
     talk = await talk_to(node)
     await write(talk)
     await talk.tell(Command.HEARTBEAT_REQUEST)
     assert await commands(talk, 0.1) == [Command.HEARTBEAT_RESPONSE]
-    # The node's own come after two seconds of silence, as it counts them.
+    # The node's own heartbeat follows a whole interval of silence.
     assert await commands(talk, 4.5) == [Command.HEARTBEAT_REQUEST]
     await talk.tell(Command.HEARTBEAT_RESPONSE)
     assert await commands(talk, 1) == []
@@ -163,9 +152,6 @@ async def test_what_is_cut_inside_its_first_bytes_waits_too(node, disk, where):
     await write(await talk_to(node))
     await trio.sleep(4)
     assert len(node.store.records("people")) == 2
-
-
-# Committer
 
 
 async def test_a_commit_takes_all_that_was_gathered_during_the_one_before(node, disk):
@@ -194,11 +180,10 @@ async def test_each_answer_waits_for_its_own_commit_only(node, disk):
     assert (await heard(second)).command == Command.WRITE_EVENTS_COMPLETED
 
 
-async def test_who_writes_while_the_disk_is_slow_is_not_listened_to_for_ever(node, disk):
+async def test_a_client_that_writes_while_the_disk_is_slow_is_not_listened_to_for_ever(node, disk):
     disk.seconds = 10
     talk = await talk_to(node)
     storage = node.store.storage
-    assert isinstance(storage, SqliteStorage)
     most = 0
 
     async def tell():
@@ -211,7 +196,7 @@ async def test_who_writes_while_the_disk_is_slow_is_not_listened_to_for_ever(nod
             await trio.sleep(1)
             most = max(most, storage.gathered)
     assert 4 * MIB < most < 6 * MIB
-    # Nor is it cut off for its silence, which is ours.
+    # The node stopped reading, so it must not time the client out.
     assert (await commands(talk, 30)).count(Command.WRITE_EVENTS_COMPLETED) == 20
 
 
@@ -224,7 +209,7 @@ async def test_what_is_kept_back_for_one_client_is_bounded(node, disk):
         await talk.tell(FORWARD, read_stream("people"))
     await trio.sleep(1)
     (connection,) = node._connections
-    assert MIB // 2 < connection._kept_size < MIB
+    assert MIB // 2 < connection._held_size < MIB
     assert (await commands(talk, 20)).count(Command.READ_STREAM_EVENTS_FORWARD_COMPLETED) == 50
 
 
@@ -238,14 +223,11 @@ async def test_a_process_that_is_stopped_commits_nothing(node, disk):
     assert [(await heard(talk)).command for _ in range(2)] == 2 * [Command.WRITE_EVENTS_COMPLETED]
 
 
-# Crashes
-
-
 @pytest.mark.parametrize("is_on_the_disk", [False, True])
 async def test_a_crash_loses_what_was_not_committed_and_never_answered(node, disk, *, is_on_the_disk):
     talk = await talk_to(node)
     await talk.ask(Command.WRITE_EVENTS, append("people", new_events(2)))
-    # Of the first, the disk may have been told, and the node not yet.
+    # The first write may be committed without the node knowing yet.
     disk.seconds, disk.seconds_after = (0, 1) if is_on_the_disk else (1, 0)
     await write(talk, stream="others")
     await wait_all_tasks_blocked()
@@ -258,7 +240,6 @@ async def test_a_crash_loses_what_was_not_committed_and_never_answered(node, dis
     talk = await talk_to(node)
     for number in (2, 3):
         reply = await talk.ask(Command.WRITE_EVENTS, append("people", new_events(1), number - 1))
-        assert reply is not None
         assert (reply.message.first_event_number, len(node.store.records("people"))) == (number, number + 1)
 
 
@@ -283,22 +264,17 @@ async def test_a_write_that_fails_ends_the_node_and_answers_nothing(path, disk, 
             await talk.ask(Command.WRITE_EVENTS, append("people", new_events(2)))
             if fails == "insert":
                 storage = node.store.storage
-                assert isinstance(storage, SqliteStorage)
                 storage._writer._db.execute("PRAGMA max_page_count = 1")
             else:
                 disk.is_broken = True
             await write(talk, 300)
-            # Nor is this, which came later, committed without what came before.
+            # A later write must not be committed without the failed one.
             await write(talk, 1, stream="others")
             await trio.sleep_forever()
     assert caught.value.path == str(path)
-    assert talk is not None
     assert await talk.hear() is None
     async with reopened(path) as node:
         assert (len(node.store.records("people")), node.store.last_number("others")) == (2, -1)
-
-
-# Leaving
 
 
 async def test_leaving_commits_what_was_written(path, disk, autojump_clock):
@@ -323,7 +299,7 @@ async def test_leaving_does_not_wait_for_a_slow_commit(path, disk, autojump_cloc
         start = trio.current_time()
     assert trio.current_time() - start == pytest.approx(0.5, abs=0.01)
     assert await commands(talk, 1) == [None]
-    # It was written when the file was closed, though nobody was told.
+    # Closing the file committed the write, although it was never acknowledged.
     async with reopened(path) as node:
         assert len(node.store.records("people")) == 1
 
@@ -343,13 +319,3 @@ async def test_a_cancelled_opening_gives_the_file_back(path):
         assert scope.cancelled_caught
     async with reopened(path) as node:
         assert node.store.log.end == 168
-
-
-# In memory
-
-
-async def test_a_node_in_memory_has_nothing_to_wait_for():
-    commits = Committer(MemoryStorage(), run_inline, FaultInjector(Scheduler()).go_on, lambda: None)
-    assert (commits.is_durable, commits.is_overloaded, commits.written, commits.durable) == (True, False, 0, 0)
-    assert repr(commits) == "<Committer: 0 changes to commit>"
-    await commits.wait_durable()

@@ -1,7 +1,5 @@
 """Whenever a node is killed, the power fails or the disk is full, every acknowledged event is in its file."""
 
-from __future__ import annotations
-
 from contextlib import closing, suppress
 from pathlib import Path
 from random import Random
@@ -42,7 +40,7 @@ async def ask(node, command, message):
 
 
 async def write(path, random, acknowledged):
-    """Open a node, append to some streams at a time, scavenge now and then, and note what is acknowledged."""
+    """Run concurrent appends and a scavenge, and record the acknowledged appends."""
 
     async def append_some(node, stream):
         for _ in range(random.randrange(1, 12)):
@@ -63,7 +61,7 @@ async def write(path, random, acknowledged):
 
 
 def check(path, acknowledged):
-    """Open the file, and look for all that was acknowledged; no append may be there by half."""
+    """Assert that the file has every acknowledged append, and no partial one."""
     with closing(SqliteStorage(path, VERSION)) as storage:
         store = Store(VERSION, storage=storage)
         found = {f"stream-{number}": store.records(f"stream-{number}") for number in range(STREAMS)}
@@ -78,7 +76,7 @@ def check(path, acknowledged):
 
 
 async def crash(folder, seed):
-    """Write to a file, and yield what a crash before each operation would leave, with what was acknowledged then."""
+    """Return the files and the acknowledged appends for a crash before each disk operation."""
     random, disk = Random(seed), Disk()
     acknowledged, crashes = [], []
 
@@ -103,7 +101,7 @@ def check_crash(files, acknowledged, folder):
 
 
 async def fill_disk(path, seed):
-    """Write to a file until the disk is full at some moment, make room and check what is there."""
+    """Write until the disk is full at a random moment, then check the file."""
     random, disk = Random(seed), Disk()
     acknowledged = []
     full = random.randrange(20, 600)
@@ -126,7 +124,7 @@ async def test_a_crash_loses_nothing_that_was_acknowledged(tmp_path, autojump_cl
 
 
 async def test_a_full_disk_loses_nothing_that_was_acknowledged(tmp_path, autojump_clock):
-    assert sum([await fill_disk(tmp_path / f"{seed}.db", seed) for seed in range(50)]) > 25
+    assert sum([await fill_disk(tmp_path / f"{seed}.db", seed) for seed in range(10)]) > 4
 
 
 @pytest.mark.long

@@ -1,6 +1,4 @@
-"""What a node costs with ten times as many events and streams in its file."""
-
-from __future__ import annotations
+"""The costs of a node with ten times as many events and streams in its file."""
 
 import os
 import subprocess
@@ -42,7 +40,7 @@ def make_file(path, events, streams):
 
 
 class Timer:
-    """Adds seconds to `costs`. With the process of a node, those that this node and the commands used the processor."""
+    """Adds elapsed seconds to `costs`, or with `node` the processor time of the node and its clients."""
 
     def __init__(self, costs, name, node=None):
         self._costs, self._name, self._node = costs, name, node
@@ -62,7 +60,7 @@ class Timer:
 
 
 class Node:
-    """A node with so many events and streams, and what it costs: a list of seconds for each kind of work."""
+    """A node's file, with the measured seconds for each kind of work."""
 
     def __init__(self, folder, events, streams):
         self.path = folder / f"{events}.db"
@@ -99,7 +97,7 @@ def settings(port):
 
 
 async def measure_log(settings, events, streams, costs, node):
-    """What goes through the whole log."""
+    """Measure the operations that read the whole log."""
     async with open_connection(settings) as conn:
         with Timer(costs, "catch-up", node):
             async with conn.subscribe_all() as subscription:

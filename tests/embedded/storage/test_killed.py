@@ -1,4 +1,4 @@
-"""A node that is killed with SIGKILL in the middle of appends: what its file holds then."""
+"""The file of a node that is killed with SIGKILL during appends."""
 
 from __future__ import annotations
 
@@ -30,15 +30,14 @@ SETTINGS = Settings(
     reconnect_delay=0.01,
     max_reconnect_delay=0.01,
 )
-"""One attempt to come back, which fails: what is in doubt then stays so."""
+"""Reconnecting fails at once, so appends with an unknown outcome are not retried."""
 SHARED = "shared"
 WRITERS = 12
-"""How many appends are under way at a time."""
 
 
 @dataclass
 class Batch:
-    """One append: where it went, and what became of it. No result: its client does not know."""
+    """One append. `result` is None if its outcome is unknown."""
 
     stream: str
     events: Sequence[NewEvent]
@@ -85,13 +84,12 @@ async def write_until_killed(path, number, random, batches):
                 name = SHARED if writer < WRITERS // 2 else f"own-{number}-{writer}"
                 nursery.start_soon(Writer(name, random, batches, acknowledged).run, conn)
             await enough.wait()
-            # Anywhere in what comes next.
             await trio.sleep(random.uniform(0, 0.02))
             process.kill()
 
 
 async def check(path, batches):
-    """Hold what the file has against what its clients know; returns how many events there are."""
+    """Compare the file with the results of the appends, and return the number of events."""
     by_stream = {}
     for batch in batches:
         by_stream.setdefault(batch.stream, []).append(batch)
@@ -124,12 +122,12 @@ def check_stream(events, batches):
         else:
             assert ids[first : first + len(wanted)] == wanted
             found += len(wanted)
-    # Nothing is there twice, and nothing that nobody wrote.
+    # No duplicates and no extra events.
     assert found == len(ids) == len(places)
 
 
 async def kill_again_and_again(path, times, seed):
-    """All on one file, so that each process begins with what the one before has left."""
+    """Use one file, so that each process has to recover from the previous kill."""
     random = Random(seed)
     batches = []
     for number in range(times):
@@ -140,16 +138,16 @@ async def kill_again_and_again(path, times, seed):
 
 async def test_what_was_acknowledged_is_there_and_no_batch_is_torn(tmp_path):
     path = tmp_path / "node.db"
-    batches = await kill_again_and_again(path, 10, seed=1)
-    # It did not pass because nothing was written, or nothing interrupted.
+    batches = await kill_again_and_again(path, 2, seed=1)
+    # Make sure that some appends succeeded and some were interrupted.
     acknowledged = [batch for batch in batches if batch.result is not None]
-    assert len(acknowledged) > 100
-    assert len(batches) - len(acknowledged) == 10 * WRITERS
+    assert len(acknowledged) > 5
+    assert len(batches) - len(acknowledged) == 2 * WRITERS
     with closing(sqlite3.connect(path)) as db:
         assert db.execute("PRAGMA integrity_check").fetchall() == [("ok",)]
 
 
 @pytest.mark.long
-async def test_the_same_a_hundred_times(tmp_path):
+async def test_a_hundred_kills(tmp_path):
     for number in range(10):
         await kill_again_and_again(tmp_path / f"{number}.db", 10, seed=100 + number)

@@ -1,5 +1,3 @@
-from __future__ import annotations
-
 import os
 import subprocess
 import sys
@@ -57,7 +55,6 @@ def test_only_one_has_it(path):
 def test_it_dies_with_its_process(path):
     command = [sys.executable, "-c", HOLD, str(path)]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
-        assert process.stdout is not None
         assert process.stdout.readline() == b"held\n"
         with pytest.raises(Held) as held:
             FileLock(path)
@@ -69,7 +66,7 @@ def test_it_dies_with_its_process(path):
     lock.release()
 
 
-def test_who_cannot_be_told_is_not_named(path):
+def test_an_unknown_holder_is_not_named(path):
     lock = FileLock(path)
     path.write_bytes(b"")
     with pytest.raises(Held) as held:
@@ -83,7 +80,7 @@ def test_a_file_that_was_removed_before_it_was_locked_locks_nothing(path, monkey
     really_open = os.open
 
     def open_late(path, *options):
-        """The first time, who had the lock removes the file, and another makes it again, before we lock it."""
+        """Let the previous holder remove the file between our first open and lock."""
         descriptor = really_open(path, *options)
         opened.append(descriptor)
         if len(opened) == 1:

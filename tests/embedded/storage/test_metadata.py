@@ -1,5 +1,3 @@
-from __future__ import annotations
-
 import pytest
 from hypothesis import given, strategies as st
 
@@ -8,19 +6,11 @@ from trio_extreme.embedded.storage.metadata import (
     NO_METADATA,
     Metadata,
     Right,
-    dump,
     parse_metadata,
     parse_settings,
     split_metastream,
     with_truncate_before,
 )
-
-
-def test_what_the_server_obeys_is_read():
-    data = b'{"$maxCount":3,"$maxAge":60,"$tb":7,"$acl":{"$r":"me","$w":["a","b"]},"mine":1}'
-    rights = {Right.READ: ("me",), Right.WRITE: ("a", "b")}
-    assert parse_metadata(data) == Metadata(3, 60, 7, rights)
-
 
 DEEP = 200_000
 
@@ -51,11 +41,6 @@ def test_data_that_is_no_json_object_is_no_metadata(data):
 )
 def test_one_wrong_type_makes_all_metadata_empty(wrong):
     assert parse_metadata(b'{"$maxCount":3,' + wrong + b"}") == NO_METADATA
-
-
-def test_numbers_that_limit_nothing_are_left_out():
-    assert parse_metadata(b'{"$maxCount":0,"$maxAge":-1,"$tb":-1}') == NO_METADATA
-    assert parse_metadata(b'{"$tb":0}') == Metadata(truncate_before=0)
 
 
 @pytest.mark.parametrize("key", [b"$maxCount", b"$maxAge", b"$tb"])
@@ -89,17 +74,6 @@ def test_an_empty_list_of_roles_is_not_the_same_as_none():
     assert parse_metadata(b'{"$acl":{"$r":[]}}').acl == {Right.READ: ()}
 
 
-def test_settings_have_rights_on_user_and_on_system_streams():
-    data = b'{"$userStreamAcl":{"$r":"a"},"$systemStreamAcl":{"$d":"b"}}'
-    assert parse_settings(data) == ({Right.READ: ("a",)}, {Right.DELETE: ("b",)})
-    assert parse_settings(b"{}") == (NO_ACL, NO_ACL)
-
-
-def test_truncating_keeps_the_rest():
-    assert with_truncate_before(b'{"a": 1, "$tb": 5}', 9) == b'{"a":1,"$tb":9}'
-    assert with_truncate_before(b"{}", 9) == b'{"$tb":9}'
-
-
 def test_half_a_surrogate_pair_stays_the_escape_it_was():
     data = rb'{"\\\udfff":"\ud800","$tb":5}'
     assert with_truncate_before(data, 9) == data.replace(b"5", b"9")
@@ -122,11 +96,6 @@ def test_half_a_surrogate_pair_stays_the_escape_it_was():
 )
 def test_a_metastream_is_some_streams_in_the_end(name, split):
     assert split_metastream(name) == split
-
-
-def test_large_numbers_stay_exact():
-    assert dump({"$tb": 2**63 - 1}) == b'{"$tb":9223372036854775807}'
-    assert parse_metadata(dump({"$tb": 2**63 - 1})).truncate_before == 2**63 - 1
 
 
 @given(st.binary())

@@ -1,6 +1,4 @@
-"""No statement reads a whole table: what a request costs does not grow with the file."""
-
-from __future__ import annotations
+"""No statement scans a table, so requests do not get slower as the file grows."""
 
 import re
 from contextlib import closing

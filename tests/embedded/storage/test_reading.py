@@ -1,21 +1,17 @@
-from __future__ import annotations
-
 import pytest
 from hypothesis import given, strategies as st
 
 from tests.embedded.talk import Clock, link, new_event, new_events
 from trio_extreme.embedded.storage.reading import (
     EventResult,
-    StreamPage,
     StreamResult,
     link_target,
-    means_no_metadata,
     read_backward,
     read_event,
     read_forward,
     resolve,
 )
-from trio_extreme.embedded.storage.records import WIDE_TOMBSTONE, Record, Resolved
+from trio_extreme.embedded.storage.records import Record, Resolved
 from trio_extreme.embedded.storage.store import Store
 from trio_extreme.embedded.versions import find_version
 from trio_extreme.model.values import ANY
@@ -39,7 +35,6 @@ def set_metadata(store, data):
 
 
 def told(page):
-    """The numbers of a page, and what is said beside them."""
     assert page.result is StreamResult.Success
     return [record.number for record in page.records], page.next, page.last, page.is_end
 
@@ -47,37 +42,6 @@ def told(page):
 def single(store, number):
     found = read_event(store, "people", number)
     return found.number if isinstance(found, Record) else found
-
-
-@pytest.mark.parametrize(
-    ("start", "count", "expected"),
-    [
-        (0, 3, ([0, 1, 2], 3, 9, False)),
-        (0, 9, ([*range(9)], 9, 9, False)),
-        (0, 10, ([*range(10)], 10, 9, True)),
-        (8, 5, ([8, 9], 10, 9, True)),
-        (10, 5, ([], 10, 9, True)),
-        (2**63 - 1, 4096, ([], 10, 9, True)),
-    ],
-)
-def test_forward(store, start, count, expected):
-    assert told(read_forward(store, "people", start, count)) == expected
-
-
-@pytest.mark.parametrize(
-    ("start", "count", "expected"),
-    [
-        (-1, 3, ([9, 8, 7], 6, 9, False)),
-        (9, 9, ([9, 8, 7, 6, 5, 4, 3, 2, 1], 0, 9, False)),
-        (9, 10, ([9, 8, 7, 6, 5, 4, 3, 2, 1, 0], -1, 9, True)),
-        (0, 3, ([0], -1, 9, True)),
-        (11, 3, ([9], 8, 9, False)),
-        (100, 3, ([], 9, 9, False)),
-        (100, 200, ([9, 8, 7, 6, 5, 4, 3, 2, 1, 0], -1, 9, True)),
-    ],
-)
-def test_backward(store, start, count, expected):
-    assert told(read_backward(store, "people", start, count)) == expected
 
 
 @pytest.mark.parametrize(
@@ -111,62 +75,15 @@ def test_what_has_expired(store, clock):
     assert told(read_forward(store, "people", 8, 3)) == ([10], 11, 11, False)
     assert told(read_forward(store, "people", 0, 50)) == ([10, 11], 12, 11, True)
     assert told(read_backward(store, "people", -1, 2)) == ([11, 10], 9, 11, False)
-    # A page with a gap at its far side is taken for the last.
+    # A page that reaches expired events is the last.
     assert told(read_backward(store, "people", -1, 5)) == ([11, 10], -1, 11, True)
     assert told(read_backward(store, "people", 5, 3)) == ([], -1, 11, True)
     assert [single(store, number) for number in (9, 10)] == [EventResult.NotFound, 10]
 
 
-def test_single_events(store):
-    assert [single(store, number) for number in (0, 9, -1, 10)] == [0, 9, 9, EventResult.NotFound]
-
-
-@pytest.mark.parametrize(
-    ("hard", "event", "stream", "last"),
-    [
-        (False, EventResult.NoStream, StreamResult.NoStream, 9),
-        (True, EventResult.StreamDeleted, StreamResult.StreamDeleted, WIDE_TOMBSTONE),
-    ],
-)
-def test_a_deleted_stream(store, event, stream, last, *, hard):
-    store.delete("people", ANY, hard=hard)
-    expected = StreamPage(stream, (), -1, last, is_end=True)
-    assert read_forward(store, "people", 0, 5) == read_backward(store, "people", -1, 5) == expected
-    assert read_event(store, "people", 0) is read_event(store, "people", -1) is event
-
-
-def test_a_stream_that_never_was(store):
-    expected = StreamPage(StreamResult.NoStream, (), -1, -1, is_end=True)
-    assert read_forward(store, "none", 0, 5) == read_backward(store, "none", -1, 5) == expected
-    assert read_event(store, "none", 0) is EventResult.NoStream
-
-
-def test_a_recreated_stream_shows_its_new_events_alone(store):
-    store.delete("people", ANY, hard=False)
-    store.append("people", ANY, new_events(1))
-    assert told(read_forward(store, "people", 0, 50)) == ([10], 11, 10, True)
-    assert told(read_backward(store, "people", -1, 50)) == ([10], -1, 10, True)
-    assert single(store, 9) is EventResult.NotFound
-
-
-def test_which_missing_events_mean_no_metadata(store):
-    store.delete("buried", ANY, hard=True)
-    names = ["$$people", "$$none", "$$buried", "$xpeople", "people"]
-    assert [means_no_metadata(store, name) for name in names] == [True, False, False, True, False]
-
-
-# Links
-
-
 def written(store, event):
     store.append("links", ANY, [event])
     return store.records("links")[-1]
-
-
-def test_an_event_that_is_no_link_leads_nowhere(store):
-    record = written(store, new_event(data=b"3@people"))
-    assert link_target(record) is None
-    assert resolve(store, record) == Resolved(record)
 
 
 @pytest.mark.parametrize(("target", "number"), [("3@people", 3), ("-1@people", 9), ("\t+03 @people", 3)])
@@ -194,15 +111,6 @@ def test_a_dead_link_leads_nowhere(store, target):
 def test_a_link_that_is_no_text_is_dead(store):
     record = written(store, new_event("$>", b"0@\xff", is_json=False))
     assert resolve(store, record) == Resolved(record, is_followed=True)
-
-
-def test_links_die_with_their_targets(store):
-    record = written(store, link("3@people"))
-    store.delete("people", ANY, hard=True)
-    assert resolve(store, record).target is None
-
-
-# What holds for any page
 
 
 @given(

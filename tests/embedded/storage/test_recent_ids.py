@@ -1,5 +1,3 @@
-from __future__ import annotations
-
 from hypothesis import given, strategies as st
 
 from trio_extreme.embedded.storage.recent_ids import RecentIds

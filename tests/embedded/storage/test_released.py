@@ -3,8 +3,6 @@
 `released/` also has the two files that a killed process of that release left.
 """
 
-from __future__ import annotations
-
 import gzip
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Which files a node opens, and how it refuses the others."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import sqlite3
@@ -87,9 +85,6 @@ def kill_while_writing(path):
     assert contents(path.parent).keys() >= {"node.db", "node.db-shm", "node.db-wal"}
 
 
-# Files that are opened
-
-
 def test_a_new_file_is_created_and_opened_again(tmp_path):
     path = tmp_path / "node.db"
     # An empty file, and an unfinished one that a crash left, are as good as none.
@@ -141,9 +136,6 @@ async def test_a_path_may_be_a_string_or_relative(tmp_path, monkeypatch):
             talk = await talk_to(node)
             reply = await talk.ask(Command.WRITE_EVENTS, append("people", new_events(1), count - 1))
             assert reply.message.first_event_number == count
-
-
-# Files that are refused
 
 
 def test_a_file_that_another_node_uses(path):
@@ -238,9 +230,6 @@ def test_a_full_disk_when_the_file_is_created(tmp_path, monkeypatch):
         open_(tmp_path / "node.db")
 
 
-# Backups
-
-
 def test_a_backup_replaces_a_damaged_file(path):
     """As the error says: the old write-ahead log has to go."""
     shutil.copy(path, path.parent / "backup")
@@ -268,9 +257,6 @@ def test_a_write_ahead_log_without_its_file(tmp_path, is_empty):
         path.touch()
     (tmp_path / "node.db-wal").write_bytes(b"x")
     check_refused(path, "is missing, but its write-ahead log node.db-wal is there: put the file back, or delete")
-
-
-# What happens to a file while a node uses it
 
 
 async def test_a_file_that_is_moved_away_ends_the_node_and_loses_nothing(path):

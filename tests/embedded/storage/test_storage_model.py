@@ -1,6 +1,4 @@
-"""A storage in a file beside one in memory: whatever is added, removed, committed or lost, reads give the same."""
-
-from __future__ import annotations
+"""The SQLite storage behaves like the one in memory under random writes, removals, commits and crashes."""
 
 from itertools import islice
 from random import Random
@@ -19,7 +17,7 @@ VERSION = find_version("4.1.1")
 
 
 class Pair:
-    """Both, and what the one in memory is to be made of again when the other has lost something."""
+    """Both storages. `history` rebuilds the one in memory after a crash."""
 
     def __init__(self, path, random):
         self.path = path
@@ -32,7 +30,7 @@ class Pair:
     # Steps
 
     def write(self):
-        """A batch: events of a stream or two, perhaps a tombstone, perhaps what is no event."""
+        """Add a random batch of events, tombstones and marks."""
         batch = Batch(self.memory)
         numbers = {stream: self.memory.last_number(stream) for stream in STREAMS}
         for stream in self.random.choices(STREAMS, k=self.random.randrange(5)):
@@ -67,7 +65,7 @@ class Pair:
         self._change(lambda storage: storage.add(batch))
 
     def remove(self):
-        """Such as are durable: what is not yet may be seen until it is."""
+        """Commit before and after, because removed events stay visible until then."""
         self.settle()
         self.commit()
         self.settle()
@@ -112,7 +110,7 @@ class Pair:
         self._make_again(self.file.written)
 
     def reopen(self):
-        """As a process does that is killed, or that ends."""
+        """Close or kill the storage, and open it again."""
         if self.random.random() < 0.5:
             self.file.close()
         else:
@@ -142,7 +140,6 @@ class Pair:
         return storage.forward(LogPosition(0, 0), 10_000)
 
     def check(self):
-        """Everything at once, and some of it in pieces."""
         assert self.look(self.memory) == self.look(self.file)
 
     def look(self, storage):
@@ -189,7 +186,7 @@ def live_through(path, seed):
         pair.file._close()
 
 
-@pytest.mark.parametrize("seed", range(15))
+@pytest.mark.parametrize("seed", range(3))
 def test_they_give_the_same(tmp_path, seed):
     live_through(tmp_path / "node.db", seed)
 

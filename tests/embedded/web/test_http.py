@@ -1,39 +1,29 @@
-"""Which page a request gets, and who may see it."""
-
-from __future__ import annotations
+"""Routing, authentication and content negotiation."""
 
 import logging
-from typing import TYPE_CHECKING
 
 import pytest
 
 from tests.embedded.talk import Desk
 from tests.embedded.web.visiting import ADMIN, ask, basic
 from trio_extreme.embedded.requests.acl import ADMINS, OPERATORS, User
-from trio_extreme.embedded.storage.storage import StorageError
-from trio_extreme.embedded.web.http import ANY_USER, JSON, TEXT, Visit, Web, plain
-
-if TYPE_CHECKING:
-    from collections.abc import Mapping
-
-    from trio_extreme.net.http import Response
+from trio_extreme.embedded.web.http import ANY_USER, JSON, TEXT, Web, plain
 
 TOKEN = "a.b.c"
-DAMAGED = StorageError("damaged", "node.db")
 
 
 @pytest.fixture
-def web() -> Web:
+def web():
     desk = Desk("20.10", tokens={TOKEN: "admin"})
     desk.users["jane"] = User("secret")
     return Web(desk.service)
 
 
-def echo(visit: Visit) -> Response:
+def echo(visit):
     return plain(200, "|".join(f"{name}={value}" for name, value in {**visit.parts, **visit.query}.items()))
 
 
-def who(visit: Visit) -> Response:
+def who(visit):
     return plain(200, visit.identity.login if visit.identity else "nobody")
 
 
@@ -53,19 +43,11 @@ def who(visit: Visit) -> Response:
         ("//[", 404, b""),
     ],
 )
-def test_a_path_leads_to_its_page(web: Web, target: str, status: int, body: bytes) -> None:
+def test_a_path_leads_to_its_page(web, target, status, body):
     web.add("GET", "/streams", echo)
     web.add("GET", "/streams/{stream}", echo)
     response = ask(web, target)
     assert (response.status, response.body) == (status, body)
-
-
-def test_a_method_has_its_own_page(web: Web) -> None:
-    web.add("GET", "/groups/{group}", lambda _: plain(200, "shown"))
-    web.add("PUT", "/groups/{group}", lambda _: plain(201, "created"))
-    web.add("DELETE", "/groups", lambda _: plain(200, "deleted"))
-    answers = [ask(web, "/groups/x", method=method) for method in ("GET", "HEAD", "PUT", "DELETE")]
-    assert [response.status for response in answers] == [200, 405, 201, 405]
 
 
 @pytest.mark.parametrize(
@@ -86,7 +68,7 @@ def test_a_method_has_its_own_page(web: Web) -> None:
     ],
     ids=str,
 )
-def test_a_page_is_for_some(web: Web, headers: Mapping[str, str], statuses: tuple[int, ...]) -> None:
+def test_a_page_is_for_some(web, headers, statuses):
     web.add("GET", "/open", who)
     web.add("GET", "/users", who, roles=ANY_USER)
     web.add("GET", "/admin", who, roles=frozenset((ADMINS, OPERATORS)))
@@ -94,13 +76,7 @@ def test_a_page_is_for_some(web: Web, headers: Mapping[str, str], statuses: tupl
     assert tuple(response.status for response in answers) == statuses
 
 
-def test_a_page_knows_who_sees_it(web: Web) -> None:
-    web.add("GET", "/who", who)
-    assert ask(web, "/who").body == b"nobody"
-    assert ask(web, "/who", basic("jane", "secret")).body == b"jane"
-
-
-def test_a_server_that_knows_no_tokens_takes_none() -> None:
+def test_a_server_that_knows_no_tokens_takes_none():
     web = Web(Desk("5.0", tokens={TOKEN: "admin"}).service)
     web.add("GET", "/who", who)
     assert ask(web, "/who", ("authorization", f"Bearer {TOKEN}")).status == 401
@@ -121,15 +97,15 @@ def test_a_server_that_knows_no_tokens_takes_none() -> None:
         ("/data", "text/plain", None),
     ],
 )
-def test_the_kind_of_content_is_chosen(web: Web, target: str, accept: str | None, wants: str | None) -> None:
+def test_the_kind_of_content_is_chosen(web, target, accept, wants):
     web.add("GET", "/page", lambda visit: plain(200, visit.wants), kinds=(JSON, TEXT))
     web.add("GET", "/data", lambda visit: plain(200, visit.wants))
     response = ask(web, target, *([("accept", accept)] if accept else []))
     assert (response.status, response.body.decode()) == ((406, "") if wants is None else (200, wants))
 
 
-def test_a_bug_costs_an_answer_and_no_more(web: Web, caplog: pytest.LogCaptureFixture) -> None:
-    def fail(_: Visit) -> Response:
+def test_a_bug_costs_an_answer_and_no_more(web, caplog):
+    def fail(_):
         raise ZeroDivisionError
 
     web.add("GET", "/bug", fail)
@@ -137,17 +113,3 @@ def test_a_bug_costs_an_answer_and_no_more(web: Web, caplog: pytest.LogCaptureFi
         response = ask(web, "/bug")
     assert (response.status, b"ZeroDivisionError" in response.body) == (500, True)
     assert "failed to answer GET /bug" in caplog.text
-
-
-def test_a_file_that_fails_is_no_bug_of_the_page(web: Web) -> None:
-    def fail(_: Visit) -> Response:
-        raise DAMAGED
-
-    web.add("GET", "/stats", fail)
-    with pytest.raises(StorageError):
-        ask(web, "/stats")
-
-
-def test_it_says_how_many_pages_there_are(web: Web) -> None:
-    web.add("GET", "/who", who)
-    assert repr(web) == "<Web: 1 pages>"

@@ -1,10 +1,7 @@
-"""Somebody who asks for pages: of a service without a node, or of a node, through its network."""
-
-from __future__ import annotations
+"""Helpers that request pages, with or without a network."""
 
 import json
 from base64 import b64encode
-from typing import TYPE_CHECKING, Any
 from uuid import UUID
 
 import trio
@@ -13,14 +10,7 @@ from trio_extreme.embedded.cluster.gossip import Endpoints, Epoch, Member
 from trio_extreme.embedded.cluster.states import State
 from trio_extreme.embedded.web.http import Web
 from trio_extreme.embedded.web.node_pages import Pages, Traffic
-from trio_extreme.net.http import Request, Response, exchange
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-
-    from tests.embedded.talk import Desk
-    from trio_extreme.embedded import Node
-    from trio_extreme.net.transport import Connect
+from trio_extreme.net.http import Request, exchange
 
 ADMIN = ("admin", "changeit")
 ENDPOINTS = Endpoints("10.0.0.11", 1113, 2113)
@@ -33,40 +23,39 @@ class Subject:
     started = 1_614_852_000_000_000
     endpoints = ENDPOINTS
 
-    def members(self) -> Sequence[Member]:
+    def members(self):
         return [MASTER]
 
-    def traffic(self) -> Sequence[Traffic]:
+    def traffic(self):
         return [Traffic("10.0.0.9:4711", "10.0.0.11:1113", "my-app", 100, 2000, 30)]
 
-    def traffic_of_all(self) -> tuple[int, int]:
+    def traffic_of_all(self):
         return 150, 2500
 
 
-def pages_of(desk: Desk, *, gossips: bool = True) -> Web:
+def pages_of(desk, *, gossips=True):
     web = Web(desk.service)
     Pages(desk.service, Subject(), web, gossips=gossips)
     return web
 
 
-def basic(login: str, password: str) -> tuple[str, str]:
+def basic(login, password):
     return "authorization", "Basic " + b64encode(f"{login}:{password}".encode()).decode()
 
 
-def ask(web: Web, target: str, *headers: tuple[str, str], method: str = "GET") -> Response:
+def ask(web, target, *headers, method="GET"):
     return web.answer(Request(method, target, headers))
 
 
-def document(response: Response) -> Any:
-    """What a page of JSON says."""
+def document(response):
+    """Return the body of a successful JSON response."""
     assert response.status == 200
     assert dict(response.headers)["content-type"] == "application/json; charset=utf-8"
     return json.loads(response.body)
 
 
-async def get(node: Node, target: str, connect: Connect | None = None, **options: Any) -> Response:
-    """A page, through a stream in memory if there is no other."""
-    assert node.http_port is not None
+async def get(node, target, connect=None, **options):
+    """Request a page, by default over an in-memory stream."""
     stream = await (connect or node.connect)(node.host, node.http_port)
     try:
         return await exchange(stream, f"{node.host}:{node.http_port}", Request("GET", target, **options))

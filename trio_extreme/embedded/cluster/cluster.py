@@ -200,8 +200,9 @@ class Cluster:
         peer.is_present = False
         if peer is self._master:
             self._master = None
-            for follower in self._present():
-                follower.role = State.PRE_REPLICA
+            if not peer.node.store.version.demotes_dead_leaders:
+                for follower in self._present():
+                    follower.role = State.PRE_REPLICA
 
     def _join(self, peer: Peer) -> None:
         peer.is_present = True
@@ -241,6 +242,10 @@ class Cluster:
         chosen = self._random.choice([peer for peer in present if peer.copy.age == most])
         chosen.lead(self._next_epoch(chosen.copy.journal[-1].batch.end), self._confirmed)
         chosen.service.store.begin_epoch()
+        if chosen.node.store.version.demotes_dead_leaders:
+            for peer, member in self._last_seen.items():
+                if member.state is State.MASTER:
+                    self._last_seen[peer] = member._replace(state=State.UNKNOWN)
         self._install(chosen)
         self._set_timeouts()
 
@@ -291,7 +296,7 @@ class Cluster:
                 peer.show(self._confirmed)
 
     def forward(self, peer: Peer, request: Request) -> None:
-        """Let the master do what a client asked of this node."""
+        """Forward a client's request from a replica to the master."""
         deaths = peer.deaths
         forwarded = Forwarded(request, peer.service.store.version, self._scheduler.after, lambda: peer.deaths == deaths)
 

@@ -1,4 +1,4 @@
-"""A node's copy of the cluster's log. Pure.
+"""A node's copy of the cluster's log.
 
 Rule 1: a replica receives what the master writes, and shows it as soon as a majority has it. The master shows it at
 once, but its replies wait for the majority (`MajorityCommitter`).

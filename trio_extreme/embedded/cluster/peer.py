@@ -146,7 +146,7 @@ class Peer:
         self.node.cut_connections()
 
     def die(self) -> None:
-        """Do what the end of its process does. It keeps the journal, but does not know who the master is."""
+        """Handle the end of its process: keep the journal, but forget the master."""
         if self.leads:
             self.committer.resign()
             self.copy.hide(self.committer.durable)

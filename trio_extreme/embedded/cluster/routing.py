@@ -1,4 +1,4 @@
-"""Which requests a node of a cluster serves, and how it refuses the others (docs/protocol.md, 1.4). Pure."""
+"""Which requests a node of a cluster serves, and how it refuses the others (docs/protocol.md, 1.4)."""
 
 from __future__ import annotations
 

@@ -30,9 +30,9 @@ class Message(NamedTuple):
     """An event that a group delivers. If it came by a link, it has the link's id and number."""
 
     resolved: Resolved
-    #: How many times it was delivered before.
+    #: The number of earlier deliveries.
     retries: int = 0
-    #: Whether it was parked and is replayed. Then its number is one of the parked stream.
+    #: True for a replayed parked event. It has its number in the parked stream.
     is_replayed: bool = False
 
     @property
@@ -58,9 +58,9 @@ class Consumer:
     If two events have the same id, both take room, but an ack frees it only once. Real servers do the same.
     """
 
-    __slots__ = ("_tells_retries", "client", "correlation", "delivered", "held", "login", "room", "size")
+    __slots__ = ("_sends_retry_count", "client", "correlation", "delivered", "held", "login", "room", "size")
 
-    def __init__(self, client: Client, correlation: bytes, size: int, login: str, *, tells_retries: bool) -> None:
+    def __init__(self, client: Client, correlation: bytes, size: int, login: str, *, sends_retry_count: bool) -> None:
         self.client = client
         self.correlation = correlation
         self.size = size
@@ -71,7 +71,7 @@ class Consumer:
         self.held: dict[bytes, Message] = {}
         #: The number of events that it received.
         self.delivered = 0
-        self._tells_retries = tells_retries
+        self._sends_retry_count = sends_retry_count
 
     def __repr__(self) -> str:
         return f"<Consumer {self.client!r}: {len(self.held)} events, room for {self.room}>"
@@ -94,7 +94,7 @@ class Consumer:
     def _encode(self, message: Message) -> bytes:
         form = self.client.form
         event = encode_field(1, encode_indexed(message.resolved, form))
-        if not self._tells_retries or not (message.retries or form.zeros):
+        if not self._sends_retry_count or not (message.retries or form.zeros):
             return event
         return event + _RETRIES_TAG + encode_varint(message.retries)
 
@@ -214,7 +214,7 @@ def is_link_with_at(record: Record) -> bool:
 
 
 def source_correlation(message: Message) -> str:
-    """Return `$correlationId` from the event's metadata, or its stream if there is none."""
+    """Return `$correlationId` from the event's metadata, falling back to its stream."""
     if message.event is not None:
         try:
             metadata = json.loads(message.event.event.metadata)

@@ -53,15 +53,14 @@ class Group:
         self.last_number = -1
         #: The last stored checkpoint.
         self.last_checkpoint = 0 if version.notes_what_is_not_handled else -1
-        #: Whether a checkpoint is stored. A new group has none.
         self.has_checkpoint = False
         #: The last event number that it read or was given.
         self.last_known = -1
-        #: Whether it waits in vain for parked events, and replays nothing any more.
+        #: True if a replay without parked events has blocked all further replays.
         self.replays_for_ever = False
-        #: How many events it got when they were written. Servers keep them in a buffer, even once they are handled.
+        #: The number of events received live. Servers keep them in a buffer even after they are handled.
         self.taken = 0
-        #: How many events it delivered, and since when.
+        #: The number of deliveries since `began`.
         self.delivered = 0
         self.began = clock()
         self._streams = streams
@@ -76,7 +75,7 @@ class Group:
         milliseconds = settings.message_timeout_milliseconds
         self._timeout = inf if milliseconds == 0 and version.waits_forever_for_0 else milliseconds / 1000
         checkpoint, start = streams.checkpoint(self.key), settings.start_from
-        #: Whether it gets events when they are written.
+        #: True if it gets events as they are written.
         self.is_live = checkpoint is None and start < 0
         self._next = max(start, 0)
         if checkpoint is not None:
@@ -96,18 +95,18 @@ class Group:
 
     @property
     def is_full(self) -> bool:
-        """Whether it accepts no more consumers."""
+        """True if it accepts no more consumers."""
         return 0 < self.settings.subscriber_max_count <= len(self.consumers)
 
     @property
     def rate(self) -> float:
-        """How many events it delivered per second."""
+        """Deliveries per second."""
         seconds = self._clock() - self.began
         return self.delivered / seconds if seconds > 0 else 0.0
 
     @property
     def parked(self) -> int:
-        """How many parked events it has."""
+        """The number of parked events."""
         return sum(1 for _ in self._streams.parked(self.key, None))
 
     # Consumers
@@ -184,7 +183,7 @@ class Group:
         """Deliver parked events again, up to `stop_at`, a number of the parked stream."""
         if self.replays_for_ever:
             return
-        if not self._streams.ever_parked(self.key) and self._version.stalls_over_nothing_parked:
+        if not self._streams.ever_parked(self.key) and self._version.stalls_after_empty_replay:
             self.replays_for_ever = True
             return
         parked = list(self._streams.parked(self.key, stop_at))
@@ -197,7 +196,7 @@ class Group:
     # Time and new events
 
     def tick(self) -> None:
-        """Do what is due each second: deliver late events again, and store a checkpoint."""
+        """Retry late events and store a checkpoint. Called once a second."""
         for message in list(self.outstanding.take_late(self._clock())):
             self._release(message.id)
             self._retry(message)
@@ -269,7 +268,7 @@ class Group:
         is_due = by_time and after < inf and self._clock() - self._stored_at >= after
         least = min(settings.checkpoint_min_count, settings.checkpoint_max_count) if is_due else None
         wanted = max(settings.checkpoint_max_count if least is None else least, 1)
-        # The checkpoint cannot be higher than that, and to find it takes a look at all outstanding events.
+        # A cheap upper bound, because finding the checkpoint means looking at the outstanding events.
         if self._count(self.last_number) < wanted:
             return
         checkpoint = self._find_checkpoint()

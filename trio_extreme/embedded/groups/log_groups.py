@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from trio_extreme.embedded.storage.store import Store
 
 _OWN = "$persistentsubscription-$all::"
-"""How the streams of these groups begin. If a group got their events, it would write others without end."""
+"""The prefix of these groups' own streams. Delivering their events would cause new checkpoints without end."""
 
 
 class LogGroup(Group):
@@ -51,14 +51,14 @@ class LogGroup(Group):
 
 
 class _LogStreams(GroupStreams):
-    """Reads the log where others read a stream."""
+    """Reads the log instead of a stream."""
 
     def __init__(self, store: Store, hub: Hub, chooses: Callable[[Record], bool]) -> None:
         super().__init__(store, hub)
         self._chooses = chooses
 
     def page(self, stream: str, start: int, count: int) -> StreamPage:  # noqa: ARG002 - there is one log
-        """Return a page of the log. `start` need not be the begin of a record."""
+        """Return a page of the log. `start` need not be the start of a record."""
         while records := self.store.storage.forward(LogPosition(start, start), count):
             last = records[-1].commit
             if len(records) == count:

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 N = TypeVar("N", int, float)
 
 _MOST_STALE = 1000
-"""How many numbers and deadlines of acked events may be left over."""
+"""The limit for leftover numbers and deadlines of acked events."""
 
 
 class Backlog:
@@ -41,12 +41,12 @@ class Backlog:
 
     @property
     def new(self) -> int:
-        """How many new events there are."""
+        """The number of new events."""
         return len(self._new)
 
     @property
     def again(self) -> int:
-        """How many events are to be delivered again."""
+        """The number of events that wait for a retry."""
         return len(self._again)
 
     def add(self, message: Message) -> None:

@@ -88,10 +88,7 @@ class Groups:
         clock: Callable[[], float],
         is_stopped: Callable[[], bool],
     ) -> None:
-        """Use this `clock`, and `after`, which calls a function in so many seconds, for ticks.
-
-        While it `is_stopped` no event is late, because acks are not read.
-        """
+        """Schedule ticks with `after` and `clock`. No event times out while `is_stopped`, because acks are not read."""
         self._after, self._clock, self._started = after, clock, clock()
         self._is_stopped = is_stopped
         if self._groups:
@@ -105,7 +102,7 @@ class Groups:
                 self._begin(settings)
 
     def rest(self) -> None:
-        """Have no groups, as a node that is not the master. Their consumers are told."""
+        """Unload all groups and drop their consumers, because the node is not the master."""
         for client, correlation in self._consumers:
             client.reply(Command.SUBSCRIPTION_DROPPED, correlation)
         self._groups, self._by_stream, self._consumers = {}, {}, {}
@@ -263,7 +260,7 @@ class Groups:
     def _connect(self, request: Request, group: Group, size: int) -> None:
         client, correlation = request.client, request.correlation
         login = "" if request.identity is None else request.identity.login
-        consumer = Consumer(client, correlation, size, login, tells_retries=self._version.tells_retries)
+        consumer = Consumer(client, correlation, size, login, sends_retry_count=self._version.sends_retry_count)
         self._consumers[client, correlation] = group, consumer
         group.join(consumer)
         confirmation = schema.PersistentSubscriptionConfirmation(
@@ -353,7 +350,7 @@ class Groups:
                 group.take(record)
 
     def tick(self) -> None:
-        """Do what is due each second."""
+        """Call `tick` on every group."""
         for group in list(self._groups.values()):
             group.tick()
 

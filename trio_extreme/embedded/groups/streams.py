@@ -70,9 +70,6 @@ class GroupStreams:
         self.store = store
         self._hub = hub
 
-    def __repr__(self) -> str:
-        return f"<GroupStreams of {self.store!r}>"
-
     # Settings
 
     def groups(self) -> Sequence[schema.CreatePersistentSubscription]:

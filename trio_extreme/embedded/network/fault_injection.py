@@ -1,8 +1,8 @@
-"""What all packages of a node go through: nothing, until a fault is put there (see `faults`).
+"""Applies a node's `faults` to the frames that it sends.
 
-Rule 1: without a fault it costs a connection one look at `stopped` for what comes and one at `busy` for what goes.
-Rule 2: what a fault keeps back keeps its order: nothing overtakes what is delayed, and under the correlation id of an
-answer that is late everything waits with it, for no server sends an event before its subscription's confirmation.
+Rule 1: without a fault, a connection only checks `stopped` when it reads and `busy` when it sends.
+Rule 2: delayed frames keep their order. A late answer also holds back later frames with its correlation id, because no
+server pushes an event before it has confirmed the subscription.
 """
 
 from __future__ import annotations
@@ -25,10 +25,10 @@ if TYPE_CHECKING:
 
 
 class FaultyConnection(Protocol):
-    """The part of a node's connection that faults need, or of a single call over gRPC."""
+    """A connection or a single gRPC call, as faults see it."""
 
     client: Client
-    #: Whether it is a call. Only its answers meet faults; the bytes that they become are its connection's.
+    #: True for a gRPC call. Faults on answers apply to the call, and faults on bytes to its connection.
     is_call: bool
     asked: Frame | None
     hanging_up: bool
@@ -38,128 +38,117 @@ class FaultyConnection(Protocol):
         """Send a frame after those that are queued."""
 
     def hang_up(self) -> None:
-        """Answer nothing more, and close after sending what is queued."""
+        """Stop answering, and close when the queue has been sent."""
 
     def cut(self) -> None:
-        """Close at once, without a word."""
+        """Close at once."""
 
 
 Treatment: TypeAlias = "Callable[[FaultyConnection, bytes], None]"
-"""What is done with a package in place of sending it; it may call `Line.send`."""
+"""Replaces the sending of a frame. It may call `FaultInjector.send`."""
 _PUSHED = (
     Command.STREAM_EVENT_APPEARED,
     Command.PERSISTENT_SUBSCRIPTION_STREAM_EVENT_APPEARED,
     Command.CHECKPOINT_REACHED,
 )
 AnswerTreatment: TypeAlias = "Callable[[FaultyConnection, Frame, bytes], None]"
-"""What is done with the answer to a request; it may call `Line.pass_on`."""
+"""Replaces the sending of an answer. It may call `FaultInjector.pass_on`."""
 
 
 @dataclass
 class Rule:
-    """What becomes of the next answers to some requests."""
+    """A treatment for the next `left` answers to requests with one of `commands`."""
 
     commands: Container[int]
-    """Those of the requests."""
     left: int
-    """How many answers it is still for."""
     treat: AnswerTreatment
 
 
 class FaultInjector:
-    """What lies between a node and its clients. One for each node; all its connections share it."""
+    """The active faults of a node, shared by all its connections."""
 
-    def __init__(self, timetable: Scheduler) -> None:
-        #: Whether the node's process is stopped.
+    def __init__(self, scheduler: Scheduler) -> None:
+        #: True while the node is paused.
         self.stopped = False
-        #: Whether packages must go through `take`.
+        #: True if frames must go through `take`.
         self.busy = False
-        #: Seconds that each package takes longer than it would.
+        #: Seconds by which each frame is delayed.
         self.delay = 0.0
-        self._timetable = timetable
-        self._going_on = trio.lowlevel.ParkingLot()
+        self._scheduler = scheduler
+        self._paused_tasks = trio.lowlevel.ParkingLot()
         self._rules: list[Rule] = []
         self._late: dict[tuple[FaultyConnection, bytes], list[bytes]] = {}
         self._treat_each: dict[FaultyConnection, Treatment] = {}
         self._treat_next: Treatment | None = None
-        self._travelling: deque[tuple[float, FaultyConnection, bytes]] = deque()
-
-    def __repr__(self) -> str:
-        return f"<FaultInjector{' stopped' if self.stopped else ''}: {len(self._travelling)} packages on their way>"
-
-    # The process
+        self._delayed: deque[tuple[float, FaultyConnection, bytes]] = deque()
 
     def stop(self) -> None:
-        """Stop the process: whoever calls `go_on` waits."""
+        """Pause the node: callers of `go_on` wait."""
         self.stopped = True
 
     def resume(self) -> None:
-        """Let it go on where it was."""
+        """End the pause."""
         self.stopped = False
-        self._going_on.unpark_all()
+        self._paused_tasks.unpark_all()
 
     async def go_on(self) -> None:
-        """Let others have their turn, and wait as long as the process is stopped."""
+        """Yield to other tasks, and wait while the node is paused."""
         await trio.lowlevel.checkpoint()
         while self.stopped:
-            await self._going_on.park()
-
-    # What faults ask for
+            await self._paused_tasks.park()
 
     def add(self, rule: Rule) -> None:
-        """Use this rule, after those that are there."""
+        """Add a rule. Older rules take precedence."""
         self._rules.append(rule)
-        self._look()
+        self._update_busy()
 
     def treat_each(self, connections: Iterable[FaultyConnection], treat: Treatment) -> None:
-        """Treat so the next package to each of these connections."""
+        """Apply `treat` to the next frame of each of these connections."""
         self._treat_each.update(dict.fromkeys(connections, treat))
-        self._look()
+        self._update_busy()
 
     def treat_next(self, treat: Treatment) -> None:
-        """Treat so the next package, whoever it is for."""
+        """Apply `treat` to the next frame of any connection."""
         self._treat_next = treat
-        self._look()
+        self._update_busy()
 
     def set_delay(self, seconds: float) -> None:
-        """Delay packages from now on; 0 lets go of those that are on their way."""
+        """Delay frames from now on. With 0, send the delayed ones at once."""
         self.delay = seconds
-        self._arrive()
-        self._look()
+        self._send_due()
+        self._update_busy()
 
     def clear(self) -> None:
-        """Let go of what is late, and treat no package any more."""
+        """Remove all treatments, and send late answers at once."""
         self._rules.clear()
         self._treat_each.clear()
         self._treat_next = None
         for connection, correlation in list(self._late):
             self._release(connection, correlation)
-        self._look()
+        self._update_busy()
 
     def forget(self, connection: FaultyConnection) -> None:
-        """The connection has ended."""
+        """Discard the state of a closed connection."""
         self._treat_each.pop(connection, None)
         for key in [key for key in self._late if key[0] is connection]:
             del self._late[key]
-        self._look()
+        self._update_busy()
 
-    def _look(self) -> None:
-        """Whether there is anything to do."""
+    def _update_busy(self) -> None:
         self.busy = bool(self._rules or self._late or self._treat_each or self._treat_next or self.delay)
 
-    # What becomes of a package
-
     def take(self, connection: FaultyConnection, frame: bytes) -> None:
-        """One package that the node sends, while there is a fault."""
-        command, correlation = _read_head(frame)
+        """Apply the active faults to an outgoing frame."""
+        # The default size limit is for incoming frames only.
+        ((command, _, correlation, _),) = FrameBuffer(len(frame)).feed(frame)
         late = self._late.get((connection, correlation))
         if late is not None:
             late.append(frame)
-        elif connection.asked is None or not _is_answer(command, correlation, connection.asked):
+        elif connection.asked is None or correlation != connection.asked[2] or command in _PUSHED:
             self.pass_on(connection, frame)
         else:
             self._answer(connection, connection.asked, frame)
-        self._look()
+        self._update_busy()
 
     def _answer(self, connection: FaultyConnection, request: Frame, answer: bytes) -> None:
         for rule in self._rules:
@@ -172,18 +161,18 @@ class FaultInjector:
         self.pass_on(connection, answer)
 
     def keep(self, seconds: float, connection: FaultyConnection, request: Frame, answer: bytes) -> None:
-        """Send an answer later, and let others pass it."""
+        """Send an answer after `seconds`, while others overtake it."""
         _, _, correlation, _ = request
         self._late[connection, correlation] = [answer]
-        self._timetable.after(seconds, partial(self._release, connection, correlation))
+        self._scheduler.after(seconds, partial(self._release, connection, correlation))
 
     def _release(self, connection: FaultyConnection, correlation: bytes) -> None:
         for frame in self._late.pop((connection, correlation), ()):
             self.pass_on(connection, frame)
-        self._look()
+        self._update_busy()
 
     def pass_on(self, connection: FaultyConnection, frame: bytes) -> None:
-        """Send it, or what it is in for."""
+        """Send a frame, unless a treatment is waiting for it."""
         if connection.hanging_up:
             return
         if connection.is_call:
@@ -195,30 +184,18 @@ class FaultInjector:
         (treat or self.send)(connection, frame)
 
     def send(self, connection: FaultyConnection, frame: bytes) -> None:
-        """Send it, later where there is a delay."""
+        """Queue a frame after the current delay, if there is one."""
         if self.delay:
-            self._travelling.append((trio.current_time() + self.delay, connection, frame))
+            self._delayed.append((trio.current_time() + self.delay, connection, frame))
             connection.on_its_way += 1
-            self._timetable.after(self.delay, self._arrive)
+            self._scheduler.after(self.delay, self._send_due)
         else:
             connection.queue(frame)
 
-    def _arrive(self) -> None:
-        """Send what was delayed for long enough: all of it where there is no delay any more."""
+    def _send_due(self) -> None:
+        """Queue the delayed frames that are due, or all of them if the delay has ended."""
         now = trio.current_time() if self.delay else float("inf")
-        while self._travelling and self._travelling[0][0] <= now:
-            _, connection, frame = self._travelling.popleft()
+        while self._delayed and self._delayed[0][0] <= now:
+            _, connection, frame = self._delayed.popleft()
             connection.on_its_way -= 1
             connection.queue(frame)
-
-
-def _is_answer(command: int, correlation: bytes, request: Frame) -> bool:
-    """Whether what goes out while a request is handled is its answer: events may be pushed meanwhile."""
-    return correlation == request[2] and command not in _PUSHED
-
-
-def _read_head(frame: bytes) -> tuple[int, bytes]:
-    """Command and correlation id."""
-    # The limit is on what servers take, not on what they send.
-    ((command, _, correlation, _),) = FrameBuffer(len(frame)).feed(frame)
-    return command, correlation

@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from ssl import SSLContext
 
 _RESET = struct.pack("hh" if sys.platform == "win32" else "ii", 1, 0)
-"""What to set SO_LINGER to, so that closing a socket resets its connection."""
+"""The value of SO_LINGER that makes closing a socket reset its connection."""
 
 
 async def listen(
@@ -25,9 +25,9 @@ async def listen(
     *,
     task_status: trio.TaskStatus[int],
 ) -> None:
-    """Have each connection to this port served by a task of the nursery, until cancelled. Reports the port.
+    """Report the port, and serve each connection in a task of the nursery until cancelled.
 
-    Raises `OSError`, with the address in it, where it cannot listen.
+    Raises `OSError`, with the address, if it cannot listen.
     """
     try:
         listeners = await trio.open_tcp_listeners(port, host=host)
@@ -40,14 +40,11 @@ async def listen(
 
 
 def secured(stream: trio.abc.Stream, context: SSLContext) -> trio.abc.Stream:
-    """The server's end of TLS over a stream. Hands are shaken when something is to be received or sent first.
-
-    Who closes need not say so within TLS: few clients do, and what is said above has an end of its own.
-    """
+    """Wrap a stream in server-side TLS. A missing close_notify is accepted, because few clients send one."""
     return trio.SSLStream(stream, context, server_side=True, https_compatible=True)
 
 
 async def reset(stream: trio.SocketStream) -> None:
-    """Close a connection so that its client sees that nobody wants it."""
+    """Close a connection with a TCP reset."""
     stream.setsockopt(SOL_SOCKET, SO_LINGER, _RESET)
     await trio.aclose_forcefully(stream)

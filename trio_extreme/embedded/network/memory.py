@@ -1,8 +1,4 @@
-"""Streams in memory that behave like a TCP connection: bounded, so that a peer that does not read blocks its writer.
-
-Trio's own in-memory streams, in `trio.testing`, take any number of bytes: nothing that depends on a full socket could
-be tried with them.
-"""
+"""In-memory streams with back-pressure, like TCP. The streams of `trio.testing` are unbounded and never block."""
 
 from __future__ import annotations
 
@@ -17,11 +13,11 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
 CAPACITY = 256 * 1024
-"""Bytes that one direction holds, roughly what the buffers of a socket do."""
+"""Bytes that one direction holds, about as many as a socket's buffers."""
 
 
 class _Pipe:
-    """One direction. Both ends wait in one lot, for they never both have to."""
+    """One direction. Its ends share a parking lot, because they never both wait."""
 
     __slots__ = ("chunks", "ended", "lot", "room", "unread")
 
@@ -60,15 +56,11 @@ class MemoryStream(trio.abc.Stream):
         self._incoming = incoming
         self._outgoing = outgoing
         self._closed = False
-        self._sending = False
-        self._receiving = False
-
-    def __repr__(self) -> str:
-        return f"<MemoryStream{' closed' if self._closed else ''}>"
+        self._busy: set[str] = set()
 
     async def send_all(self, data: bytes | bytearray | memoryview) -> None:
-        """Send all of it. A cancelled call has sent some of it, as with a socket."""
-        with self._alone_sending():
+        """Send all data. As with a socket, a cancelled call may have sent a part."""
+        with self._exclusively("sending"):
             await trio.lowlevel.checkpoint()
             self._check_outgoing()
             view = memoryview(data)
@@ -80,17 +72,17 @@ class MemoryStream(trio.abc.Stream):
 
     async def wait_send_all_might_not_block(self) -> None:
         """Wait until there is room for a byte."""
-        with self._alone_sending():
+        with self._exclusively("sending"):
             await trio.lowlevel.checkpoint()
             await self._wait_for_room()
 
     async def receive_some(self, max_bytes: int | None = None) -> bytes:
-        """Some bytes, or none at the end of the stream."""
+        """Return some bytes, or `b""` at the end of the stream."""
         most = CAPACITY if max_bytes is None else index(max_bytes)
         if most < 1:
             msg = f"max_bytes: {max_bytes} must be 1 or more"
             raise ValueError(msg)
-        with self._alone_receiving():
+        with self._exclusively("receiving"):
             await trio.lowlevel.checkpoint()
             pipe = self._incoming
             while True:
@@ -102,7 +94,7 @@ class MemoryStream(trio.abc.Stream):
                 await pipe.lot.park()
 
     async def aclose(self) -> None:
-        """Close both directions: what the peer has not read yet it can still read, what it sends goes nowhere."""
+        """Close both directions. The peer can still read the data that was already sent."""
         if not self._closed:
             self._closed = True
             self._outgoing.ended = True
@@ -112,7 +104,7 @@ class MemoryStream(trio.abc.Stream):
                 pipe.lot.unpark_all()
         await trio.lowlevel.checkpoint()
 
-    async def _wait_for_room(self) -> None:  # noqa: ASYNC910 - only where there is no room
+    async def _wait_for_room(self) -> None:  # noqa: ASYNC910 - only waits if the pipe is full
         self._check_outgoing()
         while self._outgoing.room <= 0:
             await self._outgoing.lot.park()
@@ -130,29 +122,18 @@ class MemoryStream(trio.abc.Stream):
             raise trio.ClosedResourceError(msg)
 
     @contextmanager
-    def _alone_sending(self) -> Iterator[None]:
-        if self._sending:
-            msg = "another task is sending on this stream"
+    def _exclusively(self, action: str) -> Iterator[None]:
+        if action in self._busy:
+            msg = f"another task is {action} on this stream"
             raise trio.BusyResourceError(msg)
-        self._sending = True
+        self._busy.add(action)
         try:
             yield
         finally:
-            self._sending = False
-
-    @contextmanager
-    def _alone_receiving(self) -> Iterator[None]:
-        if self._receiving:
-            msg = "another task is receiving from this stream"
-            raise trio.BusyResourceError(msg)
-        self._receiving = True
-        try:
-            yield
-        finally:
-            self._receiving = False
+            self._busy.remove(action)
 
 
 def memory_connection(capacity: int = CAPACITY) -> tuple[MemoryStream, MemoryStream]:
-    """Both ends of a new connection; each direction holds `capacity` bytes."""
+    """Return both ends of a new connection. Each direction holds `capacity` bytes."""
     there, back = _Pipe(capacity), _Pipe(capacity)
     return MemoryStream(back, there), MemoryStream(there, back)

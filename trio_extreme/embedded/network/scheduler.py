@@ -1,4 +1,4 @@
-"""What is to happen later, in one task: what is due at the same time happens in the order in which it was asked for."""
+"""The timers of a node."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 
 
 class Scheduler:
-    """Calls at their times. Tasks of their own would be simpler, and wake up in any order where they wake together."""
+    """Runs timers in one task. Unlike separate tasks, timers that are due together run in a fixed order."""
 
     def __init__(self) -> None:
         self._calls: list[tuple[float, int, Callable[[], None]]] = []
@@ -24,7 +24,7 @@ class Scheduler:
         return f"<Scheduler: {len(self._calls)} calls>"
 
     def after(self, seconds: float, call: Callable[[], None]) -> None:
-        """Call it in so many seconds; never at once, not even after none."""
+        """Schedule a call. It never runs synchronously, even with 0 seconds."""
         due = trio.current_time() + seconds
         heappush(self._calls, (due, next(self._numbers), call))
         self._sleep.deadline = min(self._sleep.deadline, due)

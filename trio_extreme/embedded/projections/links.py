@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from trio_extreme.embedded.storage.store import Store
 
 STREAMS, CATEGORY, BY_CATEGORY, BY_TYPE, BY_CORRELATION = "$streams", "$category-", "$ce-", "$et-", "$bc-"
-"""The stream of `$streams`, and what the names of the streams of the others begin with."""
+"""The stream that `$streams` writes, and the prefixes of the streams of the other projections."""
 REFERENCE_TYPE = "$@"
 """The type of an event whose data is the name of a stream."""
 
@@ -28,9 +28,9 @@ class Source(NamedTuple):
     record: Record
     #: The event, or the target if it is a link. None if the target was removed.
     event: Record | None
-    #: The event's stream, or the stream whose metadata it is.
+    #: The event's stream. For a metastream, the stream that it describes.
     owner: str
-    #: Whether it deletes `owner`, hard or soft.
+    #: True if it deletes `owner`, hard or soft.
     deletes: bool
 
     @property
@@ -54,7 +54,7 @@ class Link(NamedTuple):
 
 
 def find_source(store: Store, record: Record) -> Source | None:
-    """Return what projections see of an event. None if they ignore it, as all events of system streams."""
+    """Prepare an event for the projections. Return None if they ignore it, for example in a system stream."""
     is_metadata = record.stream.startswith(META)
     owner = record.stream[len(META) :] if is_metadata else record.stream
     if owner.startswith("$"):

@@ -54,10 +54,7 @@ _RIGHTS = b'{"$acl":{"$r":"$all","$mr":"$all"}}'
 
 
 class Projections:
-    """All standard projections of a node.
-
-    `after` calls a function in so many seconds. Nothing is written while `is_overloaded` returns true.
-    """
+    """All standard projections of a node. `after` schedules a call. Nothing is written while `is_overloaded`."""
 
     def __init__(
         self,
@@ -69,23 +66,20 @@ class Projections:
         self._store = store
         self._hub = hub
         self._after = after
-        self._is_crowded = is_overloaded
+        self._is_overloaded = is_overloaded
         self._is_due = False
         self._load()
         hub.on_publish.append(self.wake)
 
-    def __repr__(self) -> str:
-        return f"<Projections of {self._store!r}, up to {self._next.commit}>"
-
     def _load(self) -> None:
-        # The common position: what all projections that are up to date process next. The search for it sets it.
+        # The common position, at which all up-to-date projections continue. `_search_position` sets it.
         self._next = LogPosition(0, 0)
         self._search: Iterator[None] | None = self._search_position()
         names = self._store.version.projections
         self._states = {name: read_state(self._store, name, number) for number, name in enumerate(names, 1)}
 
     def restart(self) -> None:
-        """Continue with what is stored, as a restarted node does: a crash may have taken the last links."""
+        """Reload the stored state after a restart. A crash may have lost the last links."""
         self._load()
         self.wake()
 
@@ -97,7 +91,7 @@ class Projections:
 
     def _work(self) -> None:
         self._is_due = False
-        if self._is_crowded():
+        if self._is_overloaded():
             self.wake()
             return
         if self._search is not None:
@@ -126,7 +120,7 @@ class Projections:
                 yield
         if last is None:
             return
-        # Somebody else may have written to these streams too. Then look further back.
+        # A client may have written to these streams too. In that case, look further back.
         position = LogPosition(last.commit_end, last.commit_end)
         while records := storage.backward(position, STEP):
             for record in records:

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 STREAM, TYPE = "$projections-", "$ProjectionUpdated"
 FIRST_EPOCH, FIRST_VERSION = -1, 1
 _UNREADABLE = (ValueError, LookupError, TypeError, AttributeError, RecursionError)
-"""What data that an admin wrote by hand may raise."""
+"""The errors from parsing arbitrary data, which admins can write to these streams."""
 
 
 @dataclass(slots=True)
@@ -39,11 +39,11 @@ class ProjectionState:
     version: int = FIRST_VERSION
     #: The version of the last reset.
     epoch: int = FIRST_EPOCH
-    #: How many changes of its state were stored, as servers count them.
+    #: The number of stored state changes, as servers count them.
     written: int = FIRST_VERSION
     #: Its position when it was stopped. Servers store no other one for so few events.
     checkpoint: LogPosition | None = None
-    #: How many events it processed since the node was started.
+    #: Events processed since the node started.
     processed: int = 0
 
     @property
@@ -53,12 +53,12 @@ class ProjectionState:
 
     @property
     def is_up_to_date(self) -> bool:
-        """Whether it works on the common position."""
+        """True if it works on the common position."""
         return self.is_enabled and self.position is None
 
     @property
     def is_behind(self) -> bool:
-        """Whether it has to catch up with the common position."""
+        """True if it has to catch up with the common position."""
         return self.is_enabled and self.position is not None
 
     def to_event(self, common: LogPosition) -> OwnEvent:

@@ -1,1 +1,1 @@
-"""What the node answers to each request over TCP."""
+"""The handlers of TCP requests. None of them does I/O."""

@@ -1,9 +1,7 @@
-"""The accounts of a node: those it was opened with, and what became of them (docs/protocol.md, 5). Pure.
+"""The user accounts of a node (docs/protocol.md, 5).
 
-Rule 1: an account that was changed is in the log, in its stream `$user-…`, as real servers have it. So it survives what
-the log survives, and a node that is opened on a file knows who was added before.
-Rule 2: what is in the log counts, and not what the node was opened with.
-Rule 3: the log has no passwords, but what can be made of them and not be turned back.
+A new or changed account is stored in its stream `$user-…`, as on real servers, and overrides the users that the node
+was opened with. The log holds salted hashes, never passwords.
 """
 
 from __future__ import annotations
@@ -34,23 +32,22 @@ if TYPE_CHECKING:
 
 USER, USERS = "$user-", "$users"
 NOTICES = "$users-password-notifications"
-"""Where servers of a cluster tell each other whose password is another one now."""
+"""The stream in which the servers of a cluster announce changed passwords."""
 CREATED, UPDATED, LISTED, CHANGED = "$UserCreated", "$UserUpdated", "$User", "$PasswordChanged"
 
 _RIGHTS = dump({"$acl": {"$w": ADMINS, "$d": ADMINS, "$mw": ADMINS}})
 _NOTICE_METADATA = dump({"$maxAge": 3600})
 _NAMES = {"admin": "{} Administrator", "ops": "{} Operations"}
-# What servers make of a password: PBKDF2 with the parameters that .NET had when they were written.
+# Servers use PBKDF2 with the old defaults of .NET.
 _ALGORITHM, _ROUNDS, _SALT_SIZE, _HASH_SIZE = "sha1", 1000, 16, 20
 _CACHE_SIZE = 1024 * 1024
 _NOTICED_AFTER = 0.5
-"""Seconds for which a server still knows the former password of a user who was changed: it looks for notices of that
-once a second."""
+"""Seconds for which an old password stays cached. Servers poll `NOTICES` once a second."""
 
 
 @dataclass(frozen=True, slots=True)
 class Stored:
-    """An account as the log has it."""
+    """An account as it is stored in the log."""
 
     login: str
     full_name: str
@@ -58,20 +55,20 @@ class Stored:
     salt: bytes = field(repr=False)
     hash: bytes = field(repr=False)
     is_disabled: bool = False
-    #: Whether groups were named at all: a change without them leaves none, and servers show that.
+    #: False if the last update left out the groups. Servers show that differently from an empty list.
     names_groups: bool = True
     #: When this was written, in microseconds since 1970.
     changed: int = 0
-    #: The last password that was found to be right: to find it out again takes longer than to answer a request.
+    #: The verified password, cached because hashing takes longer than answering a request.
     _known: list[str] = field(default_factory=list, init=False, repr=False, compare=False)
 
     @property
     def has_logged_in(self) -> bool:
-        """Whether the password was found to be right before."""
+        """True once the password has been verified."""
         return bool(self._known)
 
     def has_password(self, password: str) -> bool:
-        """Whether this is the password."""
+        """Check a password in constant time."""
         if self._known and compare_digest(self._known[0].encode(), password.encode()):
             return True
         is_right = compare_digest(_digest(password, self.salt), self.hash)
@@ -80,8 +77,8 @@ class Stored:
         return is_right
 
     def to_json(self) -> bytes:
-        """The data of its event."""
-        return _lay_out(
+        """Return the data of its event."""
+        return _indented(
             {
                 "loginName": self.login,
                 "fullName": self.full_name,
@@ -94,11 +91,11 @@ class Stored:
 
 
 class Unwritable(Exception):
-    """Somebody deleted a stream for ever in which accounts would be written. Never leaves this package."""
+    """A stream that is needed for accounts has been hard-deleted. Internal to the node."""
 
 
 def parse_account(login: str, data: bytes, changed: int) -> Stored | None:
-    """The account in the data of an event; None where there is none in it: admins may write anything there."""
+    """Parse the data of an event. Return None if it is invalid: admins can write anything to these streams."""
     try:
         found: dict[str, Any] = json.loads(data)
         full_name = _text(found.get("fullName") or "")
@@ -111,14 +108,13 @@ def parse_account(login: str, data: bytes, changed: int) -> Stored | None:
 
 
 def _text(value: Any) -> str:
-    """What UTF-8 can say: JSON can have half a surrogate pair."""
+    """Convert to text. Raises `ValueError` for a lone surrogate, which JSON allows and UTF-8 does not."""
     text = str(value)
     text.encode()
     return text
 
 
-def _lay_out(document: dict[str, Any]) -> bytes:
-    """JSON as these servers write it of users."""
+def _indented(document: dict[str, Any]) -> bytes:
     return json.dumps(document, indent=2, ensure_ascii=False).encode()
 
 
@@ -127,7 +123,7 @@ def _digest(password: str, salt: bytes) -> bytes:
 
 
 class StoredAccounts:
-    """Everybody who has, or had, an account at one node. `given` are those that it was opened with."""
+    """All accounts of a node. `given` are the users that it was opened with."""
 
     def __init__(self, store: Store, hub: Hub, given: Mapping[str, User]) -> None:
         self._store = store
@@ -136,27 +132,27 @@ class StoredAccounts:
         self._started = store.now()
         # By login, with the number of the event that it was read from.
         self._read: Cache[tuple[int, Stored | None]] = Cache(_CACHE_SIZE)
-        # Who users are taken for who logged in before they were changed.
+        # Outdated accounts that still apply, because the user logged in before a change.
         self._cached: dict[str, Account] = {}
         #: Calls a function after some seconds. Without it, changes are noticed at once.
         self.after: Callable[[float, Callable[[], None]], None] | None = None
 
-    def __repr__(self) -> str:
-        return f"<StoredAccounts of {self._store!r}>"
-
     def restart(self) -> None:
-        """Forget what was read: the log may have lost its end, and got another one."""
+        """Clear the caches, because a crash may have cut off the end of the log."""
         self._read.clear()
         self._cached.clear()
 
-    # Who there is
-
     def get(self, login: str, /) -> Account | None:
-        """Who can log in by this name, which is for a while who it was before a change."""
-        return self._cached.get(login) or self._get(login)
+        """Return the account to check a login against. Shortly after a change, this is still the old one."""
+        if login in self._cached:
+            return self._cached[login]
+        if self._store.last_number(USER + login) < 0:
+            return self._given.get(login)
+        stored = self.find(login)
+        return None if stored is None or stored.is_disabled else stored
 
     def _cache(self, login: str, seconds: float = _NOTICED_AFTER) -> None:
-        """Go on with what is known of a user who has logged in."""
+        """Keep the current account valid for `seconds`, if its user has logged in."""
         known = self.get(login)
         if self.after is not None and known is not None and (not isinstance(known, Stored) or known.has_logged_in):
             self._cached[login] = known
@@ -166,14 +162,8 @@ class StoredAccounts:
     def _refresh(self, login: str) -> None:
         self._cached.pop(login, None)
 
-    def _get(self, login: str) -> Account | None:
-        if self._store.last_number(USER + login) < 0:
-            return self._given.get(login)
-        stored = self.find(login)
-        return None if stored is None or stored.is_disabled else stored
-
     def find(self, login: str) -> Stored | None:
-        """What is known of an account, also of a disabled one; None where there is none."""
+        """Return an account, even a disabled one, or None."""
         number = self._store.last_number(USER + login)
         if number < 0:
             user = self._given.get(login)
@@ -182,72 +172,61 @@ class StoredAccounts:
             return None
         read = self._read.get(login)
         if read is None or read[0] != number:
-            read = number, self._find(login)
+            last = self._store.storage.last_event(USER + login)
+            # After a hard delete, the stream's last number is that of the tombstone.
+            read = (
+                number,
+                parse_account(login, last.event.data, last.written) if last and last.number == number else None,
+            )
             self._read.put(login, read)
         return read[1]
 
-    def _find(self, login: str) -> Stored | None:
-        last = self._store.storage.last_event(USER + login)
-        # A tombstone ends an account too, whatever stands before it.
-        if last is None or last.number != self._store.last_number(USER + login):
-            return None
-        return parse_account(login, last.event.data, last.written)
-
     def _from_given(self, login: str, user: User) -> Stored:
         salt = bytes(_SALT_SIZE)
-        hash_ = _digest(user.password, salt)
-        return Stored(
-            login,
-            _NAMES.get(login, "").format(self._store.version.product),
-            user.groups,
-            salt,
-            hash_,
-            changed=self._started,
-        )
+        full_name = _NAMES.get(login, "").format(self._store.version.product)
+        return Stored(login, full_name, user.groups, salt, _digest(user.password, salt), changed=self._started)
 
     def all(self) -> Sequence[Stored]:
-        """All accounts, by name."""
+        """Return all accounts, sorted by login."""
         events = self._store.records(USERS)
         logins = {event.event.data.decode("utf-8", "replace") for event in events} | set(self._given)
         return [account for login in sorted(logins) if (account := self.find(login)) is not None]
 
-    # What becomes of them
-
     def create(self, login: str, full_name: str, groups: Sequence[str], password: str) -> bool:
-        """Add somebody. False where there is somebody of this name with another password."""
-        if (there := self.find(login)) is not None:
-            return there.has_password(password)
-        salt = self._new_salt()
+        """Add a user. Return False if the login exists with a different password."""
+        if (existing := self.find(login)) is not None:
+            return existing.has_password(password)
+        salt = self._store.new_id()
         self._add(Stored(login, full_name, tuple(groups), salt, _digest(password, salt)))
         return True
 
     def update(self, account: Stored, *, logs_out: bool = True, **changes: Any) -> None:
-        """Write what is to be of an account from now on. `logs_out`: whether others must not remember its password."""
+        """Store changes to an account. With `logs_out`, announce that its cached password is invalid."""
         if logs_out:
             is_refreshed = self._store.version.refreshes_groups or "groups" not in changes
             self._cache(account.login, _NOTICED_AFTER if is_refreshed else inf)
-            self._tell(account.login)
-        self._keep(account)
+            self._announce_change(account.login)
+        self._ensure_stored(account)
         self._append(USER + account.login, UPDATED, replace(account, **changes).to_json())
 
     def set_password(self, account: Stored, password: str) -> None:
-        """Give an account another password."""
-        salt = self._new_salt()
+        """Change the password of an account."""
+        salt = self._store.new_id()
         self.update(account, salt=salt, hash=_digest(password, salt))
 
     def delete(self, account: Stored) -> None:
-        """Let an account be none; it may be created anew."""
+        """Delete an account. It can be created again."""
         self._cache(account.login)
-        self._keep(account)
+        self._ensure_stored(account)
         deleted = self._store.delete(USER + account.login, ANY, hard=False)
         if isinstance(deleted, Written):
             self._hub.publish(deleted.records)
-        self._tell(account.login)
+        self._announce_change(account.login)
 
-    def _keep(self, account: Stored) -> None:
-        """Have it in the log, where it is one that the node was opened with."""
+    def _ensure_stored(self, account: Stored) -> None:
+        """Write one of the initial users to the log, unless it is there already."""
         if self._store.last_number(USER + account.login) < 0:
-            salt = self._new_salt()
+            salt = self._store.new_id()
             password = self._given[account.login].password
             self._add(replace(account, salt=salt, hash=_digest(password, salt)))
 
@@ -256,10 +235,10 @@ class StoredAccounts:
         self._append(USER + account.login, CREATED, account.to_json())
         self._append(USERS, LISTED, account.login.encode(), is_json=False)
 
-    def _tell(self, login: str) -> None:
+    def _announce_change(self, login: str) -> None:
         if self._store.last_number(NOTICES) < 0:
             self._append(META + NOTICES, METADATA_TYPE, _NOTICE_METADATA)
-        self._append(NOTICES, CHANGED, _lay_out({"loginName": login}))
+        self._append(NOTICES, CHANGED, _indented({"loginName": login}))
 
     def _append(self, stream: str, type_: str, data: bytes, *, is_json: bool = True) -> None:
         event = schema.NewEvent(
@@ -269,6 +248,3 @@ class StoredAccounts:
         if not isinstance(written, Written):
             raise Unwritable(stream)
         self._hub.publish(written.records)
-
-    def _new_salt(self) -> bytes:
-        return self._store.new_id()

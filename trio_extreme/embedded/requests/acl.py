@@ -1,4 +1,4 @@
-"""Who may do what to which stream (docs/protocol.md, 3.12). Pure."""
+"""Users, and their access rights on streams (docs/protocol.md, 3.12)."""
 
 from __future__ import annotations
 
@@ -18,15 +18,14 @@ ADMINS = "$admins"
 OPERATORS = "$ops"
 EVERYONE = "$all"
 ALL_STREAM = "$all"
-"""The log of all streams, as rights name it; also the name of the role that everyone has."""
 
 
 @dataclass(frozen=True, slots=True)
 class User:
-    """An account: its password, which its repr does not show, and the groups it is in.
+    """A user's password and groups. The repr hides the password.
 
-    Rights are given to groups, or to the login name alone. Members of `$admins` may do everything. Raises
-    `InvalidArgument` for what is no password, or no group.
+    Rights are granted to groups or to login names. Members of `$admins` may do everything. Raises `InvalidArgument` for
+    an invalid password or group.
     """
 
     password: str = field(repr=False)
@@ -34,15 +33,15 @@ class User:
 
     def __post_init__(self) -> None:
         if not isinstance(self.password, str) or utf8_size("password", self.password) > MAX_NAME_SIZE:
-            msg = f"password: a string is wanted, of {MAX_NAME_SIZE} bytes at most: the protocol can send no longer one"
+            msg = f"password: must be a string of at most {MAX_NAME_SIZE} bytes, the limit of the protocol"
             raise InvalidArgument(msg)
         object.__setattr__(self, "groups", self.groups if isinstance(self.groups, str) else tuple(self.groups))
         if isinstance(self.groups, str) or not all(isinstance(group, str) and group for group in self.groups):
-            msg = f"groups: {self.groups!r} are no names of groups; give a tuple of them, like ('staff',)"
+            msg = f"groups: must be a tuple of names such as ('staff',), not {self.groups!r}"
             raise InvalidArgument(msg)
 
     def has_password(self, password: str) -> bool:
-        """Whether this is the password."""
+        """Check a password in constant time."""
         return compare_digest(self.password.encode(), password.encode())
 
 
@@ -54,14 +53,13 @@ DEFAULT_USERS: Mapping[str, User] = {
 
 
 def with_default_users(users: Mapping[str, User]) -> dict[str, User]:
-    """The accounts of a new server, and these.
+    """Return `users` together with the default ones. Raises `InvalidArgument` for an invalid user.
 
-    They may give `admin` and `ops` other passwords, who stay in their groups where none are given: a node without
-    anybody in `$admins` could not be set up. Raises `InvalidArgument` for what is no account.
+    `admin` and `ops` keep their groups unless others are given, so a new password does not lock the admin out.
     """
     for login, user in users.items():
         if not isinstance(user, User):
-            # The type alone: the value may be a password.
+            # Show only the type, because the value may be a password.
             msg = f"users: the account of {login!r} is a {type(user).__name__}; give a User"
             raise InvalidArgument(msg)
         Credentials(login, user.password)
@@ -73,49 +71,47 @@ def with_default_users(users: Mapping[str, User]) -> dict[str, User]:
 
 
 NO_TOKENS: Mapping[str, str] = MappingProxyType({})
-
-
 _NOBODY = User("nobody has this one")
 
 
 @dataclass(frozen=True, slots=True)
 class Identity:
-    """Someone whose password or token was right: the login name and all roles, of which the name is one."""
+    """An authenticated user. The roles include the login name."""
 
     login: str
     roles: frozenset[str]
 
 
 SYSTEM = Identity("system", frozenset((ADMINS,)))
-"""Who may do everything: whoever calls a node that ignores credentials."""
+"""The identity of every caller if the node ignores credentials."""
 
 
 class Account(Protocol):
-    """Somebody who can be known by a password."""
+    """A user that can log in with a password."""
 
     @property
     def groups(self) -> tuple[str, ...]:
-        """The groups that they are in."""
+        """The user's groups."""
         ...
 
     def has_password(self, password: str) -> bool:
-        """Whether this is the password."""
+        """Check a password."""
         ...
 
 
 class Accounts(Protocol):
-    """Those who can log in, by their names; a dict of `User`s is some."""
+    """The accounts that can log in, for example a dict of `User`."""
 
     def get(self, login: str, /) -> Account | None:
-        """The account of this name."""
+        """Return the account with this login, or None."""
         ...
 
 
 def authenticate(users: Accounts, credentials: Credentials, tokens: Mapping[str, str] = NO_TOKENS) -> Identity | None:
-    """Who this is; None for an unknown name, a wrong password, or a token that is not in `tokens`."""
+    """Return the user's identity, or None for an unknown login, a wrong password or an unknown token."""
     login = tokens.get(credentials.token, "") if credentials.token else credentials.login
     user = users.get(login)
-    # As long as it takes for a password that is nearly right, and for a name that nobody has.
+    # Compare a password for unknown logins too, so that they are not refused faster.
     is_right = (user or _NOBODY).has_password(credentials.password)
     if user is None or not (credentials.token or is_right):
         return None
@@ -123,24 +119,24 @@ def authenticate(users: Accounts, credentials: Credentials, tokens: Mapping[str,
 
 
 class Rules(Protocol):
-    """What a decision needs to know of a store."""
+    """The part of a store that access checks need."""
 
     @property
     def allows_anonymous(self) -> bool:
-        """Whether someone anonymous can have any rights."""
+        """True if anonymous users can have rights."""
         ...
 
     @property
     def opens_nested_metastreams(self) -> bool:
-        """Whether anybody may read and write `$$$$x`, the metadata of a metastream."""
+        """True if `$$$$x`, the metadata of a metastream, is accessible at all."""
         ...
 
     def metadata(self, stream: str) -> Metadata:
-        """The metadata of a stream."""
+        """Return the metadata of a stream."""
         ...
 
     def settings(self) -> tuple[Acl, Acl]:
-        """The default rights on user streams and on system streams."""
+        """Return the default rights on user streams and on system streams."""
         ...
 
 
@@ -148,7 +144,7 @@ _ON_METASTREAM = {Right.READ: Right.READ_METADATA, Right.WRITE: Right.WRITE_META
 
 
 def is_allowed(rules: Rules, identity: Identity | None, right: Right, stream: str) -> bool:
-    """Whether the identity (None is anonymous) has the right."""
+    """Check a user's right on a stream. An `identity` of None is anonymous."""
     if identity is SYSTEM:
         return True
     if identity is None and not rules.allows_anonymous:
@@ -159,22 +155,16 @@ def is_allowed(rules: Rules, identity: Identity | None, right: Right, stream: st
         if right not in _ON_METASTREAM or (depth > 1 and not rules.opens_nested_metastreams):
             return False
         right = _ON_METASTREAM[right]
-        # What holds the metadata of a metastream has the rights of a system stream of which nothing is said.
+        # The metadata of a metastream has the default rights of a system stream.
         stream = stream if depth == 1 else META + stream
     if stream == ALL_STREAM and right in (Right.WRITE, Right.DELETE):
         return False
     if identity is not None and ADMINS in identity.roles:
         return True
-    roles = _roles(rules, right, stream)
-    return EVERYONE in roles or (identity is not None and not identity.roles.isdisjoint(roles))
-
-
-def _roles(rules: Rules, right: Right, stream: str) -> tuple[str, ...]:
-    """The roles that have the right: the stream says, else `$settings`, else what is built in."""
     is_system = stream.startswith("$")
     roles = rules.metadata(stream).acl.get(right)
     if roles is None:
         roles = rules.settings()[is_system].get(right)
     if roles is None:
         roles = (ADMINS,) if is_system else (EVERYONE,)
-    return roles
+    return EVERYONE in roles or (identity is not None and not identity.roles.isdisjoint(roles))

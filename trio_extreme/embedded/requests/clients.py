@@ -1,4 +1,4 @@
-"""What the node knows of one connection, and what one request is. Pure: bytes leave through a callable."""
+"""A connected client and its requests, as the handlers see them."""
 
 from __future__ import annotations
 
@@ -20,10 +20,7 @@ if TYPE_CHECKING:
 
 
 class Client:
-    """The side of a server of `version` of one connection.
-
-    `send` queues a frame, `close` hangs up after what is queued.
-    """
+    """The state of one connection. `send` queues a frame, and `close` hangs up after the queued frames."""
 
     __slots__ = ("_version", "close", "identity", "login", "name", "send", "speaks", "subscriptions")
 
@@ -31,13 +28,13 @@ class Client:
         self._version = version
         self.send = send
         self.close = close
-        #: What IdentifyClient said; shown in `repr` only, as servers show it in their logs only.
+        #: The connection name from IdentifyClient.
         self.name = ""
-        #: The version that IdentifyClient said. Who never says one is version 0 (docs/protocol.md, 1.3).
+        #: The protocol version from IdentifyClient, or 0 without one (docs/protocol.md, 1.3).
         self.speaks = 0
-        #: What the last Authenticate said, right or wrong: who sends packages without credentials of their own.
+        #: The credentials of the last Authenticate, even if wrong. They apply to frames without their own.
         self.login: Credentials | None = None
-        #: Who that was found to be then; None where it was wrong.
+        #: The result of that Authenticate.
         self.identity: Identity | None = None
         #: By the correlation id of the subscribe request.
         self.subscriptions: dict[bytes, Any] = {}
@@ -47,21 +44,21 @@ class Client:
 
     @property
     def form(self) -> Form:
-        """How replies to this client are written."""
+        """The encoding of replies to this client."""
         is_wide = self.speaks > 0 or not self._version.narrows_numbers
         return Form(wide=is_wide, zeros=not self._version.omits_zeros)
 
     def number(self, number: int) -> int:
-        """A stream's last number as this client knows it: only a tombstone's does not fit into 32 bits."""
+        """Convert a stream's last number for this client: that of a tombstone may not fit into 32 bits."""
         return number if number != WIDE_TOMBSTONE or self.form.wide else NARROW_TOMBSTONE
 
     def reply(self, command: Command, correlation: bytes, payload: bytes = b"") -> None:
-        """Queue one package."""
+        """Queue one frame."""
         self.send(encode_frame(command, correlation, payload))
 
 
 class Request(NamedTuple):
-    """One request: who asks, under which id, as whom (None is anonymous), and what."""
+    """A decoded request. An `identity` of None is anonymous."""
 
     client: Client
     correlation: bytes
@@ -75,14 +72,14 @@ class Request(NamedTuple):
 
 
 class Refusal(Exception):
-    """The request's arguments are impossible: BadRequest, and the connection goes on. Never leaves this package."""
+    """The request is invalid. The node answers BadRequest and keeps the connection open."""
 
 
 class NeverAnswered(Exception):
-    """A request over which servers fail inside: the client waits in vain. Never leaves this package."""
+    """Real servers fail internally on this request and never answer, so the node does not either."""
 
 
-def require(condition: bool, text: str) -> None:  # noqa: FBT001 - as `assert` has it
+def require(condition: bool, text: str) -> None:  # noqa: FBT001 - like `assert`
     """Refuse the request unless the condition holds."""
     if not condition:
         raise Refusal(text)

@@ -1,4 +1,4 @@
-"""Filters: which events they choose, and how a page of them is found (docs/protocol.md, 3.7). Pure."""
+"""Event filters, and searching the log for a page of matches (docs/protocol.md, 3.7)."""
 
 from __future__ import annotations
 
@@ -18,17 +18,17 @@ if TYPE_CHECKING:
 _Context = schema.Filter.FilterContext
 _Type = schema.Filter.FilterType
 _PIECE = 500
-"""Records that are taken out of the log at a time."""
+"""Records to read from the log at a time."""
 _DOTNET_SYNTAX = re.compile(
     r"""\(\?[<'](?P<group>[^\W\d]\w*)[>']|\\k[<'](?P<same>\w+)[>']|\\.|\[\^?\]?(?:\\.|[^\]\\])*\]""", re.DOTALL
 )
-"""What .NET writes otherwise than Python: named groups, references to them, and `\\z`. Classes match as a whole."""
+"""Syntax that differs in .NET: named groups, references to them, and `\\z`. Character classes are skipped whole."""
 
 
 def make_chooser(filter: schema.Filter) -> Callable[[Record], bool]:
-    """What decides by the record itself, be it a link or not. Raises `Refusal` for a filter that servers cannot read.
+    """Return a predicate for records, which does not follow links. Raises `Refusal` for an invalid filter.
 
-    Without any data nothing is left out. Of several regular expressions only the first counts, of prefixes each.
+    An empty filter matches everything. All prefixes count, but only the first regular expression.
     """
     if not filter.data:
         return anything
@@ -40,7 +40,7 @@ def make_chooser(filter: schema.Filter) -> Callable[[Record], bool]:
     return lambda record: chooses(record.type)
 
 
-def anything(record: Record) -> bool:  # noqa: ARG001 - as all of them
+def anything(record: Record) -> bool:  # noqa: ARG001 - the signature of a predicate
     """Choose every event."""
     return True
 
@@ -50,7 +50,7 @@ def _prefixes(prefixes: tuple[str, ...]) -> Callable[[str], bool]:
 
 
 def _regex(text: str) -> Callable[[str], bool]:
-    """Compile an expression of .NET. Python lacks a little of its syntax, for example the classes of Unicode."""
+    """Compile a .NET expression. Python lacks some of its syntax, for example Unicode categories."""
     try:
         search = re.compile(_DOTNET_SYNTAX.sub(_translate, text)).search
     except (re.error, OverflowError, RecursionError) as error:
@@ -68,30 +68,29 @@ def _translate(syntax: re.Match[str]) -> str:
 
 
 class Search(NamedTuple):
-    """What is looked for: at most `wanted` of the events that are chosen, among at most `window`."""
+    """A search for at most `wanted` matches among at most `window` events."""
 
     chooses: Callable[[Record], bool]
     wanted: int
     window: int
-    #: Whether of an explicit transaction no more is looked at once as many were looked at as are wanted, so that what
-    #: is left of it is skipped.
+    #: Skip the rest of an explicit transaction after examining `wanted` events, as some servers do.
     skips: bool
 
 
 class FoundPage(NamedTuple):
-    """What was found. The next page begins behind what was looked at, which may be none of it."""
+    """The matches, if any. The next page begins after the last event that was examined."""
 
     page: LogPage
     is_end: bool
 
 
 def search_forward(log: Log, start: LogPosition, search: Search, *, counted: int = 0) -> FoundPage:
-    """From a place on, inclusive. `counted`: how many events count as looked at before the first one."""
+    """Search from `start`, inclusive, as if `counted` events had been examined already."""
     return _search(_records(log.forward, start), start, search, position_after, counted)
 
 
 def search_backward(log: Log, start: LogPosition, search: Search) -> FoundPage:
-    """From a place down, exclusive."""
+    """Search backwards from `start`, exclusive."""
     return _search(_records(log.backward, start), start, search, position_before)
 
 
@@ -99,29 +98,29 @@ def _search(
     records: Iterator[Record],
     start: LogPosition,
     search: Search,
-    behind: Callable[[Record], LogPosition],
+    next_position: Callable[[Record], LogPosition],
     counted: int = 0,
 ) -> FoundPage:
     found: list[Record] = []
     following, looked_at, commit = start, counted, -1
     for record in records:
-        # All events of a transaction have its commit.
+        # All events of a transaction share its commit position.
         begins, commit = record.commit != commit, record.commit
         if (begins or not search.skips) and (len(found) >= search.wanted or looked_at >= search.window):
             return FoundPage(LogPage(found, start, following), is_end=False)
         if search.skips and commit != record.position and looked_at >= search.wanted:
             continue
         looked_at += 1
-        following = behind(record)
+        following = next_position(record)
         if search.chooses(record):
             found.append(record)
-    # Who has enough does not look whether there is more.
+    # After a full page, servers do not check if more events follow.
     is_end = len(found) < search.wanted and looked_at < search.window
     return FoundPage(LogPage(found, start, following), is_end)
 
 
 def _records(read: Callable[[LogPosition, int], LogPage], start: LogPosition) -> Iterator[Record]:
-    """All from there on, a piece at a time: what is looked for is mostly found before long."""
+    """Yield records in small batches, because most searches end early."""
     while (page := read(start, _PIECE)).records:
         yield from page.records
         start = page.next

@@ -1,6 +1,6 @@
-"""Reading events, streams and the log, as requests (docs/protocol.md, 3.4 to 3.7). Pure.
+"""Requests that read events, streams and the log (docs/protocol.md, 3.4 to 3.7).
 
-Pages are joins of what was serialized when it was written; only what stands beside the events is encoded here.
+Events are serialized when they are written. A page joins those bytes and encodes only the remaining fields.
 """
 
 from __future__ import annotations
@@ -61,12 +61,9 @@ _FORWARD = (
     Command.FILTERED_READ_ALL_EVENTS_FORWARD,
 )
 _REPLIES = {
-    Command.READ_STREAM_EVENTS_FORWARD: Command.READ_STREAM_EVENTS_FORWARD_COMPLETED,
-    Command.READ_STREAM_EVENTS_BACKWARD: Command.READ_STREAM_EVENTS_BACKWARD_COMPLETED,
-    Command.READ_ALL_EVENTS_FORWARD: Command.READ_ALL_EVENTS_FORWARD_COMPLETED,
-    Command.READ_ALL_EVENTS_BACKWARD: Command.READ_ALL_EVENTS_BACKWARD_COMPLETED,
-    Command.FILTERED_READ_ALL_EVENTS_FORWARD: Command.FILTERED_READ_ALL_EVENTS_FORWARD_COMPLETED,
-    Command.FILTERED_READ_ALL_EVENTS_BACKWARD: Command.FILTERED_READ_ALL_EVENTS_BACKWARD_COMPLETED,
+    command: Command[f"{command.name}_COMPLETED"]
+    for command in Command
+    if command.name.endswith(("_FORWARD", "_BACKWARD"))
 }
 _WITHOUT_FILTER = {
     Command.FILTERED_READ_ALL_EVENTS_FORWARD: Command.READ_ALL_EVENTS_FORWARD,
@@ -81,7 +78,7 @@ class Reads:
         self._store = store
 
     def event(self, request: Request) -> None:
-        """ReadEvent. The wrapper of the event is there in every reply, empty where there is none."""
+        """Handle ReadEvent. The reply always has the event's wrapper, even if it is empty."""
         message: schema.ReadEvent = request.message
         require(message.event_stream_id != "", "the stream's name is empty")
         require(message.event_number >= -1, f"event number {message.event_number}")
@@ -113,7 +110,7 @@ class Reads:
         return found, None
 
     def stream(self, request: Request) -> None:
-        """ReadStreamEvents, forwards and backwards."""
+        """Handle ReadStreamEvents in either direction."""
         message: schema.ReadStreamEvents = request.message
         require(message.event_stream_id != "", "the stream's name is empty")
         require(message.from_event_number >= -1, f"from event number {message.from_event_number}")
@@ -126,22 +123,22 @@ class Reads:
             page, error = StreamPage(StreamResult.AccessDenied), self._denial()
         except _Unreadable as unreadable:
             page, error = StreamPage(StreamResult.Error), str(unreadable)
-        knows_nothing = page.result is StreamResult.AccessDenied and self._store.version.checks_access_first
+        is_denied_early = page.result is StreamResult.AccessDenied and self._store.version.checks_access_first
         tail = schema.ReadStreamEventsCompleted(
             result=page.result,
             next_event_number=page.next,
-            last_event_number=0 if knows_nothing else request.client.number(page.last),
+            last_event_number=0 if is_denied_early else request.client.number(page.last),
             is_end_of_stream=page.is_end,
-            last_commit_position=0 if knows_nothing else self._store.log.last,
+            last_commit_position=0 if is_denied_early else self._store.log.last,
             error=error,
         )
         _answer(request, events, tail, request.command)
 
     def _encode_page(self, request: Request, records: Sequence[Record]) -> Iterable[bytes]:
-        """The events of a stream's page, in pieces. Raises `_AccessDenied` as `_resolve` does."""
+        """Encode the events of a stream's page. Raises `_AccessDenied` as `_resolve` does."""
         form = _stream_form(request)
-        leads_somewhere = request.message.resolve_link_tos and LINK_TYPE in {record.type for record in records}
-        if form.zeros and not leads_somewhere:
+        has_links = request.message.resolve_link_tos and LINK_TYPE in {record.type for record in records}
+        if form.zeros and not has_links:
             return encode_stored(records)
         return [encode_field(1, encode_indexed(one, form)) for one in self._resolve(request, records)]
 
@@ -156,7 +153,7 @@ class Reads:
         return read(self._store, message.event_stream_id, message.from_event_number, message.max_count)
 
     def log(self, request: Request) -> None:
-        """ReadAllEvents, forwards and backwards. A result of Success is left out, as servers do."""
+        """Handle ReadAllEvents in either direction. Servers leave out a result of Success."""
         reply = schema.ReadAllEventsCompleted(next_commit_position=-1, next_prepare_position=-1)
         self._answer_log(request, reply, self._log_page)
 
@@ -172,7 +169,7 @@ class Reads:
         return page
 
     def filtered_log(self, request: Request) -> None:
-        """FilteredReadAllEvents, forwards and backwards."""
+        """Handle FilteredReadAllEvents in either direction."""
         message: schema.FilteredReadAllEvents = request.message
         window = message.max_search_window if message.HasField("max_search_window") else message.max_count
         if window <= 0 and self._store.version.ignores_empty_windows:
@@ -180,7 +177,7 @@ class Reads:
         search = Search(
             make_chooser(message.filter),
             message.max_count,
-            # No client can tell that a wider one ends here, and the node is not busy with one page for ever.
+            # Limited so that one page cannot block the node. Clients simply continue with the next page.
             min(window, MAX_READ),
             skips=self._store.version.skips_in_transactions,
         )
@@ -196,7 +193,7 @@ class Reads:
         self._answer_log(request, reply, find)
 
     def _answer_log(self, request: Request, reply: _LogReply, read: Callable[[Request, LogPosition], LogPage]) -> None:
-        """Answer with the page that begins where the request says, or with why there is none."""
+        """Answer with the requested page of the log, or with an error."""
         message: schema.ReadAllEvents | schema.FilteredReadAllEvents = request.message
         start = LogPosition(message.commit_position, message.prepare_position)
         if start == _END:
@@ -211,7 +208,7 @@ class Reads:
         except LogReadError as error:
             reply.result, reply.error = LogResult.Error, str(error)
         except _AccessDenied:
-            # That of a filtered read comes as if it had no filter (docs/protocol.md, pitfall 34).
+            # Servers deny a filtered read with the reply of an unfiltered one (docs/protocol.md, pitfall 34).
             command = _WITHOUT_FILTER.get(command, command)
             reply = schema.ReadAllEventsCompleted(next_commit_position=-1, next_prepare_position=-1)
             reply.result = LogResult.AccessDenied
@@ -223,14 +220,16 @@ class Reads:
         _answer(request, parts, reply, command)
 
     def _check_log_request(self, request: Request, start: LogPosition) -> None:
-        error = _log_error(request.message, start)
+        error = "Invalid position." if min(start) < 0 else ""
+        if request.message.max_count > MAX_READ:
+            error = _TOO_BIG
         if not error or self._store.version.checks_access_first:
             self._require_access(request, ALL_STREAM)
         if error:
             raise LogReadError(error)
 
     def _denial(self) -> str:
-        """Return what a reply says about a read that is not allowed: nothing, on older servers."""
+        """Return the error text of a denied read. Older servers send an empty one."""
         version = self._store.version
         return version.denial if version.checks_access_first else ""
 
@@ -239,18 +238,14 @@ class Reads:
             raise _AccessDenied
 
     def _require_possible_age(self, stream: str) -> None:
-        """Servers fail over a stream whose `$maxAge` reaches back to before the year 1."""
+        """Fail like a server if the stream's `$maxAge` reaches back before the year 1."""
         age = self._store.metadata(stream).max_age
         if age is not None and self._store.now() // 1_000_000 - age < _YEAR_1 and self._store.last_number(stream) >= 0:
             msg = "The added or subtracted value results in an un-representable DateTime."
             raise _Unreadable(msg)
 
     def _resolve(self, request: Request, records: Sequence[Record]) -> Sequence[Resolved]:
-        """What the records lead to.
-
-        Raises `_AccessDenied` where one of them leads to a stream that may not be read: some servers refuse the whole
-        page then, and others do not look.
-        """
+        """Follow links if requested. On some versions, one forbidden target raises `_AccessDenied` for the page."""
         if not request.message.resolve_link_tos:
             return [Resolved(record) for record in records]
         if self._store.version.checks_link_targets:
@@ -265,11 +260,11 @@ class _AccessDenied(Exception):
 
 
 class _Unreadable(Exception):
-    """Its text is what the server answers."""
+    """The stream cannot be read. The message is sent to the client."""
 
 
 def _stream_error(message: schema.ReadStreamEvents, *, forward: bool) -> str:
-    """What is wrong with a page's bounds, where it is answered by a result and not by BadRequest."""
+    """Return the error text for invalid bounds of a page, or an empty string."""
     if message.max_count > MAX_READ:
         return _TOO_BIG
     if message.max_count <= 0:
@@ -279,19 +274,11 @@ def _stream_error(message: schema.ReadStreamEvents, *, forward: bool) -> str:
     return ""
 
 
-def _log_error(message: schema.ReadAllEvents | schema.FilteredReadAllEvents, start: LogPosition) -> str:
-    """The same for the log."""
-    if message.max_count > MAX_READ:
-        return _TOO_BIG
-    return "Invalid position." if min(start) < 0 else ""
-
-
 def _stream_form(request: Request) -> Form:
-    """How the events of a stream are written: their numbers have 64 bits for every client (docs/protocol.md, 1.3)."""
+    """Return the encoding for a stream's events: their numbers always have 64 bits (docs/protocol.md, 1.3)."""
     return request.client.form._replace(wide=True)
 
 
 def _answer(request: Request, events: Iterable[bytes], rest: Message, command: Command) -> None:
-    """Answer as such a command is answered."""
     payload = b"".join((*events, encode(rest, request.client.form)))
     request.client.reply(_REPLIES[command], request.correlation, payload)

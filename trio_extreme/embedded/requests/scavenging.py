@@ -1,7 +1,7 @@
-"""Scavenging: removing events that nobody can read any more from the log (docs/protocol.md, 3.11).
+"""Scavenging: removing deleted and expired events from the log (docs/protocol.md, 3.11).
 
-Numbers and positions stay as they are. So does the last event of each stream, because its number is the stream's last.
-Real servers leave the newest part of their log as it is.
+Event numbers and positions do not change. The last event of each stream is kept, because it holds the stream's last
+number. Unlike the node, real servers leave the newest part of their log alone.
 """
 
 from __future__ import annotations
@@ -26,16 +26,13 @@ if TYPE_CHECKING:
 _Finished = schema.ScavengeDatabaseCompleted.ScavengeResult
 _Started = schema.ScavengeDatabaseResponse.ScavengeResult
 _PAGE = 1000
-"""Events to look at before the node does something else."""
+"""Events to examine in one step."""
 _PAUSE = 0.001
-"""Seconds for everything else."""
+"""Seconds between two steps."""
 
 
 class Scavenging:
-    """The scavenge of a node: at most one at a time.
-
-    Without `run_in_steps` it is finished at once.
-    """
+    """Runs one scavenge at a time. Unless `run_in_steps` was called, it finishes at once."""
 
     def __init__(self, store: Store) -> None:
         self._store = store
@@ -49,23 +46,17 @@ class Scavenging:
         # The request to answer when it has finished.
         self._request: Request | None = None
 
-    def __repr__(self) -> str:
-        return f"<Scavenging, {'idle' if self._steps is None else f'{self._saved} bytes saved'}>"
-
     def run_in_steps(self, after: Callable[[float, Callable[[], None]], None], is_busy: Callable[[], bool]) -> None:
-        """Let the node answer requests meanwhile: `after` calls a function in so many seconds.
-
-        Nothing is removed while it `is_busy`.
-        """
+        """Schedule steps with `after`, so that the node answers in between. Nothing is removed while it `is_busy`."""
         self._after, self._is_busy = after, is_busy
 
     def stop(self) -> None:
-        """Forget the scavenge that is running, as a server does that is killed."""
+        """Abandon the running scavenge, like a killed server."""
         self._steps = self._request = None
 
     @property
     def is_running(self) -> bool:
-        """Whether a scavenge is running."""
+        """True while a scavenge is running."""
         return self._steps is not None
 
     def begin(self) -> bool:
@@ -77,7 +68,7 @@ class Scavenging:
         return True
 
     def scavenge(self, request: Request) -> None:
-        """ScavengeDatabase. Servers up to 4.1 answer when they have finished, later ones when they have begun."""
+        """Handle ScavengeDatabase. Servers up to 4.1 answer when they finish, later ones when they start."""
         identity = request.identity
         is_allowed = identity is not None and not identity.roles.isdisjoint((ADMINS, OPERATORS))
         if not is_allowed and not self._store.version.refuses_scavenges:
@@ -129,22 +120,22 @@ class Scavenging:
 
 
 def scavenge_in_steps(store: Store) -> Generator[int, None, int]:
-    """Remove all events that `$tb`, `$maxCount`, `$maxAge` and hard deletion hide, in short steps.
+    """Remove all events hidden by `$tb`, `$maxCount`, `$maxAge` or a hard delete, in short steps.
 
-    Yields how many bytes each step found, and returns those of the last, which need not be waited for.
+    Yields the bytes freed by each step. Those of the last step are returned instead, so that no pause follows it.
     """
     storage = store.storage
-    place, end = LogPosition(0, 0), storage.end
+    position, end = LogPosition(0, 0), storage.end
     hidden: list[Record] = []
     saved = 0
     # In the order of the log, because events that were written together are next to each other in the file.
-    while place.commit < end and (records := storage.outlines(place, _PAGE)):
+    while position.commit < end and (records := storage.outlines(position, _PAGE)):
         found = _hidden(store, records)
         hidden += found
         if len(hidden) >= storage.removes_at_once:
             storage.remove(hidden)
             hidden = []
-        place = position_after(records[-1])
+        position = position_after(records[-1])
         saved = sum(record.end - record.position for record in found)
         if len(records) == _PAGE:
             yield saved
@@ -155,7 +146,7 @@ def scavenge_in_steps(store: Store) -> Generator[int, None, int]:
 
 
 class _Limits(NamedTuple):
-    """What is left of a stream: its last event, and those that are neither too low nor too old."""
+    """A stream keeps its `last` event, and all that are neither below `lowest` nor older than `oldest`."""
 
     last: int
     lowest: int
@@ -163,7 +154,7 @@ class _Limits(NamedTuple):
 
 
 def _hidden(store: Store, records: Sequence[Record]) -> list[Record]:
-    """Return the events that nobody can read."""
+    """Return the records that are deleted or expired."""
     limits: dict[str, _Limits] = {}
     hidden = []
     for record in records:

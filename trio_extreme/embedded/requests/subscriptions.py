@@ -1,4 +1,4 @@
-"""Volatile subscriptions: who gets what is written from now on (docs/protocol.md, 3.8). Pure."""
+"""Live subscriptions, to which new events are pushed (docs/protocol.md, 3.8)."""
 
 from __future__ import annotations
 
@@ -23,14 +23,14 @@ if TYPE_CHECKING:
 
 DropReason = schema.SubscriptionDropped.SubscriptionDropReason
 _EVERYTHING = ""
-"""What SubscribeToStream names for the log of all streams; "$all" is a stream's name like any other there."""
+"""The name of the log in SubscribeToStream, where "$all" would be an ordinary stream."""
 _NEVER = -1
 
 
 class Filtering:
-    """What a filtered subscription leaves out, and how often it says how far it has looked.
+    """The filter of a subscription, and its checkpoints.
 
-    That is after so many events, whether they were chosen or not; -1 is never, and whatever else is below 1 is always.
+    A checkpoint follows every `interval` events, matching or not. -1 means never, and other values below 1 always.
     """
 
     def __init__(self, chooses: Callable[[Record], bool], interval: int) -> None:
@@ -39,7 +39,7 @@ class Filtering:
         self._looked_at = 0
 
     def is_checkpoint(self) -> bool:
-        """Whether it is to be said after this event, which is looked at now."""
+        """Count one event, and return True if a checkpoint is due after it."""
         self._looked_at += 1
         if self._interval == _NEVER or self._looked_at < self._interval:
             return False
@@ -58,29 +58,26 @@ class Subscription(NamedTuple):
 
 
 class Hub:
-    """All subscriptions of a node, by stream, each list in the order in which they came."""
+    """All live subscriptions of a node, by stream, oldest first."""
 
     def __init__(self, store: Store) -> None:
         self._store = store
         self._by_stream: dict[str, list[Subscription]] = {}
-        #: Called with the events that were written, when they were pushed.
+        #: Called with new events after they were pushed.
         self.on_write: Callable[[Sequence[Record]], None] | None = None
-        #: Each is called when something was written.
+        #: Called after each write.
         self.on_publish: list[Callable[[], None]] = []
 
     def __repr__(self) -> str:
         return f"<Hub: {sum(map(len, self._by_stream.values()))} subscriptions>"
 
-    def subscribe(self, request: Request) -> None:
-        """SubscribeToStream. An id used twice has its events twice, and only the later one can be unsubscribed."""
-        self._subscribe(request)
-
     def subscribe_filtered(self, request: Request) -> None:
-        """FilteredSubscribeToStream, to the log or to one stream."""
+        """Handle FilteredSubscribeToStream, for the log or one stream."""
         message: schema.FilteredSubscribeToStream = request.message
-        self._subscribe(request, Filtering(make_chooser(message.filter), message.checkpoint_interval))
+        self.subscribe(request, Filtering(make_chooser(message.filter), message.checkpoint_interval))
 
-    def _subscribe(self, request: Request, filtering: Filtering | None = None) -> None:
+    def subscribe(self, request: Request, filtering: Filtering | None = None) -> None:
+        """Handle SubscribeToStream. An id used twice gets events twice, and only the second can be unsubscribed."""
         message: schema.SubscribeToStream | schema.FilteredSubscribeToStream = request.message
         stream = message.event_stream_id
         nameless = None if message.HasField("event_stream_id") else self._store.version.nameless_subscription
@@ -97,13 +94,13 @@ class Hub:
         request.reply(Command.SUBSCRIPTION_CONFIRMATION, self._confirmation(request.client, stream))
 
     def unsubscribe(self, request: Request) -> None:
-        """UnsubscribeFromStream. An id without a subscription gets no answer."""
+        """Handle UnsubscribeFromStream. An unknown id gets no answer."""
         if self.remove(request.client, request.correlation):
             # The reason is Unsubscribed, which servers leave out.
             request.reply(Command.SUBSCRIPTION_DROPPED, schema.SubscriptionDropped())
 
     def remove(self, client: Client, correlation: bytes) -> bool:
-        """End the subscription of this id without a word. False where there is none."""
+        """End the subscription with this id without telling the client. Return False if the id is unknown."""
         subscription = client.subscriptions.pop(correlation, None)
         if subscription is None:
             return False
@@ -112,9 +109,9 @@ class Hub:
         return True
 
     def publish(self, records: Sequence[Record]) -> None:
-        """Push what was written to all that subscribed to it."""
+        """Push new events to their subscribers."""
         for record in records:
-            # A connection that breaks over one event takes its subscriptions along. Mostly there are none at all.
+            # Checked for each event, because a push can break a connection and remove its subscriptions.
             if not self._by_stream:
                 break
             everywhere = self._by_stream.get(_EVERYTHING, ())
@@ -127,13 +124,13 @@ class Hub:
             notify()
 
     def drop_all(self, client: Client) -> None:
-        """Tell a client that its subscriptions end, as a server does that shuts down."""
+        """End the subscriptions of a client and tell it, like a stopping server."""
         for correlation in client.subscriptions:
             client.reply(Command.SUBSCRIPTION_DROPPED, correlation)
         self.forget(client)
 
     def forget(self, client: Client) -> None:
-        """The client is gone: nothing more is pushed to it."""
+        """Remove the subscriptions of a client that has disconnected."""
         client.subscriptions.clear()
         for stream, subscriptions in list(self._by_stream.items()):
             left = [subscription for subscription in subscriptions if subscription.client is not client]
@@ -148,7 +145,7 @@ class Hub:
         return confirmation
 
     def _push(self, record: Record, subscriptions: Iterable[Subscription]) -> None:
-        """One payload serves all that see the event alike: in the same form, links resolved or not."""
+        """Push one event, encoding it only once for subscribers that need the same bytes."""
         payloads: dict[tuple[Form, bool], bytes] = {}
         for client, correlation, _, resolves, filtering in subscriptions:
             if filtering is None or filtering.chooses(record):

@@ -1,6 +1,6 @@
-"""Explicit transactions, as requests (docs/protocol.md, 3.2). Pure.
+"""Requests for explicit transactions (docs/protocol.md, 3.2).
 
-Any connection may go on with a transaction by its id, also after a restart: all there is of it is in the log.
+A transaction's whole state is in the log, so any connection can continue it by its id, even after a restart.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 
 from trio_extreme.embedded.requests.acl import is_allowed
 from trio_extreme.embedded.requests.clients import require
-from trio_extreme.embedded.requests.writing import INVALID, check_event, conclude, describe_refusal, position_of
+from trio_extreme.embedded.requests.writing import check_event, check_stream, conclude, fill_reply
 from trio_extreme.embedded.storage.metadata import Right
 from trio_extreme.embedded.storage.store import Refused, Written
 from trio_extreme.model.values import ANY
@@ -34,10 +34,10 @@ class Transactions:
         self._hub = hub
 
     def start(self, request: Request) -> None:
-        """TransactionStart."""
+        """Handle TransactionStart."""
         message: schema.TransactionStart = request.message
         stream, expected = message.event_stream_id, message.expected_version
-        require(stream != "", "the stream's name is empty")
+        check_stream(stream)
         require(expected >= ANY, f"expected version {expected}")
         reply = schema.TransactionStartCompleted(
             transaction_id=_NO_ID, result=_Result.AccessDenied, message=self._store.version.denial
@@ -48,7 +48,7 @@ class Transactions:
         request.reply(Command.TRANSACTION_START_COMPLETED, reply)
 
     def write(self, request: Request) -> None:
-        """TransactionWrite. Old servers acknowledge whatever it is, and only then look whether there is such a one."""
+        """Handle TransactionWrite. Old servers acknowledge it before they look up the transaction."""
         message: schema.TransactionWrite = request.message
         transaction = message.transaction_id
         require(transaction >= 0, f"transaction id {transaction}")
@@ -56,14 +56,14 @@ class Transactions:
             check_event(self._store.version, event)
         begun = self._store.begun(transaction)
         reply = schema.TransactionWriteCompleted(transaction_id=transaction, result=_Result.Success)
-        if not (self._store.version.acknowledges_before_looking or self._may_write(request, begun)):
+        if not (self._store.version.accepts_any_transaction_write or self._may_write(request, begun)):
             reply.result, reply.message = _Result.AccessDenied, self._store.version.denial
         elif begun is not None:
             self._store.write(transaction, begun.event_stream_id, message.events)
         request.reply(Command.TRANSACTION_WRITE_COMPLETED, reply)
 
     def commit(self, request: Request) -> None:
-        """TransactionCommit."""
+        """Handle TransactionCommit."""
         message: schema.TransactionCommit = request.message
         transaction = message.transaction_id
         require(transaction >= 0, f"transaction id {transaction}")
@@ -73,31 +73,10 @@ class Transactions:
         else:
             outcome = self._store.commit(transaction, begun)
         stream = "" if begun is None else begun.event_stream_id
-        reply = self._refused(outcome) if isinstance(outcome, Refused) else self._committed(stream, outcome)
-        reply.transaction_id = transaction
+        reply = schema.TransactionCommitCompleted(transaction_id=transaction, message="", prepare_position=0)
+        fill_reply(reply, self._store, stream, outcome)
         conclude(self._store, self._hub, outcome, partial(request.reply, Command.TRANSACTION_COMMIT_COMPLETED, reply))
 
     def _may_write(self, request: Request, begun: schema.TransactionStart | None) -> bool:
-        """Whoever asks needs the right to write to the stream; where there is no transaction, nobody has it."""
+        """Check the right to write to the transaction's stream. An unknown transaction is always denied."""
         return begun is not None and is_allowed(self._store, request.identity, Right.WRITE, begun.event_stream_id)
-
-    def _committed(self, stream: str, written: Written) -> schema.TransactionCommitCompleted:
-        position = position_of(self._store, stream, written)
-        return schema.TransactionCommitCompleted(
-            result=_Result.Success,
-            message="",
-            first_event_number=written.first,
-            last_event_number=written.last,
-            prepare_position=position,
-            commit_position=position,
-        )
-
-    def _refused(self, refused: Refused) -> schema.TransactionCommitCompleted:
-        return schema.TransactionCommitCompleted(
-            result=refused.result,
-            message=describe_refusal(self._store.version, refused.result),
-            first_event_number=INVALID,
-            last_event_number=INVALID,
-            prepare_position=0,
-            commit_position=0,
-        )

@@ -1,15 +1,16 @@
-"""Appending and deleting, as requests (docs/protocol.md, 3.1 and 3.3). Pure."""
+"""Requests that append to streams and delete them (docs/protocol.md, 3.1 and 3.3)."""
 
 from __future__ import annotations
 
+import logging
 from typing import TYPE_CHECKING
 
 from trio_extreme.embedded.requests.acl import is_allowed
 from trio_extreme.embedded.requests.clients import Refusal, require
-from trio_extreme.embedded.storage.metadata import Right
+from trio_extreme.embedded.storage.metadata import META, Right
 from trio_extreme.embedded.storage.records import WIDE_TOMBSTONE
 from trio_extreme.embedded.storage.store import Refused, Written
-from trio_extreme.model.values import STREAM_EXISTS
+from trio_extreme.model.values import ANY, STREAM_EXISTS
 from trio_extreme.wire import schema
 from trio_extreme.wire.commands import Command
 
@@ -22,15 +23,16 @@ if TYPE_CHECKING:
     from trio_extreme.embedded.storage.store import Store
     from trio_extreme.embedded.versions import ServerVersion
 
+logger = logging.getLogger("trio_extreme.embedded")
+
 MAX_EVENT_SIZE = 16 * 1024 * 1024 - 10_000
-"""Bytes of one event's data and metadata, and twice its type's characters; of its data alone on some servers."""
+"""The limit for data, metadata and twice the length of the type. Some servers count only the data."""
 
 _ID_SIZE = 16
 _NO_ID = bytes(_ID_SIZE)
 INVALID = -(2**31)
-"""What a failed append has for numbers; no -1, which would be a number before the first."""
+"""The event numbers in the reply to a failed append."""
 _NOWHERE = -1
-_ANY = -2
 _TEXTS = {
     schema.OperationResult.WrongExpectedVersion: "Wrong expected version.",
     schema.OperationResult.StreamDeleted: "Stream is deleted.",
@@ -45,12 +47,12 @@ class Writes:
         self._hub = hub
 
     def append(self, request: Request) -> None:
-        """WriteEvents."""
+        """Handle WriteEvents."""
         message: schema.WriteEvents = request.message
         stream, expected = message.event_stream_id, message.expected_version
-        require(stream != "", "the stream's name is empty")
-        require(expected >= _ANY or expected == STREAM_EXISTS, f"expected version {expected}")
-        # A list, because each look into the message makes its events anew.
+        check_stream(stream)
+        require(expected >= ANY or expected == STREAM_EXISTS, f"expected version {expected}")
+        # Protobuf would create new objects for the events on each iteration.
         events = list(message.events)
         for event in events:
             check_event(self._store.version, event)
@@ -59,70 +61,63 @@ class Writes:
         else:
             outcome = Refused(schema.OperationResult.AccessDenied)
         if isinstance(outcome, Written) and outcome.last < outcome.first - 1:
-            # The events are there in another order. Servers fail over such numbers, and never answer.
+            # The events exist in a different order. Servers fail on such numbers and never answer.
             return
-        reply = self._append_reply(stream, outcome)
+        reply = schema.WriteEventsCompleted(prepare_position=INVALID)
+        fill_reply(reply, self._store, stream, outcome)
+        if self._store.version.says_current_version:
+            reply.current_version = outcome.current if isinstance(outcome, Refused) else 0
         conclude(self._store, self._hub, outcome, lambda: request.reply(Command.WRITE_EVENTS_COMPLETED, reply))
 
     def delete(self, request: Request) -> None:
-        """DeleteStream."""
+        """Handle DeleteStream."""
         message: schema.DeleteStream = request.message
         stream, expected = message.event_stream_id, message.expected_version
         require(stream != "", "the stream's name is empty")
-        require(expected >= _ANY, f"expected version {expected}")
+        require(expected >= ANY, f"expected version {expected}")
         if is_allowed(self._store, request.identity, Right.DELETE, stream):
             outcome = self._store.delete(stream, expected, hard=message.hard_delete)
         else:
             outcome = Refused(schema.OperationResult.AccessDenied)
-        reply = self._delete_reply(outcome)
+        reply = schema.DeleteStreamCompleted(result=schema.OperationResult.Success)
+        if isinstance(outcome, Refused):
+            reply.result, reply.message = outcome.result, _TEXTS.get(outcome.result, self._store.version.denial)
+        reply.prepare_position = reply.commit_position = _NOWHERE if isinstance(outcome, Refused) else outcome.position
         if self._store.version.says_current_version_of_deletes:
             # A tombstone counts as one less than its number.
             last = outcome.current if isinstance(outcome, Refused) else outcome.last
             reply.current_version = min(last, WIDE_TOMBSTONE - 1)
         conclude(self._store, self._hub, outcome, lambda: request.reply(Command.DELETE_STREAM_COMPLETED, reply))
 
-    def _append_reply(self, stream: str, outcome: Written | Refused) -> schema.WriteEventsCompleted:
-        reply = self._refused_append(outcome) if isinstance(outcome, Refused) else self._written(stream, outcome)
-        if self._store.version.says_current_version:
-            reply.current_version = outcome.current if isinstance(outcome, Refused) else 0
-        return reply
 
-    def _written(self, stream: str, written: Written) -> schema.WriteEventsCompleted:
-        position = position_of(self._store, stream, written)
-        return schema.WriteEventsCompleted(
-            result=schema.OperationResult.Success,
-            first_event_number=written.first,
-            last_event_number=written.last,
-            prepare_position=position,
-            commit_position=position,
-        )
-
-    def _refused_append(self, refused: Refused) -> schema.WriteEventsCompleted:
-        return schema.WriteEventsCompleted(
-            result=refused.result,
-            message=describe_refusal(self._store.version, refused.result),
-            first_event_number=INVALID,
-            last_event_number=INVALID,
-            prepare_position=INVALID,
-            commit_position=0,
-        )
-
-    def _delete_reply(self, outcome: Written | Refused) -> schema.DeleteStreamCompleted:
-        if isinstance(outcome, Refused):
-            return schema.DeleteStreamCompleted(
-                result=outcome.result,
-                message=describe_refusal(self._store.version, outcome.result),
-                prepare_position=_NOWHERE,
-                commit_position=_NOWHERE,
-            )
-        return schema.DeleteStreamCompleted(
-            result=schema.OperationResult.Success, prepare_position=outcome.position, commit_position=outcome.position
-        )
+def fill_reply(
+    reply: schema.WriteEventsCompleted | schema.TransactionCommitCompleted,
+    store: Store,
+    stream: str,
+    outcome: Written | Refused,
+) -> None:
+    """Set the fields that the replies to an append and to a commit have in common."""
+    if isinstance(outcome, Refused):
+        reply.result, reply.message = outcome.result, _TEXTS.get(outcome.result, store.version.denial)
+        reply.first_event_number = reply.last_event_number = INVALID
+        reply.commit_position = 0
+        return
+    position = outcome.position
+    if position < 0 and store.version.says_where_it_was:
+        found = store.storage.event(stream, outcome.last)
+        position = _NOWHERE if found is None else found.position
+    reply.result = schema.OperationResult.Success
+    reply.first_event_number, reply.last_event_number = outcome.first, outcome.last
+    reply.prepare_position = reply.commit_position = position
 
 
-def describe_refusal(version: ServerVersion, result: schema.OperationResult) -> str:
-    """Return what a reply says about why nothing was written."""
-    return _TEXTS.get(result, version.denial)
+def check_stream(stream: str) -> None:
+    """Refuse a request that writes to a stream with an invalid name."""
+    require(stream != "", "the stream's name is empty")
+    if stream == META:
+        msg = "an append to the stream '$$' ends the process of servers 4.1.1 to 22.10, and 23.10 refuses it"
+        logger.warning("refused a write: %s", msg)
+        raise Refusal(msg)
 
 
 def check_event(version: ServerVersion, event: schema.NewEvent) -> None:
@@ -139,7 +134,7 @@ def check_event(version: ServerVersion, event: schema.NewEvent) -> None:
 
 
 def conclude(store: Store, hub: Hub, outcome: Written | Refused, answer: Callable[[], None]) -> None:
-    """Answer, and push what was written, in this server's order. Clients may count on neither."""
+    """Answer the request and push the new events, in the order of this server version."""
     records: Sequence[Record] = outcome.records if isinstance(outcome, Written) else ()
     if store.version.pushes_first:
         hub.publish(records)
@@ -147,11 +142,3 @@ def conclude(store: Store, hub: Hub, outcome: Written | Refused, answer: Callabl
     else:
         answer()
         hub.publish(records)
-
-
-def position_of(store: Store, stream: str, written: Written) -> int:
-    """What a reply says of where it is; of what was there already only some servers know."""
-    if written.position >= 0 or not store.version.says_where_it_was:
-        return written.position
-    found = store.storage.event(stream, written.last)
-    return _NOWHERE if found is None else found.position

@@ -1,4 +1,4 @@
-"""JSON as servers read it in metadata: they obey documents that other readers refuse. Pure.
+"""JSON as servers read it in metadata: they obey documents that other readers refuse.
 
 They take single quotes, keys without quotes, a comma after the last member, control characters in strings, hexadecimal
 numbers, and anything behind the object. They refuse comments.

@@ -41,9 +41,6 @@ class Log:
             batch.mark(EPOCH_SIZE)
             storage.add(batch)
 
-    def __repr__(self) -> str:
-        return f"<Log of {self.end} bytes>"
-
     @property
     def end(self) -> int:
         """The position of the next record."""

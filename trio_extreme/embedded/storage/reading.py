@@ -57,7 +57,7 @@ def means_no_metadata(store: Store, stream: str) -> bool:
 
     That is meant for `$$x` if x exists. Some servers cut the first two characters off any name that begins with `$`.
     """
-    prefix = "$" if store.version.takes_any_for_metastream else META
+    prefix = "$" if store.version.has_loose_metastream_prefix else META
     return stream.startswith(prefix) and store.last_number(stream[2:]) not in (-1, WIDE_TOMBSTONE)
 
 

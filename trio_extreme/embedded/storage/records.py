@@ -136,7 +136,7 @@ def make_records(
     name = stream.encode()
     head = encode_field(1, name) + b"\x10"
     tail = b"\x48" + encode_varint(TICKS_OF_1970 + created * 10) + b"\x50" + encode_varint(created // 1000)
-    # Most events of an append have few types and sizes. What depends on nothing else is encoded once.
+    # Most events of an append have few types and sizes. Their common parts are encoded once.
     layouts: dict[tuple[str, int, int, int, int], tuple[int, bytes, bytes, bytes]] = {}
     records = []
     for number, new in enumerate(events, first):

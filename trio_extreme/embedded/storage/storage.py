@@ -149,9 +149,6 @@ class Batch:
         self.last = storage.last
         self._storage = storage
 
-    def __repr__(self) -> str:
-        return f"<Batch of {len(self.records)} events and {len(self.marks)} marks, up to {self.end}>"
-
     def write(self, *records: Record) -> None:
         """Add events of one stream from `end` on. Those of an explicit transaction are where it wrote them."""
         self.records += records

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
 import trio
@@ -12,7 +12,7 @@ from trio_extreme.embedded.storage.storage import StorageError
 from trio_extreme.net.http import PATIENCE, Response, serve
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Iterator
+    from collections.abc import Awaitable, Callable
 
     from trio_extreme.embedded.grpc.connection import GrpcConnection
     from trio_extreme.embedded.network.fault_injection import FaultInjector
@@ -21,21 +21,18 @@ if TYPE_CHECKING:
     from trio_extreme.net.http import Request
 
 _GIVE_UP = 10.0
-"""Seconds after which servers up to 5.0 answer a request over which they fail inside."""
+"""Seconds after which servers up to 5.0 answer 408 to a request that failed internally."""
 _FOREVER = 60.0
-"""Seconds for which a client waits in vain on later ones: no client waits longer."""
-
-
+"""Later servers never answer. This is longer than clients wait."""
 _HTTP_2 = b"PRI * HTTP/2.0"
-"""What a client begins with that speaks HTTP/2."""
 
 
 class HttpStream(trio.abc.Stream):
-    """A stream whose first bytes can be looked at, and on which nothing moves while the node's process is stopped."""
+    """A stream that can peek at its first bytes, and blocks while the node is paused."""
 
-    def __init__(self, stream: trio.abc.Stream, line: FaultInjector) -> None:
+    def __init__(self, stream: trio.abc.Stream, injector: FaultInjector) -> None:
         self._stream = stream
-        self._line = line
+        self._injector = injector
         self._first = b""
 
     async def peek(self, size: int) -> bytes:
@@ -45,20 +42,20 @@ class HttpStream(trio.abc.Stream):
         return self._first
 
     async def receive_some(self, max_bytes: int | None = None) -> bytes | bytearray:
-        """Receive what was looked at, then the rest."""
+        """Return the peeked bytes first, then the rest."""
         if not self._first:
             data = await self._stream.receive_some(max_bytes)
-            if self._line.stopped:
-                await self._line.go_on()
+            if self._injector.stopped:
+                await self._injector.go_on()
             return data
-        await self._line.go_on()
+        await self._injector.go_on()
         first, self._first = self._first[:max_bytes], b"" if max_bytes is None else self._first[max_bytes:]
         return first
 
     async def send_all(self, data: bytes | bytearray | memoryview) -> None:
         """Send data."""
-        if self._line.stopped:
-            await self._line.go_on()
+        if self._injector.stopped:
+            await self._injector.go_on()
         await self._stream.send_all(data)
 
     async def wait_send_all_might_not_block(self) -> None:
@@ -76,49 +73,38 @@ class HttpConnections:
     def __init__(
         self,
         web: Web,
-        line: FaultInjector,
+        injector: FaultInjector,
         committer: Committer,
         serve_grpc: Callable[[trio.abc.Stream], Awaitable[None]],
     ) -> None:
         self._web = web
         self._serve_grpc = serve_grpc
-        self._line = line
+        self._injector = injector
         self._committer = committer
         self._open: dict[trio.CancelScope, None] = {}
-        #: Those that speak HTTP/2.
         self.grpc: dict[GrpcConnection, None] = {}
 
-    def __repr__(self) -> str:
-        return f"<HttpConnections: {len(self._open)} open>"
-
     async def serve(self, stream: trio.abc.Stream) -> None:
-        """Answer all that is asked on a stream, until either side closes it. Raises nothing but what is a bug."""
-        with self._entered():
-            peeked = HttpStream(stream, self._line)
+        """Answer requests until either side closes the stream. Any exception is a bug."""
+        with trio.CancelScope() as scope:
+            self._open[scope] = None
+            peeked = HttpStream(stream, self._injector)
             try:
                 first = b""
                 with suppress(trio.BrokenResourceError), trio.move_on_after(PATIENCE):
                     first = await peeked.peek(len(_HTTP_2))
                 await (self._serve_grpc(peeked) if first.startswith(_HTTP_2) else serve(peeked, self._answer))
             finally:
+                del self._open[scope]
                 await trio.aclose_forcefully(stream)
 
     def cut(self) -> None:
-        """End them all."""
+        """Close all connections at once."""
         for scope in self._open:
             scope.cancel()
 
-    @contextmanager
-    def _entered(self) -> Iterator[None]:
-        with trio.CancelScope() as scope:
-            self._open[scope] = None
-            try:
-                yield
-            finally:
-                del self._open[scope]
-
     async def _answer(self, request: Request) -> Response:
-        """As packages are: late where a fault delays it, and not before the disk."""
+        """Answer a request. Like a frame, the answer waits for the disk and for any injected delay."""
         if self._web.page is not None and request.target.startswith("/web/"):
             return await self._web.page(request)
         try:
@@ -129,7 +115,7 @@ class HttpConnections:
         except NeverAnswered:
             await trio.sleep(_GIVE_UP if self._web.gives_up else _FOREVER)
             return self._web.empty(408)
-        if self._web.tells_of_log(request):
+        if self._web.reads_log(request):
             await self._committer.wait_durable()
-        await trio.sleep(self._line.delay)
+        await trio.sleep(self._injector.delay)
         return response

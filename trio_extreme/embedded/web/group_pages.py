@@ -1,7 +1,4 @@
-"""The pages for groups: which there are, and how they are doing (docs/protocol.md, 5). Pure.
-
-Groups are created, updated and deleted over the protocol; what servers have over HTTP alone is here.
-"""
+"""The pages that list groups, show their statistics and replay parked events (docs/protocol.md, 5)."""
 
 from __future__ import annotations
 
@@ -41,56 +38,45 @@ _CONFIG = {
     "maxSubscriberCount": "subscriber_max_count",
     "namedConsumerStrategy": "named_consumer_strategy",
 }
-"""What these pages call the settings of a group."""
+"""The names of a group's settings in JSON and in protobuf."""
 
 
 class GroupPages:
-    """The pages of one node. `peer_of` returns where a client is; links in the pages begin with `scheme`."""
+    """The pages below `/subscriptions`. `peer_of` returns the address of a client."""
 
-    def __init__(
-        self,
-        groups: Groups,
-        version: ServerVersion,
-        web: Web,
-        peer_of: Callable[[Client], str],
-        scheme: str = "http",
-    ) -> None:
+    def __init__(self, groups: Groups, version: ServerVersion, web: Web, peer_of: Callable[[Client], str]) -> None:
         self._groups = groups
         self._version = version
         self._web = web
         self._peer_of = peer_of
-        self._scheme = scheme
         see = ANYBODY if version.opens_administration else ANY_USER
         web.add("GET", "/subscriptions", self.all, roles=see)
         web.add("GET", "/subscriptions/{stream}", self.of_stream, roles=see)
         web.add("GET", "/subscriptions/{stream}/{group}/info", self.one, roles=see)
         replay = frozenset((ADMINS, OPERATORS)) if version.checks_access_first else see
         web.add("POST", "/subscriptions/{stream}/{group}/replayParked", self.replay, roles=replay)
-        # Over HTTP, groups also hand out events and can be changed. This node does that over TCP only.
+        # Servers also deliver events and change groups over HTTP. The node does not.
         for events in ("/subscriptions/{stream}/{group}", "/subscriptions/{stream}/{group}/{count}"):
             web.add("GET", events, self.all, roles=see, kinds=())
         web.add("POST", "/subscriptions/{stream}/{group}", lambda _: web.empty(501), roles=replay, reads_json=True)
 
-    def __repr__(self) -> str:
-        return f"<GroupPages of {self._groups!r}>"
-
     def all(self, visit: Visit) -> Response:
-        """All groups."""
+        """List all groups."""
         return as_json([self._summary(group, visit) for group in self._groups.all()])
 
     def of_stream(self, visit: Visit) -> Response:
-        """The groups of one stream. A stream that never had one is not found."""
+        """List the groups of a stream. The status is 404 if it never had one."""
         stream = visit.parts["stream"]
         found = [self._summary(group, visit) for group in self._groups.all() if group.stream == stream]
         return as_json(found, status=200 if found or self._groups.had_group(stream) else 404)
 
     def one(self, visit: Visit) -> Response:
-        """All that is known of one group."""
+        """Show the details of a group."""
         group = self._find(visit)
         return plain(404, "", kind=JSON) if group is None else as_json(self._details(group, visit))
 
     def replay(self, visit: Visit) -> Response:
-        """Hand out again what a group has parked."""
+        """Replay the parked events of a group."""
         group, stop_at = self._find(visit), visit.query.get("stopAt")
         if not self._version.replays_some:
             stop_at = None
@@ -112,16 +98,10 @@ class GroupPages:
     def _find(self, visit: Visit) -> Group | None:
         return self._groups.find(visit.parts["stream"], visit.parts["group"])
 
-    # What is told of a group
-
-    def _url(self, visit: Visit, path: str) -> str:
-        """Where a page is, by the name under which this one was asked for."""
-        return f"{self._scheme}://{visit.request.header('host') or ''}{path}"
-
     def _summary(self, group: Group, visit: Visit) -> dict[str, Any]:
         stream, name = quote(group.stream, safe=""), quote(group.settings.subscription_group_name, safe="")
-        here = self._url(visit, f"/subscriptions/{stream}/{name}")
-        parked = self._url(visit, f"/streams/%24persistentsubscription-{stream}::{name}-parked")
+        here = self._web.url(visit, f"/subscriptions/{stream}/{name}")
+        parked = self._web.url(visit, f"/streams/%24persistentsubscription-{stream}::{name}-parked")
         replaying = "ReplayingParkedMessages, " if group.replays_for_ever else ""
         return {
             "links": [{"href": f"{here}/info", "rel": "detail"}],
@@ -132,12 +112,12 @@ class GroupPages:
             "status": f"{replaying}{'Live' if group.is_live else 'Behind'}",
             "averageItemsPerSecond": round(group.rate, 2),
             "totalItemsProcessed": group.delivered,
-            **self._places(group),
+            **self._positions(group),
             "connectionCount": len(group.consumers),
             "totalInFlightMessages": len(group.outstanding),
         }
 
-    def _places(self, group: Group) -> dict[str, Any]:
+    def _positions(self, group: Group) -> dict[str, Any]:
         checkpoint = group.last_checkpoint if group.has_checkpoint else -1
         known = group.last_known
         if not self._version.tells_parked:
@@ -150,11 +130,11 @@ class GroupPages:
         }
 
     def _details(self, group: Group, visit: Visit) -> dict[str, Any]:
-        told = self._summary(group, visit)
-        del told["connectionCount"]
-        replay = {"href": told["links"][0]["href"].removesuffix("info") + "replayParked", "rel": "replayParked"}
-        told |= {
-            "links": [*told["links"], replay],
+        document = self._summary(group, visit)
+        del document["connectionCount"]
+        replay = {"href": document["links"][0]["href"].removesuffix("info") + "replayParked", "rel": "replayParked"}
+        document |= {
+            "links": [*document["links"], replay],
             "config": self._config(group),
             "readBufferCount": group.backlog.new,
             "liveBufferCount": min(group.taken, group.settings.live_buffer_size),
@@ -163,20 +143,20 @@ class GroupPages:
             "connections": self._connections(group.consumers),
         }
         if self._version.counts_outstanding:
-            told["outstandingMessagesCount"] = len(group.outstanding)
+            document["outstandingMessagesCount"] = len(group.outstanding)
         if self._version.tells_parked:
-            told["parkedMessageCount"] = group.parked
-        return told
+            document["parkedMessageCount"] = group.parked
+        return document
 
     def _config(self, group: Group) -> dict[str, Any]:
-        told = {key: getattr(group.settings, name) for key, name in _CONFIG.items()}
-        told["preferRoundRobin"] = group.settings.named_consumer_strategy == ROUND_ROBIN
+        document = {key: getattr(group.settings, name) for key, name in _CONFIG.items()}
+        document["preferRoundRobin"] = group.settings.named_consumer_strategy == ROUND_ROBIN
         if self._version.tells_parked:
-            told["startPosition"] = str(told["startFrom"])
-        return told
+            document["startPosition"] = str(document["startFrom"])
+        return document
 
     def _connections(self, consumers: Sequence[Consumer]) -> list[dict[str, Any]]:
-        told = [
+        document = [
             {
                 "from": self._peer_of(consumer.client),
                 "username": consumer.login or "anonymous",
@@ -190,6 +170,6 @@ class GroupPages:
             for consumer in consumers
         ]
         if self._version.replays_some:
-            for one, consumer in zip(told, consumers, strict=True):
+            for one, consumer in zip(document, consumers, strict=True):
                 one["connectionName"] = consumer.client.name
-        return told
+        return document

@@ -1,6 +1,6 @@
-"""A node's web interface: which pages it has, and who may see them (docs/protocol.md, 5). Pure.
+"""Routing and authentication for the web interface (docs/protocol.md, 5).
 
-A page is a function from a `Visit` to the `Response`. `Web.add` adds one.
+A page is a function from a `Visit` to a `Response`, registered with `Web.add`.
 """
 
 from __future__ import annotations
@@ -41,11 +41,11 @@ class Visit(NamedTuple):
     """One request for a page."""
 
     request: Request
-    #: The parts of the path for which the page's pattern has a name in braces.
+    #: The path parameters, by their names in the pattern.
     parts: Mapping[str, str]
     query: Mapping[str, str]
     identity: Identity | None
-    #: The content type that is wanted, one of those that the page has.
+    #: The negotiated content type.
     wants: str
 
 
@@ -59,7 +59,7 @@ class _Route(NamedTuple):
     roles: frozenset[str]
     kinds: Sequence[str]
     reads_json: bool
-    tells_of_log: bool
+    reads_log: bool
 
     def match(self, path: Sequence[str]) -> Mapping[str, str] | None:
         """Return the named parts of a path, or None if the path does not fit the pattern."""
@@ -77,17 +77,15 @@ class _Route(NamedTuple):
 class Web:
     """The pages of one node."""
 
-    def __init__(self, service: Service) -> None:
+    def __init__(self, service: Service, scheme: str = "http") -> None:
+        self._scheme = scheme
         self._service = service
         self._rules = service.store.version.web
         self._routes: list[_Route] = []
         #: Answers requests below /web/, where servers have their page for browsers. None if this node has no page.
         self.page: Handler | None = None
-        #: Answers in place of this node. It returns None if this node is the master, and answers itself.
+        #: Forwards a request to the master. Returns None if this node should answer itself.
         self.ask_master: Callable[[Request], Response | None] = lambda _: None
-
-    def __repr__(self) -> str:
-        return f"<Web: {len(self._routes)} pages>"
 
     def add(
         self,
@@ -98,18 +96,18 @@ class Web:
         roles: frozenset[str] = ANYBODY,
         kinds: Sequence[str] = (JSON,),
         reads_json: bool = False,
-        tells_of_log: bool = True,
+        reads_log: bool = True,
     ) -> None:
-        """Add a page at paths like "/subscriptions/{stream}/{group}", for users with one of these roles.
+        """Add a page at a path like "/subscriptions/{stream}/{group}", for users with one of these roles.
 
-        `kinds`: its content types, the default first. `reads_json`: the request must have a body of JSON. A page that
-        does not depend on the log is answered while the disk is slow, and by replicas themselves.
+        `kinds` are its content types, the default first. With `reads_json`, the request must have a JSON body. Without
+        `reads_log`, the page waits neither for the disk nor for the master.
         """
-        self._routes.append(_Route(method, pattern.split("/"), page, roles, kinds, reads_json, tells_of_log))
+        self._routes.append(_Route(method, pattern.split("/"), page, roles, kinds, reads_json, reads_log))
 
-    def tells_of_log(self, request: Request) -> bool:
-        """Return whether the answer depends on what was written."""
-        return any(route.tells_of_log for route, _ in self._find(request))
+    def reads_log(self, request: Request) -> bool:
+        """Return whether the answer depends on stored events."""
+        return any(route.reads_log for route, _ in self._find(request))
 
     def answer(self, request: Request) -> Response:
         """Return the answer to a request, 500 for a bug of this package.
@@ -122,7 +120,7 @@ class Web:
             raise
         except Exception as error:
             logger.exception("the embedded node failed to answer %s %s", request.method, request.target)
-            text = f"the embedded node failed: {type(error).__name__}; its log {logger.name} says where"
+            text = f"the embedded node failed: {type(error).__name__}; the logger {logger.name} has the traceback"
             return plain(500, text)
 
     def _answer(self, request: Request) -> Response:
@@ -133,7 +131,7 @@ class Web:
             return self.empty(401, ("www-authenticate", self._rules.challenge))
         if not found:
             return self.empty(404)
-        if any(route.tells_of_log for route, _ in found) and (response := self.ask_master(request)) is not None:
+        if any(route.reads_log for route, _ in found) and (response := self.ask_master(request)) is not None:
             return response
         if request.method == "OPTIONS":
             return self.empty(200)
@@ -146,11 +144,11 @@ class Web:
         try:
             path = urlsplit(request.target).path
         except ValueError:
-            # No address at all, such as "//[".
+            # An invalid URL, such as "//[".
             return ()
         if request.target.startswith("//"):
             return ()
-        # Servers decode names twice. The older ones look for the parts of the path after the first time.
+        # Servers decode names twice. Older ones split the path after the first time.
         if self._rules.splits_decoded_paths:
             path = re.split("[?#]", unquote(path))[0].replace("\\", "/")
             parts = path.split("/")
@@ -174,30 +172,32 @@ class Web:
             return self.empty(406)
         return route.page(Visit(request, parts, query, identity, wants))
 
-    # What this server says
+    def url(self, visit: Visit, path: str) -> str:
+        """Return the URL of a path, with the host name that the client used."""
+        return f"{self._scheme}://{visit.request.header('host') or ''}{path}"
 
     @property
     def gives_up(self) -> bool:
-        """Whether a request that is never handled gets an answer after a while."""
+        """True if a request that is never handled gets a timeout response."""
         return self._rules.gives_up
 
     def empty(self, status: int, *headers: tuple[str, str]) -> Response:
         """Return a page without content."""
-        kind = (("content-type", ""),) if self._rules.names_no_content else ()
+        kind = (("content-type", ""),) if self._rules.sends_empty_content_type else ()
         return Response(status, (*kind, *headers))
 
     def deny(self) -> Response:
-        """Return what somebody gets who lacks the right: the older servers ask for a password again."""
+        """Return the response for a user without the required role. Older servers ask for a password again."""
         challenge = (("www-authenticate", self._rules.challenge),) if self._rules.challenges_everybody else ()
         return self.empty(401, *challenge)
 
     def document(self, kind: str, members: Mapping[str, Any], number: int = 0) -> dict[str, Any]:
-        """Return a message with the internal number that servers show of its kind."""
+        """Add the internal type number that servers show in such a message."""
         found, label = self._rules.messages[kind]
         return {**members, "msgTypeId": found + number, **({"label": label} if label else {})}
 
     def _read_header(self, request: Request) -> str | None:
-        """Return the Authorization header. Of a password with a colon some servers think that there is none."""
+        """Return the Authorization header. Some servers ignore it if the password has a colon."""
         header = request.header("authorization")
         if header is not None and self._rules.ignores_colons and header.lower().startswith("basic "):
             with suppress(ValueError):
@@ -206,7 +206,7 @@ class Web:
         return header
 
     def _identify(self, header: str) -> Identity | None:
-        """Return who sent this Authorization header, or None if it is wrong."""
+        """Return the user of an Authorization header, or None if it is wrong."""
         scheme, _, value = header.strip().partition(" ")
         try:
             credentials = self._read_credentials(scheme.lower(), value.strip())
@@ -217,7 +217,7 @@ class Web:
     def _read_credentials(self, scheme: str, value: str) -> Credentials | None:
         if scheme == "basic":
             login, _, password = b64decode(value, validate=True).decode(self._rules.login_coding).partition(":")
-            # Windows has its domains before a backslash, and the older servers take them for that everywhere.
+            # Older servers read the text before a backslash as a Windows domain.
             is_domain = "\\" in login and self._rules.splits_decoded_paths
             return None if is_domain else Credentials(login, password)
         if scheme == "bearer" and self._service.store.version.takes_tokens:
@@ -226,12 +226,12 @@ class Web:
 
 
 def as_url(name: str) -> str:
-    """Return a name as .NET puts it in the path of an URL: what looks escaped already stays as it is."""
+    """Escape a name for a path as .NET does, leaving existing escapes alone."""
     return quote(re.sub("%(?![0-9A-Fa-f]{2})", "%25", name.replace("\\", "/")), safe="%/+:@&$=,;!*'()~")
 
 
 def may_see(identity: Identity | None, roles: frozenset[str]) -> bool:
-    """Return whether somebody has one of these roles."""
+    """Return whether the user has one of these roles."""
     if roles is ANYBODY:
         return True
     return identity is not None and (EVERYONE in roles or not identity.roles.isdisjoint(roles))

@@ -1,4 +1,4 @@
-"""What a node tells of itself: `/gossip`, `/info`, `/ping`, `/stats` (docs/protocol.md, 5). Pure."""
+"""The pages about the node itself: `/gossip`, `/info`, `/ping` and `/stats` (docs/protocol.md, 5)."""
 
 from __future__ import annotations
 
@@ -9,15 +9,7 @@ from xml.sax.saxutils import escape
 
 from trio_extreme.embedded.cluster.gossip import encode_gossip, encode_time
 from trio_extreme.embedded.requests.clients import NeverAnswered
-from trio_extreme.embedded.web.http import (
-    ANY_USER,
-    ANYBODY,
-    JSON,
-    TEXT,
-    XML,
-    as_json,
-    plain,
-)
+from trio_extreme.embedded.web.http import ANY_USER, ANYBODY, JSON, TEXT, XML, as_json, plain
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping, Sequence
@@ -31,51 +23,48 @@ _PING = "Ping request successfully handled"
 
 
 class Traffic(NamedTuple):
-    """What went over one connection, in bytes."""
+    """The addresses, client name and byte counts of one connection."""
 
-    #: Addresses and ports.
     peer: str
     here: str
-    #: What the client calls itself.
     name: str
     received: int
     sent: int
     unsent: int
-    #: Whether it is within TLS.
     is_secure: bool = False
 
 
 class Subject(Protocol):
-    """The node that is told of."""
+    """The part of a node that these pages describe."""
 
     #: When it started, in microseconds since 1970.
     started: int
 
     @property
     def endpoints(self) -> Endpoints:
-        """Where it is."""
+        """The addresses that it advertises in gossip."""
         ...
 
     @property
     def web_address(self) -> str:
-        """Where its web interface is."""
+        """The URL of the web interface."""
         ...
 
     def members(self) -> Iterable[Member]:
-        """Those that it knows, itself among them."""
+        """Return the nodes of its cluster, including itself."""
         ...
 
     def traffic(self) -> Sequence[Traffic]:
-        """What went over each of its connections."""
+        """Return the byte counts of each open connection."""
         ...
 
     def traffic_of_all(self) -> tuple[int, int]:
-        """Bytes that were received and sent since it started, also over connections that have ended."""
+        """Return the bytes received and sent since it started."""
         ...
 
 
 class Pages:
-    """The pages of one node. `gossips`: whether there is `/gossip` among them."""
+    """The pages about one node. `/gossip` answers only if `gossips` is true."""
 
     def __init__(self, service: Service, subject: Subject, web: Web, *, gossips: bool) -> None:
         self._service = service
@@ -83,41 +72,38 @@ class Pages:
         self._subject = subject
         self._web = web
         kinds = (JSON, TEXT, XML)
-        # A server that is alone, and was not told to gossip, fails over the request.
-        web.add("GET", "/gossip", self.gossip if gossips else _never, kinds=kinds, tells_of_log=False)
-        web.add("GET", "/info", self.info, kinds=kinds, tells_of_log=False)
-        web.add("GET", "/ping", self.ping, kinds=kinds, tells_of_log=False)
-        web.add("GET", "/", partial(self._moved, "index.html"), tells_of_log=False)
-        web.add("GET", "/projections", partial(self._moved, "projections.htm"), tells_of_log=False)
+        # By default, a single server before 20.6 never answers this.
+        web.add("GET", "/gossip", self.gossip if gossips else _never, kinds=kinds, reads_log=False)
+        web.add("GET", "/info", self.info, kinds=kinds, reads_log=False)
+        web.add("GET", "/ping", self.ping, kinds=kinds, reads_log=False)
+        web.add("GET", "/", partial(self._moved, "index.html"), reads_log=False)
+        web.add("GET", "/projections", partial(self._moved, "projections.htm"), reads_log=False)
         for_statistics = ANYBODY if self._version.opens_statistics else ANY_USER
         web.add("GET", "/stats", self.statistics, roles=for_statistics)
         web.add("GET", "/stats/tcp", self.connections, roles=for_statistics)
         web.add("GET", "/stats/replication", _never, roles=for_statistics)
         web.add("GET", "/streams/{stream}", self.stream, roles=ANY_USER)
 
-    def __repr__(self) -> str:
-        return f"<Pages of {self._subject!r}>"
-
     def gossip(self, visit: Visit) -> Response:
         """`/gossip`: the nodes of the cluster."""
         document = encode_gossip(self._subject.members(), self._subject.endpoints, self._version)
-        return _as_wanted("ClusterInfoDto", document, visit)
+        return _as_xml("ClusterInfoDto", document) if visit.wants == XML else as_json(document, kind=visit.wants)
 
     def info(self, visit: Visit) -> Response:
-        """`/info`: which server this is, and what it is at the moment."""
+        """`/info`: the version and the current state."""
         projects = self._service.projections is not None
         state = self._service.state.name_at(self._version).lower()
-        told: dict[str, Any] = {"esVersion": f"{self._version.name}.0", "state": state}
-        if self._version.tells_features:
-            told["features"] = {"projections": projects, "userManagement": True, "atomPub": True}
-            told["authentication"] = {"type": "internal", "properties": None}
+        document: dict[str, Any] = {"esVersion": f"{self._version.name}.0", "state": state}
+        if self._version.shows_features:
+            document["features"] = {"projections": projects, "userManagement": True, "atomPub": True}
+            document["authentication"] = {"type": "internal", "properties": None}
         else:
-            told["projectionsMode"] = "System" if projects else "None"
-        # All types of content hold the same text.
-        return as_json(told, kind=visit.wants)
+            document["projectionsMode"] = "System" if projects else "None"
+        # Servers send JSON for every content type.
+        return as_json(document, kind=visit.wants)
 
     def ping(self, visit: Visit) -> Response:
-        """`/ping`: whether it answers at all."""
+        """`/ping`: a health check."""
         if visit.wants == TEXT:
             return plain(200, f"Text: {_PING}")
         if visit.wants == XML:
@@ -125,27 +111,27 @@ class Pages:
         return as_json(self._web.document("ping", {"text": _PING}))
 
     def _moved(self, page: str, _: Visit) -> Response:
-        """Where a server has its own pages for browsers; this node has none."""
+        """Redirect to a page for browsers."""
         there = f"{self._subject.web_address}/web/{page}"
         return plain(302, "Moved", ("location", there))
 
     def statistics(self, _: Visit) -> Response:
-        """`/stats`: of what servers tell there, what is true of this one too."""
+        """`/stats`: the statistics of a server that also apply to the node."""
         return as_json(statistics_of(self._service, self._subject))
 
     def stream(self, visit: Visit) -> Response:
-        """`/streams/NAME`: whether there is such a stream. Servers also show its events, this node only over TCP."""
+        """`/streams/NAME`: 200 if the stream exists. Servers also show its events."""
         store, stream = self._service.store, visit.parts["stream"]
         exists = store.last_number(stream) >= 0 and not store.is_soft_deleted(stream)
         return as_json({"streamId": stream}) if exists else self._web.empty(404)
 
     def connections(self, _: Visit) -> Response:
         """`/stats/tcp`: each connection."""
-        return as_json([_tell_of(traffic) for traffic in self._subject.traffic()])
+        return as_json([_describe_connection(traffic) for traffic in self._subject.traffic()])
 
 
 def statistics_of(service: Service, subject: Subject) -> dict[str, Any]:
-    """Return the figures of a node, as `/stats` has them."""
+    """Return the document of `/stats`."""
     end = service.store.log.end
     received, sent = subject.traffic_of_all()
     traffic = subject.traffic()
@@ -161,10 +147,6 @@ def statistics_of(service: Service, subject: Subject) -> dict[str, Any]:
 
 def _never(_: Visit) -> Response:
     raise NeverAnswered
-
-
-def _as_wanted(name: str, document: Mapping[str, Any], visit: Visit) -> Response:
-    return _as_xml(name, document) if visit.wants == XML else as_json(document, kind=visit.wants)
 
 
 def _as_xml(name: str, document: Mapping[str, Any]) -> Response:
@@ -183,7 +165,7 @@ def _elements(value: object) -> str:
     return escape(str(value).lower() if isinstance(value, bool) else str(value))
 
 
-def _tell_of(traffic: Traffic) -> dict[str, Any]:
+def _describe_connection(traffic: Traffic) -> dict[str, Any]:
     return {
         "remoteEndPoint": traffic.peer,
         "localEndPoint": traffic.here,

@@ -1,4 +1,4 @@
-"""The pages for projections: how they stand, and what is done to them (docs/protocol.md, 5). Pure."""
+"""The pages that show, start, stop and reset projections (docs/protocol.md, 5)."""
 
 from __future__ import annotations
 
@@ -29,24 +29,21 @@ _CONFIG = {
     "maxWriteBatchLength": 500,
 }
 """How servers run the standard projections."""
-
-
 _ORDER = ("$streams", "$stream_by_category", "$by_category", "$by_event_type", "$by_correlation_id")
 _NOWHERE = "C:0/P:-1"
 
 
 class ProjectionPages:
-    """The pages of one node that projects. `scheme`: what the links in them begin with."""
+    """The pages below `/projections` and `/projection`."""
 
-    def __init__(self, projections: Projections, store: Store, web: Web, scheme: str = "http") -> None:
+    def __init__(self, projections: Projections, store: Store, web: Web) -> None:
         self._projections = projections
         self._store = store
         self._web = web
-        self._scheme = scheme
         self._version = version = store.version
         see = ANYBODY if version.opens_administration else ANY_USER
         self._commanders = frozenset((ADMINS, OPERATORS) if version.lets_operators_project else (ADMINS,))
-        # All of them run for ever and are kept.
+        # The standard projections are all continuous.
         for kind in ("any", "all-non-transient", "continuous"):
             web.add("GET", f"/projections/{kind}", self.all, roles=see)
         for kind in ("onetime", "transient"):
@@ -66,30 +63,27 @@ class ProjectionPages:
         ):
             web.add("POST", f"/projection/{{name}}/command/{name}", partial(self._command, act), roles=see)
 
-    def __repr__(self) -> str:
-        return f"<ProjectionPages of {self._projections!r}>"
-
     def all(self, visit: Visit) -> Response:
-        """All projections."""
+        """List all projections."""
         states = sorted(self._projections.states, key=lambda state: _ORDER.index(state.name))
         return as_json({"projections": [self._describe(state, visit) for state in states]})
 
     def one(self, state: ProjectionState, visit: Visit) -> Response:
-        """One projection."""
+        """Show one projection."""
         return as_json(self._describe(state, visit))
 
     def statistics(self, state: ProjectionState, visit: Visit) -> Response:
-        """One projection, as if there were several."""
+        """Show one projection in the format of a list."""
         return as_json({"projections": [self._describe(state, visit)]})
 
     def state(self, state: ProjectionState, _: Visit) -> Response:
-        """The state of a projection: none of these has any."""
+        """Show the state of a projection. It is empty for the standard ones."""
         position = self._projections.position_of(state)
         text = dump({"$c": position.commit, "$p": position.prepare}).decode()
         return Response(200, (("content-type", f"{JSON}; charset=utf-8"), ("es-position", text)))
 
     def config(self, _state: ProjectionState, _: Visit) -> Response:
-        """How often a projection writes checkpoints, and how much at a time."""
+        """Show the checkpoint and batch settings of a projection."""
         return as_json(self._web.document("config", _CONFIG))
 
     def _command(self, act: Callable[[ProjectionState], None], visit: Visit) -> Response:
@@ -103,7 +97,7 @@ class ProjectionPages:
         return as_json(self._web.document("projections", {"name": state.name}))
 
     def _of_one(self, page: Callable[[ProjectionState, Visit], Response]) -> Page:
-        """Return the page of one projection."""
+        """Wrap a page so that it gets the projection named in the path, or answers 404."""
 
         def found(visit: Visit) -> Response:
             state = self._projections.state(visit.parts["name"])
@@ -112,7 +106,7 @@ class ProjectionPages:
         return found
 
     def _describe(self, state: ProjectionState, visit: Visit) -> dict[str, Any]:
-        here = f"{self._scheme}://{visit.request.header('host') or ''}/projection/{state.name}"
+        here = self._web.url(visit, f"/projection/{state.name}")
         return {
             **figures_of(self._projections, self._store, state),
             "statusUrl": here,
@@ -126,11 +120,10 @@ class ProjectionPages:
 
 
 def figures_of(projections: Projections, store: Store, state: ProjectionState) -> dict[str, Any]:
-    """Return how a projection stands."""
+    """Return the status and statistics of a projection."""
     following = projections.position_of(state)
     is_new = not state.is_enabled and state.checkpoint is None
     is_done = not store.storage.forward(following, 1)
-    # How much of the log it has processed, in percent.
     progress = 100.0 if is_done or not store.log.end else round(100 * following.commit / store.log.end, 2)
     return {
         "coreProcessingTime": 0,
@@ -160,5 +153,5 @@ def _encode_position(position: LogPosition) -> str:
 
 
 def _query(_state: ProjectionState, _: Visit) -> Response:
-    """The program of a projection: the standard ones have none."""
+    """Show the source code of a projection. It is empty for the standard ones."""
     return Response(200, (("content-type", f"{_JAVASCRIPT}; charset=utf-8"),))

@@ -1,4 +1,4 @@
-"""The pages for users: list them, and change their accounts (docs/protocol.md, 5). Pure."""
+"""The pages that list and change users (docs/protocol.md, 5)."""
 
 from __future__ import annotations
 
@@ -26,18 +26,17 @@ if TYPE_CHECKING:
 ONLY_ADMINS = frozenset((ADMINS,))
 _STATUS = {"Success": 200, "NotFound": 404, "Conflict": 409, "Unauthorized": 401, "Error": 500}
 _ONE, _ALL, _CURRENT = 1, 2, 3
-"""What is added to the number of a message about users, by what it holds."""
+"""Offsets to the `msgTypeId` of messages about users."""
 
 
 class UserPages:
-    """The pages of one node. `scheme`: what the links in them begin with."""
+    """The pages below `/users`."""
 
-    def __init__(self, service: Service, web: Web, scheme: str = "http") -> None:
+    def __init__(self, service: Service, web: Web) -> None:
         self._accounts = service.accounts
         self._web = web
-        self._scheme = scheme
         self._version = version = service.store.version
-        # The older servers show everything to everybody, and look at rights when something is to be changed.
+        # Older servers check rights only for changes, and do so inside the page.
         is_open = version.opens_administration
         see, knowing = (ANYBODY, ANYBODY) if is_open else (ONLY_ADMINS, ANY_USER)
         change = ANYBODY if is_open else ONLY_ADMINS
@@ -45,7 +44,7 @@ class UserPages:
         for path in everybody:
             web.add("GET", path, self.all, roles=see)
             web.add("POST", path, self._guarded(self.create), roles=change, reads_json=True)
-        # Before the page of one user: it is found first.
+        # Must come before "/users/{login}", which would match too.
         web.add("GET", "/users/$current", self.current, roles=knowing)
         web.add("GET", "/users/{login}", self.one, roles=see)
         for method, command, act, roles, reads_json in (
@@ -57,32 +56,22 @@ class UserPages:
         ):
             page = self._guarded(partial(self._change, act))
             web.add(method, f"/users/{{login}}{command}", page, roles=roles, reads_json=reads_json)
-        web.add(
-            "POST",
-            "/users/{login}/command/change-password",
-            self._guarded(self.change_password),
-            roles=knowing,
-            reads_json=True,
-        )
-
-    def __repr__(self) -> str:
-        return f"<UserPages of {self._accounts!r}>"
-
-    # Look
+        page = self._guarded(self.change_password)
+        web.add("POST", "/users/{login}/command/change-password", page, roles=knowing, reads_json=True)
 
     def all(self, visit: Visit) -> Response:
-        """All users."""
+        """List all users."""
         return self._answer("Success", {"data": [self._describe(one, visit) for one in self._accounts.all()]}, _ALL)
 
     def one(self, visit: Visit) -> Response:
-        """One user."""
+        """Show one user."""
         account = self._accounts.find(visit.parts["login"])
         if account is None:
             return self._answer("NotFound", self._no_data(), _ONE)
         return self._answer("Success", {"data": self._describe(account, visit)}, _ONE)
 
     def current(self, visit: Visit) -> Response:
-        """The user who asks."""
+        """Show the authenticated user."""
         if visit.identity is None:
             return self._answer("Unauthorized", self._no_data(), _CURRENT)
         account = self._accounts.find(visit.identity.login)
@@ -94,10 +83,8 @@ class UserPages:
     def _no_data(self) -> dict[str, Any]:
         return {"data": None} if self._version.web.writes_nulls else {}
 
-    # Change
-
     def create(self, visit: Visit) -> Response:
-        """Add a user. A user who has this password already counts as created."""
+        """Add a user. This also succeeds if the user exists with the same password."""
         body = _Body(visit)
         login = body.text("loginName")
         if not may_see(visit.identity, ONLY_ADMINS):
@@ -106,11 +93,11 @@ class UserPages:
         _check(login, password)
         if not self._accounts.create(login, full_name, groups, password):
             return self._result(login, "Conflict")
-        there = ("location", self._url(visit, f"/users/{quote(login, safe='')}"))
+        there = ("location", self._web.url(visit, f"/users/{quote(login, safe='')}"))
         return self._answer("Success", {"loginName": login}, 0, there, status=201)
 
     def update(self, account: Stored, visit: Visit) -> None:
-        """Give a user another full name, and other groups."""
+        """Change a user's full name and groups."""
         body = _Body(visit)
         groups = tuple(body.texts("groups"))
         full_name, names_groups = body.text("fullName", ""), body.has("groups")
@@ -121,7 +108,7 @@ class UserPages:
         self._accounts.update(account, logs_out=False, is_disabled=False)
 
     def disable(self, account: Stored, _: Visit) -> None:
-        """Let a user log in no longer."""
+        """Stop a user from logging in."""
         self._accounts.update(account, is_disabled=True)
 
     def delete(self, account: Stored, _: Visit) -> None:
@@ -129,13 +116,13 @@ class UserPages:
         self._accounts.delete(account)
 
     def reset_password(self, account: Stored, visit: Visit) -> None:
-        """Give a user another password, without knowing the old one."""
+        """Set a password without checking the old one."""
         password = _Body(visit).password("newPassword")
         _check(account.login, password)
         self._accounts.set_password(account, password)
 
     def change_password(self, visit: Visit) -> Response:
-        """Give a user another password, knowing the old one. Later servers let users do that only for themselves."""
+        """Set a password after checking the old one. Later servers let users change only their own."""
         login = visit.parts["login"]
         if self._version.owns_passwords and (visit.identity is None or visit.identity.login != login):
             return self._web.deny()
@@ -151,7 +138,7 @@ class UserPages:
         return self._result(login, "Success")
 
     def _change(self, act: Callable[[Stored, Visit], None], visit: Visit) -> Response:
-        """Do something to one account, as an administrator."""
+        """Apply an action that needs an admin to the account named in the path."""
         login = visit.parts["login"]
         if not may_see(visit.identity, ONLY_ADMINS):
             return self._result(login, "Unauthorized")
@@ -162,7 +149,7 @@ class UserPages:
         return self._result(login, "Success")
 
     def _guarded(self, page: Page) -> Page:
-        """Return the page with answers for a body that it cannot read, and for a log that takes no accounts."""
+        """Wrap a page so that it answers with an error if the body is invalid or the account cannot be stored."""
 
         def guarded(visit: Visit) -> Response:
             try:
@@ -174,20 +161,18 @@ class UserPages:
 
         return guarded
 
-    # Write
-
     def _describe(self, account: Stored, visit: Visit) -> dict[str, Any]:
         """Return an account, with links to everything that can be done to it."""
-        here = self._url(visit, f"/users/{as_url(account.login)}")
+        here = self._web.url(visit, f"/users/{as_url(account.login)}")
         turn = "enable" if account.is_disabled else "disable"
-        places = {
+        links = {
             "reset-password": f"{here}/command/reset-password",
             "change-password": f"{here}/command/change-password",
             "edit": here,
             "delete": here,
             turn: f"{here}/command/{turn}",
         }
-        return self._encode(account, None) | {"links": [{"href": url, "rel": name} for name, url in places.items()]}
+        return self._encode(account, None) | {"links": [{"href": url, "rel": name} for name, url in links.items()]}
 
     def _encode(self, account: Stored, changed: str | None) -> dict[str, Any]:
         members = {
@@ -199,9 +184,6 @@ class UserPages:
         }
         writes_nulls = self._version.web.writes_nulls
         return {name: value for name, value in members.items() if value is not None or writes_nulls}
-
-    def _url(self, visit: Visit, path: str) -> str:
-        return f"{self._scheme}://{visit.request.header('host') or ''}{path}"
 
     def _result(self, login: str, error: str) -> Response:
         return self._answer(error, {"loginName": login}, 0)
@@ -228,7 +210,7 @@ class _BadBody(Exception):
 
 
 class _Body:
-    """The members of a request's JSON object. Their names may be in upper and lower case."""
+    """The members of a request's JSON object. Names are case-insensitive."""
 
     def __init__(self, visit: Visit) -> None:
         try:
@@ -253,14 +235,14 @@ class _Body:
         return [_text(name, value) for value in values]
 
     def password(self, name: str) -> str:
-        """Return a password. Servers fail over a missing one, and never answer."""
+        """Return a password. Servers never answer if it is missing."""
         if name.lower() not in self._members:
             raise NeverAnswered
         return self.text(name)
 
 
 def _text(name: str, value: object) -> str:
-    # Servers take a number for its text.
+    # Servers convert numbers to text.
     if isinstance(value, bool) or not isinstance(value, str | int | float):
         raise _BadBody
     try:

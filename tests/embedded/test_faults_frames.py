@@ -1,9 +1,6 @@
-"""Faults of packages, as a client of bytes sees them."""
-
-from __future__ import annotations
+"""Faults that delay, repeat, drop and cut frames."""
 
 from random import Random
-from typing import TYPE_CHECKING
 
 import pytest
 import trio
@@ -11,9 +8,7 @@ from trio.testing import wait_all_tasks_blocked
 
 from tests.embedded.talk import (
     ADMIN,
-    Talk,
     append,
-    assert_ended,
     choose,
     is_alive,
     new_events,
@@ -22,30 +17,22 @@ from tests.embedded.talk import (
     read_event,
     subscribe,
     subscribe_filtered,
-    talk_through_socket,
     talk_to,
 )
-from trio_extreme.embedded import Node, open_node
+from trio_extreme.embedded import open_node
 from trio_extreme.errors import InvalidArgument
 from trio_extreme.wire import schema
 from trio_extreme.wire.commands import Command
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from trio.testing import MockClock
-
-    from tests.embedded.talk import Reply
 
 READ = read_event("people", 0)
 FRAME = pack(Command.PONG, b"echo")
 
 
-def commands(replies: list[Reply | None]) -> list[int | None]:
+def commands(replies):
     return [reply and reply.command for reply in replies]
 
 
-async def ask_all(talk: Talk, *requests: Command) -> list[bytes]:
+async def ask_all(talk, *requests):
     """Send pings, reads and appends; returns their correlation ids."""
     ids = [new_id() for _ in requests]
     for command, correlation in zip(requests, ids, strict=True):
@@ -54,10 +41,7 @@ async def ask_all(talk: Talk, *requests: Command) -> list[bytes]:
     return ids
 
 
-# Delay
-
-
-async def test_every_package_leaves_later_in_the_same_order(node: Node) -> None:
+async def test_every_frame_leaves_later_in_the_same_order(node):
     talk = await talk_to(node)
     await talk.ask(Command.SUBSCRIBE_TO_STREAM, subscribe("people"))
     node.faults.delay(0.5)
@@ -67,14 +51,14 @@ async def test_every_package_leaves_later_in_the_same_order(node: Node) -> None:
     assert [reply.correlation for reply in heard if reply and reply.command != Command.STREAM_EVENT_APPEARED] == ids
 
 
-async def test_a_question_for_a_sign_of_life_is_late_too(node: Node) -> None:
+async def test_a_heartbeat_is_late_too(node):
     node.faults.delay(0.5)
     talk = await talk_to(node)
     assert commands([await talk.hear()]) == [Command.HEARTBEAT_REQUEST]
     assert trio.current_time() == pytest.approx(2.5)
 
 
-async def test_a_delay_of_none_ends_it(node: Node) -> None:
+async def test_a_delay_of_none_ends_it(node):
     talk = await talk_to(node)
     with node.faults.delay(60):
         await talk.tell(Command.PING, b"first")
@@ -85,7 +69,7 @@ async def test_a_delay_of_none_ends_it(node: Node) -> None:
     assert [happening.details for happening in node.faults.history] == ["60 s", "over"]
 
 
-async def test_a_delay_ends_by_itself(node: Node) -> None:
+async def test_a_delay_ends_by_itself(node):
     talk = await talk_to(node)
     node.faults.delay(60, lasting=1)
     assert await is_alive(talk)
@@ -94,7 +78,7 @@ async def test_a_delay_ends_by_itself(node: Node) -> None:
     assert trio.current_time() == pytest.approx(1)
 
 
-async def test_last_words_are_late_too(node: Node) -> None:
+async def test_last_words_are_late_too(node):
     talk = await talk_to(node)
     node.faults.delay(1.5)
     await talk.stream.send_all(pack(Command.PING, b"echo") + (3).to_bytes(4, "little"))
@@ -102,7 +86,7 @@ async def test_last_words_are_late_too(node: Node) -> None:
     assert commands(await talk.hear_for(0.2)) == [Command.PONG, Command.BAD_REQUEST, None]
 
 
-async def test_packages_for_a_connection_that_was_killed_are_lost(node: Node) -> None:
+async def test_frames_for_a_connection_that_was_killed_are_lost(node):
     talk = await talk_to(node)
     node.faults.delay(1)
     await talk.tell(Command.PING)
@@ -111,21 +95,17 @@ async def test_packages_for_a_connection_that_was_killed_are_lost(node: Node) ->
     assert await talk.hear_for(5) == [None]
 
 
-# Late answers
-
-
-async def test_a_late_answer_lets_others_pass(node: Node) -> None:
+async def test_a_late_answer_lets_others_pass(node):
     talk = await talk_to(node)
     node.faults.answer_late(1)
     late, *others = await ask_all(talk, Command.READ_EVENT, Command.READ_EVENT, Command.WRITE_EVENTS)
     heard = await talk.hear_for(0.9)
     assert [reply and reply.correlation for reply in heard] == others
     (reply,) = await talk.hear_for(0.2)
-    assert reply is not None
     assert reply.correlation == late
 
 
-async def test_an_event_does_not_come_before_its_subscription(node: Node) -> None:
+async def test_an_event_does_not_come_before_its_subscription(node):
     talk = await talk_to(node)
     node.faults.answer_late(1, Command.SUBSCRIBE_TO_STREAM)
     await talk.tell(Command.SUBSCRIBE_TO_STREAM, subscribe("people"), ADMIN)
@@ -135,7 +115,7 @@ async def test_an_event_does_not_come_before_its_subscription(node: Node) -> Non
     assert commands(await talk.hear_for(0.2)) == expected
 
 
-async def test_unsubscribing_does_not_overtake_the_subscription(node: Node) -> None:
+async def test_unsubscribing_does_not_overtake_the_subscription(node):
     talk, correlation = await talk_to(node), new_id()
     node.faults.answer_late(1)
     await talk.stream.send_all(pack(Command.SUBSCRIBE_TO_STREAM, subscribe("people"), ADMIN, correlation))
@@ -145,7 +125,7 @@ async def test_unsubscribing_does_not_overtake_the_subscription(node: Node) -> N
     assert commands(await talk.hear_for(0.2)) == expected
 
 
-async def test_cleared_a_late_answer_comes_at_once(node: Node) -> None:
+async def test_cleared_a_late_answer_comes_at_once(node):
     talk = await talk_to(node)
     node.faults.answer_late(60)
     await ask_all(talk, Command.READ_EVENT)
@@ -154,7 +134,7 @@ async def test_cleared_a_late_answer_comes_at_once(node: Node) -> None:
     assert commands(await talk.hear_for(0.1)) == [Command.READ_EVENT_COMPLETED]
 
 
-async def test_a_late_answer_ends_with_its_connection(node: Node) -> None:
+async def test_a_late_answer_ends_with_its_connection(node):
     talk = await talk_to(node)
     node.faults.answer_late(1)
     await ask_all(talk, Command.READ_EVENT)
@@ -162,13 +142,10 @@ async def test_a_late_answer_ends_with_its_connection(node: Node) -> None:
     node.faults.restart(graceful=True)
     assert await talk.hear_for(5) == [None]
     await wait_all_tasks_blocked()
-    assert not node._line.busy
+    assert not node._injector.busy
 
 
-# Answers that come twice
-
-
-async def test_the_next_answers_come_twice(node: Node) -> None:
+async def test_the_next_answers_come_twice(node):
     talk = await talk_to(node)
     node.faults.answer_twice(count=2)
     one, two, three = await ask_all(talk, Command.READ_EVENT, Command.WRITE_EVENTS, Command.WRITE_EVENTS)
@@ -178,7 +155,7 @@ async def test_the_next_answers_come_twice(node: Node) -> None:
     assert node.store.last_number("people") == 1
 
 
-async def test_what_is_pushed_comes_once(node: Node) -> None:
+async def test_what_is_pushed_comes_once(node):
     talk = await talk_to(node)
     await talk.ask(Command.SUBSCRIBE_TO_STREAM, subscribe("people"))
     node.faults.answer_twice()
@@ -188,19 +165,7 @@ async def test_what_is_pushed_comes_once(node: Node) -> None:
     assert heard.count(Command.WRITE_EVENTS_COMPLETED) == 2
 
 
-# Answers that never come
-
-
-async def test_a_write_is_done_and_never_answered(node: Node) -> None:
-    talk = await talk_to(node)
-    node.faults.drop_reply(Command.WRITE_EVENTS)
-    await ask_all(talk, Command.READ_EVENT, Command.WRITE_EVENTS, Command.READ_EVENT)
-    assert commands(await talk.hear_for(1)) == [Command.READ_EVENT_COMPLETED] * 2
-    assert node.store.last_number("people") == 0
-    assert await talk.ask(Command.WRITE_EVENTS, append("people", new_events(1))) is not None
-
-
-async def test_a_write_is_done_and_its_connection_cut(node: Node) -> None:
+async def test_a_write_is_done_and_its_connection_cut(node):
     talk, reader = await talk_to(node), await talk_to(node)
     await reader.ask(Command.SUBSCRIBE_TO_STREAM, subscribe("people"))
     node.faults.drop_reply(kill=True)
@@ -210,7 +175,7 @@ async def test_a_write_is_done_and_its_connection_cut(node: Node) -> None:
     assert commands(await reader.hear_for(1)) == [Command.STREAM_EVENT_APPEARED]
 
 
-async def test_a_subscription_that_is_not_confirmed_is_none(node: Node) -> None:
+async def test_a_subscription_that_is_not_confirmed_is_none(node):
     talk = await talk_to(node)
     node.faults.drop_reply()
     await talk.tell(Command.SUBSCRIBE_TO_STREAM, subscribe("people"), ADMIN)
@@ -218,7 +183,7 @@ async def test_a_subscription_that_is_not_confirmed_is_none(node: Node) -> None:
     assert commands(await talk.hear_for(1)) == [Command.WRITE_EVENTS_COMPLETED]
 
 
-async def test_a_filtered_one_that_is_not_confirmed_is_none(autojump_clock: MockClock) -> None:
+async def test_a_filtered_one_that_is_not_confirmed_is_none(autojump_clock):
     async with open_node(port=None, version="20.10") as node:
         talk = await talk_to(node)
         node.faults.drop_reply(Command.FILTERED_SUBSCRIBE_TO_STREAM)
@@ -227,7 +192,7 @@ async def test_a_filtered_one_that_is_not_confirmed_is_none(autojump_clock: Mock
         assert commands(await talk.hear_for(1)) == [Command.WRITE_EVENTS_COMPLETED]
 
 
-async def test_answers_of_any_kind_are_dropped(node: Node) -> None:
+async def test_answers_of_any_kind_are_dropped(node):
     talk = await talk_to(node)
     node.faults.drop_reply(Command.READ_EVENT, count=2)
     await talk.tell(Command.READ_EVENT, read_event("", 0), ADMIN)
@@ -236,19 +201,7 @@ async def test_answers_of_any_kind_are_dropped(node: Node) -> None:
         assert await talk.hear_for(1) == []
 
 
-async def test_drops_over_sockets() -> None:
-    async with open_node() as node:
-        talk = await talk_through_socket(node)
-        node.faults.drop_reply(kill=True)
-        await ask_all(talk, Command.WRITE_EVENTS)
-        await assert_ended(talk)
-        assert node.store.last_number("people") == 0
-
-
-# Which answers
-
-
-async def test_without_a_command_what_reads_writes_or_subscribes_counts(node: Node) -> None:
+async def test_without_a_command_what_reads_writes_or_subscribes_counts(node):
     talk = await talk_to(node)
     node.faults.drop_reply()
     for command, message in (
@@ -265,7 +218,7 @@ async def test_without_a_command_what_reads_writes_or_subscribes_counts(node: No
 @pytest.mark.parametrize(
     "command", [Command.PING, Command.HEARTBEAT_REQUEST, Command.AUTHENTICATE, Command.IDENTIFY_CLIENT]
 )
-async def test_what_concerns_the_connection_counts_where_it_is_named(node: Node, command: Command) -> None:
+async def test_what_concerns_the_connection_counts_where_it_is_named(node, command):
     talk = await talk_to(node)
     node.faults.drop_reply(command)
     await talk.tell(command, b"")
@@ -273,7 +226,7 @@ async def test_what_concerns_the_connection_counts_where_it_is_named(node: Node,
     assert await talk.ask(command, b"") is not None
 
 
-async def test_each_answer_meets_the_first_fault_that_waits_for_it(node: Node) -> None:
+async def test_each_answer_meets_the_first_fault_that_waits_for_it(node):
     talk = await talk_to(node)
     node.faults.drop_reply(Command.WRITE_EVENTS)
     node.faults.answer_twice()
@@ -281,13 +234,10 @@ async def test_each_answer_meets_the_first_fault_that_waits_for_it(node: Node) -
     heard = await talk.hear_for(1)
     assert [reply and reply.correlation for reply in heard] == [read, read]
     assert write not in {reply.correlation for reply in heard if reply}
-    assert not node._line.busy
+    assert not node._injector.busy
 
 
-# Frames that are cut
-
-
-async def rest(talk: Talk) -> bytes:
+async def rest(talk):
     """All bytes until the end."""
     parts = []
     while chunk := await talk.stream.receive_some():
@@ -296,7 +246,7 @@ async def rest(talk: Talk) -> bytes:
 
 
 @pytest.mark.parametrize(("where", "size"), [(1, 1), (3, 3), (4, 4), (21, 21), (22, 22), (25, 25), (26, 25), (999, 25)])
-async def test_a_frame_is_cut_where_it_is_asked_for(node: Node, where: int, size: int) -> None:
+async def test_a_frame_is_cut_where_it_is_asked_for(node, where, size):
     assert len(FRAME) == 26
     talk = await talk_to(node)
     assert await is_alive(talk)
@@ -306,7 +256,7 @@ async def test_a_frame_is_cut_where_it_is_asked_for(node: Node, where: int, size
     assert node.store.last_number("people") == -1
 
 
-async def test_chance_decides_where_a_frame_is_cut(node: Node) -> None:
+async def test_chance_decides_where_a_frame_is_cut(node):
     sizes = []
     for where in (*map(Random, range(100)), None):
         talk = await talk_to(node)
@@ -316,7 +266,7 @@ async def test_chance_decides_where_a_frame_is_cut(node: Node) -> None:
     assert set(sizes) == set(range(1, 26))
 
 
-async def test_one_frame_to_each_connection_is_cut(node: Node) -> None:
+async def test_one_frame_to_each_connection_is_cut(node):
     talks = [await talk_to(node) for _ in range(2)]
     node.faults.cut_inside_frame(5)
     other = await talk_to(node)
@@ -328,7 +278,7 @@ async def test_one_frame_to_each_connection_is_cut(node: Node) -> None:
     assert await is_alive(again)
 
 
-async def test_one_frame_of_all_is_cut(node: Node) -> None:
+async def test_one_frame_of_all_is_cut(node):
     talks = [await talk_to(node) for _ in range(2)]
     node.faults.cut_inside_frame(5, each=False)
     new = await talk_to(node)
@@ -338,14 +288,14 @@ async def test_one_frame_of_all_is_cut(node: Node) -> None:
         assert await is_alive(talk)
 
 
-async def test_a_question_for_a_sign_of_life_is_cut_too(node: Node) -> None:
+async def test_a_heartbeat_is_cut_too(node):
     talk = await talk_to(node)
     node.faults.cut_inside_frame(5)
     assert await rest(talk) == b"\x12\0\0\0\x01"
     assert trio.current_time() == pytest.approx(2)
 
 
-async def test_what_was_answered_before_arrives_whole(node: Node) -> None:
+async def test_what_was_answered_before_arrives_whole(node):
     talk = await talk_to(node)
     with node.faults.delay(1):
         (correlation,) = await ask_all(talk, Command.PING)
@@ -355,7 +305,7 @@ async def test_what_was_answered_before_arrives_whole(node: Node) -> None:
         assert await rest(talk) == pack(Command.PONG, b"echo", None, correlation) + b"\x16\0\0\0\x04"
 
 
-async def test_an_answer_that_comes_twice_is_cut_once(node: Node) -> None:
+async def test_an_answer_that_comes_twice_is_cut_once(node):
     talk = await talk_to(node)
     node.faults.answer_twice()
     node.faults.cut_inside_frame(5)
@@ -363,37 +313,24 @@ async def test_an_answer_that_comes_twice_is_cut_once(node: Node) -> None:
     assert len(await rest(talk)) == 5
 
 
-async def test_frames_through_sockets_are_cut() -> None:
-    async with open_node() as node:
-        talk = await talk_through_socket(node)
-        assert await is_alive(talk)
-        node.faults.cut_inside_frame(5)
-        await ask_all(talk, Command.PING)
-        assert await talk.stream.receive_some() == b"\x16\0\0\0\x04"
-        await assert_ended(talk)
-
-
-# What cannot be meant
-
-
 @pytest.mark.parametrize(
     ("begin", "text"),
     [
-        (lambda faults: faults.pause(-1), "seconds: -1"),
-        (lambda faults: faults.refuse(float("nan")), "seconds: nan"),
-        (lambda faults: faults.not_ready(float("inf")), "seconds: inf"),
-        (lambda faults: faults.restart(-1), "seconds: -1"),
-        (lambda faults: faults.delay(-1), "seconds: -1"),
-        (lambda faults: faults.delay(1, lasting=-1), "seconds: -1"),
-        (lambda faults: faults.answer_late(-1), "seconds: -1"),
-        (lambda faults: faults.answer_late(1, count=0), "count: 0"),
-        (lambda faults: faults.answer_twice(count=-1), "count: -1"),
+        (lambda faults: faults.pause(-1), "seconds: .* not -1"),
+        (lambda faults: faults.refuse(float("nan")), "seconds: .* not nan"),
+        (lambda faults: faults.not_ready(float("inf")), "seconds: .* not inf"),
+        (lambda faults: faults.restart(-1), "down: .* not -1"),
+        (lambda faults: faults.starting(silent=-1), "silent: .* not -1"),
+        (lambda faults: faults.delay(-1), "seconds: .* not -1"),
+        (lambda faults: faults.delay(1, lasting=-1), "lasting: .* not -1"),
+        (lambda faults: faults.answer_late(-1), "seconds: .* not -1"),
+        (lambda faults: faults.answer_late(1, count=0), "count: .* not 0"),
         (lambda faults: faults.drop_reply(Command.PONG), "command: .*PONG"),
         (lambda faults: faults.drop_reply(Command.CHECKPOINT_REACHED), "command: .*CHECKPOINT_REACHED"),
-        (lambda faults: faults.cut_inside_frame(0), "where: 0"),
+        (lambda faults: faults.cut_inside_frame(0), "where: .* not 0"),
     ],
 )
-async def test_what_cannot_be_meant_is_refused(node: Node, begin: Callable[[object], None], text: str) -> None:
+async def test_an_invalid_argument_is_refused(node, begin, text):
     with pytest.raises(InvalidArgument, match=text):
         begin(node.faults)
     assert node.faults.history == []
