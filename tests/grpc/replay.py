@@ -131,7 +131,7 @@ async def create_group(client, line):
     await client.ask("PersistentSubscriptions/Create", persistent_subscriptions.CreateReq(options=options))
 
 
-async def replay(version, name, *nodes):  # noqa: C901 - one loop over the conversation
+async def replay(version, name, *nodes):  # noqa: C901, PLR0912 - one loop over the conversation
     """Replay one conversation, and return the differences. The first node is the one that leads the others."""
     labels, calls, differences = Labels(), {}, []
     async with AsyncExitStack() as stack:
@@ -150,6 +150,8 @@ async def replay(version, name, *nodes):  # noqa: C901 - one loop over the conve
                 await create_group(other, line)
             elif "kill" in line:
                 nodes[0].faults.kill()
+            elif line.get("note") == "SIGTERM":
+                nodes[0].faults.restart(down=60, graceful=True)
             if "call" not in line:
                 continue
             await trio.sleep_until(began + line["t"])
@@ -175,6 +177,8 @@ async def replay(version, name, *nodes):  # noqa: C901 - one loop over the conve
                 call.request.reset()
             if "status" in line and line.get("by") != "client":
                 differences += compare_end(line, call, note, labels)
+            elif line.get("details") == "connection lost" and call.failure is None:
+                differences.append(f"{note}: call {number} has not lost its connection")
     return differences
 
 

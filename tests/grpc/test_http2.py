@@ -87,3 +87,12 @@ async def test_when_the_connection_ends_every_request_is_reset(pair):
         await request.receive()
     with pytest.raises(RequestReset):
         pair.client.open_request(REQUEST)
+
+
+@pytest.mark.parametrize("kind", [0x00, 0x0C], ids=["data without a request", "origin"])
+async def test_a_broken_frame_ends_the_connection_while_the_writer_is_busy(pair, kind, autojump_clock):
+    pair.client._stream.send_stream.send_all_hook = trio.sleep_forever
+    request = pair.client.open_request(REQUEST)
+    pair.server.queue(bytes([0, 0, 0, kind, 0, 0, 0, 0, 0]) + bytes(9))
+    with pytest.raises(RequestReset, match="broke the rules"):
+        await request.receive()

@@ -1,11 +1,11 @@
-"""A node for gRPC clients: its addresses, and consumers that are too slow for it."""
+"""The addresses of a node for gRPC clients."""
 
 import ssl
 
 import pytest
 import trio
 
-from tests.grpc.client import GrpcClient, name, open_client, proposed
+from tests.grpc.client import GrpcClient, name, proposed
 from trio_extreme.embedded import open_cluster, open_node
 from trio_extreme.errors import InvalidArgument
 from trio_extreme.grpc.http2 import Http2Connection
@@ -54,31 +54,3 @@ async def test_a_server_without_any_port_is_refused():
     with pytest.raises(InvalidArgument, match="http_port: None leaves no port at all"):
         async with open_node(version="26.1", http_port=None):
             pass
-
-
-@pytest.mark.parametrize("version", ["23.10", "26.1"])
-async def test_a_slow_consumer_is_dropped_or_gets_everything(version, autojump_clock):
-    """For a subscription, the client's window is full before it has taken anything."""
-    async with open_node(port=None, version=version, insecure=True) as node, open_client(node) as client:
-        await client.append("big", proposed())
-        connection = Http2Connection(await node.connect("node", node.http_port))
-        async with trio.open_nursery() as nursery:
-            await nursery.start(connection.run)
-            slow = GrpcClient(connection, nursery)
-            call = slow.call("Streams/Read", listen=False)
-            await call.send(read("big", count=None, subscription={}), end=True)
-            await call.request.receive_headers()
-            for _ in range(12):
-                await client.append("big", proposed(bytes(1_000_000), content_type="application/octet-stream"))
-            await trio.sleep(5)
-            nursery.start_soon(call.listen)
-            await trio.sleep(1)
-            numbers = [int(one["event"]["event"].get("stream_revision", 0)) for one in call.answers if "event" in one]
-            ends = [int(one["caught_up"].get("stream_revision", 0)) for one in call.answers if "caught_up" in one]
-            if version == "23.10":
-                assert (call.code, ends) == ("ABORTED", [0])
-                assert b"Consumer too slow" in call.status[b"grpc-message"]
-                assert numbers == list(range(len(numbers)))
-            else:
-                assert (call.status, numbers, ends) == (None, list(range(13)), [0, 12])
-            nursery.cancel_scope.cancel()

@@ -1,4 +1,4 @@
-"""Every recorded gRPC conversation is what the embedded node of that version does."""
+"""The embedded node answers as the recorded servers did. `UNMATCHED` lists all exceptions, with their reasons."""
 
 import re
 from random import Random
@@ -6,21 +6,22 @@ from random import Random
 import pytest
 import trio
 
-from tests.grpc.client import open_client
-from tests.grpc.replay import FOLDER, load, replay
+from tests.grpc.client import frame, open_client, proposed
+from tests.grpc.replay import FOLDER, Labels, encode, load, replay
 from trio_extreme.embedded import open_cluster, open_node
-from trio_extreme.grpc.messages import shared
+from trio_extreme.grpc import http2
+from trio_extreme.grpc.messages import shared, streams
 
 VERSIONS = ["22.10", "23.10", "26.1"]
 SECURE = ("access", "operations", "users")
 """The servers of these conversations knew users."""
-OWN_TESTS = ("cluster", "http2", "projections", "server_features")
+OWN_TESTS = ("cluster", "http2", "server_features", "starting", "starting_secure", "subscribe_slow")
 
 LEADS_FIRST = 2
 """A seed with which the first node of a cluster leads."""
 
 LOG = "a server begins its log with events of its own"
-COUNTS = "26.1 counts anew every second, and the node from the start"
+COUNTS = "26.1 resets its counters every second, and the node never"
 UNMATCHED = {
     "access": (r"call 50: .*", LOG),
     "read_all": (r"call 12: .*", LOG),
@@ -36,8 +37,21 @@ UNMATCHED = {
     "persistent_replay": (r".*count_since_last_measurement.*", COUNTS),
     "persistent_retries": (r".*count_since_last_measurement.*", COUNTS),
     "persistent_restart": (r"call 3: .*", "the groups of a server take a second to start again"),
+    "projections": (
+        r"call (?!(7|10|13|54|56|57|58|60)\b)",
+        "the other calls need projections of one's own, and the node has no JavaScript engine to run them",
+    ),
+    "server_features": (
+        r"\.v2\.|redaction|shutdown|resignnode|truncateparked",
+        (
+            "the node has only the first protocol, which all clients speak; it has no chunk files to redact; "
+            "faults stop it and change leaders; and no recording shows how parked events are truncated"
+        ),
+    ),
+    "starting": (r"Users/Details", "an insecure server never answers, and the node lists its users"),
+    "subscribe_slow": (r"caught_up", "26.1 repeats it after each append, and the node says it once at the end"),
 }
-"""What cannot match in a conversation, and why. test_services.py shows what the node does there."""
+"""A pattern for the differences in each conversation, and their reason. test_services.py tests the node there."""
 
 
 @pytest.mark.parametrize("version", VERSIONS)
@@ -46,7 +60,9 @@ async def test_the_node_answers_as_the_server_did(version, name, autojump_clock)
     def now():
         return 1_700_000_000 + trio.current_time()
 
-    async with open_node(port=None, version=version, insecure=name not in SECURE, now=now) as node:
+    async with open_node(
+        port=None, version=version, insecure=name not in SECURE, projections=name == "projections", now=now
+    ) as node:
         pattern, _ = UNMATCHED.get(name, ("$", ""))
         differences = await replay(version, name, node)
         assert [text for text in differences if not re.search(f": {pattern}", text, re.DOTALL)] == []
@@ -83,7 +99,6 @@ def decode(headers):
 
 @pytest.mark.parametrize("version", VERSIONS)
 async def test_the_node_names_the_methods_that_it_has(version):
-    """The server's are the same, but for Redaction, the second protocol, and methods that make no sense here."""
     async with open_node(port=None, version=version) as node, open_client(node) as client:
         call = await client.ask("ServerFeatures/GetSupportedMethods", shared.Empty())
     (answer,) = call.answers
@@ -91,7 +106,62 @@ async def test_the_node_names_the_methods_that_it_has(version):
     assert answer["event_store_server_version"] == node.version
     missing = [method for method in recorded["methods"] if method not in answer["methods"]]
     assert [method for method in answer["methods"] if method not in recorded["methods"]] == []
-    left_out = {"shutdown", "resignnode", "truncateparked"}
-    assert {
-        method["method_name"] for method in missing if not re.search(r"redaction|v2", method["service_name"])
-    } <= left_out
+    assert [method for method in missing if not re.search(UNMATCHED["server_features"][0], str(method))] == []
+
+
+@pytest.mark.parametrize("version", VERSIONS)
+@pytest.mark.parametrize("name", ["starting", "starting_secure"])
+async def test_faults_give_the_answers_of_a_starting_server(version, name, autojump_clock):
+    """These recordings are tables: each row is an answer in one phase, and a fault puts the node into that phase."""
+    async with open_node(port=None, version=version, insecure=name == "starting") as node:
+        phases = {"Unauthenticated": node.faults.starting, "Server Is Not Ready": node.faults.not_ready}
+        for row in load(version, name):
+            if "method" not in row or re.search(UNMATCHED.get(name, ["^$"])[0], row["method"]):
+                continue
+            if row.get("details") == "cannot connect":
+                with node.faults.kill(), pytest.raises(ConnectionRefusedError):
+                    await node.connect("node", node.http_port)
+                continue
+            if "details" in row:
+                phases[row["details"]]()
+            async with open_client(node, row.get("login")) as client:
+                call = client.call(row["method"], metadata={"grpc-timeout": "2S"})
+                data = frame(encode(row, call.kinds[0], Labels()))
+                if row["method"] == "Streams/Append":
+                    data += frame(streams.AppendReq(proposed_message=proposed()).SerializeToString())
+                await call.request.send(data, end=True)
+                await call.ended.wait()
+            assert call.code == row["status"], row
+            if "details" in row:
+                assert call.status[b"grpc-message"].decode() == row["details"]
+            else:
+                assert call.answers[0].keys() == row["<"].keys(), row
+            node.faults.clear()
+
+
+@pytest.mark.parametrize("version", VERSIONS)
+async def test_a_slow_consumer_is_dropped_or_gets_everything(version, autojump_clock, monkeypatch):
+    """To save time, there are a hundred times fewer events, and the client's window is smaller too."""
+    monkeypatch.setattr(http2, "WINDOW", 65_536)
+    async with open_node(port=None, version=version, insecure=True) as node, open_client(node) as client:
+        for number in (1, 2):
+            first, *middle, last = [line for line in load(version, "subscribe_slow") if line.get("call") == number]
+            call = client.call(first["method"], listen=False)
+            await call.request.send(frame(encode(first, call.kinds[0], Labels())), end=True)
+            await trio.sleep(1)
+            for _ in range(20):
+                await client.append("subscribe_slow", proposed(b"1" * 10_000))
+            await trio.sleep(3)
+            with trio.move_on_after(5):
+                await call.listen()
+            call.request.reset()
+            numbers = [int(one["event"]["event"].get("stream_revision", 0)) for one in call.answers if "event" in one]
+            assert numbers == list(range(len(numbers)))
+            kinds = {kind for line in middle for kind in line.get("<", ())}
+            assert {kind for one in call.answers for kind in one} == {"event", *kinds}
+            if last["status"] == "ABORTED":
+                assert (call.code, call.status[b"grpc-message"].decode()) == ("ABORTED", last["details"])
+            else:
+                assert (call.status, len(numbers)) == (None, last["left_out"] // 100)
+            if version == "26.1":
+                assert call.answers[-1]["caught_up"]["stream_revision"] == str(numbers[-1])

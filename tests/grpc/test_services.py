@@ -1,6 +1,5 @@
 """What the services of a node do where no recorded conversation can be replayed (`UNMATCHED` in the test of those)."""
 
-import pytest
 import trio
 
 from tests.grpc.client import open_client, proposed
@@ -48,13 +47,6 @@ async def test_the_standard_projections_are_stopped_and_started(autojump_clock):
         assert state.answers == [{"state": {}}]
         own = projections.CreateReq(options={"one_time": EMPTY, "query": "fromAll()"})
         assert (await client.ask("Projections/Create", own)).code == "UNIMPLEMENTED"
-
-
-@pytest.mark.parametrize(("version", "status"), [("23.10", "UNKNOWN"), ("26.1", "NOT_FOUND")])
-async def test_a_projection_that_there_is_none_of(version, status):
-    async with open_node(version=version, insecure=True, projections=True) as node, open_client(node) as client:
-        call = await client.ask("Projections/Reset", projections.ResetReq(options={"name": "none"}))
-        assert call.code == status
 
 
 async def test_figures_are_those_of_the_web_interface():

@@ -22,14 +22,11 @@ from trio_extreme import (
 from trio_extreme.embedded import open_node
 
 
-@pytest.fixture
-def version():
-    """No server differs from another here."""
-    return "4.1.1"
-
-
-async def test_fanout_at_each_step(autojump_clock):
-    async with open_node(port=None) as node, open_connection(node.settings, connect=node.connect) as conn:
+async def test_fanout_at_each_step(version, autojump_clock):
+    async with (
+        open_node(port=None, version=version) as node,
+        open_connection(node.settings, connect=node.connect) as conn,
+    ):
         tasks = client_tasks()
         for step in count(1):
             seen = Seen()

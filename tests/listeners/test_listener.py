@@ -13,7 +13,7 @@ import pytest
 import trio
 import trio.testing
 
-from tests.sessions.steps import cancelled_at
+from tests.sessions.steps import GRPC, TCP, always_both_protocols, cancelled_at
 from tests.sessions.story import client_tasks
 from tests.support.helpers import assert_nothing_left, new_events
 from tests.support.listening import Seen, listen, running
@@ -45,12 +45,6 @@ from trio_extreme.listeners.checkpoints import run_inline
 from trio_extreme.listeners.progress import Progress
 
 
-@pytest.fixture
-def version():
-    """No server differs from another here."""
-    return "4.1.1"
-
-
 class Store(MemoryCheckpoints):
     """One that remembers each checkpoint, and may fail."""
 
@@ -78,6 +72,7 @@ async def run_to_end(listener, seconds=10):
 # --- what is stored when
 
 
+@always_both_protocols
 async def test_after_some_events_and_on_leaving(conn):
     store, seen = Store(), Seen()
     await conn.append("people", new_events(7))
@@ -227,6 +222,7 @@ async def raise_key_error(event):
 
 
 @pytest.mark.parametrize("concurrency", [1, 2])
+@always_both_protocols
 async def test_parked_when_it_is_online_again(conn, node, concurrency):
     store, calls = Store(), list[int]()
 
@@ -566,10 +562,13 @@ async def test_in_sqlite_a_listener_that_ends_waits_for_its_patch(conn, tmp_path
     assert outcome == [[0, 1]]
 
 
-async def test_in_sqlite_cancelled_at_each_step(autojump_clock, tmp_path):
+async def test_in_sqlite_cancelled_at_each_step(version, autojump_clock, tmp_path):
     """Whatever is cancelled when: each event is there once, in order."""
     path = tmp_path / "model.db"
-    async with open_node(port=None) as node, open_connection(node.settings, connect=node.connect) as conn:
+    async with (
+        open_node(port=None, version=version) as node,
+        open_connection(node.settings, connect=node.connect) as conn,
+    ):
         tasks = client_tasks()
         written = 0
         for step in count(1):
@@ -580,6 +579,7 @@ async def test_in_sqlite_cancelled_at_each_step(autojump_clock, tmp_path):
                 await listener.run()
             if step > 2:
                 assert rows(path) == list(range(len(rows(path)))), step
+            await trio.testing.wait_all_tasks_blocked()
             assert_nothing_left(conn)
             assert client_tasks() == tasks
             if not cancelled.reached:
@@ -612,9 +612,12 @@ async def handle_all(conn, store, places, **options):
 
 @pytest.mark.parametrize("options", [{}, {"concurrency": 3}], ids=["one", "several"])
 @pytest.mark.parametrize("of_all", [False, True])
-async def test_at_each_step(options, autojump_clock, *, of_all):
+async def test_at_each_step(version, options, autojump_clock, *, of_all):
     """Of the task that talks to it, and of any: nothing is lost, nothing is left, and it goes on where it was."""
-    async with open_node(port=None) as node, open_connection(node.settings, connect=node.connect) as conn:
+    async with (
+        open_node(port=None, version=version) as node,
+        open_connection(node.settings, connect=node.connect) as conn,
+    ):
         tasks = client_tasks()
         store, places = MemoryCheckpoints(), []
         await conn.append("people", new_events(3))
@@ -638,6 +641,7 @@ async def test_at_each_step(options, autojump_clock, *, of_all):
 # --- the log, links, handlers by type
 
 
+@always_both_protocols
 async def test_of_the_log_what_a_filter_leaves_and_its_checkpoints(conn):
     store, seen = Store(), Seen()
     for number in range(3):
@@ -701,22 +705,22 @@ async def test_of_the_log_what_is_no_event_for_it_can_be_waited_for(conn, filter
         assert scope.cancelled_caught
 
 
-async def test_events_that_are_gone_can_be_waited_for(conn):
-    """They were deleted, or hidden, before the listener came to them; or there were none."""
-    for stream, hide in (
-        ("deleted", partial(conn.delete_stream, expected=ANY)),
-        ("hidden", partial(conn.update_metadata, truncate_before=9)),
-    ):
-        written = await conn.append(stream, new_events(3))
-        await hide(stream)
-        listener = listen(conn, Seen(), stream)
-        async with running(listener):
-            with trio.fail_after(20):
-                await listener.reached(written)
-                await listener.reached(await conn.append("new", []))
-            with trio.move_on_after(20) as scope:
-                await listener.reached(3)
-            assert scope.cancelled_caught
+@pytest.mark.parametrize(("version", "is_deleted"), [(TCP, True), (TCP, False), (GRPC, False)])
+async def test_events_that_are_gone_can_be_waited_for(conn, is_deleted):
+    """Over gRPC, servers do not report where a deleted stream ended, so only truncated events count there."""
+    written = await conn.append("people", new_events(3))
+    if is_deleted:
+        await conn.delete_stream("people", expected=ANY)
+    else:
+        await conn.update_metadata("people", truncate_before=9)
+    listener = listen(conn, Seen())
+    async with running(listener):
+        with trio.fail_after(20):
+            await listener.reached(written)
+            await listener.reached(await conn.append("new", []))
+        with trio.move_on_after(20) as scope:
+            await listener.reached(3)
+        assert scope.cancelled_caught
 
 
 async def test_of_the_log_how_far_it_is_behind(conn):
@@ -731,11 +735,12 @@ async def test_of_the_log_how_far_it_is_behind(conn):
         assert (listener.status.end, listener.status.lag_events) == (written.position, 0)
 
 
-async def test_a_stream_of_links(autojump_clock):
+@always_both_protocols
+async def test_a_stream_of_links(version, autojump_clock):
     """The number of the link is the place, not that of the event."""
     store, seen = Store(), Seen()
     async with (
-        open_node(port=None, projections=True) as node,
+        open_node(port=None, version=version, projections=True) as node,
         open_connection(node.settings, connect=node.connect) as conn,
     ):
         for stream in ("a-1", "a-2", "a-1"):
@@ -805,6 +810,7 @@ async def test_caught_up(conn, node):
             assert heard == [[0, 1], [0, 1, 2]]
 
 
+@always_both_protocols
 async def test_its_status(conn):
     seen = Seen(seconds=lambda event: 1)
     listener = listen(conn, seen)

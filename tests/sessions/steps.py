@@ -2,7 +2,13 @@
 
 from contextlib import contextmanager
 
+import pytest
 import trio
+
+TCP, GRPC = "4.1.1", "26.1"
+"""A version of the node for each protocol."""
+PROTOCOLS = [TCP, pytest.param(GRPC, marks=pytest.mark.long)]
+always_both_protocols = pytest.mark.parametrize("version", [TCP, GRPC])
 
 
 class CancelAtStep(trio.abc.Instrument):

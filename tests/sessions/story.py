@@ -100,11 +100,12 @@ async def check_against_store(story, node):
 
 
 def client_tasks():
-    """The client's tasks that live. The embedded node's are its own."""
-    root = trio.lowlevel.current_root_task()
-    assert root is not None
+    """Return the names of the client's tasks, without those that a gRPC session keeps for later requests."""
+    names = (task.name for task in tasks_below(trio.lowlevel.current_root_task()))
     return sorted(
-        task.name
-        for task in tasks_below(root)
-        if task.name.startswith("trio_extreme.") and not task.name.startswith("trio_extreme.embedded")
+        name
+        for name in names
+        if name.startswith("trio_extreme.")
+        and not name.startswith("trio_extreme.embedded")
+        and not name.endswith(("Pages._expire", "GrpcSession._serve_appends"))
     )

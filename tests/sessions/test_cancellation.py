@@ -10,7 +10,7 @@ import pytest
 import trio
 from trio.testing import wait_all_tasks_blocked
 
-from tests.sessions.steps import cancelled_at
+from tests.sessions.steps import GRPC, TCP, cancelled_at
 from tests.sessions.story import client_tasks
 from trio_extreme import (
     ANY,
@@ -292,7 +292,18 @@ ACTIONS = [
     consume_batches,
     consume_notices,
 ]
-each_action = pytest.mark.parametrize("action", ACTIONS, ids=lambda action: action.__name__)
+TYPICAL = [append, transaction, read_ahead, read_filtered, subscribe_live, subscribe, consume]
+
+
+def each_action(*, tcp, grpc=()):
+    """Run a test with each action over both protocols: with these by default, and with the others in the long run."""
+    cases = [
+        pytest.param(version, action, marks=() if action in usual else pytest.mark.long)
+        for version, usual in ((TCP, tcp), (GRPC, grpc))
+        for action in ACTIONS
+        if version == TCP or action not in (transaction, continue_transaction)
+    ]
+    return pytest.mark.parametrize(("version", "action"), cases)
 
 
 async def fill(conn):
@@ -338,6 +349,8 @@ async def check_own_answer(conn):
 
 async def check_all_quiet(conn):
     await check_own_answer(conn)
+    # Over gRPC, answers can overtake each other.
+    await wait_all_tasks_blocked()
     statistics = conn.statistics()
     assert (statistics.in_flight, statistics.waiting, statistics.queued_bytes) == (0, 0, 0)
     assert statistics.subscriptions == ()
@@ -347,19 +360,25 @@ async def check_all_quiet(conn):
     assert conn.statistics().stray_frames - statistics.stray_frames == 0
 
 
-@each_action
-async def test_alone_at_each_step_of_anything(action, autojump_clock):
-    async with open_node(port=None) as node, open_connection(node.settings, connect=node.connect) as conn:
+@each_action(tcp=ACTIONS, grpc=[append, read_event, subscribe_live, consume_batches])
+async def test_alone_at_each_step_of_anything(version, action, autojump_clock):
+    async with (
+        open_node(port=None, version=version) as node,
+        open_connection(node.settings, connect=node.connect) as conn,
+    ):
         await fill(conn)
         tasks = client_tasks()
         assert await cancel_at_each_step(conn, action, check_all_quiet) > 3
         assert client_tasks() == tasks
 
 
-@each_action
-async def test_begun_while_offline_at_each_step_of_anything(action, autojump_clock):
+@each_action(tcp=TYPICAL)
+async def test_begun_while_offline_at_each_step_of_anything(version, action, autojump_clock):
     """It waits for the next session, to which nothing is sent for a caller that has gone."""
-    async with open_node(port=None) as node, open_connection(node.settings, connect=node.connect) as conn:
+    async with (
+        open_node(port=None, version=version) as node,
+        open_connection(node.settings, connect=node.connect) as conn,
+    ):
 
         async def lose_connection():
             node.faults.kill_connections()
@@ -371,11 +390,11 @@ async def test_begun_while_offline_at_each_step_of_anything(action, autojump_clo
         assert client_tasks() == tasks
 
 
-@each_action
+@each_action(tcp=TYPICAL)
 @pytest.mark.parametrize("max_in_flight", [5000, 4])
-async def test_beside_others_at_each_own_step(action, max_in_flight, autojump_clock):
+async def test_beside_others_at_each_own_step(version, action, max_in_flight, autojump_clock):
     """Room for all, and so little that most wait at the door."""
-    async with open_node(port=None) as node:
+    async with open_node(port=None, version=version) as node:
         settings = node.settings.replace(max_in_flight=max_in_flight)
         async with open_connection(settings, connect=node.connect) as conn:
             await cancel_beside_others(conn, action)
@@ -424,9 +443,9 @@ async def whole_session(node):
 
 
 @pytest.mark.parametrize("of_all", [False, True])
-async def test_open_connection_at_each_step(*, of_all, autojump_clock):
+async def test_open_connection_at_each_step(version, *, of_all, autojump_clock):
     """Connecting, identifying, the body, the last words: nothing is left, within a second."""
-    async with open_node(port=None) as node:
+    async with open_node(port=None, version=version) as node:
         for step in count(1):
             assert step < TOO_MANY
             started = trio.current_time()
@@ -444,20 +463,23 @@ async def test_open_connection_at_each_step(*, of_all, autojump_clock):
 
 
 @pytest.mark.parametrize("of_all", [False, True])
-async def test_open_node_at_each_step(*, of_all, autojump_clock):
+async def test_open_node_at_each_step(version, *, of_all, autojump_clock):
     """The node is part of users' tests, which are cancelled too."""
     for step in count(1):
         assert step < TOO_MANY
         with cancelled_at(step, of_all=of_all) as cancelled:
-            async with open_node(port=None) as node:
+            async with open_node(port=None, version=version) as node:
                 await whole_session(node)
         await wait_all_tasks_blocked()
         if not cancelled.reached:
             break
 
 
-async def test_what_was_not_sent_when_its_caller_went_is_never_sent(autojump_clock):
-    async with open_node(port=None) as node, open_connection(node.settings, connect=node.connect) as conn:
+async def test_what_was_not_sent_when_its_caller_went_is_never_sent(version, autojump_clock):
+    async with (
+        open_node(port=None, version=version) as node,
+        open_connection(node.settings, connect=node.connect) as conn,
+    ):
         # Trio draws lots for who runs first, the caller or the writer.
         for _ in range(20):
             with trio.CancelScope() as scope:

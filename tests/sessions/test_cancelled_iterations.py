@@ -40,15 +40,19 @@ each_way = pytest.mark.parametrize(
 )
 #: More steps than any one of these takes of its own; and those of all tasks, of which many are not the iterator's.
 each_step = pytest.mark.parametrize(
-    ("step", "of_all"), [*((step, False) for step in range(1, 10)), *((step, True) for step in range(2, 60, 7))]
+    ("step", "of_all"),
+    [
+        *(pytest.param(step, False, marks=[pytest.mark.long] * (step > 4)) for step in range(1, 10)),
+        *(pytest.param(step, True, marks=[pytest.mark.long] * (step > 9)) for step in range(2, 60, 7)),
+    ],
 )
 
 
 @asynccontextmanager
-async def opened(**settings):
+async def opened(version, **settings):
     """A node with events in its stream, and a connection of which nothing may be left."""
     async with (
-        open_node(port=None) as node,
+        open_node(port=None, version=version) as node,
         open_connection(node.settings.replace(**settings), connect=node.connect) as conn,
     ):
         await write(conn, range(STORED))
@@ -95,8 +99,8 @@ def notices_of(seen):
 
 
 @each_step
-async def test_readers(step, of_all):
-    async with opened() as (_, conn):
+async def test_readers(version, step, of_all):
+    async with opened(version) as (_, conn):
         for make in (lambda: conn.read_stream("s", page_size=2), lambda: conn.read_stream("s", page_size=2).pages()):
             assert await collect(make(), step, of_all=of_all, last=STORED - 1) == list(range(STORED))
         async with conn.read_stream("s", page_size=2) as ahead:
@@ -119,32 +123,32 @@ async def follow(conn, events, way, step, *, of_all, meanwhile=None):
 
 @each_way
 @each_step
-async def test_live(way, step, of_all):
-    async with opened() as (_, conn):
+async def test_live(version, way, step, of_all):
+    async with opened(version) as (_, conn):
         seen = await follow(conn, conn.subscribe_live("s"), way, step, of_all=of_all)
     assert seen == list(range(STORED, SIZE))
 
 
 @each_way
 @each_step
-async def test_catching_up(way, step, of_all):
-    async with opened() as (_, conn):
+async def test_catching_up(version, way, step, of_all):
+    async with opened(version) as (_, conn):
         seen = await follow(conn, conn.subscribe("s", page_size=2), way, step, of_all=of_all)
     assert numbers_of(seen) == list(range(SIZE))
     assert notices_of(seen) in ([], [CaughtUp()])
 
 
 @each_step
-async def test_catching_up_with_the_log(step, of_all):
-    async with opened() as (_, conn), conn.subscribe_all(page_size=2) as events:
+async def test_catching_up_with_the_log(version, step, of_all):
+    async with opened(version) as (_, conn), conn.subscribe_all(page_size=2) as events:
         stored = [event.position.commit async for event in conn.read_all()]
         items = events.with_notices()
         assert await collect(items, step, of_all=of_all, last=CaughtUp()) == [*stored, CaughtUp()]
 
 
 @each_step
-async def test_reading_and_catching_up_with_a_filter(step, of_all):
-    async with opened() as (_, conn):
+async def test_reading_and_catching_up_with_a_filter(version, step, of_all):
+    async with opened(version) as (_, conn):
         await conn.append("other", new_events(3))
         stored = [event.position.commit async for event in conn.read_all() if event.stream == "s"]
         reader = conn.read_all(filter=Filter.by_stream("s"), page_size=2)
@@ -156,16 +160,16 @@ async def test_reading_and_catching_up_with_a_filter(step, of_all):
 
 
 @each_step
-async def test_a_stream_that_is_missing(step, of_all):
-    async with opened() as (_, conn), conn.subscribe("missing") as events:
+async def test_a_stream_that_is_missing(version, step, of_all):
+    async with opened(version) as (_, conn), conn.subscribe("missing") as events:
         seen = await collect(events.with_notices(), step, of_all=of_all, last=CaughtUp())
     assert seen == [StreamMissing("missing"), CaughtUp()]
 
 
 @each_way
 @each_step
-async def test_falling_behind(way, step, of_all):
-    async with opened(buffer_events=1, max_in_flight=50) as (_, conn):
+async def test_falling_behind(version, way, step, of_all):
+    async with opened(version, buffer_events=1, max_in_flight=50) as (_, conn):
 
         async def flood():
             for number in range(STORED, SIZE):
@@ -184,8 +188,8 @@ async def test_falling_behind(way, step, of_all):
 
 @each_way
 @each_step
-async def test_across_reconnects(way, step, of_all):
-    async with opened(reconnect_delay=0.01) as (node, conn):
+async def test_across_reconnects(version, way, step, of_all):
+    async with opened(version, reconnect_delay=0.01) as (node, conn):
 
         async def break_it():
             for _ in range(4):
@@ -200,8 +204,8 @@ async def test_across_reconnects(way, step, of_all):
 
 
 @each_step
-async def test_a_gap_of_a_live_one_is_told(step, of_all):
-    async with opened() as (node, conn), conn.subscribe_live("s") as events, trio.open_nursery() as nursery:
+async def test_a_gap_of_a_live_one_is_told(version, step, of_all):
+    async with opened(version) as (node, conn), conn.subscribe_live("s") as events, trio.open_nursery() as nursery:
 
         async def break_it():
             await write(conn, range(STORED, STORED + 3), 0.01)
@@ -218,8 +222,8 @@ async def test_a_gap_of_a_live_one_is_told(step, of_all):
 
 
 @pytest.mark.parametrize("step", range(1, 5))
-async def test_changes(step):
-    async with opened() as (node, conn):
+async def test_changes(version, step):
+    async with opened(version) as (node, conn):
         changes = conn.changes()
 
         async def break_it():

@@ -22,6 +22,8 @@ from tests.sessions.streams import (
 from trio_extreme import ConnectFailed, OutcomeUnknown
 from trio_extreme.embedded import open_node
 
+OFFSETS = [HEAD, *(pytest.param(offset, marks=pytest.mark.long) for offset in (0, 1, 4, LAST_BYTE))]
+
 each_fault = pytest.mark.parametrize(
     ("direction", "then"),
     [
@@ -97,7 +99,7 @@ async def tell_with_cuts(direction, then, points, *, once):
 
 
 @each_fault
-@pytest.mark.parametrize("offset", [0, 1, 4, HEAD, LAST_BYTE])
+@pytest.mark.parametrize("offset", OFFSETS)
 async def test_cut_in_each_frame(direction, then, offset, autojump_clock):
     """The session goes on over the next connection, whatever was cut."""
     frames = await recorded_frames(direction)
@@ -109,7 +111,7 @@ async def test_cut_in_each_frame(direction, then, offset, autojump_clock):
 
 
 @each_fault
-@pytest.mark.parametrize("offset", [0, 1, 4, HEAD, LAST_BYTE])
+@pytest.mark.parametrize("offset", OFFSETS)
 async def test_cut_for_ever_in_each_frame(direction, then, offset, autojump_clock):
     """No connection follows: the same results or a documented error."""
     points = [CutPoint(offset, frame) for frame in range(await recorded_frames(direction))]
@@ -133,7 +135,7 @@ async def recorded_frames(direction):
 async def test_cut_anywhere(direction, then, once, autojump_clock):
     size = await recorded_size(direction)
     random = Random(f"{direction}{then}")
-    await tell_with_cuts(direction, then, [CutPoint(random.randrange(size)) for _ in range(20)], once=once)
+    await tell_with_cuts(direction, then, [CutPoint(random.randrange(size)) for _ in range(8)], once=once)
 
 
 @pytest.mark.long

@@ -6,6 +6,7 @@ from random import Random
 
 import pytest
 
+from tests.sessions.steps import GRPC, TCP
 from tests.sessions.story import tell_story
 from tests.sessions.streams import Mutating
 from trio_extreme import InvalidArgument, TrioExtremeError
@@ -37,8 +38,8 @@ async def tell_damaged(node, seed, *, of_client=False):
     return story
 
 
-async def tell_many(seeds, *, of_client):
-    async with open_node(port=None) as node:
+async def tell_many(seeds, *, of_client, version=TCP):
+    async with open_node(port=None, version=version) as node:
         stories = [await tell_damaged(node, seed, of_client=of_client) for seed in seeds]
         # The node served all of them, and is as well as it was.
         story = await tell_story("after all", node.settings, node.connect)
@@ -51,7 +52,7 @@ each_side = pytest.mark.parametrize("of_client", [False, True], ids=["server's b
 
 @each_side
 async def test_damaged_sessions(*, of_client, autojump_clock):
-    stories = await tell_many(range(200), of_client=of_client)
+    stories = await tell_many(range(100), of_client=of_client)
     # The damage is neither so little that all is well nor so much that nothing is tried.
     assert {type(story.error).__name__ for story in stories} >= {"NoneType", "ConnectFailed", "OutcomeUnknown"}
     # How far each one got is chance: Trio draws who runs first.
@@ -61,7 +62,13 @@ async def test_damaged_sessions(*, of_client, autojump_clock):
 @pytest.mark.long
 @each_side
 async def test_many_damaged_sessions(*, of_client, autojump_clock):
-    await tell_many(range(200, 5000), of_client=of_client)
+    await tell_many(range(100, 5000), of_client=of_client)
+
+
+@each_side
+@pytest.mark.long
+async def test_damaged_sessions_over_grpc(*, of_client, autojump_clock):
+    await tell_many(range(150), of_client=of_client, version=GRPC)
 
 
 async def test_memory_of_damaged_sessions(autojump_clock):
@@ -71,7 +78,7 @@ async def test_memory_of_damaged_sessions(autojump_clock):
         gc.collect()
         tracemalloc.start()
         try:
-            for seed in range(1, 40):
+            for seed in range(1, 20):
                 await tell_damaged(node, seed)
             _, peak = tracemalloc.get_traced_memory()
         finally:

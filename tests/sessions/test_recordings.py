@@ -1,7 +1,6 @@
 """What real servers and a client said to each other: cut into frames however it is split, read as it was recorded."""
 
 import json
-import re
 from functools import cache
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -17,7 +16,6 @@ from trio_extreme.wire.framing import (
 )
 
 RECORDINGS = Path(__file__).parents[1] / "conformance" / "recordings"
-ENUM_PREFIX = re.compile(r"^[A-Za-z_]+(Result|Action)__")
 
 
 class Spoken(NamedTuple):
@@ -78,6 +76,7 @@ def test_byte_by_byte(path, direction):
     assert feed(*(data[at : at + 1] for at in range(len(data)))) == feed(data)
 
 
+@pytest.mark.long
 @each_conversation
 def test_split_and_cut_at_every_offset(path, direction):
     spoken = conversation(path, direction)

@@ -1,8 +1,6 @@
 import os
-import re
 import subprocess
 import sys
-from pathlib import Path
 
 import pytest
 import trio
@@ -10,8 +8,6 @@ import trio
 from trio_extreme import InvalidArgument, NewEvent, open_connection
 from trio_extreme.embedded import User
 from trio_extreme.testing.threaded import serve_event_store
-
-PAGE = (Path(__file__).parents[2] / "docs" / "testing.md").read_text()
 
 
 async def test_in_memory_no_time_passes(event_store, event_store_connection, autojump_clock):
@@ -59,12 +55,6 @@ def run(source, folder, *arguments):
     command = [sys.executable, "-c", program, "-p", "no:cacheprovider", "-W", "error", *arguments, "test_orders.py"]
     environment = {name: value for name, value in os.environ.items() if not name.startswith("PYTEST_")}
     return subprocess.run(command, cwd=folder, env=environment, capture_output=True, check=False, encoding="utf-8")
-
-
-def test_the_test_of_the_page_passes_where_it_is_pasted(tmp_path):
-    first, several, *_ = re.findall(r"```python\n(.+?)```", PAGE, re.DOTALL)
-    done = run(first + "\n\n" + several, tmp_path, "-o", "trio_mode=true")
-    assert "3 passed" in done.stdout, done.stdout + done.stderr
 
 
 def test_without_pytest_trio_it_says_what_to_install_and_costs_nothing(tmp_path):

@@ -265,7 +265,9 @@ class Pages:
             if failure.exception != "stream-deleted":
                 raise
             return MAX_NUMBER
-        return _number(reading.events[0]) if reading.events else -1
+        if reading.events:
+            return _number(reading.events[0])
+        return -1 if reading.last_number is None else reading.last_number
 
     async def find_end(self, request: Request, *, requires_leader: bool = False) -> Place:
         """Return the place after the last event of the log."""

@@ -298,10 +298,13 @@ class Http2Connection:
                     # After a GOAWAY, `h2` takes no more frames.
                     break
                 self.flush()
-        except h2.exceptions.ProtocolError as error:
+        except (h2.exceptions.ProtocolError, KeyError) as error:
+            # `h2` raises `KeyError` for frames that its parser knows and it does not.
             self._end(f"the peer broke the rules of HTTP/2: {error}")
-            with trio.move_on_after(1), suppress(trio.BusyResourceError, trio.BrokenResourceError):
-                await self._stream.send_all(self.h2.data_to_send())
+            # The writer tells the peer why, and then cancels this task.
+            self.flush()
+            self.close_when_sent()
+            await trio.sleep(1)
         except (trio.BrokenResourceError, trio.ClosedResourceError) as error:
             self._end(f"the connection broke: {error.__cause__ or error}")
 
