@@ -218,7 +218,10 @@ async def test_the_order_of_the_log_can_be_kept(servers: Servers) -> None:
     assert found == [str(number) for number in range(20)]
 
 
-async def test_groups_start_where_they_are_with_their_parked_events(servers: Servers) -> None:
+@pytest.mark.parametrize(
+    "change", [None, lambda event: event if event.type in "abcd" else None], ids=["all", "changed"]
+)
+async def test_groups_start_where_they_are_with_their_parked_events(servers: Servers, change) -> None:
     old, new = servers.old, servers.new
     settings = PersistentSettings(start_from=0, message_timeout=7, checkpoint_max_count=1, checkpoint_min_count=1)
     await old.create_persistent("s", "g", settings)
@@ -229,7 +232,7 @@ async def test_groups_start_where_they_are_with_their_parked_events(servers: Ser
         await consumer.nak(await anext(consumer), action=NakAction.PARK)
         await consumer.ack(await anext(consumer))
         await trio.sleep(5)
-    async with open_copier(old, new) as copier:
+    async with open_copier(old, new, change=change) as copier:
         await copier.caught_up()
         assert await copier.copy_groups() == [("$ce-s", "left", settings)]
         assert await copier.copy_groups() == [("$ce-s", "left", settings)]
@@ -289,3 +292,29 @@ async def test_an_event_that_the_target_cannot_take_stops_the_copy_or_is_left_ou
         "stream 's': event 2 is not on the target",
         "stream 't': event 0 is not on the target",
     ]
+
+
+async def test_groups_of_the_whole_log_are_listed(servers):
+    entry = {"stream": "$all", "group": "g", "startPosition": "C:0/P:0"}
+    await servers.old.append("$persistentSubscriptionConfig", NewEvent.json("PersistentConfig1", {"entries": [entry]}))
+    async with open_copier(servers.old, servers.new) as copier:
+        assert await copier.copy_groups() == [("$all", "g", None)]
+
+
+@pytest.mark.parametrize(("change", "text"), [(lambda _: {}, "returned dict"), (lambda _: {}["x"], "raised KeyError")])
+async def test_a_change_that_fails_names_the_event(servers, change, text):
+    await servers.old.append("s", events("a"))
+    with pytest.raises(CopyStopped, match=f"{text}.* for event 0 of stream 's'"):
+        await servers.copy(change=change)
+
+
+async def test_it_is_behind_while_the_target_is_down(servers):
+    async with open_copier(servers.old, servers.new) as copier:
+        await servers.old.append("s", events("a"))
+        await copier.caught_up()
+        servers.new_node.faults.restart(down=100)
+        await servers.old.append("s", events("b"))
+        await trio.sleep(50)
+        assert copier.status.behind > 0
+        await copier.caught_up()
+        assert copier.status.behind == 0

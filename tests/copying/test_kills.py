@@ -91,15 +91,19 @@ async def test_nothing_is_lost_doubled_or_reordered(version: str, kills: int, se
         async with open_connection(source.settings, connect=source.connect) as conn, trio.open_nursery() as nursery:
             for _ in range(3):
                 nursery.start_soon(Programs(random).run, conn)
-            while kills:
-                with trio.move_on_after(random.uniform(0.5, 5)):
-                    # Sometimes somebody has started a second one.
-                    async with trio.open_nursery() as copies:
-                        for _ in range(random.choice((1, 1, 2))):
-                            copies.start_soon(copy, source, target)
-                kills -= 1
-                if random.random() < 0.6:
-                    random.choice((source, target)).faults.restart(random.uniform(0, 2))
-                    kills -= kills > 0
+            while kills > 0:
+                for node in (source, target):
+                    # Without latency, a mock clock only ever interrupts a copy that is idle.
+                    node.faults.delay(random.choice((0.003, 0.01, 0.04)))
+                async with trio.open_nursery() as copies:
+                    for _ in range(random.choice((1, 1, 2))):
+                        copies.start_soon(copy, source, target)
+                    await trio.sleep(random.uniform(0.2, 3))
+                    while random.random() < 0.5:
+                        random.choice((source, target)).faults.restart(random.uniform(0, 2))
+                        kills -= 1
+                        await trio.sleep(random.uniform(0.2, 4))
+                    copies.cancel_scope.cancel()
+                    kills -= 1
             nursery.cancel_scope.cancel()
         await copy(source, target, to_end=True)

@@ -180,7 +180,10 @@ async def _list_the_rest(source: Target, target: Target, groups: Iterable[GroupL
     to = target.url_for(target.settings.username)
     commands = []
     for stream, group, settings in groups:
-        # Where it starts is not among them, because a projection numbers its events anew.
+        if stream == ALL:
+            commands.append(f"# group {quote(group)} of '$all': create it with the gRPC client that consumes it")
+            continue
+        # The start is left out, because a projection on the target numbers its events differently.
         values = asdict(settings.replace(start_from=END)) if settings else {}
         flags = [
             f" --{name.replace('_', '-')}{'' if value is True else f' {value}'}"

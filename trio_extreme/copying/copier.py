@@ -55,7 +55,7 @@ class CopyStatus:
     position: Position | None
     #: How many events this copier has written, or found on the target.
     events: int
-    #: The age in seconds of the last copied event; 0 if no more are waiting, and None before the first.
+    #: The age in seconds of the oldest event that waits to be written; 0 if none waits, and None before the first.
     behind: float | None
 
 
@@ -80,6 +80,7 @@ class Copier:
         self._writer: Writer
         self._put, self._pages = trio.open_memory_channel["Sequence[LogEvent]"](_PART_PAGES)
         self._last: LogEvent | None = None
+        self._oldest_unwritten: LogEvent | None = None
         self._position: Position | None = None
         self._recorded_at = 0.0
         self._moved = trio.lowlevel.ParkingLot()
@@ -87,10 +88,9 @@ class Copier:
     @property
     def status(self) -> CopyStatus:
         """How far it is."""
-        behind = None
-        if self._last is not None:
-            age = (datetime.now(UTC) - self._last.created).total_seconds()
-            behind = max(0.0, age) if self._pages.statistics().current_buffer_used else 0.0
+        behind = None if self._position is None else 0.0
+        if self._oldest_unwritten is not None:
+            behind = max(0.0, (datetime.now(UTC) - self._oldest_unwritten.created).total_seconds())
         return CopyStatus(self._position, self._writer.events, behind)
 
     async def caught_up(self) -> None:
@@ -126,6 +126,7 @@ class Copier:
             nursery.start_soon(self._read)
             while True:
                 events = list(await self._pages.receive())
+                self._oldest_unwritten = events[0]
                 with suppress(trio.WouldBlock):
                     while len(events) < _PAGE_EVENTS * _PART_PAGES:
                         events += self._pages.receive_nowait()
@@ -138,6 +139,8 @@ class Copier:
                 self._position = self._last.position
                 if trio.current_time() >= self._recorded_at + _BETWEEN_RECORDS:
                     await self._record(self._last)
+                if not self._pages.statistics().current_buffer_used:
+                    self._oldest_unwritten = None
                 self._moved.unpark_all()
 
     def _in_steps(self, events: Sequence[LogEvent]) -> Iterator[Sequence[Changes]]:
@@ -181,7 +184,7 @@ class Copier:
         async def check() -> None:
             async for event in self._source.read_all(start=position, count=1):
                 if event.position == position and str(event.id) != stored["id"]:
-                    msg = f"the target was filled from another server; to start anew, delete its stream {PROGRESS!r}"
+                    msg = f"the target was filled from another server; to start again, delete its stream {PROGRESS!r}"
                     raise CopyStopped(msg, PROGRESS)
 
         await insist(check)

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 from trio_extreme.copying.calls import insist, last_event
 from trio_extreme.errors import InvalidArgument
 from trio_extreme.model.groups import PersistentSettings
-from trio_extreme.model.values import END
+from trio_extreme.model.values import ALL, END
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -52,7 +52,8 @@ async def copy_groups(
     for entry in stored.json()["entries"] if stored else ():
         stream, group = entry["stream"], entry["group"]
         try:
-            settings = _read_settings(entry)
+            # Groups of the whole log start at a position, which means nothing on another server.
+            settings = None if stream == ALL else _read_settings(entry)
         except InvalidArgument:
             settings = None
         if settings is None or not includes(stream):

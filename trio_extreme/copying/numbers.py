@@ -5,6 +5,9 @@ then move up. Each such gap is recorded in a stream of the target before the fir
 copy gives an event the same number, even if it continues on another machine or runs beside another one. Memory holds
 only where the last event of recently used streams is.
 
+If the source is scavenged while two copies run, one may still hold the events of a gap that the other records. The first
+append decides: if it has those events, the gap is withdrawn.
+
 A server that was itself the target of a copy has such records too. If it is the source, they apply the other way round,
 so that everything can be copied back.
 """
@@ -21,7 +24,7 @@ from trio_extreme.copying.calls import insist, last_event, last_number
 from trio_extreme.errors import WrongExpectedVersion
 from trio_extreme.model.events import NewEvent
 from trio_extreme.model.metadata import StreamMetadata
-from trio_extreme.model.values import MAX_NARROW_NUMBER, MAX_NUMBER, NO_STREAM
+from trio_extreme.model.values import ANY, MAX_NARROW_NUMBER, MAX_NUMBER, NO_STREAM
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -42,7 +45,7 @@ _GONE = MAX_NUMBER - 1
 """An event number that no event has, for links to events that are gone."""
 
 
-class _Gap(NamedTuple):
+class Gap(NamedTuple):
     """From event `first` of the source on, events continue as event `at` of the target."""
 
     first: int
@@ -53,8 +56,8 @@ class _Numbering:
     """The gaps of one stream, as far back as they are needed."""
 
     def __init__(self, gaps: dict[int, int], version: int) -> None:
-        self._gaps = [_Gap(0, 0)] if 0 not in gaps else []
-        self._gaps += sorted(map(_Gap._make, gaps.items()))
+        self._gaps = [Gap(0, 0)] if 0 not in gaps else []
+        self._gaps += sorted(map(Gap._make, gaps.items()))
         #: The number of the last record.
         self.version = version
 
@@ -64,7 +67,7 @@ class _Numbering:
         gap = self._gaps[index - 1]
         return number - gap.first + gap.at, self._gaps[index].at if index < len(self._gaps) else MAX_NUMBER
 
-    def add(self, gap: _Gap) -> None:
+    def add(self, gap: Gap) -> None:
         """Add a gap, or replace one before the same event."""
         index = bisect_left(self._gaps, (gap.first, 0))
         is_known = index < len(self._gaps) and self._gaps[index].first == gap.first
@@ -72,14 +75,14 @@ class _Numbering:
 
 
 class Places(NamedTuple):
-    """Where events go on the target."""
+    """The numbers of some events on the target."""
 
     #: For each event its number there, or None if an earlier copy left it out.
     numbers: Sequence[int | None]
     #: The number of the last event that the stream has already, as far as it is known.
     last: int
-    #: Whether there was a gap that nobody had recorded.
-    is_shifted: bool = False
+    #: The gaps that this copy has just recorded for them.
+    gaps: Sequence[Gap] = ()
 
 
 class Numbers:
@@ -105,13 +108,15 @@ class Numbers:
 
     async def _place(self, stream: str, numbers: Sequence[int]) -> Places:
         end = self._ends.get(stream)
-        if end is None and not (numbers[0] or self._is_back):
+        is_new = end is None and not (numbers[0] or self._is_back)
+        # Expecting NO_STREAM is not enough for event 0, because a soft-deleted stream accepts it.
+        if is_new and await last_number(self._target, stream) == NO_STREAM:
             end = (-1, -1)
         if end is not None and numbers[-1] - end[0] == len(numbers):
             await trio.lowlevel.checkpoint()
             return Places(range(end[1] + 1, end[1] + 1 + len(numbers)), end[1])
         while True:
-            # In this order: if no gap is recorded after the number was read, nothing was behind one.
+            # In this order: if no gap is recorded after the number was read, no event had been appended after one.
             last = await last_number(self._target, stream)
             numbering = await self._load(stream, numbers[0])
             places: list[int | None] = []
@@ -119,19 +124,19 @@ class Numbers:
             following = last + 1
             for number in numbers:
                 at, limit = numbering.locate(number)
-                if at > following:
-                    at = following
-                    gaps.append(_Gap(number, at))
-                    numbering.add(gaps[-1])
-                elif at >= limit:
+                if at >= limit:
                     places.append(None)
                     continue
+                if at > following:
+                    at = following
+                    gaps.append(Gap(number, at))
+                    numbering.add(gaps[-1])
                 places.append(at)
                 following = max(following, at + 1)
             if not gaps or await self._record(stream, gaps, numbering.version):
-                return Places(places, last, bool(gaps))
+                return Places(places, last, gaps)
 
-    async def _record(self, stream: str, gaps: Sequence[_Gap], version: int) -> bool:
+    async def _record(self, stream: str, gaps: Sequence[tuple[int, int | None]], version: int) -> bool:
         """Record gaps. Return False if another copy has recorded some meanwhile."""
         event = NewEvent.json("Gaps", gaps)
         try:
@@ -151,11 +156,15 @@ class Numbers:
     async def _read(self, conn: Connection, stream: str, number: int, gaps: dict[int, int], *, is_back: bool) -> int:
         version: int = NO_STREAM
         found: dict[int, int] = {}
+        withdrawn: set[int] = set()
         async for event in conn.read_stream(_GAPS + stream, backwards=True, missing_ok=True, page_size=20):
             version = max(version, event.number)
             for first, at in event.json():
-                found.setdefault(*((at, first) if is_back else (first, at)))
-            if min(found) <= number:
+                if at is None:
+                    withdrawn.add(first)
+                elif first not in withdrawn:
+                    found.setdefault(*((at, first) if is_back else (first, at)))
+            if found and min(found) <= number:
                 break
         gaps.update(found)
         return version  # noqa: ASYNC910 - reading was a checkpoint
@@ -163,7 +172,14 @@ class Numbers:
     async def leave_out(self, stream: str, number: int) -> None:
         """Record that an event is not copied, so that the next one gets its number."""
         numbering = await self._load(stream, number)
-        await self._record(stream, [_Gap(number + 1, numbering.locate(number)[0])], numbering.version)
+        await self._record(stream, [Gap(number + 1, numbering.locate(number)[0])], numbering.version)
+
+    async def withdraw(self, stream: str, gaps: Sequence[Gap]) -> None:
+        """Record that these gaps do not exist."""
+        await self._record(stream, [(gap.first, None) for gap in gaps], ANY)
+
+    def forget(self, stream: str) -> None:
+        """Ask the target again before the next events of this stream are placed."""
         self._ends.pop(stream, None)
 
     async def find(self, stream: str, number: int) -> int | None:

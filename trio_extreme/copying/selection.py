@@ -1,4 +1,4 @@
-"""What is copied: the events that programs wrote, and the documents that they gave to streams."""
+"""Selects what is copied: the events that programs wrote, and the metadata of their streams."""
 
 from __future__ import annotations
 
@@ -6,7 +6,8 @@ import json
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
-from trio_extreme.model.events import LINK_TYPE, NewEvent
+from trio_extreme.errors import CopyStopped
+from trio_extreme.model.events import LINK_TYPE, Event, NewEvent
 from trio_extreme.model.metadata import SETTINGS, metastream, stream_of
 from trio_extreme.model.values import ALL
 from trio_extreme.operations.subscribing import is_tombstone
@@ -16,7 +17,7 @@ if TYPE_CHECKING:
     from typing import TypeAlias
 
     from trio_extreme.copying.numbers import Places
-    from trio_extreme.model.events import Event, LogEvent
+    from trio_extreme.model.events import LogEvent
     from trio_extreme.model.filters import Filter
 
     Change: TypeAlias = Callable[[Event], Event | NewEvent | None]
@@ -45,7 +46,7 @@ class CopiedEvent(NewEvent):
 
 @dataclass(slots=True)
 class Changes:
-    """What a part of the log has of one stream."""
+    """The changes to one stream in a part of the log."""
 
     stream: str
     #: The stream whose last event has its metadata (`document_of`).
@@ -74,6 +75,7 @@ class Selection:
         self._by_stream = filter is not None and filter.by == "stream"
         self._change = change
         self._origin = origin
+        self._is_plain = not (filter or change or origin)
 
     def __str__(self) -> str:
         """Name what makes the target differ from the source."""
@@ -116,9 +118,12 @@ class Selection:
 
     def convert(self, event: Event) -> CopiedEvent | None:
         """Return an event as it is on the target, or None if it is left out."""
+        if self._is_plain or event.stream.startswith(_PARKED[0]):
+            # Parked events are links that the server wrote. Filters and changes are meant for the events of programs.
+            return CopiedEvent(event, event.id_bytes)
         if self._matches and not self._by_stream and not self._matches(event.type):
             return None
-        changed = self._change(event) if self._change else event
+        changed = _apply(self._change, event) if self._change else event
         if changed is None:
             return None
         new = CopiedEvent(changed, event.id_bytes)
@@ -130,6 +135,22 @@ class Selection:
 def document_of(stream: str) -> str:
     """Return the stream whose last event has the metadata of a stream. The default rights are in `$settings` itself."""
     return SETTINGS if stream == SETTINGS else metastream(stream)
+
+
+def _apply(change: Change, event: Event) -> Event | NewEvent | None:
+    """Call the user's function. If it fails, raise `CopyStopped` and name the event."""
+    try:
+        changed = change(event)
+    except Exception as error:
+        msg = f"the function that changes events raised {error!r} for event {event.number} of stream {event.stream!r}"
+        raise CopyStopped(msg, event.stream) from error
+    if changed is not None and not isinstance(changed, (Event, NewEvent)):
+        msg = (
+            f"the function that changes events returned {type(changed).__name__} for event {event.number} of stream "
+            f"{event.stream!r}; it must return the event, a NewEvent or None"
+        )
+        raise CopyStopped(msg, event.stream)
+    return changed
 
 
 def _add_origin(new: CopiedEvent, event: Event) -> None:

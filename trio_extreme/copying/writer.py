@@ -1,7 +1,7 @@
-"""Writing what a part of the source's log has of one stream: its events, its metadata, its end.
+"""Writes the changes to one stream to the target: its events, its metadata and its deletion.
 
-Each append expects the number before its first event. So nothing is written twice, whoever else writes the same: what
-is there already is recognised by the event ids.
+Each append expects the number before its first event. So nothing is written twice, even by two copies: events
+that are there already are recognised by their ids.
 
 Metadata is different, because servers write some themselves when a deleted stream comes back. Only the last one counts,
 so the target gets what the source has today. It is read after what the target has, and written only if that has not
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
     from trio_extreme.client.connection import Connection
-    from trio_extreme.copying.numbers import Numbers, Places
+    from trio_extreme.copying.numbers import Gap, Numbers, Places
     from trio_extreme.copying.selection import Changes
 
 BATCH_EVENTS = 500
@@ -64,22 +64,43 @@ class Writer:
             elif changes.numbers and changes.places is None:
                 await self._check_deleted(changes.stream)
             else:
-                await self._write(changes, changes.places)
+                await self._write(changes)
         except StreamDeleted:
             await self._check_deleted(changes.stream)
 
-    async def _write(self, changes: Changes, places: Places | None) -> None:
-        # First, so that nobody can read events before their rights are there.
-        needs_document = changes.documents or (places and places.is_shifted)
-        is_deleted = needs_document and await self._copy_document(changes)
+    async def _write(self, changes: Changes) -> None:
         if changes.has_links:
             for event in changes.events:
                 if event.type == LINK_TYPE:
                     event.replace_data(await self._numbers.translate_link(event.data))
-        if places is not None:
-            await self._append_all(changes, places)
+        own_gaps = list(changes.places.gaps) if changes.places else []
+        # First, so that nobody can read events before their rights are there.
+        is_deleted = (changes.documents or own_gaps) and await self._copy_document(changes)
+        while changes.places is not None and not await self._append_all(changes, changes.places):
+            await self._place_again(changes, own_gaps)
+            is_deleted = await self._copy_document(changes)
         if is_deleted:
             await self._delete(changes)
+
+    async def _place_again(self, changes: Changes, own_gaps: list[Gap]) -> None:
+        """Place the remaining events after the numbering may have changed, and withdraw gaps that were filled."""
+        stream = changes.stream
+        while True:
+            self._numbers.forget(stream)
+            changes.places = None
+            await self.place(changes)
+            if changes.places is None:
+                return
+            own_gaps[:] = sorted(gap for gap in (*own_gaps, *changes.places.gaps) if gap.first >= changes.numbers[0])
+            if not own_gaps or own_gaps[0].at > changes.places.last:
+                return
+            event = changes.events[changes.numbers.index(own_gaps[0].first)]
+            with suppress(WrongExpectedVersion):
+                # This succeeds only if that very event is there. Unlike a read, it works for hidden events too.
+                await insist(partial(self._target.append, stream, event, expected=own_gaps[0].at - 1))
+                return
+            await self._numbers.withdraw(stream, own_gaps)
+            own_gaps.clear()
 
     async def _check_deleted(self, stream: str) -> None:
         """Raise `CopyStopped` unless the source's stream is hard-deleted like the target's, only later in the log."""
@@ -92,7 +113,8 @@ class Writer:
 
     # --- events
 
-    async def _append_all(self, changes: Changes, places: Places) -> None:
+    async def _append_all(self, changes: Changes, places: Places) -> bool:
+        """Append what is missing. Return False, and keep only the remaining events, if these must be placed again."""
         stream, events = changes.stream, changes.events
         index, most, last = 0, BATCH_EVENTS, places.last
         while index < len(events):
@@ -108,28 +130,26 @@ class Writer:
                 try:
                     await insist(partial(self._target.append, stream, batch, expected=at - 1))
                 except WrongExpectedVersion:
-                    last = await self._find_last(stream, at)
-                    continue
+                    await self._check_length(stream, at)
+                    del changes.events[:index], changes.numbers[:index]
+                    return False
                 except (BadRequest, FrameTooLarge) as error:
                     most = len(batch) // 2
                     if most:
                         continue
                     await self._leave_out(changes, index, error)
-                    await self.place(changes)
-                    if changes.places is not None:
-                        await self._append_all(changes, changes.places)
-                    return
+                    return False
                 most, last = BATCH_EVENTS, at + len(batch) - 1
             index += len(batch)
             self.events += len(batch)
+        return True
 
-    async def _find_last(self, stream: str, at: int) -> int:
-        """Return the number of the last event on the target, where `at` could not be appended as the next one."""
+    async def _check_length(self, stream: str, at: int) -> None:
+        """Raise `CopyStopped` if event `at` was refused because the target's stream ends too early."""
         last = await last_number(self._target, stream)
         if last < at - 1:
             msg = f"stream {stream!r} has lost events on the target: it should have event {at - 1}, and ends at {last}"
             raise CopyStopped(msg, stream)
-        return last
 
     async def _leave_out(self, changes: Changes, index: int, error: Exception) -> None:
         """Report an event that is too large, and drop it and all before it, which are written."""
@@ -141,7 +161,6 @@ class Writer:
         self._on_too_large(text)
         await self._numbers.leave_out(stream, changes.numbers[index])
         del changes.events[: index + 1], changes.numbers[: index + 1]
-        changes.places = None
 
     async def _compare(self, stream: str, batch: Sequence[CopiedEvent], at: int) -> None:
         """Raise `CopyStopped` if the target has other events in place of these. Hidden ones cannot be compared."""
