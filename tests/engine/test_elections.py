@@ -42,6 +42,16 @@ async def test_a_swallowed_append_is_sent_again_soon(nursery, expected):
     assert trio.current_time() < 1.1
 
 
+async def test_an_old_connection_to_a_replica_sends_it_again_as_soon(nursery):
+    peer = Peer()
+    peer.handlers[WRITE] = lambda _: accept(peer)
+    web = Web(nursery, {"s": slaves("n1")}, {"n1": peer})
+    async with open_connection(SEED.replace(mode="read"), connect=web.connect) as conn:
+        await trio.sleep(60)
+        with trio.fail_after(1.1):
+            await conn.append("orders", NewEvent("OrderPlaced"), expected=0)
+
+
 async def test_retries_are_ignored_until_something_else_is_written(nursery):
     """After an election, 5.0 has the events and commits them with the next write."""
     peer = accept(Peer())

@@ -205,7 +205,8 @@ class RequestManager:
         """There is a session: send what waits in the order in which it came, and search for uncertain appends."""
         self._recovery.clear()
         if self.settings.is_cluster:
-            self._electing_until = trio.current_time() + ELECTION
+            # A connection to a replica outlives the master, so an election can begin at any time.
+            self._electing_until = trio.current_time() + ELECTION if self.settings.mode == "write" else inf
         for request in sorted(self._requests, key=_serial):
             # A request without a serial has just been admitted, and its own task sends it.
             if request.serial:
