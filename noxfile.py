@@ -102,7 +102,7 @@ def bench(session: nox.Session) -> None:
     session.run("python", "-m", "benchmarks", *session.posargs)
 
 
-@nox.session(python=PYTHONS)
+@nox.session(python=LOWEST_PYTHON)
 def compare(session: nox.Session) -> None:
     """The library beside other clients, each in an environment of its own; `-- --docs` writes the documentation's."""
     session.install(".[test]")

@@ -36,11 +36,11 @@ def _settle_memory() -> None:
 
 
 def _measure(port: int, rounds: int, divisor: int) -> Seconds:
-    """The seconds of each ruler and each way, once a round, so that a slow spell of the machine meets all of them."""
+    """Time everything once per round, so that a slow spell of the machine affects all alike."""
     seconds: Seconds = defaultdict(list)
     for round_ in range(rounds):
         for work in WORKS:
-            for run in (work.ruler, *(way.run for way in work.ways)):
+            for run in (work.baseline, *(way.run for way in work.ways)):
                 gc.collect()
                 seconds[run].append(trio.run(run, port, work.count // divisor))
         print(f"round {round_ + 1} of {rounds}", file=sys.stderr)
@@ -48,30 +48,27 @@ def _measure(port: int, rounds: int, divisor: int) -> Seconds:
 
 
 def _result(work: Work, way: Way, seconds: Seconds, count: int) -> dict[str, Any]:
-    ruler, own = seconds[work.ruler], seconds[way.run]
+    baseline, own = seconds[work.baseline], seconds[way.run]
     return {
         "work": work.name,
         "way": way.name,
         "count": count,
-        "bare_per_second": round(count / min(ruler)),
+        "bare_per_second": round(count / min(baseline)),
         "per_second": round(count / min(own)),
-        "ratio": round(min(ruler) / min(own), 3),
-        "median_ratio": round(median(a / b for a, b in zip(ruler, own, strict=True)), 3),
-        "target": way.target,
-        "bare_seconds": ruler,
+        "ratio": round(min(baseline) / min(own), 3),
+        "median_ratio": round(median(a / b for a, b in zip(baseline, own, strict=True)), 3),
+        "bare_seconds": baseline,
         "seconds": own,
     }
 
 
 def _print(results: list[dict[str, Any]]) -> None:
-    print(f"{'':41}{'bare /s':>12}{'/s':>12}{'ratio':>8}{'median':>8}{'target':>8}")
+    print(f"{'':41}{'bare /s':>12}{'/s':>12}{'ratio':>8}{'median':>8}")
     for result in results:
         name = f"{result['work']}, {result['way']}"
-        target = result["target"] or ""
-        missed = "  missed" if target and result["ratio"] < target else ""
         print(
             f"{name:41}{result['bare_per_second']:12,}{result['per_second']:12,}"
-            f"{result['ratio']:8.2f}{result['median_ratio']:8.2f}{target:>8}{missed}"
+            f"{result['ratio']:8.2f}{result['median_ratio']:8.2f}"
         )
     print("ratio: best round against the bare loop's best; median: of the ratios within each round")
 
@@ -89,7 +86,7 @@ def _environment() -> dict[str, Any]:
 
 def _main() -> None:
     parser = argparse.ArgumentParser(prog="python -m benchmarks", description=__doc__)
-    parser.add_argument("--rounds", type=int, default=5, help="the best of so many counts (default 5)")
+    parser.add_argument("--rounds", type=int, default=5, help="the best of this many counts (default 5)")
     parser.add_argument("--quick", action="store_true", help="a tenth of the work: does it run at all")
     parser.add_argument("--json", type=Path, metavar="PATH", help="write machine, versions and all figures there")
     arguments = parser.parse_args()

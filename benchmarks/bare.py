@@ -1,11 +1,9 @@
-"""The ruler: the least that a Trio program does for the same work, without the library.
+"""The baseline: the least that a Trio program does for the same work, without the library.
 
-One `trio.SocketStream`, one task, frames cut by `struct`, protobuf, and a look at each event's number and data. No
-correlation, no queues, no time limits, no errors told apart: whatever a client costs above this is the price of being
-one. It stands on Trio's streams and not on blocking sockets because this is the floor of a Trio program; what Trio
-itself costs is shown by `append_blocking`, and what tasks cost by `append_by_tasks`, both for information.
+One `trio.SocketStream`, one task, frames cut by `struct`, protobuf, and a look at each event's number and data. It has
+no correlation, queues, timeouts or error handling. `append_blocking` shows what Trio itself costs.
 
-A ratio says something only while its ruler stays the same: this file is changed in commits of its own.
+Ratios can only be compared while the baseline stays the same, so change its loops in commits of their own.
 """
 
 from __future__ import annotations
@@ -14,9 +12,7 @@ import os
 import socket
 import struct
 import time
-from collections import deque
-from contextlib import asynccontextmanager, suppress
-from math import inf
+from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING
 
 import trio
@@ -50,9 +46,9 @@ _WRITE = 0x82
 _READ = 0xB2
 _SUBSCRIBE = 0xC0
 _APPEARED = 0xC2
-_CONNECT = 0xC5
-_HANDED = 0xC7
-_ACK = 0xCC
+CONNECT = 0xC5
+DELIVERED = 0xC7
+ACK = 0xCC
 
 
 class Frames:
@@ -104,7 +100,7 @@ async def connected(port: int) -> AsyncIterator[tuple[trio.SocketStream, Frames]
         yield stream, Frames(stream)
 
 
-def _encode(command: int, number: int, message: Message) -> bytes:
+def encode(command: int, number: int, message: Message) -> bytes:
     """A request with credentials; its number is its correlation id."""
     payload = message.SerializeToString()
     length = 18 + len(_CREDENTIALS) + len(payload)
@@ -123,7 +119,8 @@ def _new_event() -> schema.NewEvent:
     )
 
 
-def _encode_append(number: int) -> bytes:
+def encode_append(number: int) -> bytes:
+    """Return the frame of an append of one event."""
     event = schema.NewEvent(
         event_id=os.urandom(16),
         event_type=EVENT_TYPE,
@@ -133,16 +130,17 @@ def _encode_append(number: int) -> bytes:
         metadata=b"",
     )
     request = schema.WriteEvents(event_stream_id=STREAM, expected_version=_ANY, events=[event], require_master=False)
-    return _encode(_WRITE, number, request)
+    return encode(_WRITE, number, request)
 
 
 def _encode_batch(number: int) -> bytes:
     events = [_new_event() for _ in range(BATCH)]
     request = schema.WriteEvents(event_stream_id=STREAM, expected_version=_ANY, events=events, require_master=False)
-    return _encode(_WRITE, number, request)
+    return encode(_WRITE, number, request)
 
 
-def _check_written(payload: bytes) -> None:
+def check_written(payload: bytes) -> None:
+    """Raise unless this answer says that the append succeeded."""
     if schema.WriteEventsCompleted.FromString(payload).result:
         raise ValueError(payload)
 
@@ -170,7 +168,7 @@ async def live(port: int, events: int) -> float:
     async with connected(port) as (stream, frames):
         began = time.perf_counter()
         request = schema.SubscribeToStream(event_stream_id=STREAM, resolve_link_tos=True)
-        await stream.send_all(_encode(_SUBSCRIBE, 1, request))
+        await stream.send_all(encode(_SUBSCRIBE, 1, request))
         numbers, size = await _take_pushed(frames, events)
         took = time.perf_counter() - began
     check_all(events, numbers, size)
@@ -184,12 +182,12 @@ async def acked(port: int, events: int) -> float:
         request = schema.ConnectToPersistentSubscription(
             subscription_id=GROUP, event_stream_id=STREAM, allowed_in_flight_messages=IN_FLIGHT
         )
-        await stream.send_all(_encode(_CONNECT, 1, request))
+        await stream.send_all(encode(CONNECT, 1, request))
         seen = numbers = size = 0
         while seen < events:
             ids = []
             for command, payload in await frames.receive():
-                if command == _HANDED:
+                if command == DELIVERED:
                     record = schema.PersistentSubscriptionStreamEventAppeared.FromString(payload).event.event
                     numbers += record.event_number
                     size += len(record.data)
@@ -198,7 +196,7 @@ async def acked(port: int, events: int) -> float:
                 ack = schema.PersistentSubscriptionAckEvents(
                     subscription_id=f"{STREAM}::{GROUP}", processed_event_ids=ids
                 )
-                await stream.send_all(_encode(_ACK, 1, ack))
+                await stream.send_all(encode(ACK, 1, ack))
                 seen += len(ids)
         took = time.perf_counter() - began
     check_all(events, numbers, size)
@@ -218,7 +216,7 @@ async def pages(port: int, events: int) -> float:
                 resolve_link_tos=True,
                 require_master=False,
             )
-            await stream.send_all(_encode(_READ, start + 1, request))
+            await stream.send_all(encode(_READ, start + 1, request))
             page = schema.ReadStreamEventsCompleted.FromString(await frames.receive_one())
             for item in page.events:
                 record = item.event
@@ -235,7 +233,7 @@ async def live_to_many(port: int, events: int) -> float:
         began = time.perf_counter()
         request = schema.SubscribeToStream(event_stream_id=SHORT_STREAM, resolve_link_tos=True)
         subscriptions = events // SHORT
-        await stream.send_all(b"".join([_encode(_SUBSCRIBE, number + 1, request) for number in range(subscriptions)]))
+        await stream.send_all(b"".join([encode(_SUBSCRIBE, number + 1, request) for number in range(subscriptions)]))
         numbers, size = await _take_pushed(frames, subscriptions * SHORT)
         took = time.perf_counter() - began
     assert (numbers, size) == (subscriptions * SHORT * (SHORT - 1) // 2, subscriptions * SHORT * EVENT_SIZE)
@@ -248,7 +246,7 @@ async def append_batches(port: int, events: int) -> float:
         began = time.perf_counter()
         for number in range(events // BATCH):
             await stream.send_all(_encode_batch(number))
-            _check_written(await frames.receive_one())
+            check_written(await frames.receive_one())
         return time.perf_counter() - began
 
 
@@ -257,71 +255,18 @@ async def append_pipelined(port: int, appends: int) -> float:
     async with connected(port) as (stream, frames):
         began = time.perf_counter()
         sent = min(WINDOW, appends)
-        await stream.send_all(b"".join(map(_encode_append, range(sent))))
+        await stream.send_all(b"".join(map(encode_append, range(sent))))
         answered = 0
         while answered < appends:
             replies = await frames.receive()
             for _, payload in replies:
-                _check_written(payload)
+                check_written(payload)
             answered += len(replies)
             more = range(sent, min(answered + WINDOW, appends))
             if more:
-                await stream.send_all(b"".join(map(_encode_append, more)))
+                await stream.send_all(b"".join(map(encode_append, more)))
                 sent = more.stop
         return time.perf_counter() - began
-
-
-class _Waiting:
-    """A task that waits for its answer."""
-
-    __slots__ = ("answer", "answered")
-
-    def __init__(self) -> None:
-        self.answered = trio.Event()
-        self.answer = b""
-
-
-async def append_by_tasks(port: int, appends: int) -> float:
-    """Like `append_pipelined`, by `WINDOW` tasks on one connection, as a program has them."""
-    async with connected(port) as (stream, frames), trio.open_nursery() as service:
-        outbox, requests = trio.open_memory_channel[bytes](inf)
-        waiting: deque[_Waiting] = deque()
-        service.start_soon(_send_joined, requests, stream)
-        service.start_soon(_wake, frames, waiting)
-        began = time.perf_counter()
-        async with trio.open_nursery() as nursery:
-            for _ in range(WINDOW):
-                nursery.start_soon(_append_and_wait, outbox, waiting, appends // WINDOW)
-        took = time.perf_counter() - began
-        service.cancel_scope.cancel()
-    return took
-
-
-async def _append_and_wait(outbox: trio.MemorySendChannel[bytes], waiting: deque[_Waiting], appends: int) -> None:
-    for number in range(appends):
-        own = _Waiting()
-        waiting.append(own)
-        outbox.send_nowait(_encode_append(number))
-        await own.answered.wait()
-        _check_written(own.answer)
-
-
-async def _send_joined(requests: trio.MemoryReceiveChannel[bytes], stream: trio.SocketStream) -> None:
-    async for request in requests:
-        batch = [request]
-        with suppress(trio.WouldBlock):
-            while True:
-                batch.append(requests.receive_nowait())
-        await stream.send_all(b"".join(batch))
-
-
-async def _wake(frames: Frames, waiting: deque[_Waiting]) -> None:
-    """Give out the answers; they come in the order of the requests."""
-    while True:
-        for _, payload in await frames.receive():
-            first = waiting.popleft()
-            first.answer = payload
-            first.answered.set()
 
 
 async def append_in_turn(port: int, appends: int) -> float:
@@ -329,8 +274,8 @@ async def append_in_turn(port: int, appends: int) -> float:
     async with connected(port) as (stream, frames):
         began = time.perf_counter()
         for number in range(appends):
-            await stream.send_all(_encode_append(number))
-            _check_written(await frames.receive_one())
+            await stream.send_all(encode_append(number))
+            check_written(await frames.receive_one())
         return time.perf_counter() - began
 
 
@@ -340,6 +285,6 @@ async def append_blocking(port: int, appends: int) -> float:
         connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         began = time.perf_counter()
         for number in range(appends):
-            connection.sendall(_encode_append(number))
-            _check_written(connection.recv(_READ_SIZE)[_HEAD_SIZE:])
+            connection.sendall(encode_append(number))
+            check_written(connection.recv(_READ_SIZE)[_HEAD_SIZE:])
         return time.perf_counter() - began

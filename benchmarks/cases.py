@@ -1,4 +1,4 @@
-"""The measured works: each by the bare loop and by the library, with an aim for the ratio."""
+"""The measured works: each by the bare loop and by the library."""
 
 from __future__ import annotations
 
@@ -6,21 +6,20 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from typing import TypeAlias
 
-from benchmarks import bare, library
+from benchmarks import bare, floor, library
 
 Run: TypeAlias = Callable[[int, int], Awaitable[float]]
-"""Against the peer on this port, does so much work; gives the seconds it took."""
+"""Takes the peer's port and a number of events or appends, and returns the seconds for them."""
 
 EVENTS = 100_000
 
 
 @dataclass(frozen=True)
 class Way:
-    """One way to do a work without the ruler, and the ratio to it that is aimed at (None: shown for information)."""
+    """One way to do a work."""
 
     name: str
     run: Run
-    target: float | None
 
 
 @dataclass(frozen=True)
@@ -29,7 +28,7 @@ class Work:
 
     name: str
     count: int
-    ruler: Run
+    baseline: Run
     ways: tuple[Way, ...]
 
 
@@ -39,10 +38,10 @@ WORKS = (
         EVENTS,
         bare.live,
         (
-            Way("batches()", library.live_batches, 0.85),
-            Way("async for", library.live_events, 0.7),
-            Way("caught up, batches()", library.caught_up_batches, 0.85),
-            Way("caught up, async for", library.caught_up_events, 0.7),
+            Way("batches()", library.live_batches),
+            Way("async for", library.live_events),
+            Way("caught up, batches()", library.caught_up_batches),
+            Way("caught up, async for", library.caught_up_events),
         ),
     ),
     Work(
@@ -50,9 +49,10 @@ WORKS = (
         EVENTS,
         bare.acked,
         (
-            Way("batches(), ack(batch)", library.acked_batches, 0.7),
-            Way("async for, ack(event)", library.acked_events, 0.7),
-            Way("async for, auto_ack", library.auto_acked_events, None),
+            Way("batches(), ack(batch)", library.acked_batches),
+            Way("async for, ack(event)", library.acked_events),
+            Way("async for, auto_ack", library.auto_acked_events),
+            Way("(floor)", floor.acked),
         ),
     ),
     Work(
@@ -60,12 +60,10 @@ WORKS = (
         EVENTS,
         bare.pages,
         (
-            Way(".pages()", library.pages, None),
-            Way("async for", library.page_events, None),
-            Way(".pages(), read ahead", library.pages_ahead, 0.85),
-            Way("async for, read ahead", library.page_events_ahead, 0.65),
-            Way("catching up, batches()", library.catch_up_batches, 0.8),
-            Way("catching up, async for", library.catch_up_events, 0.6),
+            Way(".pages()", library.pages),
+            Way("async for", library.page_events),
+            Way("catching up, batches()", library.catch_up_batches),
+            Way("catching up, async for", library.catch_up_events),
         ),
     ),
     Work(
@@ -73,21 +71,25 @@ WORKS = (
         EVENTS,
         library.followed,
         (
-            Way("stored each 1000", library.listened, 0.5),
-            Way("stored each", library.listened_each, None),
-            Way("batch=500", library.listened_batches, None),
+            Way("stored each 1000", library.listened),
+            Way("stored each", library.listened_each),
+            Way("batch=500", library.listened_batches),
         ),
     ),
     Work(
         "pipelined appends",
         20_000,
         bare.append_pipelined,
-        (Way("100 tasks", library.append_pipelined, 0.7), Way("(100 bare tasks)", bare.append_by_tasks, None)),
+        (Way("100 tasks", library.append_pipelined), Way("(floor)", floor.append_pipelined)),
     ),
     Work(
         "appends in turn",
         4_000,
         bare.append_in_turn,
-        (Way("append", library.append_in_turn, 0.8), Way("(bare blocking socket)", bare.append_blocking, None)),
+        (
+            Way("append", library.append_in_turn),
+            Way("(floor)", floor.append_in_turn),
+            Way("(bare blocking socket)", bare.append_blocking),
+        ),
     ),
 )

@@ -35,15 +35,16 @@ FIGURES = ROOT / "docs" / "benchmarks"
 _HERE = Path(__file__).parent / "sides"
 _PHOTON = PEERS / "photon" / "bin" / "python"
 _NODE_MODULES = PEERS / "node" / "node_modules"
+_NEEDS = {"photon": "python3.8, python3.9 or python3.10", "node": "npm"}
 _TICKS = os.sysconf("SC_CLK_TCK")
 _PATIENCE = 300
 """Seconds for one measurement."""
 
 
 def commands() -> dict[str, list[str]]:
-    """How to call each client that can be had."""
+    """Return the command of each client that is installed."""
     own = [sys.executable, "-m", "benchmarks.sides.ours"]
-    found = {side: [*own, side] for side in ("bare", "lists", "events")}
+    found = {side: [*own, side] for side in ("bare", "floor", "lists", "events")}
     if _PHOTON.exists():
         found["photon"] = [str(_PHOTON), str(_HERE / "photon.py")]
     if _NODE_MODULES.exists():
@@ -162,6 +163,9 @@ def _main() -> None:
     runs = list(measure(works, arguments.sides, arguments.sizes, rounds=rounds, divisor=divisor))
     figures = report.figures(environment(), runs)
     print(report.table(figures))
+    for side, needed in _NEEDS.items():
+        if side in arguments.sides and side not in commands():
+            print(f"{SIDES[side]} was not measured: `nox -s compare` installs it if it finds {needed} on the path.")
     folder = FIGURES if arguments.docs else arguments.out
     if folder:
         report.write(figures, folder)

@@ -58,23 +58,23 @@ class _Figures:
         return self._results.get((work, size, side))
 
     def rate(self, work: str, size: int, side: str) -> int | None:
-        """The median of how many a second, where it was measured."""
+        """Return the median rate, if it was measured."""
         found = self.find(work, size, side)
         rates: list[int] = (found or {}).get("per_second", [])
         return rates[1] if rates else None
 
     def ratio(self, work: str, size: int, side: str, against: str) -> float | None:
-        """How fast one is by another, where both were measured."""
+        """Return one client's rate divided by another's, if both were measured."""
         own, other = self.rate(work, size, side), self.rate(work, size, against)
         return own / other if own and other else None
 
 
 def table(figures: dict[str, Any]) -> str:
-    """All of it, in Markdown."""
+    """Return all tables in Markdown."""
     found = _Figures(figures)
-    parts = [_environment(found)]
+    parts = [_environment(found), _targets(found)]
     parts += [_speeds(found, size) for size in SIZES]
-    parts += [_targets(found), _pings(found), _memory(found), _spread(found)]
+    parts += [_pings(found), _memory(found)]
     return "\n\n".join(parts) + "\n"
 
 
@@ -105,23 +105,23 @@ def _speeds(found: _Figures, size: int) -> str:
         return f"{result['per_second'][1]:,}" + (f" ({ratio:.2f})" if ratio and side != "bare" else "")
 
     return (
-        f"**Events (or appends) a second, with events of {size:,} bytes**, the median of the rounds; in brackets, by"
-        f" the bare loop.\n\n{_by_side(size, cell)}"
+        f"**Events or appends per second, with events of {size:,} bytes**, the median of the rounds; in brackets,"
+        f" relative to the bare loop.\n\n{_by_side(size, cell)}"
     )
 
 
 def _targets(found: _Figures) -> str:
-    return "**What was aimed at**, with events of 256 bytes.\n\n" + _rows(
-        ["", "against", "aim", "is", ""], [_target(found, target) for target in TARGETS]
-    )
+    header = ["", "of the bare loop", "over photon-pump", "aim", ""]
+    return "**Aims**, with events of 256 bytes.\n\n" + _rows(header, [_target(found, target) for target in TARGETS])
 
 
 def _target(found: _Figures, target: Target) -> list[str]:
-    ratio = found.ratio(target.work, SIZES[0], target.side, target.against)
-    title = next(work.title for work in WORKS if work.name == target.work)
-    verdict = "" if ratio is None else "met" if ratio >= target.least else "missed"
-    shown = _NOT_HERE if ratio is None else f"{ratio:.2f}"
-    return [f"{title}, {SIDES[target.side]}", SIDES[target.against], f"{target.least:g}", shown, verdict]
+    of_bare, over_photon = (found.ratio(target.work, SIZES[0], target.side, other) for other in ("bare", "photon"))
+    verdict = "" if of_bare is None else "met" if of_bare >= target.least else "missed"
+    if verdict == "missed" and (floor := found.ratio(target.work, SIZES[0], "floor", "bare")):
+        verdict += f"; the floor reaches {floor:.2f}"
+    ratios = [_NOT_HERE if ratio is None else f"{ratio:.2f}" for ratio in (of_bare, over_photon)]
+    return [target.title, *ratios, f"{target.least:g}", verdict]
 
 
 def _pings(found: _Figures) -> str:
@@ -132,8 +132,8 @@ def _pings(found: _Figures) -> str:
             rows.append([SIDES[side], *[f"{each:,.1f}" for each in result["milliseconds"]]])
     rows.append([SIDES["node"], "has none", "", ""])
     return (
-        "**Milliseconds of a ping** while a live subscription on the same connection takes all it can: behind what lies"
-        " in the sockets already.\n\n" + _rows(["", "median", "99 of 100", "longest"], rows)
+        "**Milliseconds of a ping** while a live subscription on the same connection runs at full speed. The answer"
+        " queues after the events in the socket.\n\n" + _rows(["", "median", "99 of 100", "longest"], rows)
     )
 
 
@@ -142,25 +142,8 @@ def _memory(found: _Figures) -> str:
         result = found.find(work.name, SIZES[0], side)
         return f"{result['memory'] / _MEGABYTE:.0f}" if result and "memory" in result else _NOT_HERE
 
-    return "**Megabytes of memory**, the most of the whole process, with events of 256 bytes.\n\n" + _by_side(
+    return "**Megabytes of memory**, the peak of the whole process, with events of 256 bytes.\n\n" + _by_side(
         SIZES[0], cell
-    )
-
-
-def _spread(found: _Figures) -> str:
-    rows = []
-    for size in SIZES:
-        for work in WORKS:
-            for side in work.sides:
-                result = found.find(work.name, size, side)
-                if result and "per_second" in result:
-                    least, middle, most = (f"{rate:,}" for rate in result["per_second"])
-                    name = f"{work.title}, {size:,} bytes, {SIDES[side]}"
-                    rows.append([name, least, middle, most, f"{result['server']:.0%}"])
-    header = ["", "slowest round", "median", "fastest", "server"]
-    return (
-        "**Each of them**, a second; and how much of a processor the server had to do for it, where that can be told in"
-        f" hundredths of a second.\n\n{_rows(header, rows)}"
     )
 
 
@@ -171,7 +154,7 @@ _BAR, _GAP, _LEFT, _WIDTH, _NUMBER = 14, 30, 8, 300, 82
 _LINE = _LEFT + _WIDTH + _NUMBER
 _STYLE = """<style>
 text { font: 12px system-ui, sans-serif; fill: #222 } .t { font-weight: 600 } .v { font-size: 11px }
-.bare { fill: #9aa0a6 } .lists { fill: #1a73e8 } .events { fill: #6ea8fe }
+.bare { fill: #80868b } .floor { fill: #bdc1c6 } .lists { fill: #1a73e8 } .events { fill: #6ea8fe }
 .photon { fill: #e8710a } .node { fill: #188038 }
 @media (prefers-color-scheme: dark) { text { fill: #e8eaed } }
 </style>"""
@@ -182,7 +165,7 @@ def picture(figures: dict[str, Any]) -> str:
     found = _Figures(figures)
     parts, y = _legend()
     for work in WORKS:
-        rates = {side: rate for side in work.sides if (rate := found.rate(work.name, SIZES[0], side))}
+        rates = {side: rate for side in SIDES if (rate := found.rate(work.name, SIZES[0], side))}
         if rates:
             y += _GAP
             parts.append(_bars(work, rates, y))
@@ -218,7 +201,7 @@ def _bars(work: Work, rates: dict[str, int], y: int) -> str:
 
 
 def write(figures: dict[str, Any], folder: Path) -> None:
-    """The figures, the tables and the picture."""
+    """Write the figures, the tables and the chart."""
     folder.mkdir(parents=True, exist_ok=True)
     for name, text in zip(NAMES, (json.dumps(figures, indent=1) + "\n", table(figures), picture(figures)), strict=True):
         (folder / name).write_text(text)

@@ -1,6 +1,6 @@
-"""Our library by its two ways, and the bare loop: `python -m benchmarks.sides.ours bare live 1113 100000 256`.
+"""One measurement of the library or a bare loop: `python -m benchmarks.sides.ours bare live 1113 100000 256`.
 
-How large events are is read from the environment by the modules that this stands on, so it is not looked at here.
+The last argument is ignored: the imported modules read the event size from the environment.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from benchmarks import bare, library
+from benchmarks import bare, floor, library
 from benchmarks.memory import peak_memory
 
 if TYPE_CHECKING:
@@ -28,14 +28,15 @@ WAYS: dict[str, dict[str, Run]] = {
         "group": bare.acked,
         "many": bare.live_to_many,
     },
+    "floor": {"in_turn": floor.append_in_turn, "pipelined": floor.append_pipelined, "group": floor.acked},
     "lists": {
-        "pages": library.pages_ahead,
+        "pages": library.pages,
         "catch_up": library.catch_up_batches,
         "live": library.live_batches,
         "group": library.acked_batches,
     },
     "events": {
-        "pages": library.page_events_ahead,
+        "pages": library.page_events,
         "catch_up": library.catch_up_events,
         "live": library.live_events,
         "in_turn": library.append_in_turn,

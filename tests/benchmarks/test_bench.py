@@ -5,6 +5,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+from benchmarks.cases import WORKS
+
 ROOT = Path(__file__).parents[2]
 
 
@@ -15,21 +17,7 @@ def test_every_case_runs_and_is_reported(tmp_path: Path) -> None:
     subprocess.run(command, cwd=ROOT, check=True, capture_output=True)
 
     results = json.loads((tmp_path / "bench.json").read_text())["results"]
-    assert [result["way"] for result in results if result["target"]] == [
-        "batches()",
-        "async for",
-        "caught up, batches()",
-        "caught up, async for",
-        "batches(), ack(batch)",
-        "async for, ack(event)",
-        ".pages(), read ahead",
-        "async for, read ahead",
-        "catching up, batches()",
-        "catching up, async for",
-        "stored each 1000",
-        "100 tasks",
-        "append",
-    ]
+    assert len(results) == sum(len(work.ways) for work in WORKS)
     assert all(result["ratio"] > 0 for result in results)
 
 

@@ -63,19 +63,20 @@ def test_met_missed_and_not_measured() -> None:
         run("live", "events", 1.25),
         run("live", "photon", 20.0),
         run("live", "lists", 2.0),
+        run("in_turn", "bare", 1.0),
+        run("in_turn", "floor", 2.0),
+        run("in_turn", "events", 4.0),
     ]
     table = report.table(report.figures({}, runs))
-    assert "| live subscription, async for | photon-pump | 12 | 16.00 | met |" in table
-    assert "| live subscription, by lists | bare loop | 0.85 | 0.50 | missed |" in table
-    assert "| live subscription, async for | node-eventstore-client | 1 | not measured |  |" in table
-    assert "| live subscription | 1,000 | 500 (0.50) | 800 (0.80) | 50 (0.05) | not measured |" in table
+    assert "| live, `async for` | 0.80 | 16.00 | 0.75 | met |" in table
+    assert "| live, `batches()` | 0.50 | 10.00 | 0.95 | missed |" in table
+    assert "| appends in turn | 0.25 | not measured | 0.8 | missed; the floor reaches 0.50 |" in table
+    assert "| live subscription | 1,000 |  | 500 (0.50) | 800 (0.80) | 50 (0.05) | not measured |" in table
 
 
 def test_what_failed_says_so() -> None:
     failed = {"work": "live", "size": 256, "side": "node", "count": 1, "failed": ["closed"]}
-    assert "| live subscription | not measured | not measured | not measured | not measured | failed |" in report.table(
-        report.figures({}, [failed, run("pages", "bare", 1.0)])
-    )
+    assert "| not measured | failed |" in report.table(report.figures({}, [failed, run("pages", "bare", 1.0)]))
 
 
 def test_the_picture_is_an_image() -> None:
@@ -96,7 +97,7 @@ def test_the_picture_is_an_image() -> None:
 def test_targets_are_of_what_is_measured() -> None:
     names = {work.name: work for work in WORKS}
     for target in TARGETS:
-        assert {target.side, target.against} <= set(names[target.work].sides)
+        assert {target.side, "bare"} <= set(names[target.work].sides)
         assert SIZES[0] in names[target.work].counts
 
 
