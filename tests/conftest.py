@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import compileall
 import gc
 from functools import partial
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import pytest
 from hypothesis import settings
 
+import trio_extreme
 from tests.support.helpers import assert_nothing_left
 from tests.support.leaks import run_watched
 from trio_extreme import Connection, open_connection
@@ -23,6 +26,12 @@ if TYPE_CHECKING:
 settings.register_profile("default", deadline=None)
 settings.register_profile("long", deadline=None, max_examples=1000)
 settings.load_profile("default")
+
+
+def pytest_configure(config):
+    # Tests start hundreds of processes. With PYTHONDONTWRITEBYTECODE, each would compile the whole package again.
+    if not hasattr(config, "workerinput"):
+        compileall.compile_dir(Path(trio_extreme.__file__).parent, quiet=2)
 
 
 @pytest.hookimpl(trylast=True)
@@ -46,7 +55,7 @@ def run_test(item: pytest.Function, test: Callable[[], Awaitable[object]], **opt
 
 
 RARELY = [short for short in [*VERSIONS, "26.1"] if short not in ("3.9.4", "4.1.1")]
-"""What tests/client/test_versions.py tells of in short for each run, and the whole suite in the long one."""
+"""Only the long run tests everything with these versions. tests/client/test_versions.py always tests the basics."""
 
 
 @pytest.fixture(params=["3.9.4", "4.1.1", *(pytest.param(short, marks=pytest.mark.long) for short in RARELY)])

@@ -4,7 +4,7 @@ python -m tests.simulation --seeds 1000 --jobs 2    a thousand seeds on both cor
 python -m tests.simulation --seed 1234              one of them: what is wrong with it, and the frames around that
 python -m tests.simulation --seed 1234 --trace      all that happened in it
 python -m tests.simulation --bug NAME --seeds 1000  whether a planted bug is found, and how often
-python -m tests.simulation --pin --jobs 2           find anew the seeds that `seeds` has, and write them there
+python -m tests.simulation --pin --jobs 2           find new seeds for seeds.py, and write them there
 """
 
 from __future__ import annotations
@@ -65,7 +65,7 @@ def main(arguments: list[str] | None = None) -> int:
 def live(seed: int, kind: str) -> Outcome | ClusterOutcome | ListeningOutcome:
     """Run the day of this kind that a seed stands for."""
     others = {"cluster": simulate_cluster, "listen": simulate_listeners}
-    return others[kind](seed) if kind in others else simulate(seed, persists=kind == "persist")
+    return others[kind](seed) if kind in others else simulate(seed, persists=kind == "persist", grpc=kind == "grpc")
 
 
 def sweep(seeds: Iterable[int], bug: str, jobs: int, *, kind: str) -> int:
@@ -114,11 +114,12 @@ def _parser() -> argparse.ArgumentParser:
     parser.add_argument("--trace", action="store_true", help="with --seed: show all that happened")
     parser.add_argument("--seeds", type=int, default=150, help="how many to run (150)")
     parser.add_argument("--first", type=int, default=0, help="the first of them (0)")
-    parser.add_argument("--minutes", type=float, help="run seeds for so long instead …")
-    parser.add_argument("--at-least", type=int, default=0, help="… and until there are so many")
+    parser.add_argument("--minutes", type=float, help="run seeds for this long instead …")
+    parser.add_argument("--at-least", type=int, default=0, help="… and until there are this many")
     kinds = parser.add_mutually_exclusive_group()
     for kind, words in (
         ("persist", "days on which the node keeps its log in a file"),
+        ("grpc", "days of a server that speaks only gRPC"),
         ("cluster", "days of a cluster"),
         ("listen", "days of listeners"),
     ):

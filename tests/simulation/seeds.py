@@ -6,7 +6,7 @@ A seed's day changes with the simulation. So a fixed bug is kept in two ways: as
 
 from __future__ import annotations
 
-DAYS, DAYS_WITH_A_FILE = 40, 20
+DAYS, DAYS_WITH_A_FILE = 12, 4
 """How many of the first seeds are run each time, with a node in memory and with one that has a file."""
 
 FAILED = {

@@ -81,12 +81,8 @@ class Outcome(NamedTuple):
     seed: int
     problems: list[str]
     trace: Trace
-    persists: bool
-
-    @property
-    def kind(self) -> str:
-        """The option of the command line for such days."""
-        return "persist" if self.persists else ""
+    #: The command-line option for such days.
+    kind: str
 
 
 def simulate(seed: int, *, persists: bool = False, grpc: bool = False) -> Outcome:
@@ -97,7 +93,8 @@ def simulate(seed: int, *, persists: bool = False, grpc: bool = False) -> Outcom
             run_deterministically(seed, simulation.clock, simulation.run)
         except Exception:  # noqa: BLE001 - whatever it is, it is this seed's
             simulation.trace.problems.append(f"the run ended with\n{traceback.format_exc()}")
-    return Outcome(seed, simulation.trace.problems, simulation.trace, persists)
+    kind = "persist" if persists else "grpc" if grpc else ""
+    return Outcome(seed, simulation.trace.problems, simulation.trace, kind)
 
 
 @contextmanager

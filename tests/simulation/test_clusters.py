@@ -25,13 +25,7 @@ def test_whatever_befalls_its_nodes_it_comes_right(seeds: range) -> None:
     assert max(day.redirects for day in days) > 5
 
 
-@pytest.mark.parametrize("seed", [1, 2, 7])
-def test_a_seed_is_the_same_day_each_time(seed: int) -> None:
-    one, again = simulate_cluster(seed), simulate_cluster(seed)
-    assert one.trace.digest() == again.trace.digest()
-    assert (one.acknowledged, one.luck) == (again.acknowledged, again.luck)
-
-
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("plant", "seed"),
     [

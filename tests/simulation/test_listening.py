@@ -19,12 +19,14 @@ def test_whenever_a_process_dies_each_event_is_handled(seeds: range) -> None:
     assert min(day.again for day in days) > 5
 
 
+@pytest.mark.long
 def test_a_seed_is_the_same_day_each_time() -> None:
     one, again = simulate_listeners(1), simulate_listeners(1)
     assert one.trace.digest() == again.trace.digest()
     assert (one.lives, one.again) == (again.lives, again.again)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("bug", LISTENING_BUGS)
 def test_a_planted_bug_is_found(bug: str) -> None:
     with LISTENING_BUGS[bug]():

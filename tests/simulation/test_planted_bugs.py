@@ -9,6 +9,7 @@ from tests.simulation.seeds import DAYS, DAYS_WITH_A_FILE, FOUND_BY
 from tests.simulation.simulation import simulate
 
 ENOUGH = 1000
+ALWAYS = ("resent_with_new_ids", "inclusive_after_reconnect", "checkpoint_ahead", "answered_before_the_commit")
 
 
 def test_each_bug_has_a_seed_and_says_what_it_breaks() -> None:
@@ -17,7 +18,7 @@ def test_each_bug_has_a_seed_and_says_what_it_breaks() -> None:
     assert set(WITH_A_FILE) < set(BUGS)
 
 
-@pytest.mark.parametrize("bug", BUGS)
+@pytest.mark.parametrize("bug", [bug if bug in ALWAYS else pytest.param(bug, marks=pytest.mark.long) for bug in BUGS])
 def test_a_planted_bug_is_found_by_its_seed(bug: str) -> None:
     seed, persists = FOUND_BY[bug], bug in WITH_A_FILE
     with planted(bug):

@@ -15,20 +15,22 @@ from tests.simulation.unlucky import UNLUCKY, happened
 if TYPE_CHECKING:
     from tests.simulation.simulation import Outcome
 
-CHUNK = 10
 BUG = "unbounded_mailbox"
 
 
-@pytest.mark.parametrize("first", range(0, DAYS, CHUNK))
-def test_whatever_breaks_it_comes_right(first: int) -> None:
-    for seed in range(first, first + CHUNK):
-        must_be_good(simulate(seed))
+@pytest.mark.parametrize("seed", range(DAYS))
+def test_a_day_in_memory(seed):
+    must_be_good(simulate(seed))
 
 
-@pytest.mark.parametrize("first", range(0, DAYS_WITH_A_FILE, CHUNK))
-def test_nor_does_it_matter_whether_the_node_keeps_its_log(first: int) -> None:
-    for seed in range(first, first + CHUNK):
-        must_be_good(simulate(seed, persists=True))
+@pytest.mark.parametrize("seed", range(DAYS_WITH_A_FILE))
+def test_a_day_with_a_file(seed):
+    must_be_good(simulate(seed, persists=True))
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_a_day_over_grpc(seed):
+    must_be_good(simulate(seed, grpc=True))
 
 
 @pytest.mark.parametrize("seed", FAILED)
@@ -41,6 +43,7 @@ def must_be_good(outcome: Outcome) -> None:
         pytest.fail("\n".join(report(outcome)), pytrace=False)
 
 
+@pytest.mark.long
 def test_the_days_are_unlucky_enough() -> None:
     told = "\n".join(simulate(seed).trace.headlines() for seed in UNLUCKY_DAYS)
     assert set(UNLUCKY) - happened(told) == set()
@@ -62,6 +65,7 @@ def test_a_good_seed_shows_what_happened_only_when_asked(capsys: pytest.CaptureF
     assert len(capsys.readouterr().out.splitlines()) > 100
 
 
+@pytest.mark.long
 def test_many_seeds_are_run_by_several_processes(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["--seeds", "7", "--jobs", "2"]) == 0
     assert capsys.readouterr().out.startswith("7 seeds in ")

@@ -7,11 +7,14 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 ROOT = Path(__file__).parents[2]
 MINUTES = 0.2
 """Of faults; a third as much passes before everybody has caught up twice."""
 
 
+@pytest.mark.long
 def test_nothing_is_lost_doubled_out_of_order_or_leaked() -> None:
     # In a process of its own, so that tasks, descriptors and memory are only the client's.
     command = [sys.executable, "-m", "tests.soak", f"--minutes={MINUTES}", "--seed=1", "--json"]
