@@ -55,7 +55,9 @@ def read_answer(frame):
     content = bytes(payload)
     if command in MESSAGES:
         try:
-            content = as_json(decode_payload(command, bytes(payload)))
+            message = decode_payload(command, content)
+            # Recordings leave out such frames, and converting them to JSON is slow.
+            content = LEFT_OUT if len(content) > 400_000 else as_json(message)
         except ProtocolError:
             content = bytes(payload)
     return Answer(command_name(command), bytes(correlation), content)
@@ -144,6 +146,8 @@ class _Rules:
     def _contents(self, theirs, ours):
         if theirs == LEFT_OUT:
             return True, bool(ours)
+        if ours == LEFT_OUT:
+            return theirs, ours
         if not isinstance(theirs, dict) or not isinstance(ours, dict):
             # Error texts may differ, and all recorded pings are empty.
             return bool(theirs), bool(ours)

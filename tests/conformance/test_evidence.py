@@ -46,11 +46,11 @@ async def test_a_recording_does_not_match_with_the_value_of_a_neighbouring_versi
     scenario = EVIDENCE[field]
     values = {name: getattr(find_version(name), field) for name in VERSIONS}
     old, new = next((old, new) for old, new in pairwise(VERSIONS) if values[old] != values[new])
-    found = []
-    for name, other in ((old, new), (new, old)):
+    for name, other in ((new, old), (old, new)):
         version = find_version(name)
         monkeypatch.setitem(ALL_VERSIONS, version.short, replace(version, **{field: values[other]}))
         page = scenario.removeprefix("http_")
         recording = load(name, scenario) if page == scenario else PageRecording(name, page)
-        found += unexpected(str(recording), await find_differences(recording))
-    assert found
+        if unexpected(str(recording), await find_differences(recording)):
+            return
+    pytest.fail(f"{scenario} matches with either value of {field}")

@@ -257,7 +257,7 @@ class Connection:
         else:
             self.queue(frame)
 
-    async def _await_reader(self, limit: int) -> None:
+    async def _await_reader(self, limit: int) -> None:  # noqa: ASYNC910 - a task of its own
         """Close the connection, unless the client reads until less than the limit is waiting."""
         while self._unsent > limit:
             sent = self._sent

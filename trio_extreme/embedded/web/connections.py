@@ -39,7 +39,7 @@ class HttpStream(trio.abc.Stream):
         """Return the first bytes, at least this many unless the stream ends before. Raises as `receive_some` does."""
         while len(self._first) < size and (data := await self._stream.receive_some()):
             self._first += data
-        return self._first
+        return self._first  # noqa: ASYNC910 - the first call always receives
 
     async def receive_some(self, max_bytes: int | None = None) -> bytes | bytearray:
         """Return the peeked bytes first, then the rest."""
@@ -111,7 +111,7 @@ class HttpConnections:
             response = self._web.answer(request)
         except StorageError as error:
             self._committer.fail(error)
-            return Response(500)
+            return Response(500)  # noqa: ASYNC910 - sending it is a checkpoint
         except NeverAnswered:
             await trio.sleep(_GIVE_UP if self._web.gives_up else _FOREVER)
             return self._web.empty(408)
