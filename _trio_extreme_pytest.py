@@ -33,7 +33,7 @@ def event_store_options() -> dict[str, Any]:
 
 @pytest.fixture
 def _test_runs_under_trio(request: pytest.FixtureRequest) -> None:
-    """Say what is missing. pytest itself would only complain about an async fixture."""
+    """Fail with a remedy. pytest itself would only complain about an async fixture."""
     if not request.config.pluginmanager.has_plugin("trio"):
         pytest.fail(_NO_PLUGIN, pytrace=False)
     if request.node.get_closest_marker("trio") is None:

@@ -133,7 +133,7 @@ def proposed(data=b"{}", type="tested", content_type="application/json", id=None
 
 
 class RunningCall:
-    """One call, and what has come back so far."""
+    """One call, and its answers so far."""
 
     def __init__(self, request, kinds):
         self.request = request

@@ -1,9 +1,9 @@
-"""Replays recorded gRPC conversations against an embedded node, and compares what comes back.
+"""Replays recorded gRPC conversations against an embedded node, and compares the answers.
 
 recordings/ has one file for each conversation. `only` names the versions that have a line; the others are the same on
-22.10, 23.10 and 26.1. `append` and `group` are what was written before or meanwhile, on another connection.
+22.10, 23.10 and 26.1. `append` and `group` lines are writes on another connection.
 
-A label such as ~p1 stands for a value that the server made: the first time it is met it is bound to what the node
+A label such as ~p1 stands for a value that the server made: on first use it is bound to the value that the node
 answers, and from then on it has to be that. ~text, ~number and ~time were different each time.
 """
 
@@ -32,13 +32,13 @@ def load(version, name):
 
 
 class Labels:
-    """What labels stand for in this run."""
+    """The values of the labels in this run."""
 
     def __init__(self):
         self.values = {}
 
     def compare(self, recorded, got, path="answer"):
-        """Yield what differs between the recorded answer and the node's. Binds labels that are new."""
+        """Yield the differences between the recorded answer and the node's, and bind new labels."""
         if isinstance(recorded, dict) and isinstance(got, dict):
             for key in recorded.keys() | got.keys():
                 if key in got or recorded[key] != "~sometimes":
@@ -54,11 +54,11 @@ class Labels:
             yield f"{path} is {got!r}, recorded {recorded!r}"
 
     def fill_text(self, text):
-        """Put in what the labels inside a text stand for, as in C:~p5/P:~p5."""
+        """Replace the labels inside a text such as C:~p5/P:~p5."""
         return LABEL.sub(lambda label: self.values.get(label[0], label[0]), text) if isinstance(text, str) else text
 
     def fill(self, value):
-        """Put in what labels stand for."""
+        """Replace labels with their values."""
         if isinstance(value, dict):
             return {key: self.fill(inner) for key, inner in value.items()}
         if isinstance(value, list):
@@ -96,7 +96,7 @@ def _bytes(value, descriptor):
 
 
 async def append(client, labels, line):
-    """Append what the conversation does not show."""
+    """Append the events of an `append` line."""
     events = [
         proposed(
             event["data"].encode(),
@@ -193,7 +193,7 @@ def is_last(lines, call):
 
 
 def compare_end(line, call, note, labels):
-    """Yield what differs between the recorded end of a call and the node's."""
+    """Yield the differences between the recorded end of a call and the node's."""
     if call.answers and "left_out" not in line:
         yield f"{note}: call {line['call']} also answers {call.answers}"
     if call.status is None or b"grpc-status" not in call.status:

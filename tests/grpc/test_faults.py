@@ -1,4 +1,4 @@
-"""The faults of a node, as a client over gRPC sees them. tests/behaviours shows what becomes of them in programs."""
+"""The faults of a node, as a gRPC client sees them. tests/behaviours tests their effect on programs."""
 
 from uuid import uuid4
 

@@ -1,11 +1,11 @@
-"""What the services of a node do where no recorded conversation can be replayed (`UNMATCHED` in the test of those)."""
+"""The node's services where recordings cannot be replayed: see `UNMATCHED` in test_recordings.py."""
 
 import trio
 
 from tests.grpc.client import open_client, proposed
 from tests.grpc.test_node import read
 from trio_extreme.embedded import open_cluster, open_node
-from trio_extreme.grpc.messages import monitoring, operations, persistent_subscriptions, projections, shared
+from trio_extreme.grpc.messages import monitoring, operations, projections, shared
 
 EMPTY = shared.Empty()
 
@@ -56,37 +56,6 @@ async def test_figures_are_those_of_the_web_interface():
         figures = (await call.next_answer())["stats"]
         assert figures["es-checksum"] == str(node.store.log.end)
         call.request.reset()
-
-
-async def test_a_node_that_starts_answers_reads_and_refuses_the_rest(autojump_clock):
-    """As the recorded servers between the moment that their port opened and the end of their election."""
-    groups = persistent_subscriptions.ListReq(options={"list_all_subscriptions": EMPTY})
-    async with open_node(port=None, version="26.1", insecure=True) as node, open_client(node) as client:
-        await client.append("people", proposed())
-        with node.faults.not_ready():
-            assert (await client.ask("Streams/Read", read("people"))).code == "OK"
-            refused = await client.ask("PersistentSubscriptions/List", groups)
-            assert (refused.code, refused.status[b"grpc-message"]) == ("UNAVAILABLE", b"Server Is Not Ready")
-        assert (await client.ask("PersistentSubscriptions/List", groups)).code == "OK"
-
-
-async def test_calls_end_with_the_node(autojump_clock):
-    """Recorded servers close the connection after SIGTERM, and give calls no status."""
-    async with trio.open_nursery() as nursery:
-        async with open_node(port=None, version="26.1", insecure=True) as node:
-            client = await nursery.start(keep_client, node)
-            call = client.call("Streams/Read")
-            await call.send(read("people", count=None, subscription={}), end=True)
-            assert "confirmation" in await call.next_answer()
-        await call.ended.wait()
-        assert (call.status, str(call.failure)) == (None, "the connection has ended")
-        nursery.cancel_scope.cancel()
-
-
-async def keep_client(node, *, task_status):
-    async with open_client(node) as client:
-        task_status.started(client)
-        await trio.sleep_forever()
 
 
 async def test_every_node_of_a_cluster_names_them_all(autojump_clock):

@@ -1,4 +1,4 @@
-"""Stores of checkpoints: what the kit asks of all, what they refuse, and what is left where they are stopped."""
+"""Checkpoint stores: the test kit, invalid files, locking and cancellation."""
 
 import json
 import sqlite3
@@ -54,7 +54,7 @@ def is_private(path):
 
 
 def number_of(path):
-    """What tells a file from another that has taken its place."""
+    """Return a number that changes when the file is replaced."""
     return path.stat().st_ino
 
 
@@ -157,19 +157,19 @@ def test_a_place_is_a_text_and_comes_back(place, stream, text):
         "C:1/P:1@people",
     ],
 )
-def test_a_text_that_is_no_place_is_told(text):
+def test_a_text_that_is_no_place_is_reported(text):
     with pytest.raises(CheckpointError, match=r"checkpoint 'x' is damaged"):
         from_text(text, "people", "checkpoint 'x'")
 
 
-def test_the_checkpoint_of_another_stream_is_told():
+def test_the_checkpoint_of_another_stream_is_reported():
     with pytest.raises(CheckpointError, match=r"'x' belongs to a listener to 'orders', not to 'people'"):
         from_text("41@orders", "people", "'x'")
     with pytest.raises(CheckpointError, match="damaged"):
         from_text("41@$all", ALL, "x")
 
 
-# --- who has a name
+# --- holding a name
 
 
 @pytest.mark.parametrize("make", [in_file, in_sqlite])
@@ -188,7 +188,7 @@ async def test_a_name_of_one_file_is_held_once_whoever_asks(make, path):
 
 
 @pytest.mark.parametrize("content", [b"", b"{", b"[]", b'{"people": 41}', b"\xff", b"[" * 100_000])
-async def test_a_file_that_is_none_of_checkpoints_is_told_and_not_touched(content, path):
+async def test_a_file_with_other_content_is_reported_and_not_touched(content, path):
     fill(path, content)
     for action in (in_file(path).load, hold):
         with pytest.raises(CheckpointError, match=r"čekpoint.db is damaged, or not a file of checkpoints"):
@@ -197,7 +197,7 @@ async def test_a_file_that_is_none_of_checkpoints_is_told_and_not_touched(conten
 
 
 @pytest.mark.parametrize("content", [b"no database at all" * 100, b"SQLite format 3\0" + b"\xff" * 5000])
-async def test_a_file_that_is_no_database_is_told_and_not_touched(content, path):
+async def test_a_file_that_is_no_database_is_reported_and_not_touched(content, path):
     fill(path, content)
     for action in (in_sqlite(path).load, hold):
         with pytest.raises(CheckpointError, match=r"čekpoint.db (is damaged, or no SQLite database|cannot be used)"):
@@ -205,7 +205,7 @@ async def test_a_file_that_is_no_database_is_told_and_not_touched(content, path)
     assert content_of(path) == content
 
 
-async def test_a_place_that_cannot_be_used_is_told(tmp_path):
+async def test_a_place_that_cannot_be_used_is_reported(tmp_path):
     for store in (in_file(tmp_path), in_sqlite(tmp_path)):
         with pytest.raises(CheckpointError, match=f"{tmp_path.name} cannot be"):
             await store.load("people")
@@ -235,7 +235,7 @@ async def test_a_file_is_readable_and_replaced_as_a_whole(path):
     assert list(path.parent.iterdir()) == [path]
 
 
-async def test_a_file_that_somebody_else_changes_is_told(path):
+async def test_a_file_that_somebody_else_changes_is_reported(path):
     ours, theirs = in_file(path), in_file(path)
     async with ours.hold("people"), theirs.hold("orders"):
         await ours.store("people", "1@people")
@@ -446,7 +446,7 @@ async def test_two_listeners_of_two_processes_do_not_both_count(path):
         assert (await ours.load("people"), counted(path)) == ("0@people", 3)
 
 
-async def test_who_writes_is_waited_for_but_not_for_ever(path, autojump_clock):
+async def test_another_writer_is_waited_for_but_not_for_ever(path, autojump_clock):
     store = in_sqlite(path)
     async with store.hold("people"):
         with closing(sqlite3.connect(path, isolation_level=None)) as other:
@@ -463,7 +463,8 @@ async def test_who_writes_is_waited_for_but_not_for_ever(path, autojump_clock):
         assert await store.load("people") == "2@people"
 
 
-async def test_who_writes_is_waited_for_when_the_file_is_opened(path, autojump_clock):
+@pytest.mark.long
+async def test_another_writer_is_waited_for_when_the_file_is_opened(path, autojump_clock):
     store = SqliteCheckpoints(path, setup="CREATE TABLE IF NOT EXISTS more (number INTEGER)", run_sync=run_inline)
     async with in_sqlite(path).hold("other"):
         with closing(sqlite3.connect(path, isolation_level=None)) as other:

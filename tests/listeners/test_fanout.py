@@ -1,4 +1,4 @@
-"""A listener that is told what is new, and remembers nothing."""
+"""`FanoutListener`, which gets new events and has no checkpoint."""
 
 from itertools import count
 from typing import Any

@@ -1,4 +1,4 @@
-"""Listeners: what is stored when, what becomes of errors, and what can be told of one that runs."""
+"""Listeners: checkpoints, errors, concurrency and status."""
 
 import json
 import logging
@@ -46,7 +46,7 @@ from trio_extreme.listeners.progress import Progress
 
 
 class Store(MemoryCheckpoints):
-    """One that remembers each checkpoint, and may fail."""
+    """A store that records each checkpoint, and can fail."""
 
     def __init__(self):
         super().__init__()
@@ -64,12 +64,12 @@ class Store(MemoryCheckpoints):
 
 
 async def run_to_end(listener, seconds=10):
-    """For so long."""
+    """Run the listener for this many seconds."""
     with trio.move_on_after(seconds):
         await listener.run()
 
 
-# --- what is stored when
+# --- when checkpoints are stored
 
 
 @always_both_protocols
@@ -79,7 +79,7 @@ async def test_after_some_events_and_on_leaving(conn):
     listener = listen(conn, seen, checkpoints=store, checkpoint_events=3)
     await run_to_end(listener)
     assert store.stored == ["2", "5", "6"]
-    # Nothing new, nothing to store; and by an error, behind what was handled.
+    # Without new events nothing is stored. After an error, the last handled event is.
     await run_to_end(listener)
     assert store.stored == ["2", "5", "6"]
     await conn.append("people", new_events(2))
@@ -340,7 +340,7 @@ async def test_several_at_a_time_in_order_by_key(conn):
     assert listener.status.handled == 100
 
 
-async def test_what_is_stored_has_all_before_it_finished(conn):
+async def test_all_events_before_a_checkpoint_are_finished(conn):
     store, seen = Store(), Seen(seconds=lambda event: 100 if event.number == 2 else 1)
     await conn.append("people", new_events(8))
     listener = listen(conn, seen, checkpoints=store, concurrency=3)
@@ -398,7 +398,7 @@ async def test_what_is_handled_while_it_stores_has_its_time_too(autojump_clock):
 
 
 class SlowStore(MemoryCheckpoints):
-    """One that takes ten seconds, and counts how many store at a time."""
+    """A store that takes ten seconds, and counts concurrent calls."""
 
     def __init__(self):
         super().__init__()
@@ -421,7 +421,7 @@ class SlowStore(MemoryCheckpoints):
 
 
 async def test_several_at_a_time_and_one_stops(conn):
-    """What was begun is finished, what was not is not, and all behind the one that stopped comes again."""
+    """Running handlers finish, no others start, and all events from the stopped one on are delivered again."""
     store, seen = Store(), Seen(seconds=lambda event: 9 - event.number, stop_at=1)
     await conn.append("people", new_events(9))
     listener = listen(conn, seen, checkpoints=store, concurrency=3)
@@ -445,7 +445,7 @@ async def test_several_at_a_time_paused_while_one_waits_for_its_retry(conn):
         assert await listener.pause() == 1
         listener.resume()
         await seen.come_to(8)
-        # What was finished behind it comes again, each key in order.
+        # Later events are delivered again even if they were finished, each key in order.
         assert sorted(seen.places[4:]) == [2, 3, 4, 5]
         assert seen.places.index(2) < seen.places.index(4)
 
@@ -458,7 +458,7 @@ def in_sqlite(path):
 
 
 class Insert:
-    """A handler that writes down what it was given, and then may fail."""
+    """A handler that inserts its events, and can fail afterwards."""
 
     def __init__(self):
         self.errors = {}
@@ -563,7 +563,7 @@ async def test_in_sqlite_a_listener_that_ends_waits_for_its_patch(conn, tmp_path
 
 
 async def test_in_sqlite_cancelled_at_each_step(version, autojump_clock, tmp_path):
-    """Whatever is cancelled when: each event is there once, in order."""
+    """After any cancellation, each event is there once, in order."""
     path = tmp_path / "model.db"
     async with (
         open_node(port=None, version=version) as node,
@@ -613,7 +613,7 @@ async def handle_all(conn, store, places, **options):
 @pytest.mark.parametrize("options", [{}, {"concurrency": 3}], ids=["one", "several"])
 @pytest.mark.parametrize("of_all", [False, True])
 async def test_at_each_step(version, options, autojump_clock, *, of_all):
-    """Of the task that talks to it, and of any: nothing is lost, nothing is left, and it goes on where it was."""
+    """A cancelled listener loses no event, leaves no task, and resumes at its checkpoint."""
     async with (
         open_node(port=None, version=version) as node,
         open_connection(node.settings, connect=node.connect) as conn,
@@ -629,7 +629,7 @@ async def test_at_each_step(version, options, autojump_clock, *, of_all):
             assert client_tasks() == tasks, step
             stored = await store.load("people")
             if stored is not None:
-                # All before what is stored was handled.
+                # All events up to the checkpoint were handled.
                 assert set(range(int(stored.partition("@")[0]) + 1)) <= set(places), step
             if not cancelled.reached:
                 break
@@ -642,7 +642,7 @@ async def test_at_each_step(version, options, autojump_clock, *, of_all):
 
 
 @always_both_protocols
-async def test_of_the_log_what_a_filter_leaves_and_its_checkpoints(conn):
+async def test_a_filtered_log_and_its_checkpoints(conn):
     store, seen = Store(), Seen()
     for number in range(3):
         await conn.append(f"order-{number}", new_events(1))
@@ -652,7 +652,7 @@ async def test_of_the_log_what_a_filter_leaves_and_its_checkpoints(conn):
         await seen.come_to(3)
         head = await conn.head()
         await trio.testing.wait_all_tasks_blocked()
-        # Behind the last event that matched, behind all that did not.
+        # The checkpoint is also past the events that did not match.
         assert store.stored[-1].endswith("+")
         assert Position.parse(store.stored[-1]) >= seen.places[-1]
         written = await conn.append("noise", new_events(1))
@@ -665,7 +665,7 @@ async def test_of_the_log_what_a_filter_leaves_and_its_checkpoints(conn):
         await listener.reached(order)
         assert seen.places[-1] == order.position
     assert head < seen.places[-1]
-    # In the next process it goes on there.
+    # The next process resumes there.
     async with running(listen(conn, seen, ALL, checkpoints=store, filter=Filter.by_stream("order-"))):
         await trio.sleep(1)
     assert len(seen.places) == 4
@@ -679,13 +679,13 @@ async def test_of_the_log_where_nothing_matches_for_long(conn, concurrency):
     options = {"checkpoint_events": 100, "concurrency": concurrency}
     async with running(listen(conn, seen, ALL, checkpoints=store, filter=Filter.by_stream("order-"), **options)):
         await trio.sleep(100)
-        # Whoever goes on there does not read all of it again.
+        # A restarted listener does not search these events again.
         assert noise.position is not None
         assert Position.parse(store.stored[-1]) >= noise.position
 
 
 @pytest.mark.parametrize("filter", [None, Filter.by_stream("order-")])
-async def test_of_the_log_what_is_no_event_for_it_can_be_waited_for(conn, filter):
+async def test_an_event_that_is_filtered_out_can_be_waited_for(conn, filter):
     """The end of the log, and an event that the filter leaves out, in a log to which nothing more is written."""
     seen = Seen(seconds=lambda event: 1)
     await conn.append("order-1", new_events(3))
@@ -696,7 +696,7 @@ async def test_of_the_log_what_is_no_event_for_it_can_be_waited_for(conn, filter
             assert len(seen.places) >= 3
             noise = await conn.append("noise", new_events(1))
             await listener.reached(noise)
-            # What it does handle is still waited for.
+            # `reached` still waits for events that the listener handles.
             order = await conn.append("order-1", new_events(2))
             await listener.reached(await conn.head())
         assert seen.places[-1] == order.position
@@ -723,7 +723,7 @@ async def test_events_that_are_gone_can_be_waited_for(conn, is_deleted):
         assert scope.cancelled_caught
 
 
-async def test_of_the_log_how_far_it_is_behind(conn):
+async def test_the_lag_in_the_log(conn):
     seen = Seen(seconds=lambda event: 1)
     listener = listen(conn, seen, ALL, start=await conn.head())
     async with running(listener):
@@ -737,7 +737,7 @@ async def test_of_the_log_how_far_it_is_behind(conn):
 
 @always_both_protocols
 async def test_a_stream_of_links(version, autojump_clock):
-    """The number of the link is the place, not that of the event."""
+    """The checkpoint is the number of the link, not that of the event."""
     store, seen = Store(), Seen()
     async with (
         open_node(port=None, version=version, projections=True) as node,
@@ -785,7 +785,7 @@ async def test_a_handler_for_each_type(conn):
     assert called == ["change Created", "rest Moved", "change Renamed", "close"]
 
 
-# --- what can be told
+# --- status
 
 
 async def test_caught_up(conn, node):
@@ -933,7 +933,7 @@ async def test_a_patch_that_cannot_be(conn):
 
 
 async def test_a_patch_goes_no_further_than_the_listener_was(conn):
-    """Where the event there is gone, and others are behind it."""
+    """The event at its checkpoint is gone, and later ones exist."""
     seen, again = Seen(), Seen()
     await conn.append("people", new_events(3))
     listener = listen(conn, seen)
@@ -976,13 +976,13 @@ async def test_a_patch_goes_no_further_than_the_listener_was(conn):
     ],
     ids=range(18),
 )
-async def test_what_cannot_be_meant(conn, stream, options, complaint):
+async def test_invalid_arguments(conn, stream, options, complaint):
     with pytest.raises(InvalidArgument) as caught:
         listen(conn, Seen(), stream, **options)
     assert str(caught.value).startswith(complaint) or complaint in str(caught.value)
 
 
-async def test_what_else_cannot_be_meant(conn):
+async def test_more_invalid_arguments(conn):
     for call, complaint in (
         (partial(listen, conn, Handlers(), batch=5), "batch= gives the handler lists"),
         (partial(FanoutListener, conn, "", Seen()), "stream must be a non-empty string"),
@@ -1043,6 +1043,6 @@ async def test_a_function_may_return_an_awaitable(conn):
 
 
 @pytest.mark.parametrize("checkpoints", ["cp.json", {}])
-async def test_a_store_that_is_none(conn, checkpoints):
+async def test_an_invalid_store(conn, checkpoints):
     with pytest.raises(InvalidArgument, match="checkpoints must be a store, such as FileCheckpoints"):
         listen(conn, Seen(), checkpoints=checkpoints)

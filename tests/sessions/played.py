@@ -21,7 +21,7 @@ NOBODY = b"nobody's id here"
 
 
 def raw(data):
-    """Bytes, whatever was asked."""
+    """Return a reply that sends these bytes to any request."""
     return lambda peer, request: peer.send_bytes(data)
 
 

@@ -12,7 +12,7 @@ always_both_protocols = pytest.mark.parametrize("version", [TCP, GRPC])
 
 
 class CancelAtStep(trio.abc.Instrument):
-    """Cancels a scope when a task has come to its n-th rest since this was added; `tasks` None counts all of them.
+    """Cancels a scope after the n-th step of a task. If `task` is None, the steps of all tasks count.
 
     At that moment the task waits at its checkpoint, so that each checkpoint is cancelled, and each place between two
     of them where some other task moves.
@@ -25,7 +25,7 @@ class CancelAtStep(trio.abc.Instrument):
 
     @property
     def reached(self):
-        """Whether there were so many steps."""
+        """True if the step was reached."""
         return self._left <= 0
 
     def after_task_step(self, task):

@@ -1,4 +1,4 @@
-"""One session as programs have them, told to its end or to its error, and what must be true of it in any case."""
+"""A typical session of a program, and the checks that hold however it ends."""
 
 import trio
 
@@ -14,7 +14,7 @@ from trio_extreme import (
     open_connection,
 )
 
-#: What a broken network may lead to.
+#: The errors that a broken network may cause.
 BROKEN_NETWORK = (ConnectionLost, OutcomeUnknown, ConnectFailed, ProtocolError)
 PUSHED = ("pushed", [3, 4])
 #: Mock seconds. A silent peer costs some; more than this is hanging.
@@ -26,18 +26,18 @@ def make_events(first, count):
 
 
 class Story:
-    """What was told so far, of a stream of one's own."""
+    """The calls of a session on its own stream, and their results so far."""
 
     def __init__(self, stream):
         self.stream = stream
         self.first = make_events(0, 3)
         self.second = make_events(3, 2)
-        #: What was answered, in order.
+        #: The results, in order.
         self.told = []
         self.error = None
 
     async def tell(self, conn):
-        """Append, read, subscribe to what comes, append, receive, follow from the start, ping."""
+        """Append, read, subscribe live, append, receive, subscribe from the start, and ping."""
         written = await conn.append(self.stream, self.first, expected=NO_STREAM)
         self.told.append(("appended", written.first, written.last))
         self.told.append(
@@ -57,24 +57,24 @@ class Story:
 
     @property
     def appended(self):
-        """How many appends were acknowledged."""
+        """The number of acknowledged appends."""
         return sum(isinstance(entry, tuple) and entry[0] == "appended" for entry in self.told)
 
     @property
     def whole(self):
-        """All that is told where nothing goes wrong."""
+        """The results of a session without faults."""
         read = [(number, event.data) for number, event in enumerate(self.first)]
         after_reading = [("appended", 3, 4), PUSHED, ("followed", [0, 1, 2, 3, 4]), "pinged"]
         return [("appended", 0, 2), ("read", read), *after_reading]
 
     @property
     def is_complete(self):
-        """Whether all was told. A lost session may cost what is pushed, and nothing else."""
+        """True if all results are there. A lost session may only lose the events of the live subscription."""
         return self.told in (self.whole, [entry for entry in self.whole if entry != PUSHED])
 
 
 async def tell_story(stream, settings, connect):
-    """A whole session. Whatever happens, it ends, with an error of ours or none, and leaves no task."""
+    """Run a session. Check that it ends, raises only the library's errors, and leaves no task."""
     before = client_tasks()
     story = Story(stream)
     with trio.fail_after(LONG_ENOUGH):  # noqa: ASYNC912 - opening a connection waits
@@ -88,7 +88,7 @@ async def tell_story(stream, settings, connect):
 
 
 async def check_against_store(story, node):
-    """What was said to be written is there, once; what was said not to be is not; what is unknown may be either."""
+    """Check that the stream has each acknowledged event once, and otherwise only events with an unknown outcome."""
     async with open_connection(node.settings, connect=node.connect) as conn:
         stored = [event.id async for event in conn.read_stream(story.stream, missing_ok=True)]
     batches = [story.first, story.second][: story.appended]

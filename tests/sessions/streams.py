@@ -11,7 +11,7 @@ LAST_BYTE = -1
 
 
 class Wrapped(trio.abc.Stream):
-    """A stream that is another one, until a subclass says otherwise."""
+    """Passes all calls to another stream. Subclasses add faults."""
 
     def __init__(self, inner):
         self.inner = inner
@@ -30,7 +30,7 @@ class Wrapped(trio.abc.Stream):
 
 
 class Recorder(Wrapped):
-    """Keeps what passes."""
+    """Records the bytes in both directions."""
 
     def __init__(self, inner):
         super().__init__(inner)
@@ -53,7 +53,7 @@ class ByteByByte(Wrapped):
     async def send_all(self, data):
         for byte in bytes(data):
             await self.inner.send_all(bytes([byte]))
-            # Once for the peer's reader, once for what it wakes.
+            # Once for the peer's reader, and once for the task that it wakes.
             await trio.lowlevel.checkpoint()
             await trio.lowlevel.checkpoint()
 
@@ -65,7 +65,7 @@ Then = Literal["close", "reset", "silence"]
 
 
 class CutPoint:
-    """A place in a stream of frames: after so many bytes of one frame (`LAST_BYTE`: before its last), or of all."""
+    """An offset in the whole stream, or in one frame. `LAST_BYTE` is just before the end of that frame."""
 
     def __init__(self, offset, frame=None):
         self._offset = offset
@@ -77,7 +77,7 @@ class CutPoint:
         return f"CutPoint({self._offset}, frame={self._frame})"
 
     def part_before(self, chunk):
-        """How much of the next chunk comes before it."""
+        """Return the part of the next chunk that is before the cut."""
         if self.reached:
             return b""
         data = self._passed + chunk
@@ -88,7 +88,7 @@ class CutPoint:
         return before
 
     def _find(self, data):
-        """Where it is; None where the frames up to it are not there yet."""
+        """Return the offset of the cut, or None if its frame has not arrived."""
         if self._frame is None:
             return self._offset
         start = 0
@@ -110,7 +110,7 @@ def frame_count(data):
 
 
 class CutReceiving(Wrapped):
-    """What the peer sends ends at a point: it closes, the network resets, or nothing comes any more."""
+    """Cuts the incoming bytes at a point, with a close, a reset or silence."""
 
     def __init__(self, inner, point, then):
         super().__init__(inner)
@@ -134,7 +134,7 @@ class CutReceiving(Wrapped):
 
 
 class CutSending(Wrapped):
-    """What we send ends at a point: the peer resets, or the rest goes nowhere."""
+    """Cuts the outgoing bytes at a point, with a reset or by dropping the rest."""
 
     def __init__(self, inner, point, then):
         super().__init__(inner)
@@ -151,7 +151,7 @@ class CutSending(Wrapped):
 
 
 class Mutating(Wrapped):
-    """Now and then, what the peer sent arrives damaged, or what we send."""
+    """Damages random chunks in either direction."""
 
     def __init__(self, inner, random, *, received=0.0, sent=0.0):
         super().__init__(inner)

@@ -1,4 +1,4 @@
-"""Every verb cancelled at each of its checkpoints, and at each step that anything takes meanwhile.
+"""Each method is cancelled at each of its checkpoints, and at each step of any other task.
 
 Afterwards the next request gets its own answer, no correlation id is in use, and the server keeps nothing for us.
 """
@@ -34,7 +34,7 @@ from trio_extreme.embedded import open_node
 PEOPLE = "people"
 SIZE = 5
 OTHERS = 16
-#: No action takes so many steps; one that does never ends.
+#: An action that takes this many steps is stuck.
 TOO_MANY = 2000
 
 
@@ -69,7 +69,7 @@ async def transaction(conn):
 
 
 async def continue_transaction(conn):
-    """Left without a commit, and gone on with."""
+    """Continue a transaction that was left without a commit."""
     begun = await conn.transaction("committed", expected=ANY).__aenter__()
     async with conn.continue_transaction(begun.id) as tx:
         await tx.write(NewEvent("t"))
@@ -134,7 +134,7 @@ async def read_all(conn):
 
 
 async def read_filtered(conn):
-    """Whether the server filters is asked first, and again in the next session."""
+    """Each session first asks whether the server filters."""
     reader = conn.read_all(filter=Filter.by_stream(PEOPLE), count=SIZE)
     assert [event.number async for event in reader] == [0, 1, 2, 3, 4]
 
@@ -213,7 +213,7 @@ async def subscribe_all(conn):
 
 
 async def subscribe_filtered(conn):
-    """What was looked through may be told on the way."""
+    """Checkpoints may arrive before the event."""
     async with conn.subscribe_all(filter=Filter.by_stream("live"), start=END) as events:
         items = events.with_notices()
         written = await conn.append("live", NewEvent("t"))
@@ -233,7 +233,7 @@ async def change_groups(conn):
 
 
 async def consume(conn):
-    """What an earlier attempt did not come to ack is there too."""
+    """Events that an earlier attempt did not ack arrive too."""
     async with conn.subscribe_persistent("live", "group", in_flight=1) as events:
         await conn.append("live", NewEvent("t"))
         await events.nak(await anext(events))
@@ -324,7 +324,7 @@ async def cancel_at_each_step(
     check,
     before=nothing_before,
 ):
-    """Do it again and again, cancelled one step later each time, until it comes to its end; how many steps it has."""
+    """Repeat an action, cancelled one step later each time, until it completes. Return its number of steps."""
     of_all = check is check_all_quiet
     for step in count(1):
         assert step < TOO_MANY
@@ -354,7 +354,7 @@ async def check_all_quiet(conn):
     statistics = conn.statistics()
     assert (statistics.in_flight, statistics.waiting, statistics.queued_bytes) == (0, 0, 0)
     assert statistics.subscriptions == ()
-    # What the server was told last, it knows once it has answered this.
+    # Once the server has answered this, it has seen all earlier frames.
     await conn.append("live", NewEvent("t"))
     await wait_all_tasks_blocked()
     assert conn.statistics().stray_frames - statistics.stray_frames == 0
@@ -393,7 +393,7 @@ async def test_begun_while_offline_at_each_step_of_anything(version, action, aut
 @each_action(tcp=TYPICAL)
 @pytest.mark.parametrize("max_in_flight", [5000, 4])
 async def test_beside_others_at_each_own_step(version, action, max_in_flight, autojump_clock):
-    """Room for all, and so little that most wait at the door."""
+    """With the lower limit, most requests wait in the limiter."""
     async with open_node(port=None, version=version) as node:
         settings = node.settings.replace(max_in_flight=max_in_flight)
         async with open_connection(settings, connect=node.connect) as conn:
@@ -418,7 +418,7 @@ async def cancel_beside_others(conn, action):
 
 
 class Other:
-    """A task that appends and reads back, and looks whether it gets its own answers."""
+    """A task that appends and reads back, and checks that it gets its own answers."""
 
     def __init__(self, conn, number):
         self._conn = conn
@@ -444,7 +444,7 @@ async def whole_session(node):
 
 @pytest.mark.parametrize("of_all", [False, True])
 async def test_open_connection_at_each_step(version, *, of_all, autojump_clock):
-    """Connecting, identifying, the body, the last words: nothing is left, within a second."""
+    """Nothing is left within a second, whether it was opening, open or closing."""
     async with open_node(port=None, version=version) as node:
         for step in count(1):
             assert step < TOO_MANY
@@ -458,7 +458,7 @@ async def test_open_connection_at_each_step(version, *, of_all, autojump_clock):
             if not cancelled.reached:
                 break
         assert step > 5
-        # The node is as well as it was.
+        # The node still works.
         await whole_session(node)
 
 
@@ -475,12 +475,12 @@ async def test_open_node_at_each_step(version, *, of_all, autojump_clock):
             break
 
 
-async def test_what_was_not_sent_when_its_caller_went_is_never_sent(version, autojump_clock):
+async def test_a_request_cancelled_in_the_outbox_is_never_sent(version, autojump_clock):
     async with (
         open_node(port=None, version=version) as node,
         open_connection(node.settings, connect=node.connect) as conn,
     ):
-        # Trio draws lots for who runs first, the caller or the writer.
+        # Trio runs the caller and the writer in random order.
         for _ in range(20):
             with trio.CancelScope() as scope:
                 scope.cancel()

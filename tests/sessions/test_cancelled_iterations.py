@@ -1,4 +1,4 @@
-"""Iterators cancelled at each step, again and again: whoever goes on with the same one has lost nothing."""
+"""An iterator that is cancelled at any step can be used again, and loses nothing."""
 
 from contextlib import asynccontextmanager
 from itertools import pairwise
@@ -38,7 +38,7 @@ each_way = pytest.mark.parametrize(
         pytest.param(lambda events: events.with_notices(), id="with_notices"),
     ],
 )
-#: More steps than any one of these takes of its own; and those of all tasks, of which many are not the iterator's.
+#: Each step of the iterator's own task, and a sample of the steps of all tasks.
 each_step = pytest.mark.parametrize(
     ("step", "of_all"),
     [
@@ -68,7 +68,7 @@ async def write(conn, numbers, pause=0.0):
 
 
 async def collect(items, step, *, of_all, last=SIZE - 1):
-    """Everything up to the last event, each attempt to get it cancelled at a step, as far as it has so many.
+    """Return all items up to the last event, and cancel each `anext` at this step.
 
     A cancelled one is tried again; at the first steps it would be cancelled for ever.
     """
@@ -111,7 +111,7 @@ async def test_readers(version, step, of_all):
 
 
 async def follow(conn, events, way, step, *, of_all, meanwhile=None):
-    """What is seen of a stream that somebody else goes on writing, while this happens."""
+    """Return the items of a subscription while another task appends, and `meanwhile` runs."""
     seen = []
     async with events, trio.open_nursery() as nursery:
         nursery.start_soon(write, conn, range(STORED, SIZE), 0.01)
@@ -204,7 +204,7 @@ async def test_across_reconnects(version, way, step, of_all):
 
 
 @each_step
-async def test_a_gap_of_a_live_one_is_told(version, step, of_all):
+async def test_a_gap_of_a_live_one_is_reported(version, step, of_all):
     async with opened(version) as (node, conn), conn.subscribe_live("s") as events, trio.open_nursery() as nursery:
 
         async def break_it():
@@ -218,7 +218,7 @@ async def test_a_gap_of_a_live_one_is_told(version, step, of_all):
     assert seen == [6, 7, 8, Reconnected(gap_possible=True), 9, 10, 11]
 
 
-# --- what becomes of the connection
+# --- changes of the connection
 
 
 @pytest.mark.parametrize("step", range(1, 5))
@@ -242,7 +242,7 @@ async def test_changes(version, step):
 
 
 async def cancel_once(function, step):
-    """What it returns, at the second attempt where the first was cancelled."""
+    """Cancel a call at this step, repeat it if necessary, and return its result."""
     with cancelled_at(step, of_all=False):
         return await function()
     return await function()

@@ -61,7 +61,7 @@ async def test_at_each_step_of_opening(autojump_clock):
         await cluster.wait_for_master()
         settings = settings_of(cluster, tls=client(), tls_server_name="localhost")
         counted = Counted(cluster)
-        # Handshakes take their time: not each one of some hundreds.
+        # TLS handshakes are slow, so only each fifth step is tried.
         await at_each_step(counted, partial(write, settings, counted), stride=5)
 
 
@@ -69,7 +69,7 @@ async def test_at_each_step_of_a_move(autojump_clock):
     async with open_cluster(3, port=None) as cluster:
         master = await cluster.wait_for_master()
         slave = cluster.replicas[0]
-        # To begin with, whoever wants the master comes to a slave; where that sends it is not mapped again.
+        # Only the first address is mapped to a slave, so the redirect leads to the master.
         told = [(slave.host, slave.port)]
 
         def first_the_slave(host, port):

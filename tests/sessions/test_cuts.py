@@ -73,7 +73,7 @@ class Network:
 
 
 async def tell_over(node, stream, network, settings):
-    """The session over such a network; what was told is true."""
+    """Run a session over this network, and check its results against the store."""
     story = await tell_story(stream, settings, network.connect)
     if story.error is not None:
         assert isinstance(story.error, BROKEN_NETWORK)
@@ -90,7 +90,7 @@ async def tell_with_cuts(direction, then, points, *, once):
             network = Network(node, direction, point, then, once=once)
             try:
                 stories.append(await tell_over(node, f"story-{number}", network, settings))
-                # Cut once, nobody needs to know.
+                # The program does not notice a single cut.
                 assert stories[-1].is_complete or not once
             except BaseException as error:
                 error.add_note(f"{direction} cut at {point}, then {then}")
@@ -101,7 +101,7 @@ async def tell_with_cuts(direction, then, points, *, once):
 @each_fault
 @pytest.mark.parametrize("offset", OFFSETS)
 async def test_cut_in_each_frame(direction, then, offset, autojump_clock):
-    """The session goes on over the next connection, whatever was cut."""
+    """The session continues over the next connection."""
     frames = await recorded_frames(direction)
     points = [CutPoint(offset, frame) for frame in range(frames)]
     stories = await tell_with_cuts(direction, then, points, once=True)

@@ -1,4 +1,4 @@
-"""A server that pushes events faster than anybody could wish for."""
+"""A server that pushes events faster than they are consumed."""
 
 import trio
 
@@ -7,7 +7,7 @@ from tests.support.peer import Peer, open_to
 
 EVENTS = 100_000
 BODY = 2e-6
-"""Seconds that the consumer needs for an event; only then does the clock go on, so that no machine is too slow."""
+"""Seconds that the consumer needs for an event. Only this advances the clock, so no machine is too slow."""
 
 
 async def test_a_flood_of_small_events_loses_none(autojump_clock):

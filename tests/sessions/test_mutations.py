@@ -41,7 +41,7 @@ async def tell_damaged(node, seed, *, of_client=False):
 async def tell_many(seeds, *, of_client, version=TCP):
     async with open_node(port=None, version=version) as node:
         stories = [await tell_damaged(node, seed, of_client=of_client) for seed in seeds]
-        # The node served all of them, and is as well as it was.
+        # The node served all of them, and still works.
         story = await tell_story("after all", node.settings, node.connect)
         assert story.told == story.whole
         return stories
@@ -55,7 +55,7 @@ async def test_damaged_sessions(*, of_client, autojump_clock):
     stories = await tell_many(range(100), of_client=of_client)
     # The damage is neither so little that all is well nor so much that nothing is tried.
     assert {type(story.error).__name__ for story in stories} >= {"NoneType", "ConnectFailed", "OutcomeUnknown"}
-    # How far each one got is chance: Trio draws who runs first.
+    # The exact progress varies, because Trio schedules tasks in random order.
     assert len({len(story.told) for story in stories}) >= 4
 
 

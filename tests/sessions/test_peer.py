@@ -1,4 +1,4 @@
-"""A server that breaks the rules in its answer to one request, played by the test."""
+"""A scripted server that answers one request wrongly."""
 
 import struct
 
@@ -29,9 +29,8 @@ from trio_extreme.wire import schema
 from trio_extreme.wire.commands import Command
 from trio_extreme.wire.framing import NO_CORRELATION
 
-# What concerns one request.
 
-
+@pytest.mark.long
 async def test_an_answer_of_nearly_2_gb_fails_its_request_alone(autojump_clock):
     """It is skipped as it comes, not stored; the next frame is read."""
     length = 2**31 - 1
@@ -74,7 +73,7 @@ async def test_a_bad_request_fails_its_request_alone(autojump_clock):
         encode(Command.BAD_REQUEST, NOBODY, b"no"),
     ],
 )
-async def test_what_nobody_waits_for_is_counted_and_dropped(stray, autojump_clock):
+async def test_a_stray_frame_is_counted_and_dropped(stray, autojump_clock):
     async with open_played() as (conn, peer):
         peer.send_bytes(stray * 3)
         await check_alive(conn, peer)
@@ -105,7 +104,7 @@ async def test_an_answer_after_its_caller_has_gone(autojump_clock):
 
 
 async def test_an_answer_too_large_whose_caller_has_gone_is_skipped(autojump_clock):
-    """A page asked for by somebody who was cancelled must not cost the others their connection."""
+    """The large page of a cancelled reader must not cost the other tasks their connection."""
     async with open_played() as (conn, peer):
         with trio.move_on_after(1):
             await conn.read_event("s", 1)
@@ -131,7 +130,7 @@ async def test_an_answer_too_large_after_the_answer(autojump_clock):
 
 
 async def test_an_answer_too_large_to_a_write(autojump_clock):
-    """Something was answered, and nobody knows what."""
+    """The answer is skipped, so the outcome is unknown."""
     async with open_played(PLAYED.replace(max_frame_size=4096)) as (conn, peer):
         reply_to(peer, Command.WRITE_EVENTS, answered(Command.WRITE_EVENTS_COMPLETED, bytes(10_000)))
         with pytest.raises(OutcomeUnknown, match="max_frame_size") as caught:
@@ -141,7 +140,7 @@ async def test_an_answer_too_large_to_a_write(autojump_clock):
 
 
 async def test_a_scavenge_takes_its_time(autojump_clock):
-    """Servers answer it when it is done. It is asked for once, whatever `attempt_timeout` says."""
+    """Servers answer when it is done, so it is not retried after `attempt_timeout`."""
     async with open_played() as (conn, peer), trio.open_nursery() as nursery:
 
         async def scavenge():

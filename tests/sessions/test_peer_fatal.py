@@ -1,4 +1,4 @@
-"""A server that breaks the rules so that no session survives it, played by the test."""
+"""A scripted server with faults that end the session."""
 
 import struct
 
@@ -29,7 +29,7 @@ from trio_extreme import (
 from trio_extreme.wire.commands import Command
 from trio_extreme.wire.framing import NO_CORRELATION
 
-# The answer itself is none: who asked is told, and is not asked for again.
+# Invalid answers: the call raises, and is not retried.
 NO_ANSWERS = [
     pytest.param(garbage, "1 bytes", id="garbage payload"),
     pytest.param(answered(Command.PONG), "PONG came as the answer to", id="answer of the wrong type"),
@@ -37,7 +37,7 @@ NO_ANSWERS = [
 ]
 each_no_answer = pytest.mark.parametrize(("reply", "text"), NO_ANSWERS)
 
-# Nobody is told anything: to whoever waits the session is lost, and what waits is asked for again.
+# These end the session, and pending requests are retried.
 FATAL = [
     pytest.param(raw(bytes(4)), ProtocolError, "length 0", id="length 0"),
     pytest.param(raw(struct.pack("<i", 17)), ProtocolError, "length 17", id="length 17"),
@@ -113,7 +113,7 @@ async def test_a_read_that_two_sessions_die_of(reply, error, text, autojump_cloc
 
 @each_fatal
 async def test_a_write_that_two_sessions_die_of(reply, error, text, autojump_clock):
-    """Whether it was written nobody knows, whatever is wrong."""
+    """The outcome is unknown, regardless of the cause."""
     good, event = Peer(), NewEvent("t")
     bad = [playing(Command.WRITE_EVENTS, reply) for _ in range(2)]
     async with play_in_turn(*bad, good) as conn:
@@ -141,12 +141,12 @@ async def test_a_fatal_answer_reaches_everybody_who_waits(autojump_clock):
             for _ in range(5):
                 await peer.receive(Command.READ_EVENT)
             peer.send_bytes(bytes(4))
-    # Each its own, for each grows its own traceback.
+    # Each caller needs its own error, because raising changes the traceback.
     assert len({id(error) for error in errors}) == 5
 
 
 async def test_an_answer_before_garbage_counts(autojump_clock):
-    """In one chunk, as in two: what was written is known to be written."""
+    """The answer counts even if the garbage arrives in the same chunk."""
 
     def answer_and_break(peer, request):
         peer.send_bytes(encode(Command.WRITE_EVENTS_COMPLETED, request.correlation, written(7, 7)) + bytes(4))

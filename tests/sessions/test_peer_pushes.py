@@ -1,4 +1,4 @@
-"""A server that breaks the rules in what it pushes, played by the test."""
+"""A scripted server that pushes invalid frames to subscriptions."""
 
 import pytest
 import trio
@@ -107,7 +107,7 @@ async def test_a_confirmation_that_comes_twice(autojump_clock):
     ids=["garbage", "none", "two", "cut"],
 )
 async def test_good_events_in_one_chunk_with_garbage(bad, autojump_clock):
-    """What came before it is handed out, as if it had come in a chunk of its own; what came after it is not."""
+    """The events before the garbage are delivered, and those after it are not."""
     peer, good = Peer(), Peer()
     async with play_in_turn(peer, good) as conn:
         requests = confirm_each(peer)
@@ -125,7 +125,7 @@ async def test_good_events_in_one_chunk_with_garbage(bad, autojump_clock):
 
 @pytest.mark.parametrize("pieces", [1, 2, 100])
 async def test_a_push_too_large_ends_its_subscription_alone(pieces, autojump_clock):
-    """The events before it are handed out, and everybody else goes on."""
+    """The events before it are delivered, and other requests continue."""
     async with open_played(PLAYED.replace(max_frame_size=4096)) as (conn, peer):
         requests = confirm_each(peer)
         async with conn.subscribe_live("s") as events:

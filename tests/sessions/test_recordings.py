@@ -1,4 +1,4 @@
-"""What real servers and a client said to each other: cut into frames however it is split, read as it was recorded."""
+"""Recorded TCP conversations are decoded into the same frames, however their bytes are split."""
 
 import json
 from functools import cache
@@ -19,7 +19,7 @@ RECORDINGS = Path(__file__).parents[1] / "conformance" / "recordings"
 
 
 class Spoken(NamedTuple):
-    """One recorded frame: its bytes, and what the recorder read in it."""
+    """One recorded frame: its bytes and its decoded fields."""
 
     frame: bytes
     read: dict[str, Any]

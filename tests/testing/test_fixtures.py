@@ -15,7 +15,7 @@ async def test_in_memory_no_time_passes(event_store, event_store_connection, aut
     await event_store_connection.append("people", NewEvent("PersonCreated"))
     assert trio.current_time() > 20
     assert event_store_connection.statistics().reconnects == 1
-    # What only `connect` leads to goes by the default.
+    # A node without sockets reports the default port.
     assert event_store.port == 1113
 
 
@@ -46,7 +46,7 @@ class TestOverridden:
 
 
 def run(source, folder, *arguments):
-    """A pytest of its own with nothing of ours around it, and at its end what it had imported."""
+    """Run pytest in another process, which prints at the end which of our packages it has imported."""
     (folder / "test_orders.py").write_text(source)
     program = (
         "import sys, pytest; status = pytest.main(sys.argv[1:]); "

@@ -22,7 +22,7 @@ _PREFIX_SIZE = _PREFIX.size
 
 
 class Status(IntEnum):
-    """How a call ended, for the cases that are told apart here."""
+    """The gRPC status codes that the gateway distinguishes."""
 
     OK = 0
     UNKNOWN = 2

@@ -121,7 +121,7 @@ class Consumer:
 
 
 def _name(options: Any, stream: str) -> None:
-    """Write which stream a group is of."""
+    """Set the group's stream."""
     if stream == ALL:
         options.all.SetInParent()
     else:

@@ -1,7 +1,7 @@
 """Pages of streams and of the log. One call reads on from page to page, as fast as the engine asks.
 
-The first page of a reader is a call of its own. If the reader goes on, the next call has no limit, and HTTP/2 makes the
-server wait while nobody asks for another page.
+A reader's first page has a call of its own. If the reader continues, the next call has no limit, and HTTP/2 makes the
+server wait between pages.
 
 Positions: gRPC does not say where the next event begins. So the place after an event at C:100/P:100 is C:100/P:101.
 Nothing can be there, since an event is never prepared after its commit, and it sorts before the next event.
@@ -40,11 +40,11 @@ _BACKWARDS = frozenset(
 )
 _NO_LIMIT = 2**63 - 1
 _MAX_OPEN = 8
-"""How many calls may wait for their reader's next page. Each can hold 4 MiB."""
+"""The limit for calls that wait for their reader's next page. Each can hold 4 MiB."""
 _IDLE = 10.0
 """Seconds after which such a call is ended."""
 _SEARCH = 1.0
-"""Seconds after which a page of a filtered read is returned with what was found."""
+"""Seconds after which a filtered read returns an incomplete page."""
 
 _WINDOW = 1000
 """Events that a filtered read examines at a time."""
@@ -54,14 +54,14 @@ _StreamResult = schema.ReadStreamEventsCompleted.ReadStreamResult
 
 
 class Place(NamedTuple):
-    """Where a page of the log begins. -1 is the end."""
+    """The position at which a page of the log begins. -1 is the end."""
 
     commit: int
     prepare: int
 
 
 class Query(NamedTuple):
-    """What a page must have in common with the next one of the same reader. `stream` is empty for the log."""
+    """The options that all pages of a reader share. `stream` is empty for the log."""
 
     stream: str
     backwards: bool
@@ -79,18 +79,18 @@ class Reading:
         self._after = after
         self.limit = limit
         self.events: deque[Any] = deque()
-        #: Whether the server has sent everything.
+        #: True once the server has sent everything.
         self.has_ended = False
         self.is_missing = False
         #: The last number of the stream, once the server has said it.
         self.last_number: int | None = None
-        #: Where the log ended when a search began.
+        #: The end of the log when the search began.
         self.end = Place(0, 0)
         #: When the last page was taken, if the call has waited for another.
         self.used_at: float | None = None
 
     async def fill(self, count: int) -> None:
-        """Wait for this many events, or for the end. If that is the limit, wait for what the server says after them."""
+        """Wait for this many events, or for the end. At the limit, also wait for the stream's last number."""
         wanted = count + (count == self.limit)
         while len(self.events) < wanted and not self.has_ended:
             bodies = await self.call.receive()
@@ -132,7 +132,7 @@ class Pages:
 
     def __init__(self, exchange: Exchange) -> None:
         self._exchange = exchange
-        # Calls that wait for the next page, by what it will ask for; and where readers may go on that have no call.
+        # Both are keyed by the next page: calls that wait for it, and readers that need a new call for it.
         self._open: dict[tuple[Query, int | Place], Reading] = {}
         self._stopped: deque[tuple[Query, int | Place]] = deque(maxlen=64)
         self._is_expiring = False
@@ -212,7 +212,7 @@ class Pages:
         else:
             reading = await self._resume(request, query, start)
             if reading is None:
-                # What is written from here on may be missed by the search.
+                # The search may miss events that are written from now on.
                 end = await self.find_end(request) if is_filtered and not backwards else start
                 reading = await self._begin(request, query, start, self._limit(query, start, count))
                 reading.end = end
@@ -256,7 +256,7 @@ class Pages:
         return start
 
     async def last_number(self, request: Request, stream: str) -> int:
-        """Return the number of the last event of a stream: -1 if there is none, `MAX_NUMBER` if it is hard-deleted."""
+        """Return a stream's last event number: -1 if it is missing, `MAX_NUMBER` if it is hard-deleted."""
         query = Query(stream, True, False, False, b"", request.authorization)  # noqa: FBT003 - a tuple's fields
         reading = await self._begin(request, query, -1, 1)
         try:
@@ -279,7 +279,7 @@ class Pages:
     # --- calls
 
     def _limit(self, query: Query, start: int | Place, count: int) -> int:
-        """Return how many events a call should read: all if a reader goes on, else those of one page."""
+        """Return how many events a call should read: all if a reader continues, otherwise one page."""
         return _NO_LIMIT if (query, start) in self._stopped else count
 
     async def _resume(self, request: Request, query: Query, start: int | Place) -> Reading | None:
@@ -315,7 +315,7 @@ class Pages:
             self._open.pop(next(iter(self._open))).cancel()
 
     async def _expire(self) -> None:
-        """End calls whose readers do not go on."""
+        """Cancel the calls of readers that have stopped."""
         while self._open:
             await trio.sleep(_IDLE)
             for key, reading in list(self._open.items()):
@@ -416,5 +416,5 @@ def _stream_query(message: schema.ReadEvent | schema.ReadStreamEvents, request: 
 
 
 def _number(event: Any) -> int:
-    """Return the number in the stream that was read, which is the link's if there is one."""
+    """Return the event number in the stream that was read: for a resolved link, the link's."""
     return int((event.link if event.HasField("link") else event.event).stream_revision)

@@ -37,7 +37,7 @@ if TYPE_CHECKING:
 
 _MAX_FRAME = 1 << 30
 _MAX_WRITERS = 4
-"""How many users keep their calls for appends open while they are idle."""
+"""The number of users that keep a call for appends open."""
 _FOR_SUBSCRIPTIONS = 0.8
 """The share of a connection's calls that subscriptions may take."""
 _TRANSACTIONS = frozenset((Command.TRANSACTION_START, Command.TRANSACTION_WRITE, Command.TRANSACTION_COMMIT))

@@ -63,7 +63,7 @@ class Subscription:
         await self._pass_on(call, confirmation)
 
     async def _set_start(self, options: Any, stream: str) -> int:
-        """Begin after the last event of the stream, and return its number: -1 if there is none."""
+        """Begin after the last event of the stream, and return its number, or -1 for a missing stream."""
         options.stream_identifier.stream_name = stream.encode()
         last = await self._pages.last_number(self._request, stream)
         if last < 0:

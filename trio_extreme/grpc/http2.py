@@ -26,11 +26,11 @@ Headers = list[tuple[bytes, bytes]]
 
 READ_SIZE = 262_144
 WINDOW = 4 * 1024 * 1024
-"""How many bytes of one request may be unread here before its peer has to wait."""
+"""Unread bytes of one request at which the peer has to wait."""
 MAX_UNSENT = 262_144
 """Senders wait while this many bytes are in the outbox."""
 MAX_REQUESTS = 100
-"""How many requests a client may have open on one connection. The recorded servers have the same limit."""
+"""The limit for open requests on one connection. The recorded servers have the same."""
 
 
 class RequestReset(Exception):
@@ -64,7 +64,7 @@ class Http2Request:
         self.headers: Headers | None = None
         #: The headers that follow the answer's data.
         self.trailers: Headers | None = None
-        #: Whether the peer has sent everything, and whether we have.
+        #: True once the peer has sent everything, and once we have.
         self.ended = self.sent_end = False
         self.error: RequestReset | None = None
         #: Called when the peer has ended the request before its end.
@@ -139,7 +139,7 @@ class Http2Request:
         self._wake.unpark_all()
 
     def wake(self) -> None:
-        """Let the task that receives see what has changed."""
+        """Wake the receiving task after a change."""
         self._wake.unpark_all()
         if self.error is not None:
             self.on_error()
@@ -201,7 +201,7 @@ class Http2Connection:
 
     @property
     def max_requests(self) -> int:
-        """How many requests the peer allows at a time."""
+        """The peer's limit for open requests."""
         return self.h2.remote_settings.max_concurrent_streams
 
     async def wait_for_turn(self) -> None:
@@ -234,7 +234,7 @@ class Http2Connection:
             await self._ponged.park()
 
     def flush(self) -> None:
-        """Send what `h2` wants to send."""
+        """Queue the frames that `h2` has produced."""
         if data := self.h2.data_to_send():
             self.queue(data)
 
@@ -244,7 +244,7 @@ class Http2Connection:
         self._unsent.unpark()
 
     def close_when_sent(self) -> None:
-        """Close the connection after what is queued."""
+        """Close the connection once the outbox is empty."""
         self._is_closing = True
         self._unsent.unpark()
 
@@ -281,7 +281,7 @@ class Http2Connection:
         return was_open
 
     def forget(self, request: Http2Request, code: h2.errors.ErrorCodes) -> None:
-        """Reset a request that has not ended on both sides, and drop what comes for it."""
+        """Reset a request that has not ended on both sides, and ignore further data for it."""
         if self._remove(request.id) and self.error is None:
             with suppress(h2.exceptions.ProtocolError):
                 self.h2.reset_stream(request.id, code)

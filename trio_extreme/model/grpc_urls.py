@@ -109,7 +109,7 @@ def _read_options(query: str) -> dict[str, Any]:
 
 
 def _make_tls(found: dict[str, Any]) -> bool | ssl.SSLContext | None:
-    """Take the options about TLS out of `found`, and return what they mean."""
+    """Remove the TLS options from `found`, and return the setting `tls` for them."""
     tls, verifies = found.pop("tls", True), found.pop("verify", True)
     ca_file, cert_file, key_file = (found.pop(name, None) for name in ("ca_file", "cert_file", "key_file"))
     if not tls:

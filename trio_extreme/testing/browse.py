@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 
 async def browse(node: Node) -> None:
-    """Print the address of a page that shows what is in the node, and wait until cancelled, by Ctrl-C for example.
+    """Print the address of a page with the node's contents, and wait until cancelled, by Ctrl-C for example.
 
     pytest shows the address with `-s`. Raises `InvalidArgument` under a mock clock, which would not wait for you.
     """

@@ -18,7 +18,7 @@ _NAMES = ("people", "People", "people ", "$ce-orders/ж", "n" * 200)
 
 
 async def check_checkpoints(make: Callable[[], Checkpoints], *, lasting: bool = True) -> None:
-    """Check that a store of checkpoints does what listeners need. Raises `AssertionError` with the reason if not.
+    """Check that a checkpoint store is safe for listeners. Raises `AssertionError` with the reason if not.
 
     `make` returns the store, which is empty at first. Each later call returns a new object with the same stored data,
     as another process would have it. Give `lasting=False` for a store in memory; then `make` is called once. A store

@@ -1,6 +1,6 @@
-"""Who asks the node on behalf of a gRPC call: a client as those over TCP are, without the bytes between them.
+"""Passes a gRPC call's requests to the node, as if they came from a client over TCP.
 
-So the same rules of clusters and the same faults are for both.
+So both protocols share the rules of clusters and the faults.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ class Caller(Client):
         super().__init__(service.store.version, self._receive, call.cut_connection)
         self.speaks = 1
         self.name = call.headers.get("connection-name", "<unknown>")
-        # What faults look at.
+        # The attributes of `FaultyConnection`.
         self.client: Client = self
         self.asked: Frame | None = None
         self.hanging_up = False
@@ -87,7 +87,7 @@ class Caller(Client):
         return Request(self, _CORRELATION, self._call.identity, command, message)
 
     async def receive(self) -> tuple[int, Any]:
-        """Return the next answer or event. Raises `CallFailed` if another node has to be asked, or nobody yet."""
+        """Return the next answer or event. Raises `CallFailed` if the node is not the leader, or not ready."""
         while not self._answers:
             await self._wake.park()
         command, payload = self._answers.pop(0)
@@ -99,7 +99,7 @@ class Caller(Client):
         return command, message
 
     def reply(self, command: Command, correlation: bytes, payload: bytes = b"") -> None:
-        """Keep an answer or an event, unless a fault has other plans for it."""
+        """Keep an answer or an event, or pass it to an active fault."""
         if self._line.busy:
             super().reply(command, correlation, payload)
         else:
@@ -115,10 +115,10 @@ class Caller(Client):
         else:
             self.queue(frame)
 
-    # What faults do
+    # --- for faults
 
     def queue(self, frame: bytes) -> None:
-        """Keep what is in a frame. Part of one is nothing."""
+        """Keep the content of a frame. An incomplete frame is dropped."""
         for command, _, _, payload in FrameBuffer(len(frame)).feed(frame):
             self._keep(command, bytes(payload))
 
@@ -133,7 +133,7 @@ class Caller(Client):
 
 
 def _not_handled(refusal: Any) -> CallFailed:
-    """Return the failure of a call that another node has to answer, or nobody yet."""
+    """Return the error of a node that is not the leader, or not ready."""
     if refusal.reason == schema.NotHandled.NotHandledReason.NotReady:
         return CallFailed(Status.UNAVAILABLE, "Server Is Not Ready")
     leader = schema.NotHandled.MasterInfo.FromString(refusal.additional_info)

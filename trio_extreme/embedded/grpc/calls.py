@@ -43,7 +43,7 @@ _TIMEOUT_UNITS = {"H": 3600.0, "M": 60.0, "S": 1.0, "m": 1e-3, "u": 1e-6, "n": 1
 
 
 class Status(IntEnum):
-    """How a call ended, by gRPC's numbers."""
+    """The status codes of gRPC."""
 
     OK = 0
     CANCELLED = 1
@@ -75,7 +75,7 @@ class CallFailed(Exception):
 
 
 def thrown() -> CallFailed:
-    """Return what servers answer if their own code fails."""
+    """Return the error that servers send if their own code fails."""
     return CallFailed(Status.UNKNOWN, "Exception was thrown by handler.")
 
 
@@ -91,9 +91,9 @@ class Call:
         compresses: bool,
     ) -> None:
         self.headers = headers
-        #: Who calls, or None for nobody in particular.
+        #: The authenticated user, or None for an anonymous call.
         self.identity: Identity | None = None
-        #: Closes the client's connection without a word.
+        #: Closes the client's connection abruptly.
         self.cut_connection = cut_connection
         self._compresses = compresses and "gzip" in headers.get("grpc-accept-encoding", "")
         self._request = request
@@ -189,7 +189,7 @@ async def serve_call(
 ) -> None:
     """Answer one HTTP/2 request. Raises `StorageError`.
 
-    `services` has the handlers by service and method. `identify` finds out who calls from the headers.
+    `services` has the handlers by service and method. `identify` authenticates the user from the headers.
     """
     headers = {name.decode("latin-1"): value.decode("latin-1") for name, value in request.headers or []}
     content_type = headers.get("content-type")
@@ -217,7 +217,7 @@ async def serve_call(
             failed = await _run(call, services[service].get(method), version, identify)
         await call.end(failed)
         if not request.ended:
-            # Nobody will take the rest of what the client sends.
+            # The client need not send the rest of its request.
             request.reset(ErrorCodes.NO_ERROR)
 
 

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from trio_extreme.wire.framing import Frame
 
 _GOAWAY = bytes.fromhex("0000080700000000007fffffff00000000")
-"""The frame that asks for no more calls, and lets those that are open go on."""
+"""The frame that forbids new calls, and lets open ones continue."""
 
 
 class GrpcConnection(Http2Connection):
@@ -36,9 +36,9 @@ class GrpcConnection(Http2Connection):
     ) -> None:
         super().__init__(stream, on_request=self._begin)
         self.client = Client(version, self.queue, self.hang_up)
-        #: Whether nothing more is sent.
+        #: True once the node sends nothing more.
         self.hanging_up = False
-        #: How many pieces of data the line has delayed and will yet queue.
+        #: The number of chunks that a fault is delaying.
         self.on_its_way = 0
         self._answer = answer
         self._line = line
@@ -55,7 +55,7 @@ class GrpcConnection(Http2Connection):
             self._calls.start_soon(self._answer, request, self)
 
     def flush(self) -> None:
-        """Send what `h2` wants to send, unless a fault has other plans for it."""
+        """Queue the frames that `h2` has produced, or pass them to an active fault."""
         data = self.h2.data_to_send()
         if data and self._line.busy:
             self._line.pass_on(self, data)
@@ -63,25 +63,25 @@ class GrpcConnection(Http2Connection):
             self.queue(data)
 
     def queue(self, data: bytes) -> None:
-        """Hand data to the writer: the last step, for the line to take if a fault delays it."""
+        """Hand data to the writer. A fault that delays data calls this afterwards."""
         super().queue(data)
         if self.hanging_up:
             self.hang_up()
 
-    # What faults do
+    # --- for faults
 
     def cut(self) -> None:
-        """Close the connection at once, without a word."""
+        """Close the connection abruptly."""
         self._calls.cancel_scope.cancel()
 
     def hang_up(self) -> None:
-        """Send nothing more, and close after what is queued."""
+        """Send nothing new, and close once the outbox is empty."""
         self.hanging_up = True
         if not self.on_its_way:
             self.close_when_sent()
 
     def vanish(self) -> None:
-        """End all calls, but leave the client without any sign of that: what it sends is taken, and goes nowhere."""
+        """Make the connection half-open: end all calls without notice, and ignore the client."""
         self.hanging_up = True
         self.reset_all()
 

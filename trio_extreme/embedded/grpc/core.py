@@ -1,4 +1,4 @@
-"""What every gRPC service asks of its node: who calls, what they may do, and to carry out requests.
+"""The node as all gRPC services use it: authentication, access rights, and carrying out requests.
 
 A request goes through the node as one from a client over TCP does, without the bytes between them.
 """
@@ -52,10 +52,10 @@ class Core:
         insecure: bool,
     ) -> None:
         self.service = service
-        #: The same node, as its pages tell of it.
+        #: The source of gossip and statistics.
         self.subject = subject
         self.store = service.store
-        #: Where faults act.
+        #: Injects the faults.
         self.line = line
         self._committer = committer
         self._random = random
@@ -64,7 +64,7 @@ class Core:
         service.hub.on_publish.append(self._wake)
 
     async def identify(self, headers: Mapping[str, str]) -> Identity | None:
-        """Return who calls, or None for nobody in particular. Raises `CallFailed` for a wrong name or password."""
+        """Return the user, or None for an anonymous call. Raises `CallFailed` for a wrong name or password."""
         if self._insecure:
             return SYSTEM
         scheme, _, value = headers.get("authorization", "").partition(" ")
@@ -88,7 +88,7 @@ class Core:
         return identity
 
     def require(self, call: Call, right: Right, stream: str) -> Identity | None:
-        """Return who calls if they have the right. Raises `CallFailed` otherwise."""
+        """Return the call's user. Raises `CallFailed` if the user lacks this right."""
         if not is_allowed(self.store, call.identity, right, stream):
             raise denied()
         return call.identity
@@ -99,7 +99,7 @@ class Core:
             raise denied()
 
     def restart_groups(self) -> None:
-        """Begin again with what is stored of all groups. Their consumers are dropped."""
+        """Reload all groups from storage, and drop their consumers."""
         self.service.groups.rest()
         self.service.groups.load()
 
@@ -142,7 +142,7 @@ class Core:
         await self._committer.wait_durable()
 
     def fail(self, error: StorageError) -> None:
-        """End the node, whose file cannot be used any more."""
+        """Stop the node because its file has failed."""
         self._committer.fail(error)
 
     async def written(self) -> None:
@@ -153,7 +153,7 @@ class Core:
         self._written.unpark_all()
 
     def new_id(self) -> UUID:
-        """Return a new id, from the node's own source of chance."""
+        """Return a new id from the node's random generator, so that runs can be repeated."""
         return UUID(int=self._random.getrandbits(128), version=4)
 
 

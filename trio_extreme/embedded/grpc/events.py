@@ -54,7 +54,7 @@ def decode_uuid(id: Any) -> bytes:
 class EventWriter:
     """Encodes events as answers, which both services have alike: `ReadResp`, with a `ReadEvent` in it.
 
-    Most of the time of a read is spent here. So what events have in common is encoded once, and the pieces are joined,
+    A read spends most of its time here. So the fields that events share are encoded once, and the pieces are joined,
     which protobuf takes for one message.
     """
 

@@ -1,4 +1,4 @@
-"""What a gRPC read returns: pages of a stream or of the log, read once or for as long as somebody listens."""
+"""Pages of a stream or of the log, for reads and subscriptions over gRPC."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The services Gossip, Monitoring and ServerFeatures: what a node tells of itself."""
+"""The services Gossip, Monitoring and ServerFeatures, which describe the node."""
 
 from __future__ import annotations
 
@@ -23,13 +23,13 @@ _FEATURES = {
     "read": ["position", "events"],
     "batchappend": ["deadline_duration"],
 }
-"""What clients may look for: of a whole service, or of one method of Streams."""
+"""The optional features of a whole service, or of one method of Streams."""
 _TICKS = 10
 """Ticks in a microsecond."""
 
 
 class Gossip:
-    """The nodes of a cluster, as this one knows them. Anybody may ask, whoever they say they are."""
+    """The nodes of a cluster, as this one knows them. Reading them needs no rights."""
 
     def __init__(self, core: Core) -> None:
         self._core = core
@@ -60,7 +60,7 @@ class Monitoring:
         self.methods: Methods = {"Stats": self.send_statistics}
 
     async def send_statistics(self, call: Call) -> None:
-        """Send them again and again, until the client has enough."""
+        """Send the statistics periodically, until the client cancels."""
         request = await call.receive_only(monitoring.StatsReq)
         while True:
             figures = dict(_flatten(statistics_of(self._core.service, self._core.subject)))

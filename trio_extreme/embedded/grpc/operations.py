@@ -1,4 +1,4 @@
-"""The service Operations: scavenges, and what only a cluster or a file on a disk needs."""
+"""The service Operations: scavenges and other maintenance."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ class Operations:
         }
 
     async def start_scavenge(self, call: Call) -> None:
-        """Remove what nobody can read any more, unless that is being done."""
+        """Start a scavenge, unless one is running."""
         request = await call.receive_only(messages.StartScavengeReq)
         self._core.require_role(call, ADMINS, OPERATORS)
         if not request.HasField("options"):
@@ -55,7 +55,7 @@ class Operations:
         )
 
     async def restart_groups(self, call: Call) -> None:
-        """Begin again with what is stored of all groups. Their consumers are dropped."""
+        """Reload all groups from storage, and drop their consumers."""
         await call.receive_only(shared.Empty)
         self._core.require_role(call, ADMINS, OPERATORS)
         self._core.restart_groups()

@@ -27,7 +27,7 @@ _REASONS = {
     "Read batch size must be less than buffer size.": "Specified argument was out of the range of valid values. "
     "(Parameter 'ReadBatchSize may not be greater than or equal to BufferSize')"
 }
-"""What these servers say over gRPC in place of their words over TCP."""
+"""The error texts that differ between TCP and gRPC."""
 _TICKS = 10_000
 """Ticks in a millisecond."""
 _DropReason = schema.SubscriptionDropped.SubscriptionDropReason
@@ -167,7 +167,7 @@ class PersistentSubscriptions:
         await call.send(messages.ReplayParkedResp())
 
     async def restart(self, call: Call) -> None:
-        """Begin again with what is stored of all groups. Their consumers are dropped."""
+        """Reload all groups from storage, and drop their consumers."""
         await call.receive_only(shared.Empty)
         if not self._groups.may_change(call.identity):
             raise denied()
@@ -224,7 +224,7 @@ class _Consumer:
         return CallFailed(Status.CANCELLED, text, exception="persistent-subscription-dropped", **where)
 
     async def listen(self) -> None:
-        """Take acks and nacks until the client has sent its last. What cannot be read ends them, without a word."""
+        """Receive acks and nacks. After an invalid one, ignore the rest, as servers do."""
         while (request := await self._call.receive(messages.ReadReq)) is not None:
             content = request.WhichOneof("content")
             if content not in ("ack", "nack"):
@@ -259,7 +259,7 @@ def failed(stream: str, group: str, reason: str) -> CallFailed:
 
 
 def _stream(options: Any) -> str:
-    """Return the name of the stream that a group is of."""
+    """Return the name of the group's stream."""
     return ALL if options.WhichOneof("stream_option") == "all" else options.stream_identifier.stream_name.decode()
 
 

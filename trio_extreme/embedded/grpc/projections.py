@@ -51,7 +51,7 @@ class Projections:
             await call.send(messages.StatisticsResp(details=messages.StatisticsResp.Details(**details)))
 
     async def restart(self, call: Call) -> None:
-        """Continue with what is stored of them."""
+        """Restart all projections from their checkpoints."""
         await call.receive_only(shared.Empty)
         self._core.require_role(call, ADMINS, OPERATORS)
         self._running.restart()

@@ -49,7 +49,7 @@ class GrpcServer:
         try:
             await connection.serve()
         finally:
-            # One that vanished was forgotten before.
+            # A half-open connection was removed already.
             connections.pop(connection, None)
             self._core.line.forget(connection)
 

@@ -48,7 +48,7 @@ _COMMANDS = {
     (True, False): Command.SUBSCRIBE_TO_STREAM,
     (False, False): Command.SUBSCRIBE_TO_STREAM,
 }
-"""What a read is over TCP, by whether it is of one stream, and whether it ends."""
+"""The TCP command for a read. The key is (reads one stream, has a count)."""
 _SUCCESS = schema.OperationResult.Success
 _REQUIRED = ("type", "content-type")
 _WINDOW = 32
@@ -244,7 +244,7 @@ class Streams:
             reply = await self._receive_written(caller, options)
         except CallFailed as failure:
             if failure.status in (Status.NOT_FOUND, Status.UNAVAILABLE):
-                # Another node has to be asked, or nobody yet.
+                # The node is not the leader, or not ready: that concerns the whole call.
                 raise
             response.error.CopyFrom(_batch_error(failure, options))
         else:
@@ -256,7 +256,7 @@ class Streams:
             await call.send(response)
 
     def _append(self, call: Call, options: Any, expected: int, events: list[schema.NewEvent]) -> Caller | None:
-        """Let the node append, and return who gets its reply. None: it is too much for one append."""
+        """Start an append. Return the caller that gets the reply, or None if the append is too large."""
         if sum(len(event.data) for event in events) > self._store.version.max_append:
             return None
         name = options.stream_identifier.stream_name.decode()
@@ -302,7 +302,7 @@ class Streams:
 
 
 def _batch_error(failure: CallFailed, options: Any) -> Any:
-    """Return what a batch is answered if the node refuses it. The call stays open."""
+    """Return the status of a refused batch. The call stays open."""
     if failure.status == Status.ABORTED:
         return _batch_status(Status.DEADLINE_EXCEEDED, shared.Timeout())
     if failure.status == Status.UNKNOWN:
@@ -356,7 +356,7 @@ def _number(options: Any) -> int:
 
 
 def _check_combination(options: Any) -> None:
-    """Refuse what servers refuse, in their words."""
+    """Raise the servers' error for an invalid combination of options."""
     source = options.WhichOneof("stream_option")
     if source is None:
         text = f"'None' is not a valid {_TYPES.format('ReadReq')}+StreamOptionOneofCase"
@@ -376,7 +376,7 @@ def _check_combination(options: Any) -> None:
 
 
 def _chooser(options: Any) -> Callable[[Record], bool]:
-    """Return what decides whether an event passes the filter."""
+    """Return the filter as a predicate."""
     try:
         return make_chooser(decode_filter(options, _TYPES.format("ReadReq")))
     except Refusal as error:
@@ -437,7 +437,7 @@ def _success(reply: Any, response: Any) -> Any:
 
 
 def _wrong_version(options: Any, current: int) -> Any:
-    """Tell both versions twice, for clients from before 20.6.1 and after."""
+    """Report both versions twice, for clients from before 20.6.1 and after."""
     wrong = streams.AppendResp.WrongExpectedVersion()
     if current < 0:
         wrong.no_stream_20_6_0.SetInParent()

@@ -1,4 +1,4 @@
-"""The service Users: who can log in, and what they are called."""
+"""The service Users: accounts and passwords."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ class Users:
         }
 
     async def create(self, call: Call) -> None:
-        """Add a user. One who has this password already counts as created."""
+        """Add a user. This also succeeds if the user exists with the same password."""
         options = (await call.receive_only(messages.CreateReq)).options
         self._core.require_role(call, ADMINS)
         name = options.login_name

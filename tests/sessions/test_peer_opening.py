@@ -1,4 +1,4 @@
-"""A server that breaks the rules when it is met, and when it is left, played by the test."""
+"""A scripted server that misbehaves while a connection is opened or closed."""
 
 import pytest
 import trio
@@ -32,10 +32,10 @@ from trio_extreme.wire.framing import NO_CORRELATION
 # Opening.
 
 
-as_whoever = pytest.mark.parametrize("settings", [PLAYED, ANONYMOUS.replace(first_attempts=1)], ids=["admin", "nobody"])
+each_login = pytest.mark.parametrize("settings", [PLAYED, ANONYMOUS.replace(first_attempts=1)], ids=["admin", "nobody"])
 
 
-async def open_in_vain(peer, settings=PLAYED):
+async def fail_to_open(peer, settings=PLAYED):
     with trio.fail_after(20), pytest.raises(ConnectFailed) as caught:
         async with open_connection(settings, connect=peer.connect):
             pytest.fail("that was no server")
@@ -58,19 +58,19 @@ async def test_a_peer_that_is_no_event_store(data, text, autojump_clock):
     peer = Peer()
     peer.send_bytes(data)
     peer.hang_up()
-    assert text in str(await open_in_vain(peer))
+    assert text in str(await fail_to_open(peer))
 
 
-@as_whoever
+@each_login
 async def test_a_peer_that_says_nothing(settings, autojump_clock):
-    await open_in_vain(Peer(mute=ANSWERS), settings)
+    await fail_to_open(Peer(mute=ANSWERS), settings)
 
 
-@as_whoever
+@each_login
 @pytest.mark.parametrize("mute", [[Command.PING], [Command.IDENTIFY_CLIENT, Command.PING]], ids=["ping", "both"])
 async def test_a_peer_that_only_lives(settings, mute, autojump_clock):
     """It answers heartbeats and no ping: no server is that old."""
-    error = await open_in_vain(Peer(mute=mute), settings)
+    error = await fail_to_open(Peer(mute=mute), settings)
     assert isinstance(error.attempts[0], OperationTimedOut)
 
 
@@ -85,12 +85,12 @@ async def test_a_peer_that_only_lives(settings, mute, autojump_clock):
 async def test_a_peer_that_gives_no_answer_to_the_ping(reply, kind, autojump_clock):
     peer = Peer()
     reply_to(peer, Command.PING, reply)
-    error = await open_in_vain(peer, PLAYED.replace(max_frame_size=4096))
+    error = await fail_to_open(peer, PLAYED.replace(max_frame_size=4096))
     assert isinstance(error.attempts[0], kind)
     assert str(error).isprintable()
 
 
-async def test_a_wrong_password_is_told_soon(autojump_clock):
+async def test_a_wrong_password_is_reported_soon(autojump_clock):
     peer = Peer()
     reply_to(peer, Command.PING, answered(Command.NOT_AUTHENTICATED, b"Not Authenticated"))
     network = Network(peer)
