@@ -17,6 +17,7 @@ from trio_extreme import (
     NewEvent,
     OutcomeUnknown,
     PersistentSettings,
+    Settings,
     open_connection,
 )
 from trio_extreme.embedded import User, open_node
@@ -181,3 +182,7 @@ async def test_a_starting_server_is_waited_for(node):
     node.faults.starting()
     async with open_connection(node.settings, connect=node.connect):
         assert trio.current_time() > 0.9
+
+
+def test_an_address_that_turns_heartbeats_off_keeps_the_defaults():
+    assert Settings.from_url("esdb://h?keepAliveInterval=-1&keepAliveTimeout=-1") == Settings.from_url("esdb://h")

@@ -21,7 +21,6 @@ if TYPE_CHECKING:
 
 _URL = re.compile(r"(esdb|kurrent|kurrentdb)(\+discover)?://(?:([^/?#]*)@)?([^/?#@]*)/?(?:\?([^#]*))?", re.IGNORECASE)
 _SCHEME = re.compile(r"(esdb|kurrent|kurrentdb)(\+discover)?:", re.IGNORECASE)
-_PORT = 2113
 _MODES = {"leader": "write", "follower": "read", "readonlyreplica": "read", "random": "any"}
 
 
@@ -99,6 +98,9 @@ def _read_options(query: str) -> dict[str, Any]:
             hint = f"did you mean {near[0]!r}?" if near else f"known are {', '.join(sorted(_OPTIONS))}"
             msg = f"url: unknown option of a gRPC address; {hint}"
             raise InvalidArgument(msg)
+        if name.startswith("keepAlive") and text == "-1":
+            # The official clients turn heartbeats off then. Ours stay on, because reconnecting depends on them.
+            continue
         setting, parse, wanted = _OPTIONS[name]
         try:
             found[setting] = parse(text)
