@@ -1,6 +1,8 @@
 import os
+import re
 import subprocess
 import sys
+from pathlib import Path
 
 import pytest
 import trio
@@ -55,6 +57,14 @@ def run(source, folder, *arguments):
     command = [sys.executable, "-c", program, "-p", "no:cacheprovider", "-W", "error", *arguments, "test_orders.py"]
     environment = {name: value for name, value in os.environ.items() if not name.startswith("PYTEST_")}
     return subprocess.run(command, cwd=folder, env=environment, capture_output=True, check=False, encoding="utf-8")
+
+
+@pytest.mark.long
+def test_the_test_of_the_page_passes_where_it_is_pasted(tmp_path):
+    page = (Path(__file__).parents[2] / "docs" / "testing.md").read_text()
+    first, several, *_ = re.findall(r"```python\n(.+?)```", page, re.DOTALL)
+    done = run(first + "\n\n" + several, tmp_path, "-o", "trio_mode=true")
+    assert "3 passed" in done.stdout, done.stdout + done.stderr
 
 
 def test_without_pytest_trio_it_says_what_to_install_and_costs_nothing(tmp_path):
