@@ -152,7 +152,7 @@ class RunningCall:
 
     async def next_answer(self):
         """Return the next answer, or None if none comes within 3 seconds or before the end."""
-        with trio.move_on_after(3):
+        with trio.move_on_after(3):  # noqa: ASYNC912 - it waits unless there is an answer
             while not self.answers and not self.ended.is_set():
                 await self._arrived.park()
         return self.answers.pop(0) if self.answers else None

@@ -1006,7 +1006,7 @@ def generate(event):
     yield event
 
 
-async def generate_later(event):
+async def generate_later(event):  # noqa: ASYNC900 - an invalid handler
     yield event
 
 

@@ -235,7 +235,7 @@ async def _run(
     if encoding not in encodings:
         text = f"Unsupported grpc-encoding value '{encoding}'. Supported encodings: {', '.join(encodings)}"
         return CallFailed(Status.UNIMPLEMENTED, text, grpc_accept_encoding=",".join(encodings))
-    with trio.move_on_after(_timeout(call.headers.get("grpc-timeout", ""))):
+    with trio.move_on_after(_timeout(call.headers.get("grpc-timeout", ""))):  # noqa: ASYNC912 - handlers wait
         try:
             call.identity = await identify(call.headers)
             await handler(call)

@@ -170,7 +170,7 @@ class Streams:
             except LogReadError as error:
                 if not is_new:
                     raise thrown() from error
-                await call.send(streams.ReadResp(confirmation=confirmation))
+                await call.send(streams.ReadResp(confirmation=confirmation))  # noqa: ASYNC120 - the call ends anyway
                 raise CallFailed(Status.INVALID_ARGUMENT, "Trying to read from an invalid position.") from error
         else:
             last = self._store.last_number(name)
