@@ -48,3 +48,13 @@ async def test_two_copies_agree_if_the_source_was_scavenged_between_their_reads(
     written = "".join([event.type async for event in servers.new.read_all() if event.stream == "s"])
     assert written == ("abcdefg" if first == "early" else "efg")
     assert await servers.differences() == []
+
+
+async def test_a_stream_is_copied_whole_if_the_source_has_hard_deleted_it_further_on(servers):
+    await servers.old.set_metadata("s", StreamMetadata(max_count=5))
+    for stream in "sts":
+        await servers.old.append(stream, NewEvent("a"))
+    await servers.old.append("t", NewEvent("b"))
+    await servers.old.delete_stream("s", expected=ANY, hard=True)
+    await servers.copy(keep_order=True)
+    assert await servers.differences() == []

@@ -5,8 +5,8 @@ then move up. Each such gap is recorded in a stream of the target before the fir
 copy gives an event the same number, even if it continues on another machine or runs beside another one. Memory holds
 only where the last event of recently used streams is.
 
-If the source is scavenged while two copies run, one may still hold the events of a gap that the other records. The first
-append decides: if it has those events, the gap is withdrawn.
+If the source is scavenged while two copies run, one may still hold the events of a gap that the other records. The
+first append decides: if it has those events, the gap is withdrawn.
 
 A server that was itself the target of a copy has such records too. If it is the source, they apply the other way round,
 so that everything can be copied back.

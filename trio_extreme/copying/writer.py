@@ -189,7 +189,11 @@ class Writer:
         new = changes.documents[-1] if changes.documents else None
         while True:
             there = await last_event(self._target, changes.document)
-            wanted = await last_event(self._source, changes.document)
+            try:
+                wanted = await last_event(self._source, changes.document)
+            except StreamDeleted:
+                # The hard delete comes later in the log. Leaving out events until then would shift the numbers.
+                wanted = None
             if new is not None and (wanted is None or wanted.number < new.number):
                 # The source may be a follower that is late.
                 wanted = new
