@@ -49,6 +49,9 @@ def cast(seed: int, version: ServerVersion, stage: Callable[[Random], Stage]) ->
     """All of them, each on a stage with its own chance."""
     casting = _Casting(seed, version, stage)
     streams = [stream for stream, likelihood in _STREAMS.items() if casting.draw(stream).random() < likelihood]
+    if not version.has_tcp and "books" in streams:
+        # It is written in explicit transactions, which gRPC does not have.
+        streams.remove("books")
     writers = [writer for stream in streams for writer in casting.writers(stream)]
     consumers = list(casting.consumers(streams))
     if casting.draw("filters").random() < 0.3:
