@@ -112,7 +112,6 @@ async def test_a_user_who_may_not_and_one_who_is_not_known(version, autojump_clo
                 await admin.delete_user("ops", credentials=jane)
             await admin.create_user("jane", "secret", credentials=Credentials("admin", "changeit"))
             # Everybody sees their own account.
-            assert (await admin.user("jane", credentials=jane)).login == "jane"
             assert (await admin.user("$current", credentials=jane)).login == "jane"
             await admin.change_password("jane", current="secret", new="other")
             await trio.sleep(1)  # a server may remember a password it has seen for a moment

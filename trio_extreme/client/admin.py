@@ -108,11 +108,9 @@ class Admin:
     async def user(self, login: str, *, credentials: Credentials | None = None) -> UserDetails:
         """Return one user. Raises `UserNotFound`.
 
-        Servers from 5.0 show other users only to admins. Your own account is also called `$current`.
+        Servers from 5.0 show users by name only to admins. Every user can look up their own account as `$current`.
         """
-        user = self._user(credentials)
-        own = user is not None and user.login == login
-        return await self._send(admin.get_user(login, own=own), credentials)
+        return await self._send(admin.get_user(login), credentials)
 
     async def create_user(
         self,

@@ -424,7 +424,7 @@ def _stored_number(document: Mapping[str, Any], key: str, least: int, most: int)
         return None
     value = document[key]
     if isinstance(value, bool) or not isinstance(value, int) or not -most - 1 <= value <= most:
-        _refuse(f"{key} is not a whole number that servers can handle")
+        _refuse(f"{key} is no whole number that a server can count")
     return value if value >= least else None
 
 

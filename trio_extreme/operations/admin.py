@@ -165,9 +165,9 @@ def list_users() -> AdminRequest[list[UserDetails]]:
     return AdminRequest("listing users", "GET", "/users/", lambda told: [_user(one) for one in _items(told, "data")])
 
 
-def get_user(login: str, *, own: bool) -> AdminRequest[UserDetails]:
-    """Look up a user. From 5.0 on, servers show users their `own` account only under the name `$current`."""
-    target = f"/users/{'$current' if own else _escape('login', login)}"
+def get_user(login: str) -> AdminRequest[UserDetails]:
+    """Look up a user."""
+    target = f"/users/{_escape('login', login)}"
     refusals = {_MISSING: UserNotFound(login)}
     return AdminRequest(
         f"looking up user {login!r}", "GET", target, lambda told: _user(_member(told, "data", dict)), refusals=refusals

@@ -12,14 +12,10 @@ from trio_extreme.errors import InvalidArgument
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-_LINES = "".join(
-    f"  {version.name:<7}  {'recorded' if version.is_recorded else 'sources':<8}  {version.summary}\n"
-    for version in ALL_VERSIONS.values()
-)
+_LINES = "".join(f"  {version.name:<7}  {version.summary}\n" for version in ALL_VERSIONS.values())
 SERVERS = f"""\
 \b
-The versions for --as, and what is new in each. 5.0 is short for 5.0.11. The
-node does what running servers did, or what their public sources say:
+The versions for --as, and what is new in each. 5.0 is short for 5.0.11.
 {_LINES}"""
 
 
