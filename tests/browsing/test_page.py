@@ -7,7 +7,7 @@ import json
 import pytest
 import trio
 
-from trio_extreme import NewEvent, open_admin, open_connection
+from trio_extreme import NewEvent, PersistentSettings, open_admin, open_connection
 from trio_extreme.browsing import make_page, serve_page
 from trio_extreme.embedded import open_node
 from trio_extreme.errors import InvalidArgument
@@ -117,6 +117,10 @@ async def test_groups_are_shown_with_how_far_they_are(conn, page, autojump_clock
     await conn.create_persistent("people", "mailers")
     (group,) = (await view(page, "groups"))["groups"]
     assert (group["stream"], group["group"], group["inFlight"], group["consumers"]) == ("people", "mailers", 0, 0)
+    await conn.append("people", [NewEvent("Born") for _ in range(1000)])
+    await conn.create_persistent("people", "readers", PersistentSettings(start_from=0))
+    groups = (await view(page, "groups"))["groups"]
+    assert {group["group"]: group["behind"] for group in groups} == {"mailers": 1000, "readers": 1003}
 
 
 @pytest.mark.parametrize(

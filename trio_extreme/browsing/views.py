@@ -13,8 +13,8 @@ from typing import TYPE_CHECKING, Any
 
 import trio
 
-from trio_extreme.errors import StreamNotFound
-from trio_extreme.model.values import END, MAX_NUMBER, Position
+from trio_extreme.errors import AccessDenied, StreamDeleted, StreamNotFound
+from trio_extreme.model.values import ALL, END, MAX_NUMBER, Position
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
@@ -22,6 +22,7 @@ if TYPE_CHECKING:
     from trio_extreme.client.admin import Admin
     from trio_extreme.client.connection import Connection
     from trio_extreme.model.events import Event, RecordedEvent
+    from trio_extreme.model.groups import GroupDetails
 
 _BUDGET = 0.4
 """Seconds after which a search reports what it has found."""
@@ -131,8 +132,6 @@ class Views:
         groups = []
         for summary in (await self._admin.groups())[:_STREAMS]:
             details = await self._admin.group(summary.stream, summary.group)
-            checkpoint = -1 if summary.checkpoint is None else summary.checkpoint
-            behind = None if summary.last_known is None else summary.last_known - checkpoint
             groups.append(
                 {
                     "stream": summary.stream,
@@ -140,11 +139,24 @@ class Views:
                     "status": summary.status,
                     "consumers": summary.consumers,
                     "inFlight": summary.in_flight,
-                    "behind": behind,
+                    "behind": await self._count_unhandled(details),
                     "parked": details.parked,
                 }
             )
         return {"groups": groups}
+
+    async def _count_unhandled(self, details: GroupDetails) -> int | None:
+        """Return how many events a group has still to handle, or None if its stream does not say."""
+        summary = details.summary
+        if summary.stream == ALL:
+            return None
+        try:
+            last = await self._connection.last_number(summary.stream)
+        except (AccessDenied, StreamDeleted):
+            return None
+        # A group only knows the events that it has read into its buffer.
+        unread = 0 if last is None or summary.last_known is None else max(0, last - summary.last_known)
+        return unread + details.waiting + details.retrying + summary.in_flight
 
     async def _search(self, query: Mapping[str, str], look_at: Callable[[Event], bool]) -> dict[str, Any]:
         """Show events of the log to `look_at` until it returns False. Return how far this came, for the answer."""
