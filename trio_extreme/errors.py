@@ -119,7 +119,7 @@ class DropReason(Enum):
     OVERFLOW = "overflow"
     #: The server ended it, as servers do when they stop.
     UNSUBSCRIBED = "unsubscribed"
-    #: Its `async with` block has ended, and somebody still iterates.
+    #: A task still iterates after the `async with` block has ended.
     LEFT = "left"
     #: The server ended it for a reason that live subscriptions do not have.
     OTHER = "other"

@@ -1,4 +1,4 @@
-"""What the page shows, as JSON. A view is a method of `Views` that gets the query of a request.
+"""The page's data, as JSON. A view is a method of `Views` that gets the query of a request.
 
 Everything goes from the end of a stream or of the log backwards. `before` and `until` are the places of events that the
 page has: read older events than `before`, and only newer ones than `until`. An answer's `next` is the `before` of the

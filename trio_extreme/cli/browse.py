@@ -1,4 +1,4 @@
-"""`trio-extreme browse`: show what is in a server, in the browser."""
+"""`trio-extreme browse`: show a server's streams, events and groups in the browser."""
 
 from __future__ import annotations
 

@@ -115,7 +115,7 @@ async def copy(
     filter_types: str | None,
     as_json: bool,
 ) -> None:
-    """Copy what programs have written from SOURCE to TARGET, each event once, and then what they write, until Ctrl-C.
+    """Copy your programs' events from SOURCE to TARGET, each once, and then follow new ones until Ctrl-C.
 
     You can stop it at any moment and start it again, also on another machine: it continues where it was. Event ids,
     numbers and metadata stay, deleted streams are deleted, and groups start where they are. What servers write
@@ -176,7 +176,7 @@ async def _check(
 
 
 async def _list_the_rest(source: Target, target: Target, groups: Iterable[GroupLeft]) -> None:
-    """List what cannot be copied, with the commands that create it."""
+    """List the users, projections and groups that are not copied, with commands that create them."""
     to = target.url_for(target.settings.username)
     commands = []
     for stream, group, settings in groups:

@@ -1,4 +1,4 @@
-"""`trio-extreme import`: append what `export` printed, each event once."""
+"""`trio-extreme import`: append the output of `export`, each event once."""
 
 from __future__ import annotations
 
@@ -108,13 +108,13 @@ def _parse(text: str, stream: str | None) -> _Event:
 
 
 class _Import:
-    """Writes events to their streams, and remembers what to say about them."""
+    """Writes events to their streams, and collects notices about them."""
 
     def __init__(self, expected: int) -> None:
         self.writers: dict[str, OnceWriter] = {}
         self._expected = expected
         self._links = 0
-        # What to say about the first event that got another number.
+        # The notice about the first event that got another number.
         self._renumbered = ""
 
     async def write(self, conn: Connection, events: Sequence[_Event]) -> None:
@@ -134,7 +134,7 @@ class _Import:
                     self._renumbered = f"the server assigned new numbers: event {old} is now event {number} of {stream}"
 
     def report(self, *, to_others: bool) -> None:
-        """Say what was done. `to_others` is whether the events went to another stream than before."""
+        """Report the result. `to_others` is whether the events went to another stream than before."""
         written = sum(writer.written for writer in self.writers.values())
         present = sum(writer.present for writer in self.writers.values())
         skipped = f", {present:,} {'was' if present == 1 else 'were'} already there" if present else ""

@@ -232,7 +232,7 @@ async def _show_page(stack: AsyncExitStack, server: Node | Cluster, *, tls: bool
 
 
 def _explain_refusal(error: OSError, http_ports: Container[int]) -> CommandFailed:
-    """Return what to say if a node cannot listen. `http_ports` are those of web interfaces."""
+    """Explain why a node cannot listen. `http_ports` are those of web interfaces."""
     # The node puts the address into the error.
     host, _, port = str(error.filename).rpartition(":")
     while error.errno is None and isinstance(error.__cause__, OSError):

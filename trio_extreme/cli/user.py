@@ -38,7 +38,7 @@ argument, because other users of the machine could see it.
 
 
 def _find_password(context: click.Context, _parameter: click.Parameter, from_stdin: bool) -> str:  # noqa: FBT001
-    """Return the new password, from where nobody else can see it."""
+    """Read the new password. It is never an argument, because other users can see those."""
     if from_stdin:
         try:
             with open(0, "rb", closefd=False) as stdin:

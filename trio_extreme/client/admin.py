@@ -234,7 +234,7 @@ class Admin:
         )
 
     def _user(self, credentials: Credentials | None) -> Credentials | None:
-        """Return who sends a request; None for anonymous."""
+        """Return the credentials for a request; None for anonymous."""
         if credentials is None:
             return self._settings.credentials
         check_credentials(credentials)
@@ -335,7 +335,7 @@ class _Call(Generic[V]):
         return Request(method, target, (*self._headers, *content_type), body)
 
     def failure(self, error: TrioExtremeError) -> TrioExtremeError:
-        """Return what to raise if no answer came because of `error`."""
+        """Return the exception for a request that `error` left unanswered."""
         if self.may_have_changed:
             return OutcomeUnknown(f"{self.request.action}: {error}; it may or may not have been done")
         return type(error)(f"{self.request.action}: {error}")

@@ -1,4 +1,4 @@
-"""What `open_connection` and `open_admin` check first."""
+"""Argument checks of `open_connection` and `open_admin`."""
 
 from __future__ import annotations
 

@@ -51,7 +51,7 @@ class Transaction:
         self._was_entered = False
         self._is_open = False
         self._is_writing = False
-        #: False once a write was cancelled or not answered: then nobody knows which events the transaction has.
+        #: False once a write was cancelled or not answered: the transaction may or may not have its events.
         self._is_certain = True
         self._event_ids: list[UUID] = []
         self._started_at = 0.0

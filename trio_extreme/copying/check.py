@@ -1,4 +1,4 @@
-"""`find_differences`: what differs between two servers, stream by stream."""
+"""`find_differences`: compare two servers, stream by stream."""
 
 from __future__ import annotations
 

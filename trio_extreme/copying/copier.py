@@ -1,7 +1,7 @@
-"""`open_copier`: copy everything that programs have written to a server to another one, and then what they write.
+"""`open_copier`: copy everything that programs have written to a server to another one, and then follow it.
 
 The source's log is copied in parts, one after another. While one part is written, with its streams side by side, the
-next one is read. How far the target is, is stored there about once a second. What was written after that is written
+next one is read. A checkpoint is stored on the target about once a second. Events after the checkpoint are written
 again by the next copy, which changes nothing (see `writer`).
 """
 
@@ -49,11 +49,11 @@ _BETWEEN_RECORDS = 1.0
 
 @dataclass(frozen=True, slots=True)
 class CopyStatus:
-    """How far a copy is."""
+    """The progress of a copy."""
 
     #: Everything in the source's log up to here is on the target; None before the first events are.
     position: Position | None
-    #: How many events this copier has written, or found on the target.
+    #: The number of events that this copier has written, or found on the target.
     events: int
     #: The age in seconds of the oldest event that waits to be written; 0 if none waits, and None before the first.
     behind: float | None
@@ -87,7 +87,7 @@ class Copier:
 
     @property
     def status(self) -> CopyStatus:
-        """How far it is."""
+        """The progress at this moment."""
         behind = None if self._position is None else 0.0
         if self._oldest_unwritten is not None:
             behind = max(0.0, (datetime.now(UTC) - self._oldest_unwritten.created).total_seconds())
@@ -162,10 +162,10 @@ class Copier:
             except NO_ANSWER as error:
                 logger.info("%s; reading on", error)
 
-    # --- how far the target is
+    # --- the checkpoint
 
     async def _load(self) -> None:
-        """Find out how far the target is. Raises `CopyStopped` if it was filled from another server."""
+        """Load the checkpoint from the target. Raises `CopyStopped` if it was filled from another server."""
 
         async def read() -> dict[str, str] | None:
             async for event in self._target.read_stream(PROGRESS, backwards=True, missing_ok=True, require_master=True):
@@ -191,7 +191,7 @@ class Copier:
         self._position = position
 
     async def _record(self, last: LogEvent) -> None:
-        """Store how far the target is."""
+        """Store the checkpoint on the target."""
         self._recorded_at = trio.current_time()
         where = {"position": str(last.position), "id": str(last.id), "selection": str(self._selection)}
         await insist(partial(self._target.append, PROGRESS, NewEvent.json("CopyProgress", where), expected=ANY))

@@ -55,10 +55,10 @@ class Changes:
     events: list[CopiedEvent] = field(default_factory=list)
     #: The events of the document's stream.
     documents: list[LogEvent] = field(default_factory=list)
-    #: Where the events go, once that is known.
+    #: The numbers on the target, once they are known.
     places: Places | None = None
     has_links: bool = False
-    #: Whether the stream was hard-deleted.
+    #: True after a hard delete.
     is_deleted: bool = False
 
 
@@ -78,7 +78,7 @@ class Selection:
         self._is_plain = not (filter or change or origin)
 
     def __str__(self) -> str:
-        """Name what makes the target differ from the source."""
+        """Describe the options that make the target differ from the source."""
         change = getattr(self._change, "__qualname__", repr(self._change)) if self._change else ""
         return " ".join(str(part) for part in (self._filter, change, self._origin and "origin") if part)
 

@@ -74,7 +74,7 @@ class Writer:
                 if event.type == LINK_TYPE:
                     event.replace_data(await self._numbers.translate_link(event.data))
         own_gaps = list(changes.places.gaps) if changes.places else []
-        # First, so that nobody can read events before their rights are there.
+        # Metadata first, so that the events are never readable without their ACL.
         is_deleted = (changes.documents or own_gaps) and await self._copy_document(changes)
         while changes.places is not None and not await self._append_all(changes, changes.places):
             await self._place_again(changes, own_gaps)

@@ -82,7 +82,7 @@ class AppendRecovery:
         return True
 
     def forget(self, request: PendingRequest[Any]) -> None:
-        """Nobody waits for this request any more, or its outcome is known."""
+        """Stop searching for a request that is abandoned or has an outcome."""
         stream = request.operation.lookup_stream
         searches = self.searches.get(stream or "")
         if stream is None or searches is None:

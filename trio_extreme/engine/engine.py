@@ -75,7 +75,7 @@ class Observed(Protocol):
     """A subscription, as the statistics see it."""
 
     def statistics(self) -> SubscriptionStatistics:
-        """Return what it holds at this moment."""
+        """Return the current statistics."""
         ...
 
 
@@ -194,7 +194,7 @@ class Engine:
             self.changes.note(Connected(address.host, address.port))
             if self.current.sessions == 1:
                 task_status.started()
-                # If `nursery.start` was cancelled at this very moment, nobody will call `close`.
+                # If `nursery.start` was cancelled at this very moment, `close` will never be called.
                 await trio.lowlevel.checkpoint_if_cancelled()
                 # From here on only `close` stops the service, so that it can send its last frames after a cancellation.
                 self._scope.shield = True
@@ -257,7 +257,7 @@ class Engine:
         others.cancel()
 
     async def close(self, *, hurry: bool) -> None:  # noqa: ASYNC910 - there may be nothing to wait for
-        """Fail what waits, send the last frames within `close_timeout`, and end."""
+        """Fail pending requests, send the last frames within `close_timeout`, and end."""
         self._end(ConnectionClosed("the connection's block was left"))
         seconds = self.settings.close_timeout * (1 / 3 if hurry else 1)
         session = self.current.alive

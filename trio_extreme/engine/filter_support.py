@@ -26,7 +26,7 @@ MAX_DEATHS = 10
 
 
 class FilterSupport:
-    """Knows what the present session's server can do with `$all`."""
+    """Detects how the current server reads and filters `$all`."""
 
     def __init__(self, requests: RequestManager, current: CurrentSession) -> None:
         self._requests = requests

@@ -18,7 +18,7 @@ MAX_TAKE = 4096
 
 
 class Inbox(Protocol):
-    """Takes what the server pushes to a subscription. The reader calls these methods, so they never wait."""
+    """Takes the frames that the server pushes to a subscription. The reader calls these methods, so they never wait."""
 
     def opened(self, batch: FrameBatch, /, *, again: bool) -> None:
         """The server has confirmed the subscription; `again` after an interruption."""
@@ -75,7 +75,7 @@ class Mailbox:
             self._ends_in_mark = True
 
     def interrupted(self) -> None:
-        """Nothing to do: the consumer still gets what arrived before the interruption."""
+        """Nothing to do: the consumer still gets the events that arrived before the interruption."""
 
     @property
     def ended(self) -> bool:

@@ -54,7 +54,7 @@ class NodeAddress(NamedTuple):
 
 
 class Redirect(NamedTuple):
-    """Why a session is left: another node is the master, or nobody knows which (None)."""
+    """Why a session is left: another node is the master, or the master is unknown (None)."""
 
     endpoint: Endpoint | None
     #: Seconds to wait before connecting there.
@@ -74,7 +74,7 @@ class NodeSelector:
         #: Why the present session is being left.
         self.redirect: Redirect | None = None
         self._backoff = Backoff(settings, rng)
-        # Whether a session was left for another node, and none has ended otherwise since.
+        # True after a redirect, until a session ends for another reason.
         self._is_redirected = False
         # Nodes where an attempt has just failed: others come first.
         self._failed: set[Endpoint] = set()

@@ -1,4 +1,4 @@
-"""What a session has to send: urgent frames first, then requests in order.
+"""The send queue of a session: urgent frames first, then requests in order.
 
 Callers put, the writer takes. A memory channel joins them. It holds requests, not bytes, so that a request whose caller
 has gone is not sent.
@@ -35,7 +35,7 @@ class Outbox:
         self._urgent: deque[bytes] = deque()
         self._joined: list[Callable[[], Iterable[bytes]]] = []
         self._rest = b""
-        #: Whether the writer waits, and has nothing to send but requests that were put since.
+        #: True while the writer waits, and has nothing to send but requests that were put since.
         self.is_idle = False
         self._attempt_timeout = attempt_timeout
         self._idle = trio.Event()
@@ -63,7 +63,7 @@ class Outbox:
 
     @property
     def crowded(self) -> bool:
-        """Whether more urgent frames wait than a peer that reads them ever has."""
+        """True if urgent frames pile up, which means that the peer does not read."""
         return len(self._urgent) >= MAX_URGENT
 
     async def take(self) -> tuple[bytes, int]:

@@ -70,7 +70,7 @@ class Moved(ConnectionLost):
 
 
 class State(Enum):
-    """What a request is waiting for. Only the request's own methods change it.
+    """The state of a request. Only the request's own methods change it.
 
     ========= ========================================================== ===============================================
     state     meaning                                                    next
@@ -83,7 +83,7 @@ class State(Enum):
     UNCERTAIN sent, but no answer came: its stream is searched for its   DONE, WAITING (the events are not there)
               events
     OPEN      a subscription that the server has confirmed               DONE (ended by the server, or the session)
-    DONE      has an outcome, or nobody waits for one                    NEW, WAITING or UNCERTAIN (to be sent again)
+    DONE      has an outcome, or was abandoned                           NEW, WAITING or UNCERTAIN (to be sent again)
     ========= ========================================================== ===============================================
     """
 
@@ -111,7 +111,7 @@ class PendingRequest(Generic[T]):
 
     max_losses: float = MAX_LOSSES
 
-    # What most requests never change stands here, because each of these costs time in the constructor.
+    # Class attributes, because most requests never change them and setting each would slow the constructor.
 
     state = State.NEW
     #: Its place in the order in which requests were first to be sent; 0 before that.
@@ -128,7 +128,7 @@ class PendingRequest(Generic[T]):
     was_swallowed = False
     #: The refusal of a repeated attempt, until it is known whether an earlier one was executed.
     refusal: WrongExpectedVersion | None = None
-    #: How many sessions in a row ended while it was in flight, and while its events were searched for.
+    #: Counts the sessions in a row that ended while it was in flight, and while its events were searched for.
     losses = 0
     _lost_lookups = 0
 
@@ -164,7 +164,7 @@ class PendingRequest(Generic[T]):
 
     @property
     def is_alone(self) -> bool:
-        """Whether no other request of the connection is in flight."""
+        """True if this is the connection's only request in flight."""
         return self._limiter.in_flight == 1
 
     def _move(self, state: State) -> None:
@@ -180,7 +180,7 @@ class PendingRequest(Generic[T]):
     def wait(self, state: State = State.WAITING) -> None:
         """Start an attempt, the first or another one: wait to be sent, or for room, or for a search of its stream.
 
-        Whatever it takes up counts from here on, even if there is no room.
+        From here on it counts against the limits, even if that exceeds them.
         """
         if self.state is State.NEW and state is State.WAITING:
             # As `_move` does, in fewer steps.
@@ -217,7 +217,7 @@ class PendingRequest(Generic[T]):
         return encode_head(self.operation.command, self.correlation, len(self.payload), self.credentials)
 
     def set_deadline(self, deadline: float) -> None:
-        """End the call at this time. A page that was requested ahead has no deadline until somebody wants it."""
+        """End the call at this time. A page that was requested ahead has no deadline until the reader needs it."""
         self.deadline = deadline
         self.expires = min(self.expires, deadline)
 
@@ -230,7 +230,7 @@ class PendingRequest(Generic[T]):
             self.fail(too_large(bodies[0]))
         elif self.state is State.SENT:
             self.answer = command, bodies[0]
-            # No session has died of it.
+            # The session survived this request.
             self.losses = 0
             self.state = State.DONE
             limiter = self._limiter
@@ -256,7 +256,7 @@ class PendingRequest(Generic[T]):
         self.event.set()
 
     def abandon(self) -> None:
-        """Nobody waits for an outcome any more: it is not sent, and takes no room."""
+        """Give the request up: it is not sent, and frees its room in the limiter."""
         if self.state is State.NEW:
             self._limiter.forget(self)
         elif self.state is State.QUEUED:
@@ -266,7 +266,7 @@ class PendingRequest(Generic[T]):
             self._move(State.DONE)
 
     def failure(self, error: TrioExtremeError | None = None) -> TrioExtremeError:
-        """Return what the caller has to raise for `error`: `OutcomeUnknown` if an attempt may have been executed."""
+        """Return the caller's exception for `error`: `OutcomeUnknown` if an attempt may have been executed."""
         error = error or self.error
         assert error is not None
         # Requests may share an error, and each traceback grows.
@@ -274,7 +274,7 @@ class PendingRequest(Generic[T]):
         if self.doubtful or self._ignored:
             final = OutcomeUnknown(f"the server may or may not have done it: {error}", self.operation.event_ids)
             final.__cause__ = error
-        # The exception that said "retry" is nobody else's business.
+        # Keep the internal `RetryLater` out of the user's traceback.
         final.__suppress_context__ = True
         return final
 
@@ -323,7 +323,7 @@ class PendingRequest(Generic[T]):
         self.refusal = refusal
 
     def can_repeat_lookup(self) -> bool:
-        """Whether the next session may search for the events, after this one has ended while it did."""
+        """Count a search that ended with its session, and return whether the next session may repeat it."""
         self._lost_lookups += 1
         return self._lost_lookups < MAX_LOSSES
 
@@ -356,12 +356,12 @@ class Question(PendingRequest[T]):
         super().__init__(operation, credentials, inf, RequestLimiter())
 
     def lose(self, cause: TrioExtremeError) -> None:
-        """The session has ended, and nobody else can answer."""
+        """Fail, because the question was meant for the session that ended."""
         self.fail(cause)
 
 
 class PendingSubscription(PendingRequest[Confirmation]):
-    """The request that opens a subscription. What the server pushes under its id goes to the mailbox.
+    """The request that opens a subscription. Frames pushed under its id go to the mailbox.
 
     A lasting subscription is opened again if its session ends, or if the server ends it because it stops. Each later
     confirmation goes to the mailbox too, as the mark of a possible gap.
@@ -388,7 +388,7 @@ class PendingSubscription(PendingRequest[Confirmation]):
         self.interrupted = trio.Event()
         #: It has been open and was interrupted: there may be a gap before the next event.
         self.was_open = False
-        #: How many times in a row the server ended it before it pushed anything.
+        #: Counts the times in a row that the server ended it before it pushed anything.
         self.drops = 0
 
     def wait(self, state: State = State.WAITING) -> None:
@@ -400,7 +400,7 @@ class PendingSubscription(PendingRequest[Confirmation]):
         self.mailbox.interrupted()
 
     def deliver(self, batch: FrameBatch) -> None:
-        """Take a confirmation, a refusal, or what is pushed. All of them can arrive in one chunk."""
+        """Take a confirmation, a refusal, or pushed events. All of them can arrive in one chunk."""
         command = batch[0]
         if self.state is State.OPEN:
             if command == _DROPPED:
@@ -453,7 +453,7 @@ class PendingSubscription(PendingRequest[Confirmation]):
             self.fail(Interrupted(cause))
 
     def fail(self, error: TrioExtremeError) -> None:
-        """Wake whoever waits: for the confirmation, or for events."""
+        """Raise the error in the task that waits for the confirmation or for events."""
         if self.answer is None:
             super().fail(error)
         else:
@@ -477,7 +477,7 @@ class RequestLimiter:
         self.waiting: OrderedDict[PendingRequest[Any], trio.Event] = OrderedDict()
 
     def acquire_nowait(self, request: PendingRequest[Any]) -> bool:
-        """Admit a request if there is room and nobody waits; return whether it was admitted."""
+        """Admit a request if there is room and no queue; return whether it was admitted."""
         if self.waiting or not self._has_room(request):
             return False
         request.wait()

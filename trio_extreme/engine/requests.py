@@ -70,7 +70,7 @@ class RequestManager:
         # Until when writes may be swallowed because the cluster elects a master; 0 when that is over.
         self._electing_until = 0.0
         self._recovery = AppendRecovery(current, settings.attempt_timeout)
-        # When the sweeper wants to look next, and what wakes it earlier.
+        # The sweeper's next wake-up time, and the scope that can wake it earlier.
         self._wake = inf
         self._nap = trio.CancelScope()
 
@@ -79,7 +79,7 @@ class RequestManager:
 
     @property
     def sessions(self) -> int:
-        """How many sessions there have been."""
+        """The number of sessions so far."""
         return self._current.sessions
 
     # --- making a request
@@ -155,7 +155,7 @@ class RequestManager:
         self._place(request)
 
     def abandon(self, request: PendingRequest[Any]) -> None:
-        """Nobody waits for this request any more."""
+        """Drop a request after its caller has stopped waiting."""
         self._requests.pop(request, None)
         if request.answer is None or request.state is State.OPEN:
             self._current.forget(request)
@@ -202,7 +202,7 @@ class RequestManager:
     # --- sessions
 
     def connected(self) -> None:
-        """There is a session: send what waits in the order in which it came, and search for uncertain appends."""
+        """There is a session: send waiting requests in their order, and search for uncertain appends."""
         self._recovery.clear()
         if self.settings.is_cluster:
             # A connection to a replica outlives the master, so an election can begin at any time.
@@ -251,7 +251,7 @@ class RequestManager:
                 else:
                     raise
             except ProtocolError as error:
-                # Something came back, so it was executed or refused, and nobody can tell which.
+                # The answer is unreadable, so the request may or may not have been executed.
                 self._current.give_up(error, request.correlation)
                 request.doubt()
                 raise request.failure(error) from error

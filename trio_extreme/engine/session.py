@@ -98,7 +98,7 @@ class Session:
         self._first_bytes = b""
         self._ended = trio.Event()
         self.cause: TrioExtremeError | None = None
-        #: What the server said to the connection as a whole before it closed it.
+        #: The reason that the server gave for closing the connection.
         self.server_message = ""
 
     def __repr__(self) -> str:
@@ -122,7 +122,7 @@ class Session:
         try:
             written = self._write_at_once(frame)
         except OSError:
-            # The writer waits for room, or learns why there is none.
+            # The writer will wait for room in the socket, or meet the same error.
             written = 0
         self._counters.bytes_sent += written
         self._counters.frames_sent += 1
@@ -192,7 +192,7 @@ class Session:
                 request.lose(cause)
 
     def owns(self, correlation: bytes) -> bool:
-        """Whether this id was made here."""
+        """Return whether this session made the correlation id."""
         return correlation.startswith(self._prefix)
 
     async def all_answered(self) -> None:
@@ -216,7 +216,7 @@ class Session:
                     nursery.start_soon(self._watch)
         finally:
             self.end(ConnectionLost("the session was cancelled"))
-            # Shielded, because whoever waited for the end cancels this task now, which would hide an error on its way.
+            # Shielded, because the engine cancels this task when the session ends, which would hide an error.
             with trio.CancelScope(shield=True):
                 await trio.aclose_forcefully(self._stream)
 
@@ -305,7 +305,7 @@ class Session:
     async def _watch(self) -> None:
         """Ask for a sign of life after a silence, and end the session if none comes.
 
-        While this program is blocked nobody listens, so that time is no silence of the peer. Only time that was meant
+        A blocked program cannot read, so that time does not count as the peer's silence. Only time that was meant
         to be slept counts: a program that blocks again and again notices a dead peer later, but it does.
         """
         interval, timeout = self._settings.heartbeat_interval, self._settings.heartbeat_timeout
@@ -334,7 +334,7 @@ class Session:
         now = trio.current_time()
         if now - self._look_at >= STALL:
             self._stalled, self._stalled_until = now - self._look_at, now
-            # What the peer said meanwhile is still in the socket, so let the reader run first. Two checkpoints, because
+            # The peer's latest bytes are still in the socket, so let the reader run first. Two checkpoints, because
             # the order of tasks within a turn is random.
             await trio.lowlevel.checkpoint()
             await trio.lowlevel.checkpoint()
@@ -356,7 +356,7 @@ class Session:
         return error
 
     def _hint(self) -> str:
-        """Return what the peer probably is, judged by its first bytes."""
+        """Guess the peer's protocol from its first bytes."""
         if self._first_bytes.startswith(b"HTTP/"):
             return (
                 "; it speaks HTTP, so this is the port of the web interface; the TCP port is another, 1113 by default"
@@ -378,9 +378,9 @@ class CurrentSession:
         self._nodes = nodes
         self._session: Session | None = None
         self._nursery: trio.Nursery | None = None
-        #: Whether the present or last session is being left for another node, or was.
+        #: True from a redirect to another node until the next session begins.
         self.is_left = False
-        #: How many sessions there have been.
+        #: The number of sessions so far.
         self.sessions = 0
 
     def __repr__(self) -> str:

@@ -78,7 +78,7 @@ class SubscriptionManager:
         return confirmation, partial(self._close, request)
 
     def connected(self) -> None:
-        """There is a session: open again what lasts."""
+        """Reopen the lasting subscriptions in a new session."""
         for request in self._lasting:
             self._lasting[request] = trio.CancelScope()
             self._open_again(request)

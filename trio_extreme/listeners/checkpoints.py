@@ -145,7 +145,7 @@ class FileCheckpoints(Checkpoints):
         # All names are in one file, so only one of them is stored at a time.
         self._lock = trio.Lock()
         self._holders = 0
-        # The content of the file, known while somebody holds a name.
+        # The content of the file, known while a listener holds a name.
         self._content: bytes | None = None
 
     def __repr__(self) -> str:

@@ -117,7 +117,7 @@ class HandlerRunner:
             retries += 1
 
     async def _give_up(self, given: Any, error: Exception) -> bool:
-        """Do what `on_error` says when there are no more retries."""
+        """Apply `on_error` after the last retry."""
         if self._then is None:
             raise error
         if isinstance(self._then, Stop):

@@ -1,4 +1,4 @@
-"""Handlers, and what happens to an event whose handler fails."""
+"""Handlers, and the policies for their errors."""
 
 from __future__ import annotations
 
@@ -156,7 +156,7 @@ OnError: TypeAlias = Retry | Skip | Stop | Park | None
 
 
 def check_on_error(on_error: OnError) -> OnError:
-    """Return `on_error`. Raises `InvalidArgument` if it is none of the possible values."""
+    """Return `on_error`. Raises `InvalidArgument` for an unknown value."""
     if on_error is not None and not isinstance(on_error, Retry | Skip | Stop | Park):
         msg = f"on_error must be Retry(…), Skip(), Park(…), Stop() or None, not {on_error!r}"
         raise InvalidArgument(msg)

@@ -414,7 +414,7 @@ class Listener:
             task_status.started()
 
     async def _receive(self, items: Sequence[Any]) -> None:
-        """Deliver some events, or do what a notice asks for."""
+        """Deliver some events, or act on a notice."""
         notice = items[0]
         if not isinstance(notice, Notice):
             self._last_received = items[-1]

@@ -165,7 +165,7 @@ class Progress:
         self._ended = False
 
     def end(self) -> None:
-        """The listener has ended: wake everyone who waits for it."""
+        """Wake all waiting tasks, because the listener has ended."""
         self._ended = True
         self._wake()
 

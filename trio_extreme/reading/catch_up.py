@@ -155,7 +155,7 @@ class CatchUpSubscription(SingleSubscription[E]):
         # Cancelled if the block is left while another task iterates.
         self._reading = trio.CancelScope()
         self._live = False
-        # True if the last page was the end of what is stored.
+        # True if the last page was the end of the stored events.
         self._at_end = False
         # How long pages have ended too early since we subscribed.
         self._waited = 0.0

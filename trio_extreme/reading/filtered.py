@@ -1,6 +1,6 @@
 """Reading and following the log with a filter, which the server applies if it can, and the client otherwise.
 
-Who filters can change with each session. A page or subscription that was requested stays as it is; the next one is
+That can change with each session. A page or subscription that was requested stays as it is; the next one is
 requested from the server that we are connected to by then.
 """
 

@@ -93,7 +93,7 @@ class PersistentSubscription(Subscription[PersistentEvent]):
         self._stream = stream
         self._group = group
         self._in_flight = in_flight
-        # How many events are decoded together. When half of those in flight are acked, the server can send more while
+        # Events per decoded batch. When half of those in flight are acked, the server can send more while
         # the other half is handled.
         self._batch_size = min(MAX_TAKE, max(ITEMS_PER_TURN, in_flight // 2))
         self._auto_ack = auto_ack
@@ -264,7 +264,7 @@ class PersistentSubscription(Subscription[PersistentEvent]):
         return event
 
     def _request_more(self) -> None:
-        """With `auto_ack`, ack what the consumer has, and refuse a second consumer."""
+        """With `auto_ack`, ack the consumer's current events, and refuse a second consumer."""
         if not self._auto_ack:
             return
         if self._busy:

@@ -1,4 +1,4 @@
-"""What a group has sent to one consumer: events that no task has taken yet, and acks and naks that wait to be sent.
+"""The buffer of a group's consumer: events that no task has taken yet, and acks and naks that wait to be sent.
 
 Rule 1: everything belongs to one confirmed connection to the group, the `GroupConnection`. When that ends, the server
 delivers the events again, to us or to others. So nothing of it is handed out any more, and no ack of it is sent.
@@ -127,14 +127,14 @@ class PersistentBuffer:
         # The events that were decoded last, with the sizes of their frames.
         self._ready = _NOTHING
         self._ready_sizes: list[int] = []
-        #: The ones that nobody has taken. `_marks` has as many items.
+        #: The decoded events that are still buffered. `_marks` has as many items.
         self.ready_events: Iterator[PersistentEvent]
         self._marks: Iterator[bytes]
         self.ready_events, self._marks = _NOTHING.handing_out()
 
     @property
     def events(self) -> int:
-        """The number of events that nobody has taken yet."""
+        """The number of buffered events."""
         return len(self._bodies) + length_hint(self._marks)
 
     @property
@@ -143,14 +143,14 @@ class PersistentBuffer:
         return self._size + sum(self._ready_sizes[len(self._ready) - length_hint(self._marks) :])
 
     def taken(self) -> list[bytes]:
-        """Return the ids of the deliveries that somebody has, and has neither acked nor nacked."""
+        """Return the ids of the deliveries that tasks have taken, and neither acked nor nacked."""
         if self.connection is None:
             return []
         ready = set(self._ready_ids())
         return [delivery for delivery in self.connection.held.values() if delivery not in ready]
 
     def find_taken(self, ack_id: bytes) -> bytes | None:
-        """Return the id of the delivery that somebody has of this event, or None."""
+        """Return the id of this event's delivery that a task is handling, or None."""
         if self.connection is None or ack_id in self._ready_ids():
             return None
         return self.connection.held.get(ack_id)
@@ -175,7 +175,7 @@ class PersistentBuffer:
         self.wake()
 
     def put(self, run: FrameBatch) -> None:
-        """Keep what was pushed. Everything after a frame that is no event is dropped."""
+        """Buffer pushed frames. Everything after a frame that is no event is dropped."""
         if self.shut or self.error is not None or self._ending is not None:
             return
         command, _, _, bodies = run
@@ -186,7 +186,7 @@ class PersistentBuffer:
         self._bodies += bodies
         self._size += sum(map(len, bodies))
         if self._is_full():
-            # The group may have delivered the same events again and again. Nobody has taken the earlier copies.
+            # The group may have delivered the same events again and again. The latest copy of each is enough.
             events = parse_group_events(self.connection, self._bodies)
             if events is not None:
                 self._bodies = [self._bodies[index] for index in _latest_deliveries(events)]
@@ -195,7 +195,7 @@ class PersistentBuffer:
                 self._on_overflow()
 
     def _is_full(self) -> bool:
-        # A single event is accepted at any size. Otherwise nobody would ever get it.
+        # A single event is accepted at any size. Otherwise it could never be delivered.
         return self.events > self.max_events or (self._size > self._max_bytes and self.events > 1)
 
     def interrupted(self) -> None:
@@ -213,7 +213,7 @@ class PersistentBuffer:
             self.wake()
 
     def close(self) -> None:
-        """Drop all events that nobody has taken. Acks that are unsent are still sent if the session lives."""
+        """Drop all buffered events. Acks that are unsent are still sent if the session lives."""
         if self.connection is not None:
             # These tasks wait only to limit the number of unsent acks.
             self.connection.sent.unpark_all()

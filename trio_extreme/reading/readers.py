@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from trio_extreme.operations.base import Operation
 
     MakePage: TypeAlias = Callable[..., Operation[Any]]
-    """Makes the request for a page of so many events. In the log it also takes `by_server`: who filters."""
+    """Makes the request for a page of a given size. In the log it also takes `by_server`: who filters."""
 
 T = TypeVar("T")
 T_co = TypeVar("T_co", covariant=True)
@@ -62,7 +62,7 @@ class ListIterator(ABC, Generic[T]):
 
     def __init__(self) -> None:
         self._list: Sequence[T] = ()
-        # What is left of the list; the part of it until the next look at the clock; and where that part ends.
+        # The rest of the list; the part of it until the next look at the clock; and where that part ends.
         self._rest: Iterator[T] = iter(())
         self._items: Iterator[T] = self._rest
         self._at = 0
@@ -122,14 +122,14 @@ class ListIterator(ABC, Generic[T]):
 
     @abstractmethod
     async def _take(self) -> Sequence[T]:
-        """Fetch the next list, which is not empty. Always a checkpoint. Raises `StopAsyncIteration` at the end."""
+        """Fetch the next non-empty list. Always a checkpoint. Raises `StopAsyncIteration` at the end."""
 
 
 class HasLists(Protocol[T_co]):
     """Anything that returns its items in lists."""
 
     async def next_list(self) -> Sequence[T_co]:
-        """Return the next list, which is not empty."""
+        """Return the next non-empty list."""
         ...
 
 
@@ -149,9 +149,9 @@ class Batches(Generic[T]):
 
 
 class Pager:
-    """Fetches pages, and retries with smaller ones. `request` makes the request for a page of so many events.
+    """Fetches pages, and retries with smaller ones. `request` makes the request for a page of a given size.
 
-    It can request the next page early. Nobody has to close it: that request is dropped when it is collected. So it must
+    It can request the next page early. It needs no closing: that request is dropped when it is collected. So it must
     not be part of a reference cycle, and does not keep `request`, which is a method of its reader.
 
     If a page is too large to receive, is overdue, or its session dies, a quarter of its events are requested next: a
@@ -320,7 +320,7 @@ class Reader(ListIterator[E]):
                 self._done = self._done or not self._left
             if self._reads_ahead and not self._done:
                 await self._pager.fetch_ahead(self._operation, self._most)
-            # Many loops look at a few events only. One that has read a page to its end goes on.
+            # Many loops look at a few events only. After a whole page, the loop will probably continue.
             self._reads_ahead = True
             if events:
                 return events

@@ -174,7 +174,7 @@ class SingleSubscription(ListIterator[E], Subscription[E]):
 
     @abstractmethod
     async def _advance(self) -> None:
-        """Wait for the server, and add what comes to `_queue`, or set `_error`."""
+        """Wait for the server, and add new items to `_queue`, or set `_error`."""
 
     async def next_with_notices(self) -> E | Notice:
         """Return the next event or notice."""

@@ -1,4 +1,4 @@
-"""The commands of the protocol and what each carries (docs/protocol.md, 2.1)."""
+"""The commands of the protocol and their messages (docs/protocol.md, 2.1)."""
 
 from __future__ import annotations
 
@@ -181,7 +181,7 @@ def decode_payload(command: int, payload: bytes) -> Message:
 
 
 def parse(message: type[M], payload: bytes) -> M:
-    """Decode a message. Raises `ProtocolError` if the bytes are none."""
+    """Decode a message. Raises `ProtocolError` if the bytes are malformed."""
     try:
         return message.FromString(payload)
     except PARSE_ERRORS as error:

@@ -1,1 +1,1 @@
-"""What several commands share: options and arguments, input, output and errors."""
+"""Parts that several commands share: options and arguments, input, output and errors."""

@@ -40,7 +40,7 @@ class OnceWriter:
 
     def __init__(self, conn: Connection, name: str, expected: int) -> None:
         self.name = name
-        #: How many events were appended, and how many were already there.
+        #: The numbers of appended events and of those that were already there.
         self.written = 0
         self.present = 0
         #: The numbers of the first and last appended event.

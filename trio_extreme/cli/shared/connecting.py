@@ -1,4 +1,4 @@
-"""Opening a connection for a command, and saying within a second why there is none."""
+"""Opening a connection for a command, and reporting a failure within a second."""
 
 from __future__ import annotations
 

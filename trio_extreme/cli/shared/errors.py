@@ -1,4 +1,4 @@
-"""What each error becomes: a sentence, an exit code, and what to try next."""
+"""Turns each error into a sentence, an exit code and a suggestion."""
 
 from __future__ import annotations
 
@@ -87,7 +87,7 @@ _AGAIN = "the same command again"
 
 
 class CommandFailed(Exception):
-    """An error that a command reports itself, with what to try next."""
+    """An error that a command reports itself, with a suggestion."""
 
     def __init__(self, sentence: str, hint: str = "", code: int = FAILED) -> None:
         super().__init__(sentence)
@@ -96,7 +96,7 @@ class CommandFailed(Exception):
 
 
 def explain(error: BaseException, target: Target | None) -> tuple[int, str, str]:
-    """Return the exit code, a sentence, and what to try next."""
+    """Return the exit code, a sentence, and a suggestion."""
     while isinstance(error, BaseExceptionGroup):
         error = error.exceptions[0]
     if isinstance(error, CommandFailed):

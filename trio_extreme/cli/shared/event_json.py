@@ -1,4 +1,4 @@
-"""An event as one line of JSON: what `read`, `watch` and `export` print, and what `append` and `import` accept."""
+"""An event as one line of JSON: the output of `read`, `watch` and `export`, and the input of `append` and `import`."""
 
 from __future__ import annotations
 

@@ -57,7 +57,7 @@ class EventPrinter(NamedTuple):
 
     @property
     def is_json(self) -> bool:
-        """Whether events are printed as JSON lines."""
+        """True if events are printed as JSON lines."""
         return self.format is to_line
 
     def wants(self, event: Event) -> bool:
@@ -70,7 +70,7 @@ class EventPrinter(NamedTuple):
 
 
 def print_options(command: Callable[..., Any]) -> Callable[..., Any]:
-    """`--types`, `--json`, `--raw` and `--format`, whose values `make_printer` takes."""
+    """Add `--types`, `--json`, `--raw` and `--format` for `make_printer`."""
     for option in (
         click.option("--format", "template", metavar="TEXT", help="Your own format, such as '%n %t %d\\n'."),
         click.option("--raw", is_flag=True, help="Print only the data of each event, and a line end."),

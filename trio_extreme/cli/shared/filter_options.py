@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 
 def filter_options(command: Callable[..., Any]) -> Callable[..., Any]:
-    """Add both options, whose values `make_filter` takes."""
+    """Add the two options for `make_filter`."""
     for name, what in (("types", "event types"), ("streams", "stream names")):
         command = click.option(
             f"--filter-{name}",

@@ -97,7 +97,7 @@ def _or_none(parse: Callable[[str], Any]) -> Callable[[Any], Any]:
 
 
 class Changes(NamedTuple):
-    """What to change in a stream's metadata."""
+    """The requested changes to a stream's metadata."""
 
     settings: Mapping[str, Any]
     rights: Mapping[str, tuple[str, ...] | None]

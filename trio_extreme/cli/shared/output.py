@@ -67,7 +67,7 @@ async def write_line(keys: Mapping[str, object], words: str, *, as_json: bool) -
 
 
 async def report(keys: Mapping[str, object], sentence: str, *, as_json: bool) -> None:
-    """Say what was done, and write it to standard output too if JSON is wanted there."""
+    """Report the result, and write it to standard output too if JSON is wanted there."""
     notice(sentence)
     if as_json:
         await write_line(keys, sentence, as_json=True)

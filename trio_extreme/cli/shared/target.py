@@ -17,7 +17,7 @@ class Target:
     """The server and stream of a command, as messages show them: never with a password."""
 
     settings: Settings
-    #: What a further command needs to reach this server: empty, or ` --url …`.
+    #: The option that a suggested command needs to reach this server: empty, or ` --url …`.
     flag: str = ""
     stream: str = ""
 
