@@ -1,12 +1,9 @@
 """Fixtures of all tests: an embedded node, a connection to it, and the check that nothing is left behind."""
 
-from __future__ import annotations
-
 import compileall
 import gc
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
 
 import pytest
 from hypothesis import settings
@@ -14,13 +11,8 @@ from hypothesis import settings
 import trio_extreme
 from tests.support.helpers import assert_nothing_left
 from tests.support.leaks import run_watched
-from trio_extreme import Connection, open_connection
-from trio_extreme.embedded import VERSIONS, Node, open_node
-
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Awaitable, Callable
-
-    from trio.testing import MockClock
+from trio_extreme import open_connection
+from trio_extreme.embedded import VERSIONS, open_node
 
 # Other work on the machine must not fail a test, so no example has a deadline.
 settings.register_profile("default", deadline=None)
@@ -35,20 +27,20 @@ def pytest_configure(config):
 
 
 @pytest.hookimpl(trylast=True)
-def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+def pytest_collection_modifyitems(items):
     for item in items:
         if item.get_closest_marker("trio"):
             # Before the marker of trio_mode, which names the plain trio.run.
             item.add_marker(pytest.mark.trio(run=partial(run_test, item)), append=False)
 
 
-def pytest_collection_finish() -> None:
+def pytest_collection_finish():
     """Thousands of tests are as many objects: the collector need not look at them again after each test."""
     gc.collect()
     gc.freeze()
 
 
-def run_test(item: pytest.Function, test: Callable[[], Awaitable[object]], **options: Any) -> None:
+def run_test(item, test, **options):
     # pytest-trio sees a clock only where the test itself asks for one, and here fixtures do.
     options["clock"] = options["clock"] or item.funcargs.get("autojump_clock")
     run_watched(test, **options)
@@ -59,21 +51,21 @@ RARELY = [short for short in [*VERSIONS, "26.1"] if short not in ("3.9.4", "4.1.
 
 
 @pytest.fixture(params=["3.9.4", "4.1.1", *(pytest.param(short, marks=pytest.mark.long) for short in RARELY)])
-def version(request: pytest.FixtureRequest) -> str:
+def version(request):
     """The server that the node takes for its model."""
     value: str = request.param
     return value
 
 
 @pytest.fixture
-async def node(version: str, autojump_clock: MockClock) -> AsyncIterator[Node]:
+async def node(version, autojump_clock):
     """An empty node in memory."""
     async with open_node(port=None, version=version) as opened:
         yield opened
 
 
 @pytest.fixture
-async def conn(node: Node) -> AsyncIterator[Connection]:
+async def conn(node):
     """A connection to it, as an administrator."""
     async with open_connection(node.settings, connect=node.connect) as opened:
         yield opened

@@ -1,5 +1,3 @@
-from __future__ import annotations
-
 import json
 import subprocess
 import sys
@@ -10,7 +8,7 @@ from benchmarks.cases import WORKS
 ROOT = Path(__file__).parents[2]
 
 
-def test_every_case_runs_and_is_reported(tmp_path: Path) -> None:
+def test_every_case_runs_and_is_reported(tmp_path):
     # Says that the benchmarks still run, nothing of how fast: a loaded machine must not fail the tests.
     command = [sys.executable, "-m", "benchmarks", "--quick", "--rounds", "1", "--json", str(tmp_path / "bench.json")]
 
@@ -21,7 +19,7 @@ def test_every_case_runs_and_is_reported(tmp_path: Path) -> None:
     assert all(result["ratio"] > 0 for result in results)
 
 
-def test_appends_to_a_file_are_measured(tmp_path: Path) -> None:
+def test_appends_to_a_file_are_measured(tmp_path):
     command = [sys.executable, "-m", "benchmarks.persist", "--rounds=1", "--batches=20", f"--folder={tmp_path}"]
 
     ran = subprocess.run(command, cwd=ROOT, check=True, capture_output=True, text=True)
@@ -31,7 +29,7 @@ def test_appends_to_a_file_are_measured(tmp_path: Path) -> None:
     assert not list(tmp_path.iterdir())
 
 
-def test_the_node_is_measured() -> None:
+def test_the_node_is_measured():
     command = [sys.executable, "-m", "benchmarks.node", "--rounds=1", "--events=1000"]
 
     ran = subprocess.run(command, cwd=ROOT, check=True, capture_output=True, text=True)

@@ -1,19 +1,13 @@
 """A change that makes a path slower is noticed without a clock: an event takes more calls than it may."""
 
-from __future__ import annotations
-
 import sys
 import tomllib
-from typing import TYPE_CHECKING
 
 import pytest
 
 from benchmarks import library
 from benchmarks.peer import SHORT
 from tests.benchmarks.counting import BUDGETS, PATHS, budget, calls_for, cost_of, peak_memory
-
-if TYPE_CHECKING:
-    from benchmarks.cases import Run
 
 TABLE = tomllib.loads(BUDGETS.read_text())
 
@@ -28,12 +22,12 @@ ONE_BY_ONE = (library.live_events, library.catch_up_events, library.acked_events
 LASTING = (library.live_events, library.acked_events, library.listened, library.pages)
 
 
-def test_each_path_has_a_budget() -> None:
+def test_each_path_has_a_budget():
     assert list(TABLE) == list(PATHS)
 
 
 @pytest.mark.parametrize("name", PATHS)
-def test_within_its_budget(name: str) -> None:
+def test_within_its_budget(name):
     run, events = PATHS[name]
     calls = calls_for(run, events, 3 * events)
     cost = cost_of(calls, 2 * events)
@@ -49,14 +43,14 @@ def test_within_its_budget(name: str) -> None:
 
 
 @pytest.mark.parametrize("run", ONE_BY_ONE, ids=lambda run: run.__name__)
-def test_an_event_costs_the_same_among_many(run: Run) -> None:
+def test_an_event_costs_the_same_among_many(run):
     few = 100 if run is library.append_pipelined else 500
     first = cost_of(calls_for(run, few, 2 * few), few)
     later = cost_of(calls_for(run, 5 * few, 10 * few), 5 * few)
     assert later == pytest.approx(first, rel=0.02)
 
 
-def test_an_event_costs_no_more_with_many_subscriptions() -> None:
+def test_an_event_costs_no_more_with_many_subscriptions():
     """The events of the second subscription, and of the last of a hundred."""
     first = cost_of(calls_for(library.live_to_many, SHORT, 2 * SHORT), SHORT)
     among = cost_of(calls_for(library.live_to_many, 90 * SHORT, 100 * SHORT), 10 * SHORT)
@@ -64,7 +58,7 @@ def test_an_event_costs_no_more_with_many_subscriptions() -> None:
 
 
 @pytest.mark.parametrize("run", LASTING, ids=lambda run: run.__name__)
-def test_memory_does_not_grow(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_memory_does_not_grow(run, monkeypatch):
     # Acked events are remembered for a while, up to four times as many.
     monkeypatch.setattr(library, "IN_FLIGHT", 50)
     growth = peak_memory(run, 6000) - peak_memory(run, 2000)

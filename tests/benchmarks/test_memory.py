@@ -1,5 +1,3 @@
-from __future__ import annotations
-
 import json
 import os
 import subprocess
@@ -13,7 +11,7 @@ MEGABYTE = 1_000_000
 
 
 @pytest.mark.skipif(not Path("/proc/self/status").exists(), reason="reads the peak from Linux's /proc")
-def test_two_thousand_events_of_a_mebibyte_are_read_within_64_megabytes() -> None:
+def test_two_thousand_events_of_a_mebibyte_are_read_within_64_megabytes():
     command = [sys.executable, "-m", "benchmarks.memory"]
     # Coverage needs memory of its own.
     environment = {name: value for name, value in os.environ.items() if not name.startswith("COVERAGE_")}

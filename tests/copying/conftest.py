@@ -10,12 +10,7 @@ from trio_extreme import find_differences, open_connection, open_copier
 from trio_extreme.embedded import open_node
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator
-    from typing import Any
-
-    from trio.testing import MockClock
-
-    from trio_extreme import Connection, CopyStatus, Difference
+    from trio_extreme import Connection
     from trio_extreme.embedded import Node
 
 
@@ -25,17 +20,17 @@ class Servers(NamedTuple):
     old_node: Node
     new_node: Node
 
-    async def copy(self, *, back: bool = False, **options: Any) -> CopyStatus:
+    async def copy(self, *, back=False, **options):
         """Copy everything that is there."""
         source, target = (self.new, self.old) if back else (self.old, self.new)
         async with open_copier(source, target, **options) as copier:
             await copier.caught_up()
             return copier.status
 
-    async def differences(self, **options: Any) -> list[Difference]:
+    async def differences(self, **options):
         return await find_differences(self.old, self.new, **options)
 
-    async def numbers(self, stream: str) -> list[tuple[int, str]]:
+    async def numbers(self, stream):
         """The numbers and types of the events of a stream on the new server."""
         return [
             (event.number, event.type)
@@ -44,7 +39,7 @@ class Servers(NamedTuple):
 
 
 @pytest.fixture(params=["4.1.1", "26.1"])
-async def servers(request: pytest.FixtureRequest, autojump_clock: MockClock) -> AsyncIterator[Servers]:
+async def servers(request, autojump_clock):
     async with (
         open_node(port=None) as old_node,
         open_node(version=request.param, port=None) as new_node,

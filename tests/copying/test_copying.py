@@ -1,9 +1,6 @@
 """What a copy keeps, what it changes, and what stops it."""
 
-from __future__ import annotations
-
 import json
-from typing import TYPE_CHECKING
 
 import pytest
 import trio
@@ -27,19 +24,12 @@ from trio_extreme import (
 )
 from trio_extreme.embedded import open_node
 
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator
 
-    from trio.testing import MockClock
-
-    from trio_extreme import Event
-
-
-def events(*kinds: str) -> list[NewEvent]:
+def events(*kinds):
     return [NewEvent(kind) for kind in kinds]
 
 
-async def test_events_stay_as_they_are(servers: Servers) -> None:
+async def test_events_stay_as_they_are(servers):
     new = NewEvent("made", b"\x00\xff", b"{ not JSON", is_json=True)
     await servers.old.append("s", [new, NewEvent.json("said", {"a": 1}, {"b": 2})])
     assert (await servers.copy()).events == 2
@@ -54,7 +44,7 @@ async def test_events_stay_as_they_are(servers: Servers) -> None:
     assert await servers.differences() == []
 
 
-async def test_it_follows_until_its_block_ends(servers: Servers) -> None:
+async def test_it_follows_until_its_block_ends(servers):
     async with open_copier(servers.old, servers.new) as copier:
         assert copier.status.position is None
         assert copier.status.behind is None
@@ -69,7 +59,7 @@ async def test_it_follows_until_its_block_ends(servers: Servers) -> None:
     assert await servers.new.last_number("s") == 1
 
 
-async def test_the_next_copy_continues(servers: Servers) -> None:
+async def test_the_next_copy_continues(servers):
     await servers.old.append("s", events("a", "b"))
     await servers.copy()
     await servers.old.append("s", events("c"))
@@ -77,7 +67,7 @@ async def test_the_next_copy_continues(servers: Servers) -> None:
     assert await servers.differences() == []
 
 
-async def test_two_copies_at_once_do_no_harm(servers: Servers) -> None:
+async def test_two_copies_at_once_do_no_harm(servers):
     for number in range(30):
         await servers.old.append(f"s{number % 3}", events(*"abcde"))
     await servers.old.set_metadata("s1", StreamMetadata(truncate_before=7))
@@ -90,7 +80,7 @@ async def test_two_copies_at_once_do_no_harm(servers: Servers) -> None:
     assert [number for number, _ in await servers.numbers("s0")] == list(range(50))
 
 
-async def test_a_stream_without_its_beginning_moves_up_with_its_links_and_limit(servers: Servers) -> None:
+async def test_a_stream_without_its_beginning_moves_up_with_its_links_and_limit(servers):
     await servers.old.append("s", events(*"abcdef"))
     await servers.old.set_metadata("s", StreamMetadata(truncate_before=3))
     await servers.old.scavenge()
@@ -113,7 +103,7 @@ async def test_a_stream_without_its_beginning_moves_up_with_its_links_and_limit(
     assert await servers.differences() == []
 
 
-async def test_everything_can_be_copied_back(servers: Servers) -> None:
+async def test_everything_can_be_copied_back(servers):
     await servers.old.append("whole", events("a"))
     await servers.old.append("cut", events(*"abcdef"))
     await servers.old.set_metadata("cut", StreamMetadata(truncate_before=3))
@@ -131,7 +121,7 @@ async def test_everything_can_be_copied_back(servers: Servers) -> None:
     assert (await servers.numbers("cut"))[-2:] == [(3, "g"), (4, "h")]
 
 
-async def test_deleted_streams_are_deleted(servers: Servers) -> None:
+async def test_deleted_streams_are_deleted(servers):
     old, new = servers.old, servers.new
     for stream in ("soft", "hard", "back"):
         await old.append(stream, events("a", "b"))
@@ -149,7 +139,7 @@ async def test_deleted_streams_are_deleted(servers: Servers) -> None:
     assert await servers.differences() == []
 
 
-async def test_rights_are_there_before_the_events(servers: Servers) -> None:
+async def test_rights_are_there_before_the_events(servers):
     """Also those that a stream has had only since."""
     old, new = servers.old, servers.new
     secret = StreamMetadata(acl=Acl(read="$admins"))
@@ -168,11 +158,11 @@ async def test_rights_are_there_before_the_events(servers: Servers) -> None:
     assert await servers.differences() == []
 
 
-async def test_filters_and_changes_shift_numbers(servers: Servers) -> None:
+async def test_filters_and_changes_shift_numbers(servers):
     await servers.old.append("a", events("x", "y", "x", "y", "y", "x"))
     await servers.old.append("b", events("y"))
 
-    def change(event: Event) -> Event | NewEvent | None:
+    def change(event):
         if event.number == 5:
             return None
         return NewEvent("z", b"changed") if event.number == 2 else event
@@ -188,7 +178,7 @@ async def test_filters_and_changes_shift_numbers(servers: Servers) -> None:
     assert await servers.differences(**chosen) == []
 
 
-async def test_a_filter_by_stream_includes_metadata(servers: Servers) -> None:
+async def test_a_filter_by_stream_includes_metadata(servers):
     for stream in ("a", "b"):
         await servers.old.append(stream, events("x"))
         await servers.old.set_metadata(stream, StreamMetadata(max_count=3))
@@ -199,7 +189,7 @@ async def test_a_filter_by_stream_includes_metadata(servers: Servers) -> None:
     assert {one.stream for one in await servers.differences()} == {"b"}
 
 
-async def test_origin_is_added_to_metadata(servers: Servers) -> None:
+async def test_origin_is_added_to_metadata(servers):
     kept = [b'{"a": 1.10}', b"", b"{}", b"[1]", b"{x"]
     await servers.old.append("s", [NewEvent("x", metadata=metadata) for metadata in kept])
     await servers.copy(origin=True)
@@ -210,7 +200,7 @@ async def test_origin_is_added_to_metadata(servers: Servers) -> None:
     assert await servers.differences() == []
 
 
-async def test_the_order_of_the_log_can_be_kept(servers: Servers) -> None:
+async def test_the_order_of_the_log_can_be_kept(servers):
     for number in range(20):
         await servers.old.append(f"s{number % 3}", events(str(number)))
     await servers.copy(keep_order=True)
@@ -221,7 +211,7 @@ async def test_the_order_of_the_log_can_be_kept(servers: Servers) -> None:
 @pytest.mark.parametrize(
     "change", [None, lambda event: event if event.type in "abcd" else None], ids=["all", "changed"]
 )
-async def test_groups_start_where_they_are_with_their_parked_events(servers: Servers, change) -> None:
+async def test_groups_start_where_they_are_with_their_parked_events(servers, change):
     old, new = servers.old, servers.new
     settings = PersistentSettings(start_from=0, message_timeout=7, checkpoint_max_count=1, checkpoint_min_count=1)
     await old.create_persistent("s", "g", settings)
@@ -242,7 +232,7 @@ async def test_groups_start_where_they_are_with_their_parked_events(servers: Ser
     assert parked == ["b"]
 
 
-async def test_foreign_events_on_the_target_stop_the_copy(servers: Servers) -> None:
+async def test_foreign_events_on_the_target_stop_the_copy(servers):
     await servers.new.append("s", events("foreign"))
     await servers.old.append("s", events("a", "b"))
     with pytest.raises(CopyStopped, match="event 0 of stream 's' on the target is not the source's") as caught:
@@ -251,7 +241,7 @@ async def test_foreign_events_on_the_target_stop_the_copy(servers: Servers) -> N
     assert [str(one) for one in await servers.differences()] == ["stream 's': event 1 is not on the target"]
 
 
-async def test_a_stream_that_only_the_target_has_deleted_stops_the_copy(servers: Servers) -> None:
+async def test_a_stream_that_only_the_target_has_deleted_stops_the_copy(servers):
     await servers.old.append("s", events("a"))
     await servers.new.delete_stream("s", expected=NO_STREAM, hard=True)
     with pytest.raises(CopyStopped, match="was hard-deleted on the target"):
@@ -260,7 +250,7 @@ async def test_a_stream_that_only_the_target_has_deleted_stops_the_copy(servers:
 
 
 @pytest.fixture
-async def small(autojump_clock: MockClock) -> AsyncIterator[Servers]:
+async def small(autojump_clock):
     """A target that takes 1 MiB at a time, as servers before 25.1 do over gRPC."""
     async with (
         open_node(port=None) as old_node,
@@ -271,7 +261,7 @@ async def small(autojump_clock: MockClock) -> AsyncIterator[Servers]:
         yield Servers(old, new, old_node, new_node)
 
 
-async def test_an_event_that_the_target_cannot_take_stops_the_copy_or_is_left_out(small: Servers) -> None:
+async def test_an_event_that_the_target_cannot_take_stops_the_copy_or_is_left_out(small):
     large = NewEvent("large", bytes(1_100_000))
     await small.old.append("s", [NewEvent("a", bytes(600_000)), NewEvent("b", bytes(600_000)), large, *events("c")])
     await small.old.append("links", [NewEvent("$>", b"2@s"), NewEvent("$>", b"3@s")])

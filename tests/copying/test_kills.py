@@ -1,10 +1,7 @@
 """The copy, the source and the target are killed while programs write, and in the end both servers have the same."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from random import Random
-from typing import TYPE_CHECKING
 
 import pytest
 import trio
@@ -20,27 +17,23 @@ from trio_extreme import (
 from trio_extreme.copying import find_differences, open_copier
 from trio_extreme.embedded import open_node
 
-if TYPE_CHECKING:
-    from trio_extreme import Connection
-    from trio_extreme.embedded import Node
-
 pytestmark = pytest.mark.usefixtures("autojump_clock")
 
 
 class Programs:
     """Write to a few streams, whatever happens to the server."""
 
-    def __init__(self, random: Random) -> None:
+    def __init__(self, random):
         self._random = random
         self._streams = [f"stream-{number}" for number in range(12)]
 
-    async def run(self, conn: Connection) -> None:
+    async def run(self, conn):
         while True:
             with suppress(TrioExtremeError):
                 await self._write(conn, self._random.choice(self._streams))
             await trio.sleep(self._random.expovariate(20))
 
-    async def _write(self, conn: Connection, stream: str) -> None:
+    async def _write(self, conn, stream):
         random = self._random
         what = random.random()
         if what < 0.75:
@@ -68,7 +61,7 @@ class Programs:
             self._streams[self._streams.index(stream)] = f"{stream}-again"
 
 
-async def copy(source: Node, target: Node, *, to_end: bool = False) -> None:
+async def copy(source, target, *, to_end=False):
     """Copy over new connections, as a new process would."""
     async with (
         open_connection(source.settings, connect=source.connect) as old,
@@ -85,7 +78,7 @@ async def copy(source: Node, target: Node, *, to_end: bool = False) -> None:
 @pytest.mark.parametrize(
     ("kills", "seed"), [(5, 0), *(pytest.param(100, seed, marks=pytest.mark.long) for seed in (1, 2, 3))]
 )
-async def test_nothing_is_lost_doubled_or_reordered(version: str, kills: int, seed: int) -> None:
+async def test_nothing_is_lost_doubled_or_reordered(version, kills, seed):
     random = Random(seed)
     async with open_node(port=None) as source, open_node(version=version, port=None) as target:
         async with open_connection(source.settings, connect=source.connect) as conn, trio.open_nursery() as nursery:

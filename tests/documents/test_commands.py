@@ -36,7 +36,7 @@ from trio_extreme.wire import schema
 from trio_extreme.wire.commands import MESSAGES, Command
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Iterator
+    from collections.abc import Awaitable, Callable
 
 pytestmark = pytest.mark.usefixtures("autojump_clock")
 
@@ -58,7 +58,7 @@ class Row(NamedTuple):
     ours: str
 
 
-def rows() -> Iterator[Row]:
+def rows():
     for line in PAGE.read_text().splitlines():
         code, *cells = [cell.strip() for cell in line.strip("| ").split("|")]
         if re.fullmatch("0x[0-9A-F]{2}", code) and len(cells) == len(Row._fields) - 1:
@@ -69,7 +69,7 @@ ROWS = list(rows())
 ASKED = [row for row in ROWS if row.sender != "server"]
 
 
-def test_the_page_has_every_command_of_ours() -> None:
+def test_the_page_has_every_command_of_ours():
     """0xD1 has two rows, one for each of its forms."""
     assert sorted({row.code for row in ROWS}) == sorted(Command)
     assert len(ROWS) == len(Command) + 1
@@ -80,11 +80,11 @@ def test_the_page_has_every_command_of_ours() -> None:
 
 
 @pytest.mark.parametrize("row", ASKED, ids=lambda row: row.command)
-def test_what_execute_takes(row: Row) -> None:
+def test_what_execute_takes(row):
     assert row.execute == ("yes" if is_for_execute(row.code) else "")
 
 
-def is_for_execute(code: int) -> bool:
+def is_for_execute(code):
     try:
         Raw(MESSAGES[code](), code)
     except (InvalidArgument, KeyError):
@@ -92,7 +92,7 @@ def is_for_execute(code: int) -> bool:
     return True
 
 
-def test_what_only_servers_send_is_no_request() -> None:
+def test_what_only_servers_send_is_no_request():
     assert all(row.execute == "" and row.ours for row in ROWS if row.sender == "server")
 
 
@@ -131,7 +131,7 @@ ANSWERS: dict[int, tuple[int, Any]] = {
 """A server that can do anything, and has one event; a group that is created exists already."""
 
 
-def able() -> Peer:
+def able():
     peer = Peer()
     for command, answer in ANSWERS.items():
         peer.handlers[command] = answering(*answer)(peer)
@@ -139,12 +139,12 @@ def able() -> Peer:
     return peer
 
 
-async def read(reader: Any) -> None:
+async def read(reader):
     async for _ in reader:
         pass
 
 
-async def follow(subscription: Any) -> None:
+async def follow(subscription):
     """Up to the end of what is there, and a moment longer."""
     with trio.move_on_after(1):
         async with subscription as events:
@@ -152,27 +152,27 @@ async def follow(subscription: Any) -> None:
                 pass
 
 
-async def consume(conn: Connection) -> None:
+async def consume(conn):
     async with conn.subscribe_persistent("s", "g") as events:
         await events.ack(await anext(events))
         await events.nak(await anext(events))
 
 
-async def transact(conn: Connection) -> None:
+async def transact(conn):
     async with conn.transaction("s", expected=-1) as tx:
         await tx.write(new_events(1))
 
 
-async def go_on(conn: Connection) -> None:
+async def go_on(conn):
     async with conn.continue_transaction(7) as tx:
         await tx.write(new_events(1))
 
 
-async def look(_: object) -> None:
+async def look(_):
     """It has nothing to send."""
 
 
-async def be_idle(_: Connection) -> None:
+async def be_idle(_):
     await trio.sleep(60)
 
 
@@ -228,7 +228,7 @@ LOSING = {
 """What is looked for in the stream where its answer is lost."""
 
 
-async def commands_of(verb: str) -> set[int]:
+async def commands_of(verb):
     """What a verb sends beside the handshake, by itself and where an answer is lost."""
     sent: set[int] = set()
     for use in USES[verb]:
@@ -243,35 +243,35 @@ async def commands_of(verb: str) -> set[int]:
     return sent
 
 
-async def run(use: Callable[[Connection], Awaitable[object]], *peers: Peer) -> None:
+async def run(use, *peers):
     async with open_connection(AT_ONCE, connect=Network(*peers).connect) as conn:
         with suppress(OutcomeUnknown, GroupExists, StreamNotFound):
             await use(conn)
         await trio.testing.wait_all_tasks_blocked()
 
 
-def commands(peer: Peer, *, handshake: bool = False) -> set[int]:
+def commands(peer, *, handshake=False):
     return {request.command for request in (peer.log if handshake else peer.log[2:])} - (
         set() if handshake else {Command.HEARTBEAT_REQUEST}
     )
 
 
 @pytest.mark.parametrize("verb", [verb for verb in USES if verb != "execute"])
-async def test_the_page_says_what_a_verb_sends(verb: str) -> None:
+async def test_the_page_says_what_a_verb_sends(verb):
     said = {row.command for row in ASKED if verb in re.findall(r"`(\w+)`", row.ours)}
     names = {row.code: row.command for row in ASKED}
     assert {names[code] for code in await commands_of(verb)} == said
 
 
-def test_every_verb_is_used() -> None:
+def test_every_verb_is_used():
     verbs = {name for name, _ in inspect.getmembers(Connection, inspect.isfunction) if not name.startswith("_")}
     assert USES.keys() == verbs | {"open_connection"}
 
 
-def test_the_page_names_no_verb_that_is_none() -> None:
+def test_the_page_names_no_verb_that_is_none():
     named = {name for row in ASKED for name in re.findall(r"`(\w+)`", row.ours)}
     assert named - USES.keys() == set()
 
 
-def test_what_no_verb_sends_has_its_reason() -> None:
+def test_what_no_verb_sends_has_its_reason():
     assert all(row.ours for row in ASKED)

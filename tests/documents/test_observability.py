@@ -1,10 +1,7 @@
 """What the library logs: every change of a connection or subscription, and neither payloads nor passwords."""
 
-from __future__ import annotations
-
 import logging
 import re
-from typing import TYPE_CHECKING
 
 import pytest
 
@@ -22,23 +19,16 @@ from trio_extreme import (
 )
 from trio_extreme.embedded import User, open_node
 
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator
-
-    from trio.testing import MockClock
-
-    from trio_extreme.embedded import Node
-
 SECRET, PAYLOAD = "s3cret-word", "p4yload-word"
 
 
 class Log:
     """What was logged, as far as it is asked about."""
 
-    def __init__(self, caplog: pytest.LogCaptureFixture) -> None:
+    def __init__(self, caplog):
         self._caplog = caplog
 
-    def take(self, logger: str) -> list[tuple[str, str]]:
+    def take(self, logger):
         """What this logger has said since it was asked last."""
         records = self._caplog.records
         found = [(each.levelname, each.getMessage()) for each in records if each.name == f"trio_extreme.{logger}"]
@@ -47,12 +37,12 @@ class Log:
 
 
 @pytest.fixture
-def log(caplog: pytest.LogCaptureFixture) -> Log:
+def log(caplog):
     caplog.set_level(logging.INFO, "trio_extreme")
     return Log(caplog)
 
 
-async def test_what_becomes_of_a_connection(event_store: Node, log: Log, autojump_clock: MockClock) -> None:
+async def test_what_becomes_of_a_connection(event_store, log, autojump_clock):
     address = event_store.settings.address
     async with open_connection(event_store.settings, connect=event_store.connect) as conn:
         assert log.take("connection") == [("INFO", f"connected to {address}")]
@@ -68,7 +58,7 @@ async def test_what_becomes_of_a_connection(event_store: Node, log: Log, autojum
     assert log.take("connection") == [("INFO", "no connection any more: the connection's block was left")]
 
 
-async def test_what_becomes_of_a_catch_up_subscription(event_store: Node, log: Log, autojump_clock: MockClock) -> None:
+async def test_what_becomes_of_a_catch_up_subscription(event_store, log, autojump_clock):
     settings = event_store.settings.replace(buffer_events=2)
     async with open_connection(settings, connect=event_store.connect) as conn, conn.subscribe("people") as events:
         await conn.append("people", new_events(1))
@@ -93,7 +83,7 @@ async def test_what_becomes_of_a_catch_up_subscription(event_store: Node, log: L
         assert (level, text[:44]) == ("INFO", "the subscription to stream 'people' ended: s")
 
 
-async def test_what_becomes_of_a_live_subscription(event_store: Node, log: Log, autojump_clock: MockClock) -> None:
+async def test_what_becomes_of_a_live_subscription(event_store, log, autojump_clock):
     settings = event_store.settings.replace(live_buffer_events=2)
     async with open_connection(settings, connect=event_store.connect) as conn:
         async with conn.subscribe_live("people") as events:
@@ -118,12 +108,12 @@ async def test_what_becomes_of_a_live_subscription(event_store: Node, log: Log, 
         assert log.take("subscriptions") == []
 
 
-async def take(events: AsyncIterator[object], count: int) -> None:
+async def take(events, count):
     for _ in range(count):
         await anext(events)
 
 
-async def test_no_secret_and_no_payload_is_logged(caplog: pytest.LogCaptureFixture, autojump_clock: MockClock) -> None:
+async def test_no_secret_and_no_payload_is_logged(caplog, autojump_clock):
     """Through a day on which much goes wrong."""
     caplog.set_level(logging.DEBUG)
     async with open_node(port=None, users={"jane": User(SECRET)}) as node:

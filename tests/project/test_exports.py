@@ -1,12 +1,10 @@
 """The public names are complete and have docstrings."""
 
-from __future__ import annotations
-
 import ast
 import inspect
 from pathlib import Path
 from types import ModuleType
-from typing import Any, get_origin
+from typing import get_origin
 
 import pytest
 
@@ -22,16 +20,16 @@ EXPORTED = sorted(trio_extreme.__all__)
 ALIASES = {name for name in EXPORTED if get_origin(getattr(trio_extreme, name)) is not None}
 
 
-def members(kind: type) -> list[Any]:
+def members(kind):
     """Public methods and properties, as (name, object)."""
     return [(name, member) for name, member in inspect.getmembers(kind) if not name.startswith("_")]
 
 
-def verbs() -> list[Any]:
+def verbs():
     return [pytest.param(verb, id=name) for name, verb in members(Connection) if callable(verb)]
 
 
-def names_imported_from(module: str) -> set[str]:
+def names_imported_from(module):
     """By the client's own modules."""
     found = set()
     for path in SOURCES.rglob("*.py"):
@@ -42,7 +40,7 @@ def names_imported_from(module: str) -> set[str]:
     return found
 
 
-def test_all_that_is_public_is_in_all() -> None:
+def test_all_that_is_public_is_in_all():
     public = {
         name
         for name, value in vars(trio_extreme).items()
@@ -52,11 +50,11 @@ def test_all_that_is_public_is_in_all() -> None:
     assert len(EXPORTED) == len(set(EXPORTED))
 
 
-def test_every_name_of_all_is_there() -> None:
+def test_every_name_of_all_is_there():
     assert [name for name in EXPORTED if not hasattr(trio_extreme, name)] == []
 
 
-def types_of_ours() -> set[str]:
+def types_of_ours():
     """The classes and aliases of the client's modules."""
     found = set()
     for path in SOURCES.glob("*.py"):
@@ -68,7 +66,7 @@ def types_of_ours() -> set[str]:
     return found
 
 
-def names_in_signatures(value: Any) -> set[str]:
+def names_in_signatures(value):
     """Return the names in the annotations of a public function, or of a class's public members."""
     functions = [value]
     if inspect.isclass(value):
@@ -84,19 +82,19 @@ def names_in_signatures(value: Any) -> set[str]:
 
 
 @pytest.mark.parametrize("name", [name for name in EXPORTED if callable(getattr(trio_extreme, name))])
-def test_what_a_public_name_takes_and_returns_is_public(name: str) -> None:
+def test_what_a_public_name_takes_and_returns_is_public(name):
     """Otherwise a program could not annotate a function with it."""
     met = names_in_signatures(getattr(trio_extreme, name)) & types_of_ours()
     # `Connect` is a seam for tests.
     assert met - set(EXPORTED) - {"Connect"} == set()
 
 
-def test_every_error_that_can_be_met_is_public() -> None:
+def test_every_error_that_can_be_met_is_public():
     met = {name for name in names_imported_from("trio_extreme.errors") if inspect.isclass(getattr(errors, name))}
     assert met - set(EXPORTED) == set()
 
 
-def test_every_error_has_the_one_base() -> None:
+def test_every_error_has_the_one_base():
     for name in EXPORTED:
         value = getattr(trio_extreme, name)
         if inspect.isclass(value) and issubclass(value, Exception):
@@ -104,7 +102,7 @@ def test_every_error_has_the_one_base() -> None:
 
 
 @pytest.mark.parametrize("name", [name for name in EXPORTED if name not in ALIASES | {"ALL", "__version__"}])
-def test_every_public_class_and_function_is_explained(name: str) -> None:
+def test_every_public_class_and_function_is_explained(name):
     value = getattr(trio_extreme, name)
     if not inspect.isclass(value) and not inspect.isfunction(value):
         value = type(value)
@@ -116,7 +114,7 @@ def test_every_public_class_and_function_is_explained(name: str) -> None:
 @pytest.mark.parametrize(
     "kind", [pytest.param(value, id=name) for name in EXPORTED if inspect.isclass(value := getattr(trio_extreme, name))]
 )
-def test_every_public_member_is_explained(kind: type) -> None:
+def test_every_public_member_is_explained(kind):
     own = [
         (name, member)
         for name, member in members(kind)
@@ -127,7 +125,7 @@ def test_every_public_member_is_explained(kind: type) -> None:
 
 
 @pytest.mark.parametrize("verb", verbs())
-def test_every_verb_is_explained(verb: Any) -> None:
+def test_every_verb_is_explained(verb):
     first = (inspect.getdoc(verb) or "").splitlines()[0]
     assert first.endswith(".") or ":" in first
 
@@ -148,12 +146,12 @@ def test_every_verb_is_explained(verb: Any) -> None:
         *("read_stream", "subscribe", "subscribe_live", "changes"),
     ],
 )
-def test_where_cancelling_means_more_the_verb_says_so(name: str) -> None:
+def test_where_cancelling_means_more_the_verb_says_so(name):
     assert "ancel" in (getattr(Connection, name).__doc__ or "")
 
 
 @pytest.mark.parametrize("verb", verbs())
-def test_options_are_given_by_name(verb: Any) -> None:
+def test_options_are_given_by_name(verb):
     """Later arguments are keyword-only, so that they can be reordered."""
     positional = [
         parameter.name
@@ -165,12 +163,12 @@ def test_options_are_given_by_name(verb: Any) -> None:
 
 
 @pytest.mark.parametrize("verb", verbs())
-def test_what_asks_the_server_takes_credentials(verb: Any) -> None:
+def test_what_asks_the_server_takes_credentials(verb):
     asks = verb not in (Connection.statistics, Connection.changes)
     assert ("credentials" in inspect.signature(verb).parameters) is asks
 
 
-def test_every_request_and_reply_has_a_public_message() -> None:
+def test_every_request_and_reply_has_a_public_message():
     public = {getattr(messages, name) for name in messages.__all__}
     inner = {"StreamEventAppeared", "SubscribeToStream", "IdentifyClient", "NotHandled"}
     needed = {
@@ -181,6 +179,6 @@ def test_every_request_and_reply_has_a_public_message() -> None:
     assert {message.DESCRIPTOR.name for message in needed - public} <= {"CheckpointReached"}
 
 
-def test_the_version_is_that_of_the_distribution() -> None:
+def test_the_version_is_that_of_the_distribution():
     text = (SOURCES.parent / "pyproject.toml").read_text()
     assert f'version = "{trio_extreme.__version__}"' in text

@@ -1,5 +1,3 @@
-from __future__ import annotations
-
 import socket
 
 import pytest
@@ -8,8 +6,8 @@ import trio
 from tests.support.leaks import FILE_DESCRIPTORS, run_watched
 
 
-def test_a_task_that_is_left_is_found() -> None:
-    async def leave_a_task() -> None:
+def test_a_task_that_is_left_is_found():
+    async def leave_a_task():
         trio.lowlevel.spawn_system_task(trio.sleep_forever, name="trio_extreme.engine.session.forgotten")
         await trio.lowlevel.checkpoint()
 
@@ -17,10 +15,10 @@ def test_a_task_that_is_left_is_found() -> None:
         run_watched(leave_a_task)
 
 
-def test_a_socket_that_is_left_is_found() -> None:
+def test_a_socket_that_is_left_is_found():
     left: list[socket.socket] = []
 
-    async def leave_a_socket() -> None:
+    async def leave_a_socket():
         left.append(socket.socket())
         await trio.lowlevel.checkpoint()
 
@@ -31,5 +29,5 @@ def test_a_socket_that_is_left_is_found() -> None:
         one.close()
 
 
-def test_nothing_left_is_nothing_found() -> None:
+def test_nothing_left_is_nothing_found():
     run_watched(trio.lowlevel.checkpoint)

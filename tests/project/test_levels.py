@@ -8,12 +8,9 @@ from __future__ import annotations
 import ast
 from graphlib import CycleError, TopologicalSorter
 from pathlib import Path
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 import pytest
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator, Mapping
 
 PACKAGE = "trio_extreme"
 SOURCES = Path(__file__).parents[2] / PACKAGE
@@ -54,7 +51,7 @@ NODE_MAY_IMPORT = {"errors", "model", "wire", "messages", "net", "grpc"}
 MAY_IMPORT_NODE = {"testing", "cli"}
 
 
-def violations(sources: Mapping[str, str]) -> list[str]:
+def violations(sources):
     """Return the problems of these modules, given by their dotted names inside the package and their sources."""
     return [
         f"{module or '__init__'}: {complaint}"
@@ -63,11 +60,11 @@ def violations(sources: Mapping[str, str]) -> list[str]:
     ]
 
 
-def top(module: str) -> str:
+def top(module):
     return module.partition(".")[0]
 
 
-def complaints(name: str, source: str) -> Iterator[str]:
+def complaints(name, source):
     if name not in DEPTHS and name != NODE:
         yield "is in no room of the table"
         return
@@ -83,7 +80,7 @@ def complaints(name: str, source: str) -> Iterator[str]:
                 yield f"may not import {imported}"
 
 
-def may_import(name: str, target: str) -> bool:
+def may_import(name, target):
     if name == target:
         return True
     if target == NODE:
@@ -93,7 +90,7 @@ def may_import(name: str, target: str) -> bool:
     return target in DEPTHS and DEPTHS[target] < DEPTHS[name]
 
 
-def imports(source: str) -> Iterator[str]:
+def imports(source):
     """Everything imported anywhere: in functions too, and where only type checkers look."""
     for node in ast.walk(ast.parse(source)):
         if isinstance(node, ast.Import):
@@ -104,7 +101,7 @@ def imports(source: str) -> Iterator[str]:
             yield from imported_from(node.module or "", [alias.name for alias in node.names])
 
 
-def imported_from(module: str, names: list[str]) -> Iterator[str]:
+def imported_from(module, names):
     """`from trio_extreme import errors` imports the module errors; other names there are the package's own."""
     if module != PACKAGE:
         yield module
@@ -113,7 +110,7 @@ def imported_from(module: str, names: list[str]) -> Iterator[str]:
         yield f"{PACKAGE}.{name}" if name in DEPTHS or name == NODE else PACKAGE
 
 
-def modules_on_disk() -> dict[str, str]:
+def modules_on_disk():
     found = {}
     for path in SOURCES.rglob("*.py"):
         parts = path.relative_to(SOURCES).with_suffix("").parts
@@ -121,13 +118,13 @@ def modules_on_disk() -> dict[str, str]:
     return found
 
 
-def test_every_module_imports_from_rooms_below() -> None:
+def test_every_module_imports_from_rooms_below():
     found = modules_on_disk()
     assert "wire.framing" in found
     assert violations(found) == []
 
 
-def cycle(sources: Mapping[str, str]) -> list[str]:
+def cycle(sources):
     """Modules that import each other in a ring, or an empty list."""
     graph = {module: {*imported_modules(source, sources)} - {module} for module, source in sources.items() if module}
     try:
@@ -137,7 +134,7 @@ def cycle(sources: Mapping[str, str]) -> list[str]:
     return []
 
 
-def imported_modules(source: str, known: Mapping[str, str]) -> Iterator[str]:
+def imported_modules(source, known):
     for node in ast.walk(ast.parse(source)):
         if isinstance(node, ast.ImportFrom) and (node.module or "").startswith(f"{PACKAGE}."):
             module = (node.module or "").removeprefix(f"{PACKAGE}.")
@@ -145,11 +142,11 @@ def imported_modules(source: str, known: Mapping[str, str]) -> Iterator[str]:
             yield from inner or ({module} & known.keys())
 
 
-def test_no_modules_import_each_other() -> None:
+def test_no_modules_import_each_other():
     assert cycle(modules_on_disk()) == []
 
 
-def test_a_ring_of_imports_is_found() -> None:
+def test_a_ring_of_imports_is_found():
     ring = {
         "engine.a": "from trio_extreme.engine.b import x",
         "engine.b": "if TYPE_CHECKING:\n    from trio_extreme.engine import c",
@@ -171,7 +168,7 @@ def test_a_ring_of_imports_is_found() -> None:
         ("embedded.node", "from trio_extreme.embedded.storage.store import Store\nfrom trio_extreme.net.http import x"),
     ],
 )
-def test_what_the_table_allows(module: str, source: str) -> None:
+def test_what_the_table_allows(module, source):
     assert violations({module: source}) == []
 
 
@@ -194,6 +191,6 @@ def test_what_the_table_allows(module: str, source: str) -> None:
         ("client.connection", "from trio_extreme.cli import main", "may not import trio_extreme.cli"),
     ],
 )
-def test_what_the_table_forbids(module: str, source: str, complaint: str) -> None:
+def test_what_the_table_forbids(module, source, complaint):
     (found,) = violations({module: source})
     assert complaint in found

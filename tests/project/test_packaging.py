@@ -1,5 +1,3 @@
-from __future__ import annotations
-
 import tomllib
 from importlib.metadata import entry_points
 from importlib.resources import files
@@ -11,18 +9,18 @@ from trio_extreme.cli import main
 PROJECT = tomllib.loads((Path(__file__).parents[2] / "pyproject.toml").read_text())["project"]
 
 
-def test_the_version_is_the_same_everywhere() -> None:
+def test_the_version_is_the_same_everywhere():
     assert trio_extreme.__version__ == PROJECT["version"]
 
 
-def test_the_types_are_announced() -> None:
+def test_the_types_are_announced():
     assert files("trio_extreme").joinpath("py.typed").is_file()
 
 
-def test_the_command_is_installed() -> None:
+def test_the_command_is_installed():
     (script,) = entry_points(group="console_scripts", name="trio-extreme")
     assert script.load() is main
 
 
-def test_all_public_names_are_there() -> None:
+def test_all_public_names_are_there():
     assert [name for name in trio_extreme.__all__ if not hasattr(trio_extreme, name)] == []

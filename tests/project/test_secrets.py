@@ -1,11 +1,9 @@
 """No password and no token appears in a log line, error, repr or traceback, however a connection fails."""
 
-from __future__ import annotations
-
 import logging
 import traceback
 from base64 import b64encode
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import pytest
 import trio
@@ -17,11 +15,6 @@ from tests.support.peer import Network, Peer
 from trio_extreme import Credentials, NewEvent, Settings, TrioExtremeError, open_admin, open_connection
 from trio_extreme.embedded import open_node
 from trio_extreme.wire.commands import Command
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
-
-    from trio_extreme.net.transport import Connect
 
 # Marked, and of a form that nothing else has.
 PASSWORD, TOKEN = "pa55-W0RD-zq", "t0ken-ZZ-4711"
@@ -35,28 +28,28 @@ Trouble = dict[str, Any]
 class Record:
     """Everything that a program could print."""
 
-    def __init__(self) -> None:
+    def __init__(self):
         self.texts: list[str] = []
         self.failures = 0
 
-    def add(self, *things: object) -> None:
+    def add(self, *things):
         for thing in things:
             self.texts += [str(thing), repr(thing)]
 
-    def failed(self, error: BaseException) -> None:
+    def failed(self, error):
         self.failures += 1
         self.add(error, vars(error), *error.args)
         self.texts += traceback.format_exception(error)
         for inner in getattr(error, "attempts", ()):
             self.add(inner)
 
-    def check(self, logged: str) -> None:
+    def check(self, logged):
         shown = "\n".join([*self.texts, logged])
         assert [mark for mark in MARKS if mark in shown] == []
 
 
 @pytest.fixture
-def record(caplog: pytest.LogCaptureFixture) -> Iterator[Record]:
+def record(caplog):
     found = Record()
     with caplog.at_level(logging.DEBUG):
         yield found
@@ -64,7 +57,7 @@ def record(caplog: pytest.LogCaptureFixture) -> Iterator[Record]:
     assert found.failures
 
 
-async def fail(record: Record, settings: Settings, connect: Connect) -> None:
+async def fail(record, settings, connect):
     """Open a connection, and if that goes well, use it."""
     record.add(settings)
     try:
@@ -79,7 +72,7 @@ async def fail(record: Record, settings: Settings, connect: Connect) -> None:
 
 
 @pytest.mark.parametrize("who", [LOGIN, BEARER], ids=["password", "token"])
-async def test_one_node(autojump_clock: object, record: Record, nursery: trio.Nursery, who: Trouble) -> None:
+async def test_one_node(autojump_clock, record, nursery, who):
     settings = Settings(host="h", first_attempts=2, operation_timeout=3, **who)
     closing, garbage, silent = Peer(), Peer(), Peer()
     closing.handlers[Command.WRITE_EVENTS] = lambda _request: closing.hang_up()
@@ -103,7 +96,7 @@ async def test_one_node(autojump_clock: object, record: Record, nursery: trio.Nu
 
 
 @pytest.mark.parametrize("who", [LOGIN, BEARER], ids=["password", "token"])
-async def test_a_cluster(autojump_clock: object, record: Record, nursery: trio.Nursery, who: Trouble) -> None:
+async def test_a_cluster(autojump_clock, record, nursery, who):
     settings = Settings(nodes=["s"], first_attempts=2, operation_timeout=3, **who)
     for said, _ in HOSTILE.values():
         await fail(record, settings, Web(nursery, {"s": said}).connect)
@@ -119,7 +112,7 @@ async def test_a_cluster(autojump_clock: object, record: Record, nursery: trio.N
     assert record.failures == len(HOSTILE) + 4
 
 
-async def test_a_real_node(autojump_clock: object, record: Record) -> None:
+async def test_a_real_node(autojump_clock, record):
     async with open_node(port=None, version="3.9.4") as node:
         for who in (LOGIN, BEARER):
             await fail(record, Settings(host="h", first_attempts=1, **who), node.connect)
@@ -132,7 +125,7 @@ async def test_a_real_node(autojump_clock: object, record: Record) -> None:
     assert record.failures == 3
 
 
-def test_settings(record: Record) -> None:
+def test_settings(record):
     for form in (
         f"redis://u:{PASSWORD}@h",
         f"eventstore://u:{PASSWORD}@h:x",

@@ -1,9 +1,6 @@
 """Planted bugs of groups, and of the node."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any
 from unittest.mock import patch
 
 from tests.simulation.planting import bug
@@ -16,21 +13,15 @@ from trio_extreme.operations.persistent import Connect, UnsentAcks
 from trio_extreme.reading.persistent import PersistentSubscription
 from trio_extreme.reading.persistent_buffer import PersistentBuffer
 
-if TYPE_CHECKING:
-    from collections.abc import Iterator
-
-    from trio_extreme.engine.pending import PendingRequest
-
-
 # --- groups
 
 
 @bug
-def acked_by_the_targets_id() -> Iterator[None]:
+def acked_by_the_targets_id():
     """The ack of an event that came by a link names the event, and not the link."""
     columns = persistent._columns
 
-    def name_the_target(messages: Any) -> Any:
+    def name_the_target(messages):
         _, numbers, records, links = columns(messages)
         ids = [record.event_id or link.event_id for record, link in zip(records, links, strict=True)]
         return ids, numbers, records, links
@@ -40,11 +31,11 @@ def acked_by_the_targets_id() -> Iterator[None]:
 
 
 @bug
-def acked_with_the_groups_name() -> Iterator[None]:
+def acked_with_the_groups_name():
     """An ack has the name of the group where the server wants the one that it confirmed."""
     init = UnsentAcks.__init__
 
-    def name_the_group(self: UnsentAcks, subscription_id: str) -> None:
+    def name_the_group(self, subscription_id):
         init(self, subscription_id.partition("::")[2])
 
     with patch.object(UnsentAcks, "__init__", name_the_group):
@@ -52,11 +43,11 @@ def acked_with_the_groups_name() -> Iterator[None]:
 
 
 @bug
-def acks_lost_on_leaving() -> Iterator[None]:
+def acks_lost_on_leaving():
     """Acks that are still unsent when the block ends are forgotten."""
     close = PersistentBuffer.close
 
-    def forget(self: PersistentBuffer) -> None:
+    def forget(self):
         if self.connection is not None:
             self.connection.unsent.clear()
         close(self)
@@ -66,10 +57,10 @@ def acks_lost_on_leaving() -> Iterator[None]:
 
 
 @bug
-def said_of_what_a_dead_session_gave() -> Iterator[None]:
+def said_of_what_a_dead_session_gave():
     """An ack of an event that came before a reconnect is sent as if it had come by the new connection."""
 
-    def say_it_all_the_same(self: PersistentSubscription, events: Any, *, handled: bool) -> Any:
+    def say_it_all_the_same(self, events, *, handled):
         del handled
         return [event.ack_id_bytes for item in events for event in (item if isinstance(item, Sequence) else [item])]
 
@@ -78,11 +69,11 @@ def said_of_what_a_dead_session_gave() -> Iterator[None]:
 
 
 @bug
-def place_leaked_with_each_reconnect() -> Iterator[None]:
+def place_leaked_with_each_reconnect():
     """A consumer of a group that connects again takes a place behind the door, and gives none back."""
     adopt = RequestManager.adopt
 
-    def take_another(self: RequestManager, slot: PendingRequest[Any]) -> None:
+    def take_another(self, slot):
         if isinstance(slot.operation, Connect):
             self.limiter.in_flight += 1
         adopt(self, slot)
@@ -95,11 +86,11 @@ def place_leaked_with_each_reconnect() -> Iterator[None]:
 
 
 @bug
-def more_out_than_asked_for() -> Iterator[None]:
+def more_out_than_asked_for():
     """The node pushes events to a consumer whose window is full."""
     push = Consumer.push
 
-    def squeeze(self: Consumer, message: Any) -> bool:
+    def squeeze(self, message):
         self.room = max(self.room, 1)
         return push(self, message)
 
@@ -108,17 +99,17 @@ def more_out_than_asked_for() -> Iterator[None]:
 
 
 @bug
-def checkpoint_ahead() -> Iterator[None]:
+def checkpoint_ahead():
     """The node's checkpoint includes events that were delivered and not handled."""
     with patch.object(Group, "_find_checkpoint", lambda self: self.last_number):
         yield
 
 
 @bug
-def answered_before_the_commit() -> Iterator[None]:
+def answered_before_the_commit():
     """A node with a file answers before the disk has the events."""
 
-    def queue(self: NodeConnection, frame: bytes) -> None:
+    def queue(self, frame):
         self._queue.append(frame)
         self._unsent += len(frame)
         self._idle_writer.unpark()

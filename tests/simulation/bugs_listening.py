@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 from unittest.mock import patch
 
 from trio_extreme.listeners.delivery import OneByOne
@@ -11,15 +11,15 @@ from trio_extreme.listeners.progress import InFlightEvents
 from trio_extreme.listeners.sqlite_checkpoints import SqliteCheckpoints
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import Callable
     from contextlib import AbstractContextManager
 
 
 @contextmanager
-def stored_before_it_was_handled() -> Iterator[None]:
+def stored_before_it_was_handled():
     """The checkpoint moves first, and then the handler is called."""
 
-    async def deliver(self: OneByOne, events: Any) -> None:
+    async def deliver(self, events):
         for event in events:
             self._progress.advance(event.checkpoint)
             await self._progress.store()
@@ -32,10 +32,10 @@ def stored_before_it_was_handled() -> Iterator[None]:
 
 
 @contextmanager
-def behind_the_furthest_that_is_done() -> Iterator[None]:
+def behind_the_furthest_that_is_done():
     """With concurrency, the checkpoint is that of the event that finished last."""
 
-    def finish(self: InFlightEvents, event: Any) -> Any:
+    def finish(self, event):
         event.done = True
         self._queue.remove(event)
         return event.checkpoint, event.events
@@ -45,11 +45,11 @@ def behind_the_furthest_that_is_done() -> Iterator[None]:
 
 
 @contextmanager
-def committed_without_the_checkpoint() -> Iterator[None]:
+def committed_without_the_checkpoint():
     """The handler's changes are in a transaction, and the checkpoint is not."""
     transact = SqliteCheckpoints.transact
 
-    async def leave_out(self: SqliteCheckpoints, name: str, checkpoint: str | None, work: Any) -> bool:
+    async def leave_out(self, name, checkpoint, work):
         return await transact(self, name, None, work)
 
     with patch.object(SqliteCheckpoints, "transact", leave_out):

@@ -1,8 +1,6 @@
 """Planted bugs of sessions: the order of sending, and leaks after a connection."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Any
+from typing import Any
 from unittest.mock import patch
 
 import trio
@@ -13,17 +11,14 @@ from trio_extreme.engine.outbox import Outbox
 from trio_extreme.engine.pending import PendingRequest, State
 from trio_extreme.engine.session import Session
 
-if TYPE_CHECKING:
-    from collections.abc import Iterator
-
 
 @bug
-def buffer_kept_across_sessions() -> Iterator[None]:
+def buffer_kept_across_sessions():
     """Half a frame of the last session stands before the first bytes of the next."""
     init = Session.__init__
     buffers: dict[Any, Any] = {}
 
-    def keep(self: Session, stream: Any, settings: Any, counters: Any, *args: Any, **options: Any) -> None:
+    def keep(self, stream, settings, counters, *args, **options):
         init(self, stream, settings, counters, *args, **options)
         self._buffer = buffers.setdefault(counters, self._buffer)
 
@@ -32,10 +27,10 @@ def buffer_kept_across_sessions() -> Iterator[None]:
 
 
 @bug
-def heartbeats_behind_requests() -> Iterator[None]:
+def heartbeats_behind_requests():
     """Urgent frames wait among the requests."""
 
-    def put_last(self: Outbox, frame: bytes) -> None:
+    def put_last(self, frame):
         self._put.send_nowait(_Disguised(frame))  # type: ignore[arg-type]
 
     with patch.object(Outbox, "put_urgent", put_last):
@@ -43,10 +38,10 @@ def heartbeats_behind_requests() -> Iterator[None]:
 
 
 @bug
-def silence_not_noticed() -> Iterator[None]:
+def silence_not_noticed():
     """Silence of the server is never noticed."""
 
-    async def doze(self: Session) -> None:
+    async def doze(self):
         await trio.sleep_forever()
 
     with patch.object(Session, "_watch", doze):
@@ -54,11 +49,11 @@ def silence_not_noticed() -> Iterator[None]:
 
 
 @bug
-def place_behind_the_door_lost() -> Iterator[None]:
+def place_behind_the_door_lost():
     """A cancelled request keeps its place in the limiter."""
     abandon = PendingRequest.abandon
 
-    def keep_inside(self: PendingRequest[Any]) -> None:
+    def keep_inside(self):
         self._limiter.in_flight += self.state is State.SENT
         abandon(self)
 
@@ -67,11 +62,11 @@ def place_behind_the_door_lost() -> Iterator[None]:
 
 
 @bug
-def id_used_again() -> Iterator[None]:
+def id_used_again():
     """An attempt has the correlation id of the one before, so that a late answer to that one finds it."""
     submit = Session.submit
 
-    def keep_id(self: Session, request: PendingRequest[Any]) -> None:
+    def keep_id(self, request):
         before = request.correlation
         if any(before):
             self._next_correlation, following = (lambda: before), self._next_correlation
@@ -85,11 +80,11 @@ def id_used_again() -> Iterator[None]:
 
 
 @bug
-def queue_lost_with_its_session() -> Iterator[None]:
+def queue_lost_with_its_session():
     """A request that still waited for the writer when its session ended is not sent by the next."""
     lose = PendingRequest.lose
 
-    def leave_there(self: PendingRequest[Any], cause: Any) -> None:
+    def leave_there(self, cause):
         if self.state is not State.QUEUED:
             lose(self, cause)
 
@@ -98,7 +93,7 @@ def queue_lost_with_its_session() -> Iterator[None]:
 
 
 @bug
-def last_come_first_sent() -> Iterator[None]:
+def last_come_first_sent():
     """A new session sends waiting requests in the wrong order."""
     serial = requests._serial
 
@@ -109,14 +104,14 @@ def last_come_first_sent() -> Iterator[None]:
 class _Disguised:
     """A frame that looks like a request to the writer."""
 
-    def __init__(self, frame: bytes) -> None:
+    def __init__(self, frame):
         self.payload = frame
         self.size = len(frame)
 
-    def send(self, expires: float) -> bool:
+    def send(self, expires):
         """It is always to be sent."""
         return True
 
-    def head(self) -> bytes:
+    def head(self):
         """It has its own."""
         return b""

@@ -1,9 +1,7 @@
 """Planted bugs of subscriptions: events and notices that are lost, doubled or out of order."""
 
-from __future__ import annotations
-
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any
+from typing import Any
 from unittest.mock import patch
 
 import trio
@@ -22,21 +20,17 @@ from trio_extreme.reading.filtered import FilteredSubscription
 from trio_extreme.reading.readers import MAX_DEATHS
 from trio_extreme.reading.subscription import SingleSubscription
 
-if TYPE_CHECKING:
-    from collections.abc import Iterator
-
-
 # --- catching up
 
 
 @bug
-def no_second_read() -> Iterator[None]:
+def no_second_read():
     """Events written between the last page and the confirmation count as read."""
 
-    def aim_stream(self: StreamCatchUpPosition, confirmation: Any) -> None:
+    def aim_stream(self, confirmation):
         self.next = max(self.next, confirmation.last_number + 1)
 
-    def aim_log(self: LogCatchUpPosition, confirmation: Any) -> None:
+    def aim_log(self, confirmation):
         self.next = self.place = max(self.place, Position(confirmation.last_commit, confirmation.last_commit))
 
     with (
@@ -47,18 +41,18 @@ def no_second_read() -> Iterator[None]:
 
 
 @bug
-def ended_by_chance() -> Iterator[None]:
+def ended_by_chance():
     """Two sessions in a row that die while one event is asked for end a subscription, as they do a reader."""
     with patch.object(catch_up, "MAX_DEATHS_LASTING", MAX_DEATHS):
         yield
 
 
 @bug
-def place_of_what_was_buffered() -> Iterator[None]:
+def place_of_what_was_buffered():
     """Events that are still in the mailbox when its session ends count as delivered."""
     listen = CatchUpSubscription._listen
 
-    async def listen_to_the_end(self: CatchUpSubscription[Any]) -> None:
+    async def listen_to_the_end(self):
         if self._feed.mailbox.ended and (messages := self._read_pushed(_drain(self._feed.mailbox))[0]):
             self._position.take_pushed(messages)
         await listen(self)
@@ -68,11 +62,11 @@ def place_of_what_was_buffered() -> Iterator[None]:
 
 
 @bug
-def old_queue_beside_the_new() -> Iterator[None]:
+def old_queue_beside_the_new():
     """Events that are still in the mailbox when its session ends are delivered, and pages return them again."""
     listen = CatchUpSubscription._listen
 
-    async def listen_to_the_end(self: CatchUpSubscription[Any]) -> None:
+    async def listen_to_the_end(self):
         if self._feed.mailbox.ended and (messages := self._read_pushed(_drain(self._feed.mailbox))[0]):
             self._queue.append(Events(PushedEvent if self._stream else LogEvent, messages))
         await listen(self)
@@ -82,10 +76,10 @@ def old_queue_beside_the_new() -> Iterator[None]:
 
 
 @bug
-def inclusive_after_reconnect() -> Iterator[None]:
+def inclusive_after_reconnect():
     """A page of the log that begins with the last event handed out brings it again."""
 
-    def take_page(self: LogCatchUpPosition, page: Any) -> Any:
+    def take_page(self, page):
         self.next = page.next
         if page.events:
             self.place = page.events[-1].position
@@ -96,11 +90,11 @@ def inclusive_after_reconnect() -> Iterator[None]:
 
 
 @bug
-def caught_up_twice() -> Iterator[None]:
+def caught_up_twice():
     """CaughtUp comes both after the last page and with the first pushed event."""
     accept = CatchUpSubscription._accept
 
-    def tell(self: CatchUpSubscription[Any], page: Any) -> None:
+    def tell(self, page):
         accept(self, page)
         if self._at_end and not self._live:
             self._queue.append(CaughtUp())
@@ -110,11 +104,11 @@ def caught_up_twice() -> Iterator[None]:
 
 
 @bug
-def tombstone_ends_the_log() -> Iterator[None]:
+def tombstone_ends_the_log():
     """The tombstone of any stream ends a subscription to all of them."""
     without_tombstone = SingleSubscription._without_tombstone
 
-    def end(self: SingleSubscription[Any], messages: Any, ending: Any) -> Any:
+    def end(self, messages, ending):
         for index, message in enumerate(messages):
             if message.event.event_type == TOMBSTONE_TYPE:
                 return messages[:index], StreamDeleted(self._stream)
@@ -125,11 +119,11 @@ def tombstone_ends_the_log() -> Iterator[None]:
 
 
 @bug
-def unbounded_mailbox() -> Iterator[None]:
+def unbounded_mailbox():
     """The mailbox has no limit."""
     init = Mailbox.__init__
 
-    def boundless(self: Mailbox, max_events: int, max_bytes: int, on_overflow: Any) -> None:
+    def boundless(self, max_events, max_bytes, on_overflow):
         init(self, 10**9, 10**12, on_overflow)
 
     with patch.object(Mailbox, "__init__", boundless):
@@ -137,11 +131,11 @@ def unbounded_mailbox() -> Iterator[None]:
 
 
 @bug
-def exclusive_after_checkpoint() -> Iterator[None]:
+def exclusive_after_checkpoint():
     """Resuming after a checkpoint between two events skips an event that is at exactly that position."""
     init = FilteredCatchUpPosition.__init__
 
-    def leave_out(self: FilteredCatchUpPosition, place: Position, *args: Any, **options: Any) -> None:
+    def leave_out(self, place, *args, **options):
         init(self, Position(place.commit, place.commit) if place.inclusive else place, *args, **options)
 
     with patch.object(FilteredCatchUpPosition, "__init__", leave_out):
@@ -149,10 +143,10 @@ def exclusive_after_checkpoint() -> Iterator[None]:
 
 
 @bug
-def place_told_before_its_events() -> Iterator[None]:
+def place_told_before_its_events():
     """A place between events is told as soon as it is known, while events before it still wait to be handed out."""
 
-    def tell_at_once(self: FilteredSubscription, least: int) -> None:
+    def tell_at_once(self, least):
         place = self._filtered.checkpoint(least)
         if place is not None:
             self._queue.insert(0, Checkpoint(place))
@@ -162,10 +156,10 @@ def place_told_before_its_events() -> Iterator[None]:
 
 
 @bug
-def all_that_is_pushed_matches() -> Iterator[None]:
+def all_that_is_pushed_matches():
     """Events pushed by a server that cannot filter are not filtered here."""
 
-    def take_all(self: FilteredCatchUpPosition, messages: Any) -> Any:
+    def take_all(self, messages):
         return LogCatchUpPosition.take_pushed(self, messages)
 
     with patch.object(FilteredCatchUpPosition, "take_pushed", take_all):
@@ -176,12 +170,12 @@ def all_that_is_pushed_matches() -> Iterator[None]:
 
 
 @bug
-def gap_told_only_once() -> Iterator[None]:
+def gap_told_only_once():
     """The possible gap of the first reconnect is told, and none of the later ones."""
     opened = Mailbox.opened
     told: list[Mailbox] = []
 
-    def once(self: Mailbox, frame: Any, *, again: bool) -> None:
+    def once(self, frame, *, again):
         if again and self not in told:
             told.append(self)
             opened(self, frame, again=again)
@@ -191,13 +185,13 @@ def gap_told_only_once() -> Iterator[None]:
 
 
 @bug
-def deaf_after_reconnect() -> Iterator[None]:
+def deaf_after_reconnect():
     """The new session does not subscribe again."""
     with patch.object(SubscriptionManager, "connected", lambda self: None):
         yield
 
 
-def _drain(mailbox: Mailbox) -> list[Any]:
+def _drain(mailbox):
     """Return everything in a mailbox."""
     runs: list[Any] = []
     with suppress(trio.WouldBlock, trio.EndOfChannel):

@@ -1,8 +1,5 @@
 """Planted bugs of writes: retries that write twice, and wrong answers to callers."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Any
 from unittest.mock import patch
 
 from tests.simulation.planting import bug
@@ -13,16 +10,13 @@ from trio_extreme.operations.base import Resend
 from trio_extreme.operations.writing import Append, CommitTransaction, WriteTransaction
 from trio_extreme.wire.schema import WriteEvents
 
-if TYPE_CHECKING:
-    from collections.abc import Iterator
-
 
 @bug
-def resent_with_new_ids() -> Iterator[None]:
+def resent_with_new_ids():
     """An append whose session died is sent again with new event ids."""
     retry = PendingRequest.retry
 
-    def renew(self: PendingRequest[Any], cause: Any) -> None:
+    def renew(self, cause):
         if isinstance(self.operation, Append):
             message = WriteEvents.FromString(self.payload)
             for event in message.events:
@@ -35,11 +29,11 @@ def resent_with_new_ids() -> Iterator[None]:
 
 
 @bug
-def any_resent_without_looking() -> Iterator[None]:
+def any_resent_without_looking():
     """An append with ANY is sent again without a look into the stream, and the node may have forgotten its ids."""
     init = Append.__init__
 
-    def trust_the_node(self: Append, *args: Any, **options: Any) -> None:
+    def trust_the_node(self, *args, **options):
         init(self, *args, **options)
         self.resend = Resend.SAME_IDS
 
@@ -48,11 +42,11 @@ def any_resent_without_looking() -> Iterator[None]:
 
 
 @bug
-def no_stream_taken_for_a_number() -> Iterator[None]:
+def no_stream_taken_for_a_number():
     """An append with NO_STREAM is sent again like one with a number, though its stream may have come and gone."""
     init = Append.__init__
 
-    def trust_the_version(self: Append, stream: str, events: Any, expected: int, **options: Any) -> None:
+    def trust_the_version(self, stream, events, expected, **options):
         init(self, stream, events, expected, **options)
         if expected == NO_STREAM:
             self.resend = Resend.SAME_IDS
@@ -62,11 +56,11 @@ def no_stream_taken_for_a_number() -> Iterator[None]:
 
 
 @bug
-def committed_after_an_error() -> Iterator[None]:
+def committed_after_an_error():
     """A transaction's block that ends with an error commits all the same."""
     leave = Transaction.__aexit__
 
-    async def commit(self: Transaction, kind: Any, error: Any, traceback: Any) -> None:
+    async def commit(self, kind, error, traceback):
         await leave(self, None, None, None)
 
     with patch.object(Transaction, "__aexit__", commit):
@@ -74,11 +68,11 @@ def committed_after_an_error() -> Iterator[None]:
 
 
 @bug
-def committed_in_doubt() -> Iterator[None]:
+def committed_in_doubt():
     """A transaction can be committed after a write in it that got no answer."""
     write = Transaction.write
 
-    async def take_for_certain(self: Transaction, events: Any) -> None:
+    async def take_for_certain(self, events):
         try:
             await write(self, events)
         finally:
@@ -89,11 +83,11 @@ def committed_in_doubt() -> Iterator[None]:
 
 
 @bug
-def any_commit_sent_again() -> Iterator[None]:
+def any_commit_sent_again():
     """The commit of a transaction that was begun with ANY is sent again, and the node may have forgotten its ids."""
     init = CommitTransaction.__init__
 
-    def trust_the_node(self: CommitTransaction, transaction: int, begun: Any, *args: Any, **options: Any) -> None:
+    def trust_the_node(self, transaction, begun, *args, **options):
         init(self, transaction, begun, *args, **options)
         if begun is not None and begun.expected == ANY:
             self.resend = Resend.SAME_IDS
@@ -103,11 +97,11 @@ def any_commit_sent_again() -> Iterator[None]:
 
 
 @bug
-def written_to_a_transaction_twice() -> Iterator[None]:
+def written_to_a_transaction_twice():
     """A write to a transaction that got no answer is sent again."""
     init = WriteTransaction.__init__
 
-    def repeat(self: WriteTransaction, *args: Any, **options: Any) -> None:
+    def repeat(self, *args, **options):
         init(self, *args, **options)
         self.resend = Resend.AGAIN
 
@@ -116,11 +110,11 @@ def written_to_a_transaction_twice() -> Iterator[None]:
 
 
 @bug
-def sent_for_the_cancelled() -> Iterator[None]:
+def sent_for_the_cancelled():
     """Queued requests are sent even if their callers have left."""
     abandon = PendingRequest.abandon
 
-    def forget(self: PendingRequest[Any]) -> None:
+    def forget(self):
         if self.state is not State.QUEUED:
             abandon(self)
 
@@ -129,10 +123,10 @@ def sent_for_the_cancelled() -> Iterator[None]:
 
 
 @bug
-def doubt_forgotten() -> Iterator[None]:
+def doubt_forgotten():
     """An append that was sent and has got no answer in time is told as never sent."""
 
-    def failure(self: PendingRequest[Any], error: Any = None) -> Any:
+    def failure(self, error=None):
         return error or self.error
 
     with patch.object(PendingRequest, "failure", failure):

@@ -1,7 +1,5 @@
 """Days of a cluster: nothing is lost, doubled or out of order, whichever node dies."""
 
-from __future__ import annotations
-
 from collections import Counter
 from functools import partial
 
@@ -15,7 +13,7 @@ FEW, MANY = range(3), range(100)
 
 
 @pytest.mark.parametrize("seeds", [FEW, pytest.param(MANY, marks=pytest.mark.long)], ids=len)
-def test_whatever_befalls_its_nodes_it_comes_right(seeds: range) -> None:
+def test_whatever_befalls_its_nodes_it_comes_right(seeds):
     days = [simulate_cluster(seed) for seed in seeds]
     assert {day.seed: day.problems for day in days if day.problems} == {}
     luck = sum((Counter(day.luck) for day in days), Counter[str]())
@@ -34,7 +32,7 @@ def test_whatever_befalls_its_nodes_it_comes_right(seeds: range) -> None:
         pytest.param(partial(planted, "inclusive_after_reconnect"), 0, id="inclusive_after_reconnect"),
     ],
 )
-def test_a_planted_bug_is_found(plant: object, seed: int) -> None:
+def test_a_planted_bug_is_found(plant, seed):
     with plant():  # type: ignore[operator]
         assert simulate_cluster(seed).problems
     if seed not in FEW:

@@ -1,13 +1,10 @@
 """That a seed is a day, and the same day each time: in this process, after others, and in another process."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys
 from itertools import pairwise
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import pytest
 import trio
@@ -17,29 +14,26 @@ from tests.simulation.clusters import simulate_cluster
 from tests.simulation.determinism import chance, run_deterministically
 from tests.simulation.simulation import simulate
 
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
 ROOT = Path(__file__).parents[2]
 FEW, MANY = range(1, 2), range(20)
 
 
-def test_trio_still_has_what_makes_its_order_repeatable() -> None:
+def test_trio_still_has_what_makes_its_order_repeatable():
     # Private names, which trio's own plugin for Hypothesis uses. Should they vanish, no seed means anything any more.
     scheduler = trio._core._run
     assert isinstance(scheduler._ALLOW_DETERMINISTIC_SCHEDULING, bool)
     assert scheduler._r.getstate()
 
 
-def order_of_tasks(seed: int) -> list[int]:
+def order_of_tasks(seed):
     order: list[int] = []
 
-    async def step(number: int) -> None:
+    async def step(number):
         for _ in range(3):
             await trio.lowlevel.checkpoint()
             order.append(number)
 
-    async def main() -> None:
+    async def main():
         async with trio.open_nursery() as nursery:
             for number in range(10):
                 nursery.start_soon(step, number)
@@ -48,25 +42,25 @@ def order_of_tasks(seed: int) -> list[int]:
     return order
 
 
-def test_the_order_of_tasks_comes_from_the_seed() -> None:
+def test_the_order_of_tasks_comes_from_the_seed():
     assert order_of_tasks(1) == order_of_tasks(1)
     assert order_of_tasks(1) != order_of_tasks(2)
 
 
-def test_trio_is_as_it_was_afterwards() -> None:
+def test_trio_is_as_it_was_afterwards():
     scheduler = trio._core._run
     before = scheduler._ALLOW_DETERMINISTIC_SCHEDULING, scheduler._r.getstate()
     order_of_tasks(1)
     assert before == (scheduler._ALLOW_DETERMINISTIC_SCHEDULING, scheduler._r.getstate())
 
 
-def test_each_kind_of_choice_has_a_source_of_its_own() -> None:
+def test_each_kind_of_choice_has_a_source_of_its_own():
     assert chance(1, "weather").random() == chance(1, "weather").random()
     assert len({chance(1, "weather").random(), chance(2, "weather").random(), chance(1, "plan").random()}) == 3
 
 
 @pytest.mark.long
-def test_seeds_are_different_days_and_do_not_depend_on_those_before() -> None:
+def test_seeds_are_different_days_and_do_not_depend_on_those_before():
     digests = [simulate(seed).trace.digest() for seed in (1, 2, 3)]
     assert len(set(digests)) == 3
     assert digests[::-1] == [simulate(seed).trace.digest() for seed in (3, 2, 1)]
@@ -82,7 +76,7 @@ def test_seeds_are_different_days_and_do_not_depend_on_those_before() -> None:
         pytest.param(simulate_cluster, MANY, id="many of a cluster", marks=pytest.mark.long),
     ],
 )
-def test_two_processes_with_other_hashes_do_the_same(kind: Callable[[int], object], seeds: range) -> None:
+def test_two_processes_with_other_hashes_do_the_same(kind, seeds):
     script = (
         f"from {kind.__module__} import {kind.__name__} as day\n"
         f"for seed in {list(seeds)}: print(seed, day(seed).trace.digest())\n"
@@ -99,9 +93,9 @@ def test_two_processes_with_other_hashes_do_the_same(kind: Callable[[int], objec
 
 
 @pytest.mark.parametrize("seed", FEW)
-def test_nothing_in_a_run_comes_from_outside(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_nothing_in_a_run_comes_from_outside(seed, monkeypatch):
     # A use of the wall clock or the system's random numbers is found here.
-    def refuse(*_: object) -> object:
+    def refuse(*_):
         message = "a simulation asks nobody but its seed"
         raise AssertionError(message)
 

@@ -1,7 +1,5 @@
 """That the simulation sees: each planted bug is found, by its seed and within a thousand."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.simulation.bugs import BUGS, WITH_A_FILE, planted
@@ -12,14 +10,14 @@ ENOUGH = 1000
 ALWAYS = ("resent_with_new_ids", "inclusive_after_reconnect", "checkpoint_ahead", "answered_before_the_commit")
 
 
-def test_each_bug_has_a_seed_and_says_what_it_breaks() -> None:
+def test_each_bug_has_a_seed_and_says_what_it_breaks():
     assert list(FOUND_BY) == list(BUGS)
     assert all(bug.__doc__ for bug in BUGS.values())
     assert set(WITH_A_FILE) < set(BUGS)
 
 
 @pytest.mark.parametrize("bug", [bug if bug in ALWAYS else pytest.param(bug, marks=pytest.mark.long) for bug in BUGS])
-def test_a_planted_bug_is_found_by_its_seed(bug: str) -> None:
+def test_a_planted_bug_is_found_by_its_seed(bug):
     seed, persists = FOUND_BY[bug], bug in WITH_A_FILE
     with planted(bug):
         assert simulate(seed, persists=persists).problems
@@ -30,7 +28,7 @@ def test_a_planted_bug_is_found_by_its_seed(bug: str) -> None:
 
 @pytest.mark.long
 @pytest.mark.parametrize("bug", BUGS)
-def test_a_planted_bug_is_found_soon(bug: str) -> None:
+def test_a_planted_bug_is_found_soon(bug):
     with planted(bug):
         seeds = range(100_000, 100_000 + ENOUGH)
         assert any(simulate(seed, persists=bug in WITH_A_FILE).problems for seed in seeds)

@@ -1,9 +1,5 @@
 """The days of the first seeds, of some with a node that keeps its log, and of those that ever failed."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING
-
 import pytest
 
 from tests.simulation.__main__ import main
@@ -11,9 +7,6 @@ from tests.simulation.report import report
 from tests.simulation.seeds import DAYS, DAYS_WITH_A_FILE, FAILED, FOUND_BY, UNLUCKY_DAYS
 from tests.simulation.simulation import simulate
 from tests.simulation.unlucky import UNLUCKY, happened
-
-if TYPE_CHECKING:
-    from tests.simulation.simulation import Outcome
 
 BUG = "unbounded_mailbox"
 
@@ -34,22 +27,22 @@ def test_a_day_over_grpc(seed):
 
 
 @pytest.mark.parametrize("seed", FAILED)
-def test_what_failed_once_does_not_fail_again(seed: int) -> None:
+def test_what_failed_once_does_not_fail_again(seed):
     must_be_good(simulate(seed))
 
 
-def must_be_good(outcome: Outcome) -> None:
+def must_be_good(outcome):
     if outcome.problems:
         pytest.fail("\n".join(report(outcome)), pytrace=False)
 
 
 @pytest.mark.long
-def test_the_days_are_unlucky_enough() -> None:
+def test_the_days_are_unlucky_enough():
     told = "\n".join(simulate(seed).trace.headlines() for seed in UNLUCKY_DAYS)
     assert set(UNLUCKY) - happened(told) == set()
 
 
-def test_a_failure_shows_its_frames_and_what_repeats_it(capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_failure_shows_its_frames_and_what_repeats_it(capsys):
     seed = str(FOUND_BY[BUG])
     assert main(["--seed", seed, "--bug", BUG]) == 1
     lines = capsys.readouterr().out.splitlines()
@@ -58,7 +51,7 @@ def test_a_failure_shows_its_frames_and_what_repeats_it(capsys: pytest.CaptureFi
     assert lines[-1].endswith(f"python -m tests.simulation --seed {seed} --bug {BUG}")
 
 
-def test_a_good_seed_shows_what_happened_only_when_asked(capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_good_seed_shows_what_happened_only_when_asked(capsys):
     assert main(["--seed", "1"]) == 0
     assert capsys.readouterr().out.startswith("seed 1: nothing is wrong")
     assert main(["--seed", "1", "--trace"]) == 0
@@ -66,7 +59,7 @@ def test_a_good_seed_shows_what_happened_only_when_asked(capsys: pytest.CaptureF
 
 
 @pytest.mark.long
-def test_many_seeds_are_run_by_several_processes(capsys: pytest.CaptureFixture[str]) -> None:
+def test_many_seeds_are_run_by_several_processes(capsys):
     assert main(["--seeds", "7", "--jobs", "2"]) == 0
     assert capsys.readouterr().out.startswith("7 seeds in ")
     seed = FOUND_BY[BUG]

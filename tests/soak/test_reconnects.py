@@ -1,24 +1,14 @@
 """A thousand reconnects of one connection, over real sockets, leave nothing behind."""
 
-from __future__ import annotations
-
 import logging
 from contextlib import asynccontextmanager
-from typing import TYPE_CHECKING
 
 import trio
 import trio.testing
 
-from tests.soak.census import Census, take_census
+from tests.soak.census import take_census
 from trio_extreme import CaughtUp, NewEvent, Reconnected, open_connection
-from trio_extreme.embedded import Node, open_node
-
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator
-
-    import pytest
-
-    from trio_extreme import Connection
+from trio_extreme.embedded import open_node
 
 STREAM = "orders"
 RECONNECTS = 1000
@@ -36,22 +26,22 @@ HASTY = {"reconnect_delay": 0, "connect_timeout": TIMEOUT, "identify_timeout": T
 class Consumers:
     """A catch-up subscription and a live one, which are waited for."""
 
-    def __init__(self) -> None:
+    def __init__(self):
         self.seen: list[int] = []
         self.seen_live: list[int] = []
         self._caught_up = trio.Event()
         self._live_again = trio.Event()
 
-    def expect_interruption(self) -> None:
+    def expect_interruption(self):
         self._caught_up = trio.Event()
         self._live_again = trio.Event()
 
-    async def back(self) -> None:
+    async def back(self):
         """Wait until both are live again."""
         await self._caught_up.wait()
         await self._live_again.wait()
 
-    async def follow(self, conn: Connection) -> None:
+    async def follow(self, conn):
         async with conn.subscribe(STREAM) as events:
             async for item in events.with_notices():
                 if item == CaughtUp():
@@ -59,7 +49,7 @@ class Consumers:
                 elif item != Reconnected(gap_possible=False):
                     self.seen.append(item.number)
 
-    async def watch(self, conn: Connection) -> None:
+    async def watch(self, conn):
         async with conn.subscribe_live(STREAM) as events:
             self._live_again.set()
             async for item in events.with_notices():
@@ -70,7 +60,7 @@ class Consumers:
 
 
 @asynccontextmanager
-async def consuming(conn: Connection) -> AsyncIterator[Consumers]:
+async def consuming(conn):
     consumers = Consumers()
     async with trio.open_nursery() as nursery:
         nursery.start_soon(consumers.follow, conn)
@@ -80,14 +70,14 @@ async def consuming(conn: Connection) -> AsyncIterator[Consumers]:
         nursery.cancel_scope.cancel()
 
 
-async def reconnect(node: Node, consumers: Consumers, times: int) -> None:
+async def reconnect(node, consumers, times):
     for _ in range(times):
         consumers.expect_interruption()
         node.faults.kill_connections()
         await consumers.back()
 
 
-async def quiet_census(node: Node) -> Census:
+async def quiet_census(node):
     """Return the counts after everything has settled."""
     # Trio keeps a cancel scope that was left until its deadline has passed.
     await trio.sleep(TIMEOUT)
@@ -95,7 +85,7 @@ async def quiet_census(node: Node) -> Census:
     return take_census()
 
 
-async def test_a_thousand_reconnects_leave_nothing_behind(caplog: pytest.LogCaptureFixture) -> None:
+async def test_a_thousand_reconnects_leave_nothing_behind(caplog):
     # pytest keeps log messages.
     caplog.set_level(logging.ERROR, "trio_extreme")
     with trio.fail_after(PATIENCE):

@@ -1,7 +1,5 @@
 """A consumer that sleeps behind a million live events disturbs no other, and its memory stays within its limits."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys
@@ -14,7 +12,7 @@ MEGABYTE = 1_000_000
 
 
 @pytest.mark.parametrize("way", ["subscribe", "subscribe_live"])
-def test_a_consumer_that_sleeps_for_ever_behind_a_million_live_events(way: str) -> None:
+def test_a_consumer_that_sleeps_for_ever_behind_a_million_live_events(way):
     # In a process of its own, so that the memory is only the client's.
     command = [sys.executable, "-m", "tests.soak.sleeper", way]
 

@@ -1,7 +1,5 @@
 """A short soak. It checks correctness, which does not depend on the machine's speed."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys
@@ -15,7 +13,7 @@ MINUTES = 0.2
 
 
 @pytest.mark.long
-def test_nothing_is_lost_doubled_out_of_order_or_leaked() -> None:
+def test_nothing_is_lost_doubled_out_of_order_or_leaked():
     # In a process of its own, so that tasks, descriptors and memory are only the client's.
     command = [sys.executable, "-m", "tests.soak", f"--minutes={MINUTES}", "--seed=1", "--json"]
 
