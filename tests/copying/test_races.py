@@ -58,3 +58,20 @@ async def test_a_stream_is_copied_whole_if_the_source_has_hard_deleted_it_furthe
     await servers.old.delete_stream("s", expected=ANY, hard=True)
     await servers.copy(keep_order=True)
     assert await servers.differences() == []
+
+
+async def test_a_slow_copy_does_not_delete_a_stream_that_has_come_back(servers, monkeypatch):
+    delete = Writer._delete
+
+    async def overtaken(writer, changes):
+        monkeypatch.undo()
+        await servers.old.append("s", NewEvent("b"))
+        await servers.copy()
+        await delete(writer, changes)
+        assert await servers.numbers("s") == [(1, "b")]
+
+    await servers.old.append("s", NewEvent("a"))
+    await servers.old.delete_stream("s", expected=ANY)
+    monkeypatch.setattr(Writer, "_delete", overtaken)
+    await servers.copy()
+    assert await servers.numbers("s") == [(1, "b")]

@@ -216,11 +216,15 @@ class Writer:
                 # The stream is back, for which the server has written metadata of its own after ours.
 
     async def _delete(self, changes: Changes) -> None:
-        """Soft-delete a stream, unless another copy has appended to it meanwhile."""
+        """Soft-delete a stream, unless it has come back on the source."""
+        # In this order: if the source's stream is still deleted, `last` includes no event that came after the delete.
         last = await last_number(self._target, changes.stream)
-        if not is_soft_delete(await last_event(self._target, changes.document)):
+        is_due = await self._copy_document(changes)
+        if is_due and not is_soft_delete(await last_event(self._target, changes.document)):
             with suppress(WrongExpectedVersion):
                 await insist(partial(self._target.delete_stream, changes.stream, expected=last))
+            # The delete may have replaced newer metadata from another copy.
+            await self._copy_document(changes)
 
 
 def _cut(events: Sequence[CopiedEvent], places: Sequence[int | None], start: int, most: int) -> Sequence[CopiedEvent]:
