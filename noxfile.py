@@ -136,8 +136,10 @@ def runs(session: nox.Session, command: str) -> bool:
 
 @nox.session(python=LOWEST_PYTHON)
 def browser(session: nox.Session) -> None:
-    """Use the page in a browser: `chromium` has to be on the path."""
+    """Test the page in Chromium. Without `chromium` on the path, Playwright downloads its own."""
     session.install("-e", ".[test]", "playwright")
+    if not runs(session, "chromium"):
+        session.run("playwright", "install", "chromium")
     session.run("pytest", "-n", "0", "tests/browsing/in_chromium.py", *session.posargs)
 
 

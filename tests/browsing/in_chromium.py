@@ -128,3 +128,22 @@ def test_a_lost_server_is_reported_until_it_is_back(page, tmp_path):
         append(server, "people", NewEvent("Moved"))
         expect(page.locator("summary")).to_have_count(2, timeout=10_000)
         expect(page.get_by_role("status")).to_be_empty()
+
+
+def test_a_stream_can_be_opened_at_any_number(page, server):
+    append(server, "people", *[NewEvent("Born") for _ in range(300)])
+    open_view(page, server, "stream?name=people")
+    page.get_by_label("events before number").fill("100")
+    page.keyboard.press("Enter")
+    expect(page.locator("summary").first).to_contain_text("#99")
+    expect(page.get_by_role("button", name="Unfold all")).to_have_attribute("aria-pressed", "false")
+    page.get_by_role("button", name="Older").click()
+    expect(page.locator("summary")).to_have_count(100)
+
+
+def test_a_page_that_stays_open_keeps_only_the_newest_rows(page, server):
+    open_view(page, server, "stream?name=people")
+    for last in range(47, 576, 48):
+        append(server, "people", *[NewEvent("Born") for _ in range(48)])
+        expect(page.locator("summary").first).to_contain_text(f"#{last}")
+    expect(page.locator("summary")).to_have_count(500)

@@ -10,7 +10,8 @@ export async function showChart(main, query, signal) {
   const picture = make("div", { class: "chart" });
   const legend = make("ul", { class: "legend" });
   let first = "";
-  main.append(make("h1", {}, "Events per minute"), picture, legend);
+  const counting = make("p", { class: "empty" }, "Still counting…");
+  main.append(make("h1", {}, "Events per minute"), picture, legend, counting);
 
   async function count(place) {
     let next = "";
@@ -31,6 +32,7 @@ export async function showChart(main, query, signal) {
   }
 
   await count({});
+  counting.remove();
   await repeat(2, signal, () => count({ until: first }));
 }
 
@@ -55,8 +57,8 @@ function draw(picture, legend, counts, since) {
     }
   }
   picture.replaceChildren(
-    make("svg", { viewBox: `0 0 ${MINUTES * WIDTH} ${HEIGHT}`, role: "img", "aria-label": "events per minute by type" },
-      ...bars),
+    make("svg", { viewBox: `0 0 ${MINUTES * WIDTH} ${HEIGHT}`, preserveAspectRatio: "none",
+      role: "img", "aria-label": "events per minute by type" }, ...bars),
     make("p", {}, make("span", {}, "an hour ago"), make("span", {}, `at most ${highest.toLocaleString()}`), make("span", {}, "now")));
   legend.replaceChildren(...order.map(([type, number]) => make("li", {},
     make("a", { class: "type", "--colour": colour(type), href: address("log", { type }) }, type),

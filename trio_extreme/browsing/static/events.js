@@ -17,7 +17,8 @@ export function showStream(main, query, signal) {
 
 function showEvents(main, view, query, signal, fields) {
   const list = make("ol", { class: "rows" });
-  const button = make("button", { "aria-pressed": String(UNFOLDED in localStorage), onclick: unfold }, "Unfold all");
+  const pressed = String(UNFOLDED in localStorage);
+  const button = make("button", { type: "button", "aria-pressed": pressed, onclick: unfold }, "Unfold all");
   const form = filters(view, query, fields);
   form.append(button);
   main.append(form);

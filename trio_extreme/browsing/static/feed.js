@@ -11,11 +11,12 @@ const MOST = 500;
 export async function follow(main, list, view, query, signal, read) {
   const rows = new Map();
   const progress = make("progress", { max: 1, "aria-label": "searched" });
-  const more = make("button", { onclick: showOlder }, "Older");
-  const empty = make("p", { class: "empty" }, "Nothing here yet.");
+  const more = make("button", { onclick: showOlder, hidden: true }, "Older");
+  const empty = make("p", { class: "empty", hidden: true }, "Nothing here yet.");
   let first = "";
-  let next = "";
-  main.append(list, progress, more, empty);
+  let next = query.before ?? "";
+  let hasBegun = false;
+  main.append(progress, list, more, empty);
 
   function add(items, atTop) {
     const fresh = items.filter(({ key }) => atTop || !rows.has(key));
@@ -44,8 +45,11 @@ export async function follow(main, list, view, query, signal, read) {
     let found = 0;
     progress.hidden = false;
     do {
-      const answer = await load(view, { ...query, before: next }, signal);
-      if (answer === null) break;
+      const before = next;
+      const answer = await load(view, { ...query, before }, signal);
+      hasBegun = true;
+      // New events may have replaced the rows that this answer would continue.
+      if (answer === null || before !== next) break;
       first ||= answer.first ?? "";
       next = answer.next;
       progress.value = next ? 1 - answer.left / firstNumber(first) : 1;
@@ -54,8 +58,10 @@ export async function follow(main, list, view, query, signal, read) {
     progress.hidden = true;
   }
 
-  await showOlder();
+  // Not awaited: a search of a long log must not hold up new events.
+  showOlder();
   await repeat(1, signal, async () => {
+    if (!hasBegun) return;
     const answer = await load(view, { ...query, until: first }, signal);
     if (answer === null) return;
     if (answer.next) {

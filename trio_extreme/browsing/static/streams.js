@@ -16,9 +16,9 @@ function describe(event) {
   const count = BigInt(event.number) + 1n;
   return make("li", {},
     time(event.created),
-    make("span", { class: "name" },
-      isPart ? make("a", { class: "category", href: address("streams", { name: `${category}-` }) }, category) : null,
-      make("a", { href: address("stream", { name: event.stream }) }, isPart ? `-${rest.join("-")}` : event.stream)),
+    make("a", { class: "name", href: address("stream", { name: event.stream }) }, event.stream),
+    make("span", { class: "category" },
+      isPart ? make("a", { href: address("streams", { name: `${category}-` }) }, `${category}-*`) : null),
     make("span", { class: "number" }, `${count.toLocaleString()} ${count === 1n ? "event" : "events"}`),
     make("span", { class: "type", "--colour": colour(event.type) }, event.type));
 }
