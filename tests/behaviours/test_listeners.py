@@ -7,7 +7,8 @@ import trio.testing
 from tests.behaviours.consuming import assert_server_pushes_nothing, lost
 from tests.support.helpers import assert_nothing_left, new_events
 from tests.support.listening import Seen, listen, running
-from trio_extreme import END, FanoutListener, ListenerState, MemoryCheckpoints
+from trio_extreme import ALL, END, FanoutListener, Listener, ListenerState, MemoryCheckpoints
+from trio_extreme.messages import Command
 
 
 async def test_what_is_there_and_what_comes(conn):
@@ -246,3 +247,19 @@ async def test_fanout_is_started_once_it_is_subscribed(conn, node):
             assert trio.current_time() >= 1
             await conn.append("people", new_events(1))
             assert await seen.come_to(1) == [0]
+
+
+async def test_an_append_whose_answer_was_lost_is_reached(node, conn):
+    handled = []
+
+    async def handle(event):
+        await trio.sleep(5)
+        handled.append(event.stream)
+
+    listener = Listener(conn, ALL, handle, checkpoints=MemoryCheckpoints())
+    async with running(listener):
+        node.faults.drop_reply(Command.WRITE_EVENTS, kill=True)
+        written = await conn.append("people", new_events(1))
+        assert written.position is None
+        await listener.reached(written)
+        assert "people" in handled

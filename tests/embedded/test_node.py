@@ -16,6 +16,7 @@ from tests.embedded.talk import (
     subscribe,
     talk_to,
 )
+from trio_extreme import open_connection
 from trio_extreme.embedded import VERSIONS, User, open_node
 from trio_extreme.errors import InvalidArgument
 from trio_extreme.model.values import Credentials
@@ -67,8 +68,13 @@ async def test_an_unknown_version_is_refused():
 async def test_without_a_web_interface_nothing_points_at_the_default_http_port():
     async with open_node(version="23.10", http_port=None) as node:
         assert node.settings.web_endpoint == ("in-memory.invalid", 2113)
-        with pytest.raises(InvalidArgument, match="http_port: None turns gRPC off"):
-            _ = node.connection_string
+        assert node.connection_string.endswith("?http_host=in-memory.invalid")
+
+
+@pytest.mark.parametrize("options", [{}, {"version": "23.10"}, {"version": "23.10", "http_port": None}])
+async def test_the_connection_string_works_with_and_without_grpc(options):
+    async with open_node(**options) as node, open_connection(node.connection_string) as conn:
+        assert await conn.last_number("people") is None
 
 
 async def test_users_can_be_given(autojump_clock):

@@ -993,7 +993,7 @@ async def test_more_invalid_arguments(conn):
         with pytest.raises(InvalidArgument) as caught:
             call()
         assert str(caught.value).startswith(complaint)
-    for stream, written in (("people", "x"), ("people", Position(1, 1)), (ALL, 1), (ALL, WriteResult(1, 1, None))):
+    for stream, written in (("people", "x"), ("people", Position(1, 1)), (ALL, 1)):
         with pytest.raises(InvalidArgument, match="written"):
             await listen(conn, Seen(), stream).reached(written)
 

@@ -145,12 +145,12 @@ class Node:
 
     @property
     def connection_string(self) -> str:
-        """The `esdb://…` URL for gRPC clients to connect as admin. Raises `InvalidArgument` without an HTTP port."""
-        if self.http_port is None:
-            msg = "http_port: None turns gRPC off, so there is no connection string; open the node with http_port=0"
-            raise InvalidArgument(msg)
+        """The URL to connect as admin: `esdb://…` if the node offers gRPC, otherwise `eventstore://…`."""
         password = quote(self._service.users["admin"].password, safe="")
         host = f"[{self.host}]" if ":" in self.host else self.host
+        if self.http_port is None or not self.store.version.has_grpc or find_spec("h2") is None:
+            web = f"http_host={_NOWHERE}" if self.http_port is None else f"http_port={self.http_port}"
+            return f"eventstore://admin:{password}@{host}:{self.port}?{web}{'&tls=true' if self._tls else ''}"
         tls = "false" if self._http_tls is None else "true"
         return f"esdb://admin:{password}@{host}:{self.http_port}?tls={tls}"
 

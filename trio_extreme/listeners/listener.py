@@ -278,7 +278,7 @@ class Listener:
         leaves it out, because it was deleted, or because there is none at a position in the log, such as
         `Connection.head()` returns. The listener asks the server for that.
         """
-        checkpoint = self._checkpoint_of(written)
+        checkpoint = await self._checkpoint_of(written)
         waiting = True
         while waiting:
             with trio.move_on_after(_SEARCH_DELAY) as scope:
@@ -524,7 +524,8 @@ class Listener:
             )
             raise RuntimeError(msg)
 
-    def _checkpoint_of(self, written: WriteResult | int | Position) -> int | Position:
+    async def _checkpoint_of(self, written: WriteResult | int | Position) -> int | Position:
+        await trio.lowlevel.checkpoint()
         checkpoint = written
         if isinstance(written, WriteResult):
             if self._stream != ALL:
@@ -536,8 +537,8 @@ class Listener:
                     raise InvalidArgument(msg)
                 return written.last
             if written.position is None:
-                msg = "written: the server did not report a position for this append; pass a Position"
-                raise InvalidArgument(msg)
+                # An append that was repeated has no position, but it lies before the end of the master's log.
+                return await self._conn.head(require_master=True, credentials=self._credentials)
             checkpoint = written.position
         if isinstance(checkpoint, Position) != (self._stream == ALL) or not isinstance(checkpoint, int | Position):
             msg = f"written must be a WriteResult or a checkpoint of {self._stream!r}, not {written!r}"
