@@ -264,7 +264,7 @@ def test_of_a_group_at_a_terminal(web, server):
     with at_terminal("group", "info", "seen", "group", "--url", server.web_url) as process:
         told = shown(process)
     assert told.code == 0
-    assert "seen::group  Live  0 consumers, 0 in flight, no checkpoint of 0" in told.out
+    assert "seen::group  Live  0 consumers, 0 in flight, no checkpoint, read up to 0" in told.out
     assert "1 waiting, 0 waiting for a retry" in told.out
     assert "message_timeout: 30.0" in told.out
 

@@ -198,10 +198,10 @@ async def list_groups(target: Target, *, stream: str | None, as_json: bool) -> N
 
 def _describe(summary: GroupSummary) -> str:
     checkpoint = "no checkpoint" if summary.checkpoint is None else f"checkpoint {summary.checkpoint:,}"
-    last = "an empty stream" if summary.last_known is None else f"{summary.last_known:,}"
+    last = "nothing read" if summary.last_known is None else f"read up to {summary.last_known:,}"
     return (
         f"{summary.stream}::{summary.group}  {summary.status}  {counted(summary.consumers, 'consumer')}, "
-        f"{summary.in_flight:,} in flight, {checkpoint} of {last}"
+        f"{summary.in_flight:,} in flight, {checkpoint}, {last}"
     )
 
 
