@@ -7,7 +7,7 @@ from tests.support.kinds import KINDS, of_kind, ready, sample
 from tests.support.lost import MUCH_LATER, lose, open_over
 from tests.support.peer import ANONYMOUS, Peer, open_to
 from trio_extreme import ReadOnly
-from trio_extreme.operations.base import Resend
+from trio_extreme.operations.resending import Resend
 from trio_extreme.wire.commands import HARMLESS, READS
 
 pytestmark = pytest.mark.usefixtures("autojump_clock")

@@ -22,7 +22,7 @@ from tests.support.lost import AT_ONCE, answer_all, asked, block_writer, not_han
 from tests.support.peer import ANONYMOUS, Call, Peer, open_to
 from trio_extreme import ConnectionClosed, NotReady, OperationTimedOut, OutcomeUnknown, open_connection
 from trio_extreme.engine.pending import RETRY_DELAY
-from trio_extreme.operations.base import Resend
+from trio_extreme.operations.resending import Resend
 from trio_extreme.wire.commands import Command
 
 pytestmark = pytest.mark.usefixtures("autojump_clock")

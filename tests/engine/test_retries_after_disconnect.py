@@ -22,7 +22,7 @@ from tests.support.lost import AT_ONCE, answer_all, asked, block_writer, lose, n
 from tests.support.peer import Call, Peer
 from trio_extreme import ConnectionLost, OperationTimedOut, OutcomeUnknown
 from trio_extreme.engine.pending import RETRY_DELAY
-from trio_extreme.operations.base import Resend
+from trio_extreme.operations.resending import Resend
 from trio_extreme.wire.commands import Command
 
 pytestmark = pytest.mark.usefixtures("autojump_clock")

@@ -45,7 +45,7 @@ from trio_extreme import (
     WrongExpectedVersion,
     open_connection,
 )
-from trio_extreme.operations.base import Resend
+from trio_extreme.operations.resending import Resend
 from trio_extreme.wire.commands import Command
 
 pytestmark = pytest.mark.usefixtures("autojump_clock")

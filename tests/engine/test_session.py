@@ -16,7 +16,7 @@ from trio_extreme.engine.pending import PendingRequest, PendingSubscription, Req
 from trio_extreme.engine.session import LAST_WORDS, Session
 from trio_extreme.errors import ConnectionLost, ProtocolError
 from trio_extreme.model.notices import Counters
-from trio_extreme.operations.base import Resend
+from trio_extreme.operations.resending import Resend
 from trio_extreme.operations.subscribing import Subscribe
 from trio_extreme.wire.commands import Command
 from trio_extreme.wire.framing import NO_CORRELATION

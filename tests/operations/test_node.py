@@ -6,8 +6,8 @@ from tests.conformance.recorded import VERSIONS, load
 from trio_extreme import messages
 from trio_extreme.errors import AccessDenied, BadRequest, ProtocolError, ServerError
 from trio_extreme.model.values import ScavengeResult, ScavengeStatus
-from trio_extreme.operations.base import Resend
 from trio_extreme.operations.node import Raw, Scavenge
+from trio_extreme.operations.resending import Resend
 from trio_extreme.wire import schema
 from trio_extreme.wire.commands import Command
 

@@ -14,7 +14,7 @@ from trio_extreme.errors import (
 )
 from trio_extreme.model.groups import ConsumerStrategy, NakAction, PersistentSettings
 from trio_extreme.model.values import END, START
-from trio_extreme.operations.base import Resend, RetryLater
+from trio_extreme.operations.base import RetryLater
 from trio_extreme.operations.persistent import (
     MAX_IDS,
     Connect,
@@ -24,6 +24,7 @@ from trio_extreme.operations.persistent import (
     UpdateGroup,
     parse_group_events,
 )
+from trio_extreme.operations.resending import Resend
 from trio_extreme.wire import schema
 from trio_extreme.wire.commands import Command
 

@@ -16,7 +16,8 @@ from trio_extreme.errors import (
 )
 from trio_extreme.model.events import NewEvent
 from trio_extreme.model.values import ANY, NO_STREAM, STREAM_EXISTS, DeleteResult, Position, WriteResult
-from trio_extreme.operations.base import Resend, RetryLater
+from trio_extreme.operations.base import RetryLater
+from trio_extreme.operations.resending import Resend
 from trio_extreme.operations.writing import (
     Append,
     CommitTransaction,

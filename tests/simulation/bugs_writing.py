@@ -6,7 +6,7 @@ from tests.simulation.planting import bug
 from trio_extreme.client.transaction import Transaction
 from trio_extreme.engine.pending import PendingRequest, State
 from trio_extreme.model.values import ANY, NO_STREAM
-from trio_extreme.operations.base import Resend
+from trio_extreme.operations.resending import Resend
 from trio_extreme.operations.writing import Append, CommitTransaction, WriteTransaction
 from trio_extreme.wire.schema import WriteEvents
 

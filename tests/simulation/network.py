@@ -54,7 +54,7 @@ class Network:
         """Record the frames of a client over gRPC, which are between its engine and what translates them."""
 
         async def translated(stream: trio.abc.Stream, address: Address) -> trio.abc.Stream:
-            return ClientEnd(await translate(stream, address), self.links[-1].client_end.label, wire)
+            return ClientEnd(await translate(stream, address), stream.label, wire)
 
         return translated
 

@@ -35,7 +35,7 @@ from trio_extreme import (
     messages,
 )
 from trio_extreme.model.filters import Filter
-from trio_extreme.operations.base import Resend
+from trio_extreme.operations.resending import Resend
 from trio_extreme.operations.writing import CommitTransaction, TransactionOrigin
 from trio_extreme.wire import schema
 from trio_extreme.wire.commands import Command

@@ -1,4 +1,4 @@
-"""Opening a stream to a server, and the delays between attempts."""
+"""Opening a stream to a server, and the delays between attempts. The loop that reconnects is in `engine`."""
 
 from __future__ import annotations
 

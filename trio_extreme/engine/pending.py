@@ -1,4 +1,4 @@
-"""Requests that wait for an answer, and the limit on how many there may be at once."""
+"""Requests that wait for an answer, their retries, and the limit on how many there may be at once."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ import trio
 
 from trio_extreme.errors import ConnectionLost, OperationTimedOut, OutcomeUnknown, WrongExpectedVersion
 from trio_extreme.operations.append_lookup import Verdict
-from trio_extreme.operations.base import Resend
+from trio_extreme.operations.resending import Resend
 from trio_extreme.operations.subscribing import Confirmation, is_unsubscribed
 from trio_extreme.wire.commands import Command
 from trio_extreme.wire.framing import HEADER_SIZE, LENGTH_SIZE, NO_CORRELATION, SKIPPED, encode_head, too_large

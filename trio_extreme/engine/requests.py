@@ -25,7 +25,8 @@ from trio_extreme.errors import (
     TrioExtremeError,
     WrongExpectedVersion,
 )
-from trio_extreme.operations.base import Resend, RetryLater
+from trio_extreme.operations.base import RetryLater
+from trio_extreme.operations.resending import Resend
 from trio_extreme.wire.commands import HARMLESS
 from trio_extreme.wire.framing import LENGTH_SIZE, encode_credentials
 

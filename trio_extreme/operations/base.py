@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import re
 from abc import ABC, abstractmethod
-from enum import Enum
 from typing import TYPE_CHECKING, Generic, NamedTuple, NoReturn, TypeVar
 
 from trio_extreme.errors import (
@@ -24,6 +23,7 @@ from trio_extreme.errors import (
 from trio_extreme.model.metadata import is_metastream, stream_of
 from trio_extreme.model.nodes import is_host, is_port
 from trio_extreme.model.values import ALL
+from trio_extreme.operations.resending import Resend
 from trio_extreme.wire import schema
 from trio_extreme.wire.commands import Command, command_name, decode_text, parse
 
@@ -36,22 +36,6 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 _Reason = schema.NotHandled.NotHandledReason
-
-
-class Resend(Enum):
-    """The retry rule for a request that was sent and got no answer."""
-
-    #: Send it again: it changes nothing, or has the same effect twice as once.
-    AGAIN = "again"
-    #: Send it again: its event ids and expected version protect it, so the server answers success if it was executed
-    #: before. A refusal does not prove that no earlier attempt was executed.
-    SAME_IDS = "same ids"
-    #: Send it again: twice has the same effect as once. But a refusal may concern the second attempt only.
-    AS_ONCE = "as once"
-    #: First look for its events in the stream: the server forgets event ids after a while.
-    LOOK_UP = "look up"
-    #: Never send it again: a second attempt might do it twice.
-    NEVER = "never"
 
 
 class RetryLater(Exception):

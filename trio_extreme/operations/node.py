@@ -6,7 +6,8 @@ from typing import TYPE_CHECKING
 
 from trio_extreme.errors import AccessDenied, InvalidArgument, refuse
 from trio_extreme.model.values import ScavengeResult, ScavengeStatus
-from trio_extreme.operations.base import Operation, Resend, access_denied, server_error, unknown_result
+from trio_extreme.operations.base import Operation, access_denied, server_error, unknown_result
+from trio_extreme.operations.resending import Resend
 from trio_extreme.operations.validation import refuse_harmful_stream
 from trio_extreme.wire import schema
 from trio_extreme.wire.commands import MESSAGES, READS, Command, command_name, decode_payload

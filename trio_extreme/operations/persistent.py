@@ -13,7 +13,8 @@ from trio_extreme.errors import BadRequest, GroupExists, GroupNotFound, NotMaste
 from trio_extreme.model.events import Events, PersistentEvent
 from trio_extreme.model.groups import ConsumerStrategy
 from trio_extreme.model.values import END, START
-from trio_extreme.operations.base import PINNED_BY_CORRELATION, Operation, Resend, access_denied, unknown_result
+from trio_extreme.operations.base import PINNED_BY_CORRELATION, Operation, access_denied, unknown_result
+from trio_extreme.operations.resending import Resend
 from trio_extreme.operations.subscribing import Confirmation, Subscribe
 from trio_extreme.wire import schema
 from trio_extreme.wire.commands import PARSE_ERRORS, Command, decode_text, parse

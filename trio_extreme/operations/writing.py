@@ -16,7 +16,8 @@ from trio_extreme.errors import (
 )
 from trio_extreme.model.events import JSON_CONTENT
 from trio_extreme.model.values import ANY, NO_STREAM, STREAM_EXISTS, DeleteResult, Position, WriteResult
-from trio_extreme.operations.base import Operation, Resend, RetryLater, access_denied, right_denied, unknown_result
+from trio_extreme.operations.base import Operation, RetryLater, access_denied, right_denied, unknown_result
+from trio_extreme.operations.resending import Resend, rule_for_append
 from trio_extreme.wire import schema
 from trio_extreme.wire.commands import Command, parse
 from trio_extreme.wire.framing import MAX_FRAME_SIZE
@@ -44,9 +45,7 @@ class Append(Operation[WriteResult]):
         self._events = events
         self._expected = expected
         self._require_master = require_master
-        # NO_STREAM protects no events if the stream was soft-deleted in between: a retry would then write them again,
-        # with higher numbers. An empty append may always be repeated.
-        self.resend = Resend.SAME_IDS if expected >= 0 or not events else Resend.LOOK_UP
+        self.resend = rule_for_append(expected, is_empty=not events)
         _check_size(events)
 
     @property
@@ -60,18 +59,16 @@ class Append(Operation[WriteResult]):
 
     def payload(self) -> bytes:
         """Encode a WriteEvents."""
-        message = self._message()
+        message = schema.WriteEvents(
+            event_stream_id=self._stream, expected_version=self._expected, require_master=self._require_master
+        )
         _add_events(message, self._events)
         return message.SerializeToString()
 
     def nudge(self) -> bytes | None:
         """Encode an append of nothing."""
-        return self._message().SerializeToString() if self._events else None
-
-    def _message(self) -> schema.WriteEvents:
-        return schema.WriteEvents(
-            event_stream_id=self._stream, expected_version=self._expected, require_master=self._require_master
-        )
+        empty = Append(self._stream, (), self._expected, require_master=self._require_master)
+        return empty.payload() if self._events else None
 
     def read(self, payload: bytes) -> WriteResult:
         """Return the numbers and the position of the events."""
@@ -212,7 +209,7 @@ class CommitTransaction(Operation[WriteResult]):
         if origin is None or origin.expected < NO_STREAM:
             self.resend = Resend.NEVER
         else:
-            self.resend = Resend.SAME_IDS if origin.expected >= 0 or not event_ids else Resend.LOOK_UP
+            self.resend = rule_for_append(origin.expected, is_empty=not event_ids)
             self.lookup_stream = origin.stream
 
     @property
