@@ -186,3 +186,25 @@ async def test_a_starting_server_is_waited_for(node):
 
 def test_an_address_that_turns_heartbeats_off_keeps_the_defaults():
     assert Settings.from_url("esdb://h?keepAliveInterval=-1&keepAliveTimeout=-1") == Settings.from_url("esdb://h")
+
+
+async def test_a_lost_append_is_not_repeated_after_its_stream_was_deleted(node, conn, nursery):
+    async def delete():
+        await wait_all_tasks_blocked()
+        await conn.delete_stream("s", expected=ANY)
+        node.faults.restart()
+
+    node.faults.drop_reply()
+    nursery.start_soon(delete)
+    with pytest.raises(OutcomeUnknown):
+        await conn.append("s", new_events(1))
+    assert await conn.last_number("s") is None
+
+
+async def test_several_appends_wait_for_a_node_that_is_not_ready(node, conn, caplog):
+    node.faults.not_ready(2)
+    async with trio.open_nursery() as nursery:
+        for _ in range(5):
+            nursery.start_soon(conn.append, "s", new_events(1))
+    assert await conn.last_number("s") == 4
+    assert "failed to answer" not in caplog.text

@@ -21,6 +21,7 @@ if TYPE_CHECKING:
 
     from trio_extreme.gateway.calls import Call
     from trio_extreme.gateway.exchange import Exchange
+    from trio_extreme.gateway.unanswered import UnansweredAppends
 
 _Result = schema.OperationResult
 _EXPECTED: dict[int, str] = {ANY: "any", NO_STREAM: "no_stream", STREAM_EXISTS: "stream_exists"}
@@ -33,7 +34,8 @@ _MAX_PIECE = 4 * 1024 * 1024
 class Appends:
     """The open call for the appends of one user."""
 
-    def __init__(self, exchange: Exchange, call: Call) -> None:
+    def __init__(self, exchange: Exchange, call: Call, unanswered: UnansweredAppends) -> None:
+        self._unanswered = unanswered
         self._exchange = exchange
         self._call = call
         # The number of events of each append without an answer.
@@ -71,6 +73,7 @@ class Appends:
             set_id(new.id, event.event_id)
         pieces[-1].is_final = True
         self._pending[correlation] = len(message.events)
+        self._unanswered.add(correlation, message.event_stream_id)
         for piece in pieces:
             await self._call.send(piece)
 
@@ -83,8 +86,8 @@ class Appends:
                     for body in bodies:
                         self._pass_on(streams.BatchAppendResp.FromString(body))
         except CallFailed as failure:
-            # If a call that has worked fails, the error may be about only one of the appends.
-            if len(self._pending) == 1 or not self._has_answered:
+            # Unless the call was refused as a whole, the error may be about only one of the appends.
+            if len(self._pending) == 1 or not (self._has_answered or failure.status == Status.UNAVAILABLE):
                 answer = refuse(Command.WRITE_EVENTS, failure)
         for correlation in self._pending:
             self._exchange.reply(correlation, *answer)
@@ -94,8 +97,11 @@ class Appends:
         correlation = decode_id(response.correlation_id)
         count = self._pending.pop(correlation, 0)
         if response.HasField("success"):
+            self._unanswered.remove(correlation)
             self._exchange.reply(correlation, Command.WRITE_EVENTS_COMPLETED, _success(response.success, count))
         else:
+            if response.error.details.type_url.endswith(("WrongExpectedVersion", "StreamDeleted", "AccessDenied")):
+                self._unanswered.remove(correlation)
             self._exchange.reply(correlation, *_refusal(response.error))
 
 

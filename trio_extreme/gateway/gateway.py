@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 import trio
 
 from trio_extreme.gateway.session import GrpcSession
+from trio_extreme.gateway.unanswered import UnansweredAppends
 from trio_extreme.net.nursery import open_plain_nursery
 
 if TYPE_CHECKING:
@@ -24,13 +25,14 @@ async def open_gateway(*, secure: bool, deadline: float = 30.0) -> AsyncIterator
     A call is cancelled if its request has no answer after `deadline` seconds.
     """
     session: GrpcSession | None = None
+    unanswered = UnansweredAppends(deadline)
     async with open_plain_nursery() as nursery:
 
         async def translate(stream: trio.abc.Stream, address: Address) -> trio.abc.Stream:
             nonlocal session
             if session is not None:
                 session.close()
-            session = GrpcSession(stream, str(address), secure=secure, deadline=deadline)
+            session = GrpcSession(stream, str(address), unanswered, secure=secure, deadline=deadline)
             # This takes no time, and only a session that runs closes its stream.
             with trio.CancelScope(shield=True):
                 await nursery.start(session.run)

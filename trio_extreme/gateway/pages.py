@@ -30,6 +30,7 @@ if TYPE_CHECKING:
 
     from trio_extreme.gateway.calls import Call
     from trio_extreme.gateway.exchange import Exchange, Request
+    from trio_extreme.gateway.unanswered import UnansweredAppends
 
 _BACKWARDS = frozenset(
     (
@@ -130,7 +131,8 @@ class Reading:
 class Pages:
     """Answers the engine's requests for events and pages."""
 
-    def __init__(self, exchange: Exchange) -> None:
+    def __init__(self, exchange: Exchange, unanswered: UnansweredAppends) -> None:
+        self._unanswered = unanswered
         self._exchange = exchange
         # Both are keyed by the next page: calls that wait for it, and readers that need a new call for it.
         self._open: dict[tuple[Query, int | Place], Reading] = {}
@@ -169,8 +171,16 @@ class Pages:
             request, query, start, self._limit(query, start, count)
         )
         await reading.fill(count)
+        hidden = -1
+        is_lookup = backwards and query.requires_leader and not query.resolve_links
+        if reading.is_missing and is_lookup and query.stream in self._unanswered:
+            hidden = await self._hidden_number(request, query.stream)
+            if hidden >= 0:
+                # The stream may also have been created just now.
+                reading = await self._begin(request, query, start, count)
+                await reading.fill(count)
         if reading.is_missing:
-            return schema.ReadStreamEventsCompleted(result=_StreamResult.NoStream, last_event_number=-1)
+            return schema.ReadStreamEventsCompleted(result=_StreamResult.NoStream, last_event_number=hidden)
         events = reading.take(count)
         done = schema.ReadStreamEventsCompleted(result=_StreamResult.Success)
         add = done.events.add
@@ -190,6 +200,18 @@ class Pages:
         if not done.is_end_of_stream:
             self._keep(request, reading, query, done.next_event_number)
         return done
+
+    async def _hidden_number(self, request: Request, stream: str) -> int:
+        """Return the last number of a stream, even of a soft-deleted one, or -1.
+
+        Servers report it only when they refuse an append, so this sends one without events that they must refuse.
+        """
+        probe = streams.AppendReq()
+        probe.options.stream_identifier.stream_name = stream.encode()
+        probe.options.revision = MAX_NUMBER // 2
+        answer = await self._exchange.ask("streams.Streams/Append", probe, streams.AppendResp, request)
+        wrong = answer.wrong_expected_version
+        return int(wrong.current_revision) if wrong.HasField("current_revision") else -1
 
     async def _read_log(self, request: Request) -> Message:
         is_filtered = request.command in FILTERED

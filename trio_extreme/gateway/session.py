@@ -35,6 +35,8 @@ from trio_extreme.wire.framing import AUTHENTICATED, FrameBuffer, decode_credent
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
+    from trio_extreme.gateway.unanswered import UnansweredAppends
+
 _MAX_FRAME = 1 << 30
 _MAX_WRITERS = 4
 """The number of users that keep a call for appends open."""
@@ -46,9 +48,12 @@ _TRANSACTIONS = frozenset((Command.TRANSACTION_START, Command.TRANSACTION_WRITE,
 class GrpcSession(trio.abc.Stream):
     """The stream that the engine uses. `run` serves it until it is closed or the server hangs up."""
 
-    def __init__(self, stream: trio.abc.Stream, authority: str, *, secure: bool, deadline: float) -> None:
+    def __init__(
+        self, stream: trio.abc.Stream, authority: str, unanswered: UnansweredAppends, *, secure: bool, deadline: float
+    ) -> None:
         self._http = Http2Connection(stream)
         self._authority = authority
+        self._unanswered = unanswered
         self._secure = secure
         self._deadline = deadline
         # Shielded like the engine, which still sends the last acks of a block that was cancelled.
@@ -67,7 +72,7 @@ class GrpcSession(trio.abc.Stream):
         with self._scope:
             async with open_plain_nursery() as nursery:
                 self._exchange = Exchange(self._http, nursery, self._authority, secure=self._secure)
-                self._pages = Pages(self._exchange)
+                self._pages = Pages(self._exchange, self._unanswered)
                 try:
                     await self._http.run(task_status=task_status)
                 finally:
@@ -169,7 +174,7 @@ class GrpcSession(trio.abc.Stream):
             if len(self._appends) >= _MAX_WRITERS:
                 self._appends.pop(next(iter(self._appends))).end_when_idle(self._deadline)
             call = await self._exchange.call("streams.Streams/BatchAppend", request, requires_leader=key[1])
-            appends = self._appends[key] = Appends(self._exchange, call)
+            appends = self._appends[key] = Appends(self._exchange, call, self._unanswered)
             self._exchange.begin(self._serve_appends, request._replace(body=b""), key, appends)
         await appends.send(request.correlation, message)
 

@@ -238,7 +238,7 @@ async def _run(
     with trio.move_on_after(_timeout(call.headers.get("grpc-timeout", ""))):  # noqa: ASYNC912 - handlers wait
         try:
             call.identity = await identify(call.headers)
-            await handler(call)
+            await _handle(call, handler)
         except CallFailed as failure:
             return failure
         except (RequestReset, StorageError):
@@ -248,6 +248,17 @@ async def _run(
             return thrown()
         return None
     return CallFailed(Status.DEADLINE_EXCEEDED, "Deadline Exceeded")
+
+
+async def _handle(call: Call, handler: Callable[[Call], Awaitable[None]]) -> None:
+    """Run a handler. If several of its tasks end the call at once, the first one counts."""
+    try:
+        await handler(call)
+    except BaseExceptionGroup as group:
+        ends, others = group.split((CallFailed, RequestReset, StorageError))
+        if ends is None or (others is not None and others.split(trio.Cancelled)[1] is not None):
+            raise
+        raise ends.exceptions[0] from None
 
 
 def _timeout(text: str) -> float:
