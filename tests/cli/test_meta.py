@@ -38,7 +38,7 @@ def test_what_is_stored(cli, server):
     ("data", "is_json", "problem"),
     [
         (b"not json", True, "no JSON: Expecting value"),
-        (b'{"$maxCount":"5"}', True, "$maxCount is not a whole number"),
+        (b'{"$maxCount":"5"}', True, "$maxCount is no whole number"),
         (b'{"$maxCount":5}', False, "its event is not marked as JSON"),
     ],
 )
@@ -192,7 +192,7 @@ def test_all_of_it_from_standard_input(cli):
 @pytest.mark.parametrize(
     ("stdin", "words"),
     [
-        ("", "is not JSON: Expecting value"),
+        ("", "is empty"),
         ("[]", "is not a JSON object"),
         ('{"$maxCount": "5"}', "$maxCount"),
         ('{"$acl": {"$x": "a"}}', "'$x'"),

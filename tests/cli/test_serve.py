@@ -72,6 +72,15 @@ def test_a_server_that_speaks_only_grpc(cli, options):
     assert f"trio-extreme watch people --url '{url}'\n" in place["err"]
 
 
+@pytest.mark.parametrize("option", ["--port", "--http-port"])
+def test_either_option_names_the_only_port_and_credentials_can_be_ignored(cli, option):
+    with socket.create_server(("127.0.0.1", 0)) as free:
+        port = free.getsockname()[1]
+    with started("serve", "--as", "26.1", "--insecure", "--json", option, str(port)) as process:
+        assert json.loads(process.stdout.readline())["http_port"] == port
+        assert cli("append", "people", "x", "--url", f"esdb://127.0.0.1:{port}?tls=false").code == 0
+
+
 def test_help_lists_the_servers(cli):
     words = cli("serve", "--help").out.split()
     assert all(version.name in words for version in ALL_VERSIONS.values())

@@ -141,7 +141,7 @@ async def _read_input() -> StreamMetadata:
     try:
         _, texts = read_object(text)
     except InvalidArgument as error:
-        msg = f"the metadata on standard input is {error}"
+        msg = f"the metadata on standard input is {error if text.strip() else 'empty'}"
         raise CommandFailed(msg, hint) from None
     if {"before", "after"} <= texts.keys():
         msg = 'the input was printed by `meta set`, and has two versions: use the value of "before" or "after"'

@@ -22,6 +22,7 @@ from trio_extreme.client.admin import open_admin
 from trio_extreme.client.connection import open_connection
 from trio_extreme.embedded import Cluster, User, open_cluster, open_node
 from trio_extreme.embedded.requests.acl import with_default_users
+from trio_extreme.embedded.versions import find_version
 from trio_extreme.errors import InvalidArgument
 from trio_extreme.model.nodes import join_address
 from trio_extreme.model.values import Credentials
@@ -101,6 +102,7 @@ def _parse_user(text: str) -> tuple[str, User]:
 @click.option("--tls-cert", type=_FILE, metavar="FILE", help="Accept only TLS, with this certificate in PEM format.")
 @click.option("--tls-key", type=_FILE, metavar="FILE", help="The key of the certificate, if it is in another file.")
 @click.option("--https", is_flag=True, help="Use the certificate for the web interface too.")
+@click.option("--insecure", is_flag=True, help="Ignore credentials over gRPC, like a server started with this option.")
 @json_option
 def serve(
     *,
@@ -116,6 +118,7 @@ def serve(
     tls_cert: str | None,
     tls_key: str | None,
     https: bool,
+    insecure: bool,
     as_json: bool,
 ) -> int:
     """Run an Event Store-compatible node until Ctrl-C, for development and tests.
@@ -123,11 +126,16 @@ def serve(
     It keeps events in memory, or in a file with --persist. The users are admin and ops, both with the password
     changeit, and those of --user.
     """
-    if http_port is None:
+    if not find_version(version).has_tcp:
+        # Such a server has one port, so either option can name it.
+        if http_port is None:
+            http_port = HTTP_PORT if port == PORT else port
+        port, https = 0, https or tls_cert is not None
+    elif http_port is None:
         http_port = HTTP_PORT if port else 0
     context = _load_certificate(tls_cert, tls_key, https=https)
     options: dict[str, Any] = {"port": port, "host": host, "version": version, "users": dict(users), "tls": context}
-    options["http_tls"] = context if https else None
+    options |= {"http_tls": context if https else None, "insecure": insecure}
     keys: dict[str, Any] = {"tls": context is not None, "https": https}
     if size is None:
         keys = {"persist": persist} | keys
@@ -220,7 +228,7 @@ async def _show_page(stack: AsyncExitStack, server: Node | Cluster, *, tls: bool
     node = nodes[0]
     if node.host not in LOCAL_HOSTS or node.http_port is None:
         return
-    # The stream is in this process, so nobody else can be at its other end.
+    # The stream never leaves this process, so there is no certificate to verify.
     trusting = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     trusting.check_hostname, trusting.verify_mode = False, ssl.CERT_NONE
     settings = node.settings.replace(tls=trusting if tls else None, gossip_tls=trusting if https else False)

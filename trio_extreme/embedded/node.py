@@ -86,6 +86,9 @@ class Node:
         self._service = service
         self._tls = tls
         self._http_tls = http_tls
+        if http_tls is not None and service.store.version.has_grpc:
+            # Official gRPC clients refuse a server that does not offer HTTP/2 in the handshake.
+            http_tls.set_alpn_protocols(["http/1.1", "h2"])
         self._random = random
         self._nursery: trio.Nursery | None = None
         #: The term of the latest master that it knows of. None for a single node.

@@ -95,7 +95,7 @@ def is_refused(error: BaseException | None) -> bool:
 def _nothing_listens(target: Target) -> CommandFailed:
     host, port = target.settings.host, target.settings.port
     if target.settings.grpc:
-        hint = "trio-extreme serve --as 23.10, which starts a node that speaks gRPC; or --url with another server"
+        hint = f"trio-extreme serve --as 26.1 --port {port}, which starts a gRPC node; or --url with another server"
     elif port == WEB_PORT:
         hint = f"--url with the server's TCP port, by default {PORT}; {port} is for web interfaces and gRPC (esdb://)"
     elif host == "localhost" or host.startswith(("127.", "::1")):
