@@ -34,10 +34,13 @@ def only_node(settings: Settings) -> Address:
     return Address(settings.host, settings.port, settings.tls_server_name or settings.host)
 
 
-async def open_stream(settings: Settings, connect: Connect, address: Address | None = None) -> trio.abc.Stream:
+async def open_stream(
+    settings: Settings, connect: Connect, address: Address | None = None, *, is_first: bool = True
+) -> trio.abc.Stream:
     """Return a stream to the only node, or to `address`, within `connect_timeout`, with TLS if the settings ask for it.
 
-    Raises `ConnectionLost` with the reason, or `CertificateRefused`.
+    Raises `ConnectionLost` with the reason, or `CertificateRefused`. Advice on setting up the server is only given
+    for a connection that `is_first`.
     """
     host, port, name = address or only_node(settings)
     seconds = settings.connect_timeout
@@ -63,7 +66,8 @@ async def open_stream(settings: Settings, connect: Connect, address: Address | N
         why = f"the cluster names a node with an impossible address: {error}"
         raise ConnectionLost(why) from error
     except OSError as error:
-        why = f"nothing accepts connections there ({system_words(error)}): is the server up, and its TCP port on?{_OFF}"
+        why = f"nothing accepts connections there ({system_words(error)}): is the server up"
+        why += f", and its TCP port on?{_OFF}" if is_first and not settings.grpc else "?"
         raise ConnectionLost(why) from error
 
 

@@ -178,7 +178,7 @@ class Engine:
     async def _serve_session(self, task_status: trio.TaskStatus[None]) -> TrioExtremeError:
         """Open a session and serve it; return the reason why it has ended. Raises the reason if it cannot be opened."""
         address = await self._nodes.next()
-        stream = await open_stream(self.settings, self._connect, address)
+        stream = await open_stream(self.settings, self._connect, address, is_first=not self.current.sessions)
         if self._translate is not None:
             stream = await self._translate(stream, address)
         session = Session(stream, self.settings, self._counters, random_bytes=self._rng.randbytes)

@@ -272,7 +272,10 @@ class PendingRequest(Generic[T]):
         # Requests may share an error, and each traceback grows.
         final = fresh(error)
         if self.doubtful or self._ignored:
-            final = OutcomeUnknown(f"the server may or may not have done it: {error}", self.operation.event_ids)
+            why = str(error)
+            if error is self.refusal:
+                why = f"an attempt got no answer, and the next was refused ({error}); search the stream for `event_ids`"
+            final = OutcomeUnknown(f"the server may or may not have done it: {why}", self.operation.event_ids)
             final.__cause__ = error
         # Keep the internal `RetryLater` out of the user's traceback.
         final.__suppress_context__ = True
