@@ -13,11 +13,13 @@ from trio_extreme import (
     BadRequest,
     ConnectionLost,
     Credentials,
+    Filter,
     InvalidArgument,
     NewEvent,
     OutcomeUnknown,
     PersistentSettings,
     Settings,
+    StreamDeleted,
     open_connection,
 )
 from trio_extreme.embedded import User, open_node
@@ -208,3 +210,64 @@ async def test_several_appends_wait_for_a_node_that_is_not_ready(node, conn, cap
             nursery.start_soon(conn.append, "s", new_events(1))
     assert await conn.last_number("s") == 4
     assert "failed to answer" not in caplog.text
+
+
+async def test_a_live_subscription_gets_events_that_are_truncated_at_once(conn):
+    await conn.update_metadata("s", max_count=1)
+    async with conn.subscribe_live("s") as events:
+        await conn.append("s", new_events(3))
+        for number in range(3):
+            assert (await anext(events)).number == number
+
+
+async def test_a_stream_is_deleted_while_a_subscription_begins(conn, methods):
+    read = methods["Read"]
+
+    async def read_and_delete(call):
+        methods["Read"] = read
+        await read(call)
+        await conn.delete_stream("s", expected=ANY, hard=True)
+
+    methods["Read"] = read_and_delete
+    with pytest.raises(StreamDeleted):
+        await conn.subscribe_live("s").__aenter__()
+
+
+async def test_an_append_during_an_empty_read_is_not_skipped(conn, methods):
+    read = methods["Read"]
+
+    async def append_while_reading(call):
+        methods["Read"], send = read, call.send_encoded
+
+        async def send_later(bodies):
+            call.send_encoded = send
+            await conn.append("s", new_events(1))
+            await send(bodies)
+
+        call.send_encoded = send_later
+        await read(call)
+
+    await conn.append("s", new_events(1))
+    methods["Read"] = append_while_reading
+    with trio.fail_after(10):
+        async with conn.subscribe("s", after=0) as events:
+            assert (await anext(events)).number == 1
+
+
+async def test_a_search_does_not_hide_a_dead_connection(node, conn, methods):
+    await conn.append("s", new_events(2))
+    read, calls = methods["Read"], []
+
+    async def die_in_the_search(call):
+        calls.append(call)
+        # The first call finds the end of the log.
+        if len(calls) == 2:
+            node.faults.half_open()
+        await read(call)
+
+    start, wanted = await conn.head(), Filter.by_stream("s")
+    assert await numbers(conn.read_all(filter=wanted)) == [0, 1]
+    methods["Read"] = die_in_the_search
+    with trio.fail_after(20):
+        assert await numbers(conn.read_all(filter=wanted, start=start)) == []
+    assert conn.statistics().reconnects == 1

@@ -84,3 +84,12 @@ async def test_a_node_that_stops_asks_its_clients_to_leave(node, client):
     await trio.sleep(1)
     async with open_client(node) as other:
         await other.append("people", proposed())
+
+
+async def test_a_client_that_answers_no_pings_is_dropped(client):
+    call = client.call("Streams/BatchAppend")
+    await trio.sleep(60)
+    assert call.failure is None
+    client.connection.queue = lambda data: None
+    await trio.sleep(21)
+    assert isinstance(call.failure, RequestReset)

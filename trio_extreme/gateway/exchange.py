@@ -82,6 +82,10 @@ class Exchange:
         await call.send(message, end=True)
         return kind.FromString(await call.receive_only())
 
+    async def ping(self) -> None:
+        """Wait for a sign of life from the server. Raises `RequestReset`."""
+        await self._http.ping()
+
     # --- to the engine
 
     def reply(self, correlation: bytes, command: int, content: Message | bytes = b"") -> None:

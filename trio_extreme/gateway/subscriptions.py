@@ -100,8 +100,11 @@ class Subscription:
                         exchange.reply(correlation, Command.SUBSCRIPTION_CONFIRMATION, confirmation)
                 exchange.reply_frames(frames)
         except CallFailed as failure:
-            if failure.exception == "stream-deleted" and is_confirmed:
-                # The engine has seen the event that marks the end of the stream.
+            if failure.exception == "stream-deleted":
+                # If it was confirmed, the engine has seen the event that marks the end of the stream.
+                if not is_confirmed:
+                    confirmation.last_event_number = MAX_NUMBER
+                    exchange.reply(correlation, Command.SUBSCRIPTION_CONFIRMATION, confirmation)
                 return
             if not is_confirmed:
                 raise

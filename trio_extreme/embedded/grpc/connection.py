@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
 import trio
 
 from trio_extreme.embedded.requests.clients import Client
-from trio_extreme.grpc.http2 import Http2Connection, Http2Request
+from trio_extreme.grpc.http2 import Http2Connection, Http2Request, RequestReset
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
@@ -16,6 +17,8 @@ if TYPE_CHECKING:
     from trio_extreme.embedded.versions import ServerVersion
     from trio_extreme.wire.framing import Frame
 
+_KEEP_ALIVE = 10.0
+"""Seconds between pings to a client with open calls, and seconds that it has to answer."""
 _GOAWAY = bytes.fromhex("0000080700000000007fffffff00000000")
 """The frame that forbids new calls, and lets open ones continue."""
 
@@ -47,8 +50,20 @@ class GrpcConnection(Http2Connection):
     async def serve(self) -> None:
         """Serve the client until either side closes."""
         async with trio.open_nursery() as self._calls:
+            self._calls.start_soon(self._watch)
             await self.run()
             self.cut()
+
+    async def _watch(self) -> None:
+        """Drop a client that has disappeared, so that its groups give their events to other consumers."""
+        with suppress(RequestReset):
+            while True:
+                await trio.sleep(_KEEP_ALIVE)
+                if self._requests and not self._line.stopped:
+                    with trio.move_on_after(_KEEP_ALIVE + self._line.delay) as scope:
+                        await self.ping()
+                    if scope.cancelled_caught and not (self._line.stopped or self.hanging_up):
+                        self.cut()
 
     def _begin(self, request: Http2Request) -> None:
         if not self.hanging_up:

@@ -64,7 +64,8 @@ class StreamFollower:
         self._store = store
         self._stream = stream
         self._next = number
-        self._was_alive = store.last_number(stream) != WIDE_TOMBSTONE
+        # The end of the log when this subscription began, or had last sent everything.
+        self._since = store.log.end
 
     def say_place(self, caught_up: Any) -> None:
         """Put the last event's number into a message, if there is one."""
@@ -79,29 +80,27 @@ class StreamFollower:
         """Return new events. A hard delete is the last of them, and fails the call."""
         while self._next <= WIDE_TOMBSTONE:
             page = read_forward(self._store, self._stream, self._next, PAGE)
+            end, last = self._store.log.end, self._store.last_number(self._stream)
+            yield from self._hidden(page.records[0].number if page.records else last + 1)
             if page.result is StreamResult.StreamDeleted:
-                if self._was_alive:
-                    yield from self._tombstone()
                 raise deleted(self._stream)
-            if page.result is StreamResult.NoStream:
-                return
             self._next = max(self._next, page.next)
             if page.records:
                 yield page.records
             # More may have been written while the page was sent.
-            if page.is_end and self._next > self._store.last_number(self._stream):
+            if (page.is_end or page.result is StreamResult.NoStream) and last == self._store.last_number(self._stream):
+                self._since = end
                 return
 
-    def _tombstone(self) -> Iterator[Sequence[Record]]:
-        """Look for it in the log, from the end: it was just written."""
-        log = self._store.log
-        place = LogPosition(log.end, log.end)
-        while (page := log.backward(place, PAGE)).records:
-            found = [one for one in page.records if one.stream == self._stream and one.number == WIDE_TOMBSTONE]
-            if found:
-                yield found
-                return
+    def _hidden(self, before: int) -> Iterator[Sequence[Record]]:
+        """Take new events from the log that the stream does not show: deleted or truncated ones, and a tombstone."""
+        place = LogPosition(self._since, self._since)
+        while self._next < before and (page := self._store.log.forward(place, PAGE)).records:
             place = page.next
+            found = [one for one in page.records if one.stream == self._stream and self._next <= one.number < before]
+            if found:
+                self._next = found[-1].number + 1
+                yield found
 
 
 class LogFollower:

@@ -107,9 +107,12 @@ class Streams:
             pages = log_pages(self._store, self._place(options), options.count, chooses, backward=backward)
         else:
             pages = stream_pages(self._store, name, _number(options), options.count, backward=backward)
-        sent = 0
+        sent, last = 0, self._store.last_number(name)
         try:
             for records in pages:
+                if not backward:
+                    # As of this page: a client would take events that are written later for deleted ones.
+                    last = self._store.last_number(name)
                 await call.send_encoded(map(writer.write, records))
                 sent += len(records)
                 await trio.lowlevel.checkpoint()
@@ -118,7 +121,6 @@ class Streams:
             await call.send(streams.ReadResp(stream_not_found=missing))
             return
         if options.control_option.compatibility and name is not ALL_STREAM:
-            last = self._store.last_number(name)
             if not sent:
                 await call.send(streams.ReadResp(first_stream_position=last + 1))
             await call.send(streams.ReadResp(last_stream_position=last))
