@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from pathlib import Path
 
 import nox
@@ -17,8 +18,9 @@ LOWEST_PYTHON = PYTHONS[0]
 # flake8-async knows Trio better than ruff's ASYNC rules do. ASYNC114 and ASYNC128 are left out: they misfire where a
 # task_status is handed on.
 ASYNC_RULES = [*range(100, 107), 109, 110, 113, 116, *range(118, 124), 900, 912]
-# Every public coroutine is a checkpoint; a test or a script need not be.
+# Every public coroutine is a checkpoint. Tests, scripts and the helpers in these places need not be.
 CHECKPOINT_RULES = [910, 911]
+INTERNAL = re.compile(r"^(tests|benchmarks|examples)/|/(cli|browsing|gateway|grpc)/|/copying/(?!copier)")
 
 
 @nox.session(python=PYTHONS)
@@ -47,15 +49,16 @@ def lint(session: nox.Session) -> None:
     session.install("-e", ".[test]", "ruff", "flake8-async")
     session.run("ruff", "check", ".")
     session.run("ruff", "format", "--check", ".")
-    check_async(session, ASYNC_RULES + CHECKPOINT_RULES, "trio_extreme")
-    check_async(session, ASYNC_RULES, "tests", "benchmarks", "examples")
+    folders = "trio_extreme", "tests", "benchmarks", "examples"
+    files = [path.as_posix() for folder in folders for path in sorted(Path(folder).rglob("*.py"))]
+    # The generated descriptor is one expression, too deep for libcst.
+    files.remove("trio_extreme/wire/descriptor.py")
+    check_async(session, ASYNC_RULES + CHECKPOINT_RULES, [path for path in files if not INTERNAL.search(path)])
+    check_async(session, ASYNC_RULES, [path for path in files if INTERNAL.search(path)])
     session.run("pytest", "tests/project/test_levels.py")
 
 
-def check_async(session: nox.Session, rules: list[int], *folders: str) -> None:
-    files = [str(path) for folder in folders for path in sorted(Path(folder).rglob("*.py"))]
-    # The generated descriptor is one expression, too deep for libcst.
-    files = [path for path in files if not path.endswith("wire/descriptor.py")]
+def check_async(session: nox.Session, rules: list[int], files: list[str]) -> None:
     session.run("flake8-async", "--enable=" + ",".join(f"ASYNC{rule}" for rule in rules), *files)
 
 
@@ -86,7 +89,7 @@ def proto(session: nox.Session) -> None:
 @nox.session(python=LOWEST_PYTHON)
 def docs(session: nox.Session) -> None:
     """Build the documentation in build/docs. The tests run its examples."""
-    session.install("-e", ".[docs]")
+    session.install("-e", ".[docs,otel]")
     session.run("sphinx-build", "--fail-on-warning", "--keep-going", "--fresh-env", "docs", "build/docs")
 
 
@@ -148,12 +151,13 @@ def long(session: nox.Session) -> None:
     """Run all tests with many more examples, check the coverage, and simulate thousands of days."""
     session.install("-e", ".[test]")
     session.run("coverage", "erase")
-    everything = ["-m", "long or not long", "--hypothesis-profile=long", "-o", "faulthandler_timeout=1800"]
+    everything = ["-m", "long or not long", "-n", "2", "--hypothesis-profile=long", "-o", "faulthandler_timeout=1800"]
     session.run("coverage", "run", "-m", "pytest", *everything)
     session.run("coverage", "combine")
     session.run("python", "tests/project/coverage_rules.py")
     session.run("python", "-m", "tests.simulation", "--minutes", "30", "--jobs", "2", "--at-least", "5000")
     session.run("python", "-m", "tests.simulation", "--minutes", "10", "--jobs", "2", "--persist")
+    session.run("python", "-m", "tests.simulation", "--minutes", "5", "--jobs", "2", "--grpc")
     session.run("python", "-m", "tests.simulation", "--minutes", "5", "--jobs", "2", "--cluster")
     session.run("python", "-m", "tests.simulation", "--minutes", "2", "--jobs", "2", "--listen")
 

@@ -220,7 +220,7 @@ async def share(connection, stream, group, attribute):
                 values.add(getattr(event, attribute))
                 await events.ack(event)
 
-    with trio.move_on_after(3):
+    with trio.move_on_after(3):  # noqa: ASYNC912 - the tasks wait
         async with trio.open_nursery() as nursery:
             for values in found:
                 await nursery.start(consume, values)

@@ -133,7 +133,7 @@ async def _opened(recording):
 async def _ask_until(node, line):
     """Ask once, or until the status is the one that the recorded client waited for."""
     start = trio.current_time()
-    with trio.move_on_after(_PATIENCE):
+    with trio.move_on_after(_PATIENCE):  # noqa: ASYNC912 - it only limits the loop
         while "until" in line:
             page = await _ask(node, line)
             if page.status == line["until"]:
@@ -159,7 +159,7 @@ async def _ask(node, line):
         for event in (request, h11.Data(data=data), h11.EndOfMessage()):
             await stream.send_all(connection.send(event) or b"")
         status, answered, content = None, {}, b""
-        with trio.move_on_after(_PATIENCE):
+        with trio.move_on_after(_PATIENCE):  # noqa: ASYNC912 - it only limits the loop
             while not isinstance(event := connection.next_event(), h11.EndOfMessage | h11.ConnectionClosed):
                 if event is h11.NEED_DATA:
                     connection.receive_data(await stream.receive_some())

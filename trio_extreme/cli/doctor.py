@@ -114,7 +114,7 @@ class _Steps:
             if self._settings.is_cluster:
                 raise
             try:
-                version, _ = await self._ask_web_interface()
+                version, _ = await self._ask_web_interface()  # noqa: ASYNC120 - Ctrl-C needs no diagnosis
             except TrioExtremeError:
                 raise error from None
             found = f"its web interface answers: a {version} is running, and its TCP port is off or has another number"
@@ -150,7 +150,7 @@ class _Steps:
         try:
             version, state = await self._ask_web_interface()
         except TrioExtremeError as error:
-            return f"unknown, because the web interface does not say ({error})"  # noqa: ASYNC910 - it was asked
+            return f"unknown, because the web interface does not say ({error})"
         if state not in READY_STATES:
             msg = f"{version}, {state}: it does not accept requests yet; wait, or read its log"
             raise NotReady(msg)

@@ -248,11 +248,11 @@ class Admin:
     async def _answer(self, call: _Call[V]) -> V:
         request = call.request
         if isinstance(request, admin.ReplayParked) and not await self._can_replay(call, request):
-            return cast("V", None)
+            return cast("V", None)  # noqa: ASYNC910 - `_can_replay` was a checkpoint
         response = await self._exchange(call, call.http)
         call.may_have_changed = False
         if response.status not in (_UNAUTHORIZED, _FORBIDDEN):
-            return request.read(response.status, response.body, call.secrets)
+            return call.request.read(response.status, response.body, call.secrets)
         if call.user is None:
             msg = f"{request.action}: anonymous users may not do this; give a username and a password"
             raise AccessDenied(msg)

@@ -691,7 +691,7 @@ class Connection:
             else:
                 await trio.lowlevel.checkpoint()
                 first = 0 if place is START else place
-            return StreamCatchUpPosition(stream, first, resolve_links=resolve_links, require_master=require_master)
+            return StreamCatchUpPosition(stream, first, resolve_links=resolve_links, require_master=require_master)  # noqa: ASYNC910 - each branch was a checkpoint
 
         kind: type[CatchUpSubscription[Event]] = CatchUpSubscription
         return self._factory(kind)(

@@ -82,7 +82,7 @@ async def last_event(conn: Connection, stream: str) -> Event | None:
     try:
         return await insist(partial(conn.read_event, stream, END, resolve_links=False))
     except (EventNotFound, StreamNotFound):
-        return None  # noqa: ASYNC910 - the call was a checkpoint
+        return None
 
 
 async def last_number(conn: Connection, stream: str) -> int:
@@ -94,7 +94,7 @@ async def last_number(conn: Connection, stream: str) -> int:
         await insist(partial(conn.append, stream, (), expected=_TOO_HIGH))
     except WrongExpectedVersion as error:
         if error.actual is not None:
-            return error.actual  # noqa: ASYNC910 - the call was a checkpoint
+            return error.actual
 
     async def read() -> int:
         # 3.9 does not say it in a refusal, but here.
@@ -104,6 +104,6 @@ async def last_number(conn: Connection, stream: str) -> int:
                 pass
         except StreamNotFound as error:
             return NO_STREAM if error.last_number is None else error.last_number
-        return reader.last_number  # noqa: ASYNC910 - reading was a checkpoint
+        return reader.last_number
 
     return await insist(read)

@@ -167,7 +167,7 @@ class Numbers:
             if found and min(found) <= number:
                 break
         gaps.update(found)
-        return version  # noqa: ASYNC910 - reading was a checkpoint
+        return version
 
     async def leave_out(self, stream: str, number: int) -> None:
         """Record that an event is not copied, so that the next one gets its number."""

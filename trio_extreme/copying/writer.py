@@ -52,6 +52,7 @@ class Writer:
 
     async def place(self, changes: Changes) -> None:
         """Find out where the events go. Links need this of all streams before the first event is written."""
+        changes.places = None
         if changes.numbers:
             with suppress(StreamDeleted):
                 changes.places = await self._numbers.place(changes.stream, changes.numbers)
@@ -87,7 +88,6 @@ class Writer:
         stream = changes.stream
         while True:
             self._numbers.forget(stream)
-            changes.places = None
             await self.place(changes)
             if changes.places is None:
                 return

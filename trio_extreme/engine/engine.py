@@ -131,11 +131,7 @@ class Engine:
         attempts = self._first_attempts()
         while self.requests.ended is None:
             try:
-                with trio.CancelScope(deadline=attempts.deadline) as self._opening:
-                    reason = await self._serve_session(task_status)
-                if self._opening.cancelled_caught:
-                    msg = "there was neither a connection nor a refusal before the time was over"
-                    raise ConnectionLost(msg)
+                reason = await self._attempt(attempts.deadline, task_status)
             except (RetryLater, TrioExtremeError) as error:
                 reason = error.error if isinstance(error, RetryLater) else error
                 delay = self._failed(attempts, reason)
@@ -154,6 +150,13 @@ class Engine:
                 self.changes.note(Reconnecting(attempts.count + 1, delay, reason))
                 await trio.sleep(delay)
         await trio.sleep_forever()
+
+    async def _attempt(self, deadline: float, task_status: trio.TaskStatus[None]) -> TrioExtremeError:
+        """Serve a session that must be open by the deadline."""
+        with trio.CancelScope(deadline=deadline) as self._opening:
+            return await self._serve_session(task_status)
+        msg = "there was neither a connection nor a refusal before the time was over"
+        raise ConnectionLost(msg)
 
     def _first_attempts(self) -> ConnectAttempts:
         settings = self.settings
@@ -248,7 +251,7 @@ class Engine:
                 raise error
             await trio.sleep(RETRY_DELAY)
 
-    async def _ping(self, session: Session, outcomes: list[Exception | None], others: trio.CancelScope) -> None:
+    async def _ping(self, session: Session, outcomes: list[Exception | None], others: trio.CancelScope) -> None:  # noqa: ASYNC910 - the failed call was a checkpoint
         try:
             await session.ask(Ping(), self.requests.credentials)
             outcomes.append(None)

@@ -248,7 +248,7 @@ class RequestManager:
                     request.wait()
                     self._place(request)
                 elif request.doubtful:
-                    return await self._explain_refusal(request, refusal)
+                    return await self._explain_refusal(request, refusal)  # noqa: ASYNC120 - a cancelled caller wants no outcome
                 else:
                     raise
             except ProtocolError as error:

@@ -115,7 +115,7 @@ class SubscriptionManager:
                     if not isinstance(error, request.operation.temporary_refusals) or trio.current_time() >= patience:
                         self._close(request)
                         request.mailbox.end(error)
-                        return
+                        return  # noqa: ASYNC910 - the failed call was a checkpoint
                     await trio.sleep(RETRY_DELAY)
                 else:
                     self._requests.release(request)

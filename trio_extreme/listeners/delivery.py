@@ -132,7 +132,7 @@ class HandlerRunner:
                     return False
                 if self.progress.advance(event.checkpoint, 0):
                     await self.progress.store()
-            return True
+            return True  # noqa: ASYNC910 - the list is not empty
         event = given[0] if isinstance(given, list) else given
         if isinstance(self._then, Park):
             if not await self._park(self._then.stream, event, error):

@@ -288,7 +288,7 @@ class Listener:
     async def _has_passed(self, checkpoint: int | Position) -> bool:
         """Return whether the server has no event for this listener between its own checkpoint and this one."""
         if self._state is not ListenerState.LIVE:
-            return False
+            return False  # noqa: ASYNC910 - the caller has just waited
         handled = self._progress.checkpoint
         try:
             if isinstance(checkpoint, Position):
@@ -297,7 +297,7 @@ class Listener:
             assert handled is None or isinstance(handled, int)
             return await self._stream_has_none(BEFORE_FIRST if handled is None else handled, checkpoint)
         except _OFFLINE:
-            return False
+            return False  # noqa: ASYNC910 - the failed call was a checkpoint
 
     async def _stream_has_none(self, handled: int, number: int) -> bool:
         reader = self._conn.read_stream(
@@ -307,7 +307,7 @@ class Listener:
             numbers = [event.number async for event in reader]
         except StreamNotFound as error:
             # It was deleted, or this is a replica that does not have it yet.
-            return error.last_number is not None and error.last_number >= number
+            return error.last_number is not None and error.last_number >= number  # noqa: ASYNC910 - the failed call was a checkpoint
         return reader.last_number >= number and (not numbers or numbers[0] > number)
 
     async def _log_has_none(self, handled: Position, position: Position) -> bool:
@@ -362,7 +362,7 @@ class Listener:
                 await self._follow(task_status)
             await self._progress.store()
         finally:
-            with trio.move_on_after(_CLEANUP_TIME, shield=True):
+            with trio.move_on_after(_CLEANUP_TIME, shield=True):  # noqa: ASYNC912 - storing is a cancel point
                 try:
                     await self._progress.store()
                 except Exception:

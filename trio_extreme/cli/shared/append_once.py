@@ -96,7 +96,7 @@ class OnceWriter:
         except StreamNotFound as error:
             self._end = NO_STREAM
             self._deleted_at = NO_STREAM if error.last_number is None else error.last_number
-        return self._end != before  # noqa: ASYNC910 - reading was a checkpoint
+        return self._end != before
 
     async def _append(self, events: Sequence[NewEvent]) -> Additions | None:
         """Append all these events, or return None if somebody else appended meanwhile, perhaps the same events."""
@@ -110,7 +110,7 @@ class OnceWriter:
         try:
             result = await self._conn.append(self.name, events, expected=self._end)
         except WrongExpectedVersion:
-            if self._base is None and await self._read_new():
+            if self._base is None and await self._read_new():  # noqa: ASYNC120 - a refusal wrote nothing
                 return None
             raise
         self._known.update(event.id_bytes for event in events)

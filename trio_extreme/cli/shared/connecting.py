@@ -66,7 +66,7 @@ async def connect(target: Target, *, shows_log: bool = False) -> AsyncIterator[C
 
 
 async def _speaks_http(settings: Settings) -> bool:
-    with trio.move_on_after(SILENCE):
+    with trio.move_on_after(SILENCE):  # noqa: ASYNC912 - connecting is a cancel point
         try:
             stream = await open_stream(settings, connect_tcp)
             try:

@@ -101,7 +101,7 @@ class Input:
             if self.bytes_read > most:
                 msg = f"{self.name} has more than {most:,} bytes, which no server accepts"
                 raise CommandFailed(msg, "the same command with less input")
-        return "".join(pieces)  # noqa: ASYNC910 - it was read
+        return "".join(pieces)
 
     async def take(self, most: int) -> list[Item]:
         """Return the next JSON objects, at most this many, or an empty list at the end.

@@ -99,7 +99,7 @@ class PersistentSubscriptions:
             name = "persistent-subscription-exists"
             raise CallFailed(Status.ALREADY_EXISTS, text, exception=name, stream_name=stream, group_name=group)
         if result == "Fail":
-            raise failed(stream, group, _REASONS.get(reply.reason, reply.reason))
+            raise failed(stream, group, _REASONS.get(reply.reason) or reply.reason)
 
     async def read(self, call: Call) -> None:
         """Connect a consumer: events go out, acks and nacks come in."""

@@ -34,7 +34,7 @@ class FaultyConnection(Protocol):
     hanging_up: bool
     on_its_way: int
 
-    def queue(self, frame: bytes) -> None:
+    def queue(self, frame: bytes, /) -> None:
         """Send a frame after those that are queued."""
 
     def hang_up(self) -> None:
