@@ -258,7 +258,7 @@ async def _handle(call: Call, handler: Callable[[Call], Awaitable[None]]) -> Non
         ends, others = group.split((CallFailed, RequestReset, StorageError))
         if ends is None or (others is not None and others.split(trio.Cancelled)[1] is not None):
             raise
-        raise ends.exceptions[0] from None  # noqa: ASYNC123 - only its status is used
+        raise ends.exceptions[0] from None  # noqa: ASYNC123 - it becomes the status of the call  # noqa: ASYNC123 - only its status is used
 
 
 def _timeout(text: str) -> float:

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 from trio_extreme.embedded.grpc.calls import CallFailed, Status
 from trio_extreme.embedded.grpc.core import deleted
 from trio_extreme.embedded.storage.log import LogReadError
-from trio_extreme.embedded.storage.reading import StreamResult, read_backward, read_forward
+from trio_extreme.embedded.storage.reading import StreamResult, first_visible, read_backward, read_forward
 from trio_extreme.embedded.storage.records import WIDE_TOMBSTONE, LogPosition
 
 if TYPE_CHECKING:
@@ -66,6 +66,9 @@ class StreamFollower:
         self._next = number
         # The end of the log when this subscription began, or had last sent everything.
         self._since = store.log.end
+        # Numbers that were truncated in advance are never sent. A soft delete truncates all, but only until an append.
+        least = first_visible(store.metadata(stream), -1)
+        self._least = least if least < WIDE_TOMBSTONE else 0
 
     def say_place(self, caught_up: Any) -> None:
         """Put the last event's number into a message, if there is one."""
@@ -97,7 +100,8 @@ class StreamFollower:
         place = LogPosition(self._since, self._since)
         while self._next < before and (page := self._store.log.forward(place, PAGE)).records:
             place = page.next
-            found = [one for one in page.records if one.stream == self._stream and self._next <= one.number < before]
+            least = max(self._next, self._least)
+            found = [one for one in page.records if one.stream == self._stream and least <= one.number < before]
             if found:
                 self._next = found[-1].number + 1
                 yield found
