@@ -42,9 +42,6 @@ def serve_event_store(**options: Any) -> Iterator[EventStoreServer]:
     unless you give `http_tls`, because some official clients send credentials only over TLS.
     """
     options = {"version": "26.1", "insecure": options.get("http_tls") is None, **options}
-    if options.get("http_tls") is not None:
-        # Official clients refuse a server that does not offer HTTP/2 in the handshake.
-        options["http_tls"].set_alpn_protocols(["http/1.1", "h2"])
     started: Future[Any] = Future()
     stopped: Future[None] = Future()
 
