@@ -83,6 +83,19 @@ async def test_odd_ends(reason, error, autojump_clock):
             await check_alive(conn, peer)
 
 
+async def test_a_session_that_ends_with_its_handshake_leaves_subscriptions_to_the_next(autojump_clock):
+    first, broken, good = Peer(), Peer(), Peer()
+    confirm_each(first)
+    requests = confirm_each(good)
+    reply_to(
+        broken, Command.PING, lambda peer, ping: peer.send_bytes(encode(Command.PONG, ping.correlation) + bytes(4))
+    )
+    async with play_in_turn(first, broken, good) as conn, conn.subscribe_live("s"):
+        first.hang_up()
+        await trio.sleep(10)
+        assert len(requests) == 1
+
+
 async def test_a_confirmation_that_comes_twice(autojump_clock):
     """It means nothing the second time: in one chunk with the first, and apart."""
 

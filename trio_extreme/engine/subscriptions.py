@@ -79,6 +79,9 @@ class SubscriptionManager:
 
     def connected(self) -> None:
         """Reopen the lasting subscriptions in a new session."""
+        if self._current.session is None:
+            # It has ended right after the last answer of its handshake.
+            return
         for request in self._lasting:
             self._lasting[request] = trio.CancelScope()
             self._open_again(request)
