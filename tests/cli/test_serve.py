@@ -81,6 +81,14 @@ def test_either_option_names_the_only_port_and_credentials_can_be_ignored(cli, o
         assert cli("append", "people", "x", "--url", f"esdb://127.0.0.1:{port}?tls=false").code == 0
 
 
+def test_a_server_without_tcp_takes_a_certificate_and_needs_no_port(cli, tmp_path):
+    cert, key = write_files(make_secret(), tmp_path)
+    options = ["--as", "26.1", "--http-port", "0", "--insecure", "--tls-cert", cert, "--tls-key", key]
+    with started("serve", *options) as process:
+        port = json.loads(process.stdout.readline())["http_port"]
+        assert cli("append", "people", "x", "--url", f"esdb://127.0.0.1:{port}?tlsVerifyCert=false").code == 0
+
+
 def test_help_lists_the_servers(cli):
     words = cli("serve", "--help").out.split()
     assert all(version.name in words for version in ALL_VERSIONS.values())

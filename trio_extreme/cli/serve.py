@@ -126,7 +126,8 @@ def serve(
     It keeps events in memory, or in a file with --persist. The users are admin and ops, both with the password
     changeit, and those of --user.
     """
-    if not find_version(version).has_tcp:
+    has_tcp = find_version(version).has_tcp
+    if not has_tcp:
         # Such a server has one port, so either option can name it.
         if http_port is None:
             http_port = HTTP_PORT if port == PORT else port
@@ -134,8 +135,8 @@ def serve(
     elif http_port is None:
         http_port = HTTP_PORT if port else 0
     context = _load_certificate(tls_cert, tls_key, https=https)
-    options: dict[str, Any] = {"port": port, "host": host, "version": version, "users": dict(users), "tls": context}
-    options |= {"http_tls": context if https else None, "insecure": insecure}
+    options: dict[str, Any] = {"port": port, "host": host, "version": version, "users": dict(users)}
+    options |= {"tls": context if has_tcp else None, "http_tls": context if https else None, "insecure": insecure}
     keys: dict[str, Any] = {"tls": context is not None, "https": https}
     if size is None:
         keys = {"persist": persist} | keys
