@@ -101,7 +101,7 @@ async def open_connection(settings: Settings | str, *, connect: Connect | None =
         from trio_extreme.gateway.gateway import open_gateway  # noqa: PLC0415
 
         async with (
-            open_gateway(secure=bool(settings.tls)) as translate,
+            open_gateway(secure=bool(settings.tls), deadline=settings.operation_timeout) as translate,
             open_engine(Engine(settings, connect, translate=translate)) as connection,
         ):
             yield connection
