@@ -271,3 +271,18 @@ async def test_a_search_does_not_hide_a_dead_connection(node, conn, methods):
     with trio.fail_after(20):
         assert await numbers(conn.read_all(filter=wanted, start=start)) == []
     assert conn.statistics().reconnects == 1
+
+
+async def test_pages_that_were_read_ahead_do_not_hide_a_dead_connection(autojump_clock):
+    async with (
+        open_node(port=None, version="26.1") as node,
+        open_connection(node.settings, connect=node.connect) as conn,
+    ):
+        await conn.append("s", new_events(100))
+        async for event in conn.read_stream("s", page_size=1):
+            await trio.sleep(1)
+            if event.number == 5:
+                node.faults.half_open()
+            elif event.number == 20:
+                break
+        assert conn.statistics().reconnects == 1

@@ -18,6 +18,9 @@ if TYPE_CHECKING:
 
     from trio_extreme.grpc.http2 import Http2Connection
 
+_RECENT = 0.25
+"""Seconds for which bytes from the server prove that it is alive."""
+
 
 class Request(NamedTuple):
     """A frame of the engine. `authorization` is the header with its credentials, or empty."""
@@ -82,9 +85,13 @@ class Exchange:
         await call.send(message, end=True)
         return kind.FromString(await call.receive_only())
 
-    async def ping(self) -> None:
-        """Wait for a sign of life from the server. Raises `RequestReset`."""
-        await self._http.ping()
+    async def confirm_alive(self) -> None:
+        """Ping the server unless it has just sent something. Raises `RequestReset`.
+
+        The engine takes every answer for a sign of life, even one that is made up here or was buffered long ago.
+        """
+        if trio.current_time() - self._http.heard_at > _RECENT:
+            await self._http.ping()
 
     # --- to the engine
 

@@ -147,6 +147,7 @@ class Pages:
             done = await self._read_stream(request)
         else:
             done = await self._read_log(request)
+        await self._exchange.confirm_alive()
         self._exchange.reply(request.correlation, completed(request.command), done)
 
     async def _read_event(self, request: Request) -> Message:
@@ -266,8 +267,6 @@ class Pages:
         """A search has found nothing yet: return a place that it has passed, or wait until it finds something."""
         if not query.backwards:
             if start.prepare > start.commit:
-                # The engine takes any page for a sign of life, so there has to be one.
-                await self._exchange.ping()
                 # Another name for the same place, because the engine takes a page without progress for the last.
                 return after(start)
             first = await self._begin(request, query._replace(filter=b""), start, 1)

@@ -164,6 +164,8 @@ class Http2Connection:
         #: Tasks whose data does not fit into the peer's window.
         self.window_grew = trio.lowlevel.ParkingLot()
         self.error: RequestReset | None = None
+        #: When bytes last came from the peer.
+        self.heard_at = trio.current_time()
         #: Tasks that wait until the peer allows another request.
         self._request_ended = trio.lowlevel.ParkingLot()
         self._stream = stream
@@ -292,6 +294,7 @@ class Http2Connection:
     async def _read(self) -> None:
         try:
             while data := await self._stream.receive_some(READ_SIZE):
+                self.heard_at = trio.current_time()
                 for event in self.h2.receive_data(bytes(data)):
                     self._handle(event)
                 if self.error is not None:
