@@ -148,7 +148,7 @@ async def test_many_change_it_at_once(conn):
     ("event", "problem"),
     [
         (NewEvent("$metadata", b"not json", is_json=True), "no JSON: Expecting value"),
-        (NewEvent.json("$metadata", {"$maxCount": "3", "owner": "Pera"}), "$maxCount is not a whole number"),
+        (NewEvent.json("$metadata", {"$maxCount": "3", "owner": "Pera"}), "$maxCount is no whole number"),
         (NewEvent("$metadata", b'{"$maxCount":3}'), "its event is not marked as JSON"),
     ],
     ids=["no json", "a wrong type", "not marked"],

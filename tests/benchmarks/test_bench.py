@@ -3,7 +3,11 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 from benchmarks.cases import WORKS
+
+pytestmark = pytest.mark.long
 
 ROOT = Path(__file__).parents[2]
 
@@ -35,3 +39,9 @@ def test_the_node_is_measured():
     ran = subprocess.run(command, cwd=ROOT, check=True, capture_output=True, text=True)
 
     assert ran.stdout.count("events/s") == 2
+
+
+@pytest.mark.parametrize(("option", "words"), [("--events=1000", "--keep-order"), ("--streams=100", "check: peak")])
+def test_copies_are_measured(option, words):
+    command = [sys.executable, "-m", "benchmarks.copying", "--rounds=1", option]
+    assert words in subprocess.run(command, cwd=ROOT, check=True, capture_output=True, text=True).stdout

@@ -42,6 +42,7 @@ def test_within_its_budget(name):
     assert budget(cost.c) >= 0.85 * may["c"] or not COUNTS_C, f"{counted}: tighten the budget. {again}"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("run", ONE_BY_ONE, ids=lambda run: run.__name__)
 def test_an_event_costs_the_same_among_many(run):
     few = 100 if run is library.append_pipelined else 500
@@ -50,6 +51,7 @@ def test_an_event_costs_the_same_among_many(run):
     assert later == pytest.approx(first, rel=0.02)
 
 
+@pytest.mark.long
 def test_an_event_costs_no_more_with_many_subscriptions():
     """The events of the second subscription, and of the last of a hundred."""
     first = cost_of(calls_for(library.live_to_many, SHORT, 2 * SHORT), SHORT)

@@ -11,6 +11,7 @@ MEGABYTE = 1_000_000
 
 
 @pytest.mark.skipif(not Path("/proc/self/status").exists(), reason="reads the peak from Linux's /proc")
+@pytest.mark.long
 def test_two_thousand_events_of_a_mebibyte_are_read_within_64_megabytes():
     command = [sys.executable, "-m", "benchmarks.memory"]
     # Coverage needs memory of its own.

@@ -6,6 +6,8 @@ import sys
 from pathlib import Path
 from xml.parsers.expat import ParserCreate
 
+import pytest
+
 from benchmarks import report
 from benchmarks.works import SIDES, SIZES, TARGETS, WORKS
 
@@ -98,6 +100,7 @@ def test_targets_are_of_what_is_measured():
         assert SIZES[0] in names[target.work].counts
 
 
+@pytest.mark.long
 def test_it_runs(tmp_path):
     options = ["--quick", "--sizes=256", "--sides=events", "--works", "live", "pings", "b1", f"--out={tmp_path}"]
     command = [sys.executable, "-m", "benchmarks.compare", *options]

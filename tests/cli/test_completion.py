@@ -37,13 +37,9 @@ def test_no_shell_is_needed_to_make_a_script():
         ("trio-extreme watch people --ty", "--types"),
     ],
 )
-def test_what_it_completes(words, expected):
-    environment = {
-        **os.environ,
-        "_TRIO_EXTREME_COMPLETE": "bash_complete",
-        "COMP_WORDS": words,
-        "COMP_CWORD": str(len(words.split()) - 1),
-    }
-    with started(env=environment) as process:
-        result = finished(process)
+def test_what_it_completes(cli, monkeypatch, words, expected):
+    monkeypatch.setenv("_TRIO_EXTREME_COMPLETE", "bash_complete")
+    monkeypatch.setenv("COMP_WORDS", words)
+    monkeypatch.setenv("COMP_CWORD", str(len(words.split()) - 1))
+    result = cli()
     assert (result.code, result.out) == (0, f"plain,{expected}\n")

@@ -384,6 +384,7 @@ def test_a_closed_descriptor_is_not_taken_for_a_socket(server, closed, words):
     assert words in err
 
 
+@pytest.mark.long
 def test_a_slow_reader_does_not_cost_the_connection(server):
     """Standard output is full for longer than the server waits for a heartbeat."""
     server.append("people", *[NewEvent("born", b"x" * 1000) for _ in range(1000)])

@@ -17,7 +17,7 @@ from trio_extreme import (
     StreamMetadata,
     open_connection,
 )
-from trio_extreme.embedded import VERSIONS
+from trio_extreme.embedded.versions import ALL_VERSIONS
 from trio_extreme.wire import schema
 from trio_extreme.wire.commands import Command
 
@@ -136,7 +136,7 @@ async def narrow(node):
 
 async def test_a_tombstone_has_the_last_number_of_32_bits(narrow, version):
     """Servers up to 21.10 cut event numbers to 32 bits for clients that do not identify themselves."""
-    last = TOMBSTONE if VERSIONS[version].narrows_numbers else LAST_NUMBER
+    last = TOMBSTONE if ALL_VERSIONS[version].narrows_numbers else LAST_NUMBER
     await narrow.append("s", new_events(1))
     async with narrow.subscribe_all_live() as pushes, narrow.subscribe_live("s") as live:
         await narrow.delete_stream("s", expected=0, hard=True)

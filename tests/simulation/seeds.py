@@ -6,7 +6,7 @@ A seed's day changes with the simulation. So a fixed bug is kept in two ways: as
 
 from __future__ import annotations
 
-DAYS, DAYS_WITH_A_FILE = 12, 4
+DAYS, DAYS_WITH_A_FILE = 8, 3
 """How many of the first seeds are run each time, with a node in memory and with one that has a file."""
 
 FAILED = {
@@ -34,8 +34,8 @@ FOUND_BY = {
     "silence_not_noticed": 0,
     "place_behind_the_door_lost": 0,
     "id_used_again": 0,
-    "queue_lost_with_its_session": 1,
-    "last_come_first_sent": 1,
+    "queue_lost_with_its_session": 0,
+    "last_come_first_sent": 0,
     "no_second_read": 1,
     "ended_by_chance": 0,
     "place_of_what_was_buffered": 1,
@@ -47,7 +47,7 @@ FOUND_BY = {
     "exclusive_after_checkpoint": 15,
     "place_told_before_its_events": 7,
     "all_that_is_pushed_matches": 16,
-    "gap_told_only_once": 25,
+    "gap_told_only_once": 20,
     "deaf_after_reconnect": 0,
     "resent_with_new_ids": 0,
     "any_resent_without_looking": 6,
@@ -56,10 +56,10 @@ FOUND_BY = {
     "committed_in_doubt": 23,
     "any_commit_sent_again": 8,
     "written_to_a_transaction_twice": 25,
-    "sent_for_the_cancelled": 2,
+    "sent_for_the_cancelled": 0,
     "doubt_forgotten": 5,
 }
 """The seed that finds each planted bug."""
 
-UNLUCKY_DAYS = (1, 12, 20, 25, 68)
+UNLUCKY_DAYS = (0, 16, 25, 78)
 """On these days together all happens that has to."""

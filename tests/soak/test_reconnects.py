@@ -3,6 +3,7 @@
 import logging
 from contextlib import asynccontextmanager
 
+import pytest
 import trio
 import trio.testing
 
@@ -85,6 +86,7 @@ async def quiet_census(node):
     return take_census()
 
 
+@pytest.mark.long
 async def test_a_thousand_reconnects_leave_nothing_behind(caplog):
     # pytest keeps log messages.
     caplog.set_level(logging.ERROR, "trio_extreme")

@@ -11,6 +11,7 @@ ROOT = Path(__file__).parents[2]
 MEGABYTE = 1_000_000
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("way", ["subscribe", "subscribe_live"])
 def test_a_consumer_that_sleeps_for_ever_behind_a_million_live_events(way):
     # In a process of its own, so that the memory is only the client's.
