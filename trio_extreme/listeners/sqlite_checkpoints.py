@@ -288,7 +288,8 @@ class _Database:
             if self._db.execute(sql, [checkpoint, self._name, *known]).rowcount != 1:
                 msg = (
                     f"checkpoint {self._name!r} in {self.path} was changed by another listener with the same name, "
-                    "perhaps in another process; give each a name= of its own"
+                    "perhaps in another process; stop one of them, or give each a name= of its own if their handlers "
+                    "differ"
                 )
                 raise CheckpointError(msg)
         self._db.execute(_COMMIT)
@@ -356,6 +357,8 @@ def _is_locked(error: sqlite3.Error) -> bool:
 def _failure(path: Path, error: sqlite3.Error) -> CheckpointError:
     if getattr(error, "sqlite_errorcode", 0) & 0xFF in (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB):
         msg = f"{path} is damaged, or no SQLite database ({error}): restore a backup, or name another file"
+    elif not path.parent.is_dir():
+        msg = f"{path} cannot be used, because its folder does not exist: create {path.parent}"
     else:
         msg = f"{path} cannot be used ({error}): check its disk, its permissions, and who else writes to it"
     return CheckpointError(msg)

@@ -388,7 +388,11 @@ class CatchUpSubscription(SingleSubscription[E]):
             error = CheckpointBeyondEnd(self._name, *ahead)
             if self._on_ahead == "raise":
                 raise error
-            logger.warning("%s: was the store reset or restored? Nothing comes until it has passed that place", error)
+            logger.warning(
+                "%s: was the store reset or restored? New events up to that checkpoint will be skipped. To get them, "
+                "start without the checkpoint; to stop instead, pass on_ahead='raise'",
+                error,
+            )
             self._queue.append(AheadOfServer(*ahead))
         self._end_checked = True
 

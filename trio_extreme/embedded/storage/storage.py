@@ -93,15 +93,15 @@ class Storage(Protocol):
         """Return whether a record begins at this position. It need not be an event."""
         ...
 
-    def forward(self, place: LogPosition, count: int) -> Sequence[Record]:
+    def forward(self, position: LogPosition, count: int) -> Sequence[Record]:
         """Return the first `count` events at this position or later, ascending."""
         ...
 
-    def outlines(self, place: LogPosition, count: int) -> Sequence[Record]:
+    def outlines(self, position: LogPosition, count: int) -> Sequence[Record]:
         """As `forward`, but `field` may be empty: for those who do not need the data, which may be large."""
         ...
 
-    def backward(self, place: LogPosition, count: int) -> Sequence[Record]:
+    def backward(self, position: LogPosition, count: int) -> Sequence[Record]:
         """Return the last `count` events that end at this position or earlier, descending."""
         ...
 
@@ -228,16 +228,16 @@ class MemoryStorage:
         index = bisect_left(self._log, position, key=_commit)
         return position in self._marks or (index < len(self._log) and self._log[index].commit == position)
 
-    def forward(self, place: LogPosition, count: int) -> Sequence[Record]:
+    def forward(self, position: LogPosition, count: int) -> Sequence[Record]:
         """See `Storage`."""
-        index = bisect_left(self._log, tuple(place), key=_place)
+        index = bisect_left(self._log, tuple(position), key=_place)
         return self._log[index : index + max(count, 0)]
 
     outlines = forward
 
-    def backward(self, place: LogPosition, count: int) -> Sequence[Record]:
+    def backward(self, position: LogPosition, count: int) -> Sequence[Record]:
         """See `Storage`."""
-        index = bisect_right(self._log, tuple(place), key=_end_place)
+        index = bisect_right(self._log, tuple(position), key=_end_place)
         return self._log[max(index - max(count, 0), 0) : index][::-1]
 
     def transaction(self, id: int) -> Sequence[Mark]:
