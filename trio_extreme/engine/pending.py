@@ -96,10 +96,13 @@ class State(Enum):
     DONE = "done"
 
 
-_UNSENT = (State.WAITING, State.QUEUED)
+# In Python 3.11, `State.DONE` costs as much as a function call, and a request needs a dozen of them.
+NEW, WAITING, QUEUED, SENT, UNCERTAIN, OPEN, DONE = State
+
+_UNSENT = (WAITING, QUEUED)
 """The states in which a request's bytes count for the limiter."""
 
-_IN_FLIGHT = (*_UNSENT, State.SENT, State.UNCERTAIN)
+_IN_FLIGHT = (*_UNSENT, SENT, UNCERTAIN)
 """The states in which the request itself does."""
 
 
@@ -109,28 +112,33 @@ class PendingRequest(Generic[T]):
     Each attempt has a new correlation id, so a late answer to an earlier one is ignored. The caller waits for `event`.
     """
 
+    __slots__ = (
+        "_ignored",
+        "_limiter",
+        "_lost_lookups",
+        "answer",
+        "began",
+        "correlation",
+        "credentials",
+        "deadline",
+        "doubtful",
+        "error",
+        "event",
+        "expires",
+        "found",
+        "is_page",
+        "losses",
+        "operation",
+        "patience",
+        "payload",
+        "refusal",
+        "serial",
+        "size",
+        "state",
+        "was_swallowed",
+    )
+
     max_losses: float = MAX_LOSSES
-
-    # Class attributes, because most requests never change them and setting each would slow the constructor.
-
-    state = State.NEW
-    #: Its place in the order in which requests were first to be sent; 0 before that.
-    serial = 0
-    correlation = NO_CORRELATION
-    answer: tuple[int, bytes] | None = None
-    error: TrioExtremeError | None = None
-    found: T | None = None
-    #: An earlier attempt may have changed something, so an error does not mean that nothing happened.
-    doubtful = False
-    # An earlier attempt was ignored. So an answer to a later one is the truth, but no answer at all is not enough.
-    _ignored = False
-    #: An attempt was probably swallowed by an election.
-    was_swallowed = False
-    #: The refusal of a repeated attempt, until it is known whether an earlier one was executed.
-    refusal: WrongExpectedVersion | None = None
-    #: Counts the sessions in a row that ended while it was in flight, and while its events were searched for.
-    losses = 0
-    _lost_lookups = 0
 
     def __init__(
         self,
@@ -161,6 +169,24 @@ class PendingRequest(Generic[T]):
         self._limiter = limiter
         #: Set once there is an outcome: `answer` (a command and a payload), `error`, or the value `found` by a search.
         self.event = trio.Event()
+        self.state = NEW
+        #: Its place in the order in which requests were first to be sent; 0 before that.
+        self.serial = 0
+        self.correlation = NO_CORRELATION
+        self.answer: tuple[int, bytes] | None = None
+        self.error: TrioExtremeError | None = None
+        self.found: T | None = None
+        #: An earlier attempt may have changed something, so an error does not mean that nothing happened.
+        self.doubtful = False
+        # An earlier attempt was ignored. So an answer to a later one is the truth, but no answer at all is not enough.
+        self._ignored = False
+        #: An attempt was probably swallowed by an election.
+        self.was_swallowed = False
+        #: The refusal of a repeated attempt, until it is known whether an earlier one was executed.
+        self.refusal: WrongExpectedVersion | None = None
+        #: Counts the sessions in a row that ended while it was in flight, and while its events were searched for.
+        self.losses = 0
+        self._lost_lookups = 0
 
     @property
     def is_alone(self) -> bool:
@@ -177,12 +203,12 @@ class PendingRequest(Generic[T]):
 
     # --- on its way
 
-    def wait(self, state: State = State.WAITING) -> None:
+    def wait(self, state: State = WAITING) -> None:
         """Start an attempt, the first or another one: wait to be sent, or for room, or for a search of its stream.
 
         From here on it counts against the limits, even if that exceeds them.
         """
-        if self.state is State.NEW and state is State.WAITING:
+        if self.state is NEW and state is WAITING:
             # As `_move` does, in fewer steps.
             self.state = state
             self._limiter.in_flight += 1
@@ -197,13 +223,13 @@ class PendingRequest(Generic[T]):
     def queue(self, correlation: bytes) -> None:
         """A session's writer will send it under this id."""
         self.correlation = correlation
-        self.state = State.QUEUED
+        self.state = QUEUED
 
     def send(self, now: float, attempt_timeout: float) -> bytes:
         """It is sent `now`: return all of its frame that comes before the payload; nothing if it is not to be sent."""
-        if self.state is not State.QUEUED:
+        if self.state is not QUEUED:
             return b""
-        self.state = State.SENT
+        self.state = SENT
         limiter = self._limiter
         limiter.queued_bytes -= self.size
         if limiter.waiting:
@@ -228,11 +254,11 @@ class PendingRequest(Generic[T]):
         command, _, _, bodies = batch
         if command == SKIPPED:
             self.fail(too_large(bodies[0]))
-        elif self.state is State.SENT:
+        elif self.state is SENT:
             self.answer = command, bodies[0]
             # The session survived this request.
             self.losses = 0
-            self.state = State.DONE
+            self.state = DONE
             limiter = self._limiter
             limiter.in_flight -= 1
             if limiter.waiting:
@@ -242,28 +268,28 @@ class PendingRequest(Generic[T]):
     def fail(self, error: TrioExtremeError) -> None:
         """Wake the caller with an error, unless there is an outcome already."""
         state = self.state
-        if state is State.DONE:
+        if state is DONE:
             return
         self.error = error
-        self.doubtful |= state is State.SENT and self.operation.resend is not Resend.AGAIN
+        self.doubtful |= state is SENT and self.operation.resend is not Resend.AGAIN
         self.abandon()
         self.event.set()
 
     def resolve(self, value: T) -> None:
         """Wake the caller with a value that no answer brought."""
         self.found = value
-        self._move(State.DONE)
+        self._move(DONE)
         self.event.set()
 
     def abandon(self) -> None:
         """Give the request up: it is not sent, and frees its room in the limiter."""
-        if self.state is State.NEW:
+        if self.state is NEW:
             self._limiter.forget(self)
-        elif self.state is State.QUEUED:
+        elif self.state is QUEUED:
             # The writer may hold the request for long, but its bytes do not count any more.
             self.payload = b""
-        if self.state is not State.DONE:
-            self._move(State.DONE)
+        if self.state is not DONE:
+            self._move(DONE)
 
     def failure(self, error: TrioExtremeError | None = None) -> TrioExtremeError:
         """Return the caller's exception for `error`: `OutcomeUnknown` if an attempt may have been executed."""
@@ -297,10 +323,10 @@ class PendingRequest(Generic[T]):
 
     def lose(self, cause: TrioExtremeError) -> None:
         """The session has ended: wait for the next, or fail if a retry is not safe."""
-        if self.state is State.QUEUED:
+        if self.state is QUEUED:
             self.losses = 0
             self.wait()
-        elif self.state is State.SENT:
+        elif self.state is SENT:
             self.losses += not isinstance(cause, Moved)
             self.retry(cause)
 
@@ -313,7 +339,7 @@ class PendingRequest(Generic[T]):
             self.fail(cause)
         else:
             self.doubtful |= resend is not Resend.AGAIN
-            self.wait(State.UNCERTAIN if resend is Resend.LOOK_UP else State.WAITING)
+            self.wait(UNCERTAIN if resend is Resend.LOOK_UP else WAITING)
 
     def postpone(self, *, executed: bool) -> bool:
         """The server said "later", perhaps after it had executed the request. Return whether a retry is safe."""
@@ -333,7 +359,7 @@ class PendingRequest(Generic[T]):
     def looked_up(self, finding: Finding, last_number: int) -> None:
         """Its stream, which ends at `last_number`, was searched: wait to be sent again if the events are not there."""
         refusal = self.refusal
-        if self.state is not State.UNCERTAIN:
+        if self.state is not UNCERTAIN:
             # It is out of time, and its caller has not looked yet.
             return
         if finding.verdict is Verdict.THERE:
@@ -394,7 +420,7 @@ class PendingSubscription(PendingRequest[Confirmation]):
         #: Counts the times in a row that the server ended it before it pushed anything.
         self.drops = 0
 
-    def wait(self, state: State = State.WAITING) -> None:
+    def wait(self, state: State = WAITING) -> None:
         """Start an attempt to open it."""
         super().wait(state)
         if self.interrupted.is_set():
@@ -405,25 +431,25 @@ class PendingSubscription(PendingRequest[Confirmation]):
     def deliver(self, batch: FrameBatch) -> None:
         """Take a confirmation, a refusal, or pushed events. All of them can arrive in one chunk."""
         command = batch[0]
-        if self.state is State.OPEN:
+        if self.state is OPEN:
             if command == _DROPPED:
                 self._drop(batch)
             elif command == _NOT_HANDLED and self.lasting:
                 # A server that stops answers acks so, and may end the subscription after several of these answers.
                 if not self.interrupted.is_set():
                     self.drops += 1
-                    self._interrupt(State.OPEN)
+                    self._interrupt(OPEN)
             elif command != self.operation.answer:
                 self.drops = 0
                 self.mailbox.put(batch)
-        elif self.state is not State.SENT:
+        elif self.state is not SENT:
             return
         elif command == self.operation.pushes:
             self.mailbox.put(batch)
         elif command == self.operation.answer:
             self.answer = command, batch[3][0]
             self.losses = 0
-            self._move(State.OPEN)
+            self._move(OPEN)
             self.event.set()
             self.mailbox.opened(batch, again=self.was_open)
         else:
@@ -434,9 +460,9 @@ class PendingSubscription(PendingRequest[Confirmation]):
         command, flags, correlation, bodies = batch
         if self.lasting and is_unsubscribed(bodies[0]):
             self.drops += 1
-            self._interrupt(State.DONE)
+            self._interrupt(DONE)
         else:
-            self._move(State.DONE)
+            self._move(DONE)
             self.mailbox.put((command, flags, correlation, bodies[:1]))
 
     def _interrupt(self, state: State) -> None:
@@ -448,10 +474,10 @@ class PendingSubscription(PendingRequest[Confirmation]):
 
     def lose(self, cause: TrioExtremeError) -> None:
         """The session has ended. A subscription that does not last ends with `Interrupted`."""
-        if self.state is not State.OPEN:
+        if self.state is not OPEN:
             super().lose(cause)
         elif self.lasting:
-            self._interrupt(State.DONE)
+            self._interrupt(DONE)
         else:
             self.fail(Interrupted(cause))
 

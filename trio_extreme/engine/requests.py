@@ -14,7 +14,18 @@ from typing import TYPE_CHECKING, Any, TypeVar
 import trio
 
 from trio_extreme.engine.append_recovery import AppendRecovery
-from trio_extreme.engine.pending import RETRY_DELAY, PendingRequest, RequestLimiter, State, fresh
+from trio_extreme.engine.pending import (
+    DONE,
+    NEW,
+    OPEN,
+    RETRY_DELAY,
+    SENT,
+    UNCERTAIN,
+    WAITING,
+    PendingRequest,
+    RequestLimiter,
+    fresh,
+)
 from trio_extreme.errors import (
     FrameTooLarge,
     NotMaster,
@@ -158,7 +169,7 @@ class RequestManager:
     def abandon(self, request: PendingRequest[Any]) -> None:
         """Drop a request after its caller has stopped waiting."""
         self._requests.pop(request, None)
-        if request.answer is None or request.state is State.OPEN:
+        if request.answer is None or request.state is OPEN:
             self._current.forget(request)
             self._recovery.forget(request)
             request.abandon()
@@ -215,9 +226,9 @@ class RequestManager:
 
     def _resume(self, request: PendingRequest[Any]) -> None:
         """Go on with a request whose last attempt got no answer, or that was never sent."""
-        if request.state is State.WAITING:
+        if request.state is WAITING:
             self._place(request)
-        elif request.state is State.UNCERTAIN:
+        elif request.state is UNCERTAIN:
             self._recovery.add(request)
 
     def end(self, error: TrioExtremeError) -> None:
@@ -283,7 +294,7 @@ class RequestManager:
             self._check_open(request)
             self._current.forget(request)
             # Its room was free as soon as there was an answer, and others may have taken it.
-            request.wait(State.NEW)
+            request.wait(NEW)
             if not self.limiter.acquire_nowait(request):
                 await self.limiter.acquire(request)
             self._place(request)
@@ -292,7 +303,7 @@ class RequestManager:
         """Search a stream for the events of an append that may have been executed."""
         self._check_open(request)
         self._current.forget(request)
-        request.wait(State.UNCERTAIN)
+        request.wait(UNCERTAIN)
         self._recovery.add(request)
 
     def _check_open(self, request: PendingRequest[Any]) -> None:
@@ -327,12 +338,12 @@ class RequestManager:
                 await trio.sleep_forever()
 
     def _expire(self, request: PendingRequest[Any], now: float) -> None:
-        if request.state in (State.OPEN, State.DONE):
+        if request.state in (OPEN, DONE):
             # Its caller has not looked yet.
             return
         if now >= request.deadline:
             request.fail(self.out_of_time())
-        elif request.state is State.SENT:
+        elif request.state is SENT:
             operation, session = request.operation, self._current.session
             if operation.ignored_after is not None and operation.resend is not Resend.AGAIN:
                 request.ignore()

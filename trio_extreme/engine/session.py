@@ -19,7 +19,17 @@ from typing import TYPE_CHECKING, Any, TypeVar, TypeVarTuple
 import trio
 
 from trio_extreme.engine.outbox import BATCH_SIZE, Outbox
-from trio_extreme.engine.pending import Moved, PendingSubscription, Question, State, correlation_ids, fresh
+from trio_extreme.engine.pending import (
+    DONE,
+    OPEN,
+    QUEUED,
+    SENT,
+    Moved,
+    PendingSubscription,
+    Question,
+    correlation_ids,
+    fresh,
+)
 from trio_extreme.errors import ConnectionLost, ProtocolError, TrioExtremeError
 from trio_extreme.net.nursery import open_plain_nursery
 from trio_extreme.net.transport import READ_SIZE, write_at_once
@@ -149,7 +159,7 @@ class Session:
     def forget(self, request: PendingRequest[Any]) -> None:
         """Ignore the answer to this request. If the server holds a subscription for it, unsubscribe."""
         known = self._requests.pop(request.correlation, None)
-        is_held = isinstance(known, PendingSubscription) and known.state in (State.SENT, State.OPEN)
+        is_held = isinstance(known, PendingSubscription) and known.state in (SENT, OPEN)
         if is_held and self.cause is None:
             # Without credentials, which are not checked here: servers up to 5.0 cannot read an empty password before an
             # empty payload, and close the connection (docs/protocol.md, 1.2).
@@ -198,7 +208,7 @@ class Session:
     async def all_answered(self) -> None:
         """Wait until every request has an outcome."""
         # Not an event, because the reader would have to check for each answer whether it is the last.
-        while any(request.state in (State.QUEUED, State.SENT) for request in self._requests.values()):  # noqa: ASYNC110
+        while any(request.state in (QUEUED, SENT) for request in self._requests.values()):  # noqa: ASYNC110
             await trio.sleep(_POLL)
         await trio.lowlevel.checkpoint()
 
@@ -261,7 +271,7 @@ class Session:
                 self._handle_unsolicited(batch)
             else:
                 request.deliver(batch)
-                if request.state is State.DONE:
+                if request.state is DONE:
                     requests.pop(batch[2], None)
 
     def _handle_unsolicited(self, batch: FrameBatch) -> None:

@@ -46,7 +46,9 @@ class Append(Operation[WriteResult]):
         self._expected = expected
         self._require_master = require_master
         self.resend = rule_for_append(expected, is_empty=not events)
-        _check_size(events)
+        # `NewEvent` has checked that a single one fits.
+        if len(events) > 1:
+            _check_size(events)
 
     @property
     def event_ids(self) -> Sequence[UUID]:
@@ -59,9 +61,10 @@ class Append(Operation[WriteResult]):
 
     def payload(self) -> bytes:
         """Encode a WriteEvents."""
-        message = schema.WriteEvents(
-            event_stream_id=self._stream, expected_version=self._expected, require_master=self._require_master
-        )
+        message = schema.WriteEvents()
+        message.event_stream_id = self._stream
+        message.expected_version = self._expected
+        message.require_master = self._require_master
         _add_events(message, self._events)
         return message.SerializeToString()
 
@@ -250,14 +253,14 @@ def _check_size(events: Sequence[NewEvent]) -> None:
 def _add_events(message: schema.WriteEvents | schema.TransactionWrite, events: Sequence[NewEvent]) -> None:
     add = message.events.add
     for event in events:
-        add(
-            event_id=event.id_bytes,
-            event_type=event.type,
-            data_content_type=JSON_CONTENT if event.is_json else 0,
-            metadata_content_type=0,
-            data=event.data,
-            metadata=event.metadata,
-        )
+        # Assigning the fields is a quarter faster than passing them as keywords.
+        new = add()
+        new.event_id = event.id_bytes
+        new.event_type = event.type
+        new.data_content_type = JSON_CONTENT if event.is_json else 0
+        new.metadata_content_type = 0
+        new.data = event.data
+        new.metadata = event.metadata
 
 
 def _raise_refusal(
