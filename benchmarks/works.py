@@ -41,13 +41,13 @@ PUSHED = {256: 50_000, 4096: 20_000}
 
 WORKS = (
     Work("pages", "pages of 500", PUSHED, sides=_READERS),
-    Work("catch_up", "catch-up subscription", {256: 1_000_000, 4096: 100_000}, server="store", sides=_READERS),
+    Work("catch_up", "catch-up subscription", {256: 200_000, 4096: 20_000}, server="store", sides=_READERS),
     Work("live", "live subscription", PUSHED, sides=_READERS),
     Work("in_turn", "appends, one after the other", {256: 2000, 4096: 2000}, sides=(*_ONE_WAY, "floor")),
     Work("pipelined", "appends, 100 at a time", {256: 10_000, 4096: 5000}, sides=(*_ONE_WAY, "floor")),
     Work("batches", "appends of 500 events", {256: 50_000, 4096: 20_000}),
     Work("group", "persistent subscription, an ack for each", PUSHED, sides=(*_READERS, "floor")),
-    Work("many", "100 live subscriptions", {256: 51_200, 4096: 51_200}),
+    Work("many", "100 live subscriptions", {256: 51_200}),
     Work("pings", "pings while live events come", {256: 50_000}, sides=("events", "photon")),
     Work("b1", "Extreme: 100 appends of 10 events", {256: 1000}, server="node", sides=("events", "photon", "node")),
     Work("b2", "Extreme: an append of 1000 events", {256: 1000}, server="node", sides=("events", "photon", "node")),
