@@ -88,8 +88,9 @@ async def test_headers_and_trailers_are_those_of_the_server(version, autojump_cl
             elif "headers" in line.get("<", {}):
                 assert decode(await request.receive_headers()) == line["<"]["headers"]
             elif "trailers" in line.get("<", {}):
-                while await request.receive():
-                    pass
+                while data := await request.receive():
+                    # Unlike 26.1, the node never compresses: grpcio's asyncio client sometimes fails to unzip.
+                    assert data[0] == 0
                 assert decode(request.trailers) == line["<"]["trailers"]
 
 

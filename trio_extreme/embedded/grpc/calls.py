@@ -136,11 +136,11 @@ class Call:
     async def send_encoded(self, bodies: Iterable[bytes]) -> None:
         """Send messages that are encoded already."""
         await self._begin()
-        if self._compresses:
-            bodies = [gzip.compress(body, compresslevel=1) for body in bodies]
+        # The headers may allow gzip, but each message says whether it uses it. None does, because grpcio's asyncio
+        # client fails to unzip about one fast answer in several thousand.
         parts = []
         for body in bodies:
-            parts += [_PREFIX.pack(self._compresses, len(body)), body]
+            parts += [_PREFIX.pack(0, len(body)), body]
         await self._request.send(b"".join(parts))
 
     async def end(self, failure: CallFailed | None = None) -> None:
