@@ -7,7 +7,16 @@ import trio.testing
 from tests.behaviours.consuming import assert_server_pushes_nothing, lost
 from tests.support.helpers import assert_nothing_left, new_events
 from tests.support.listening import Seen, listen, running
-from trio_extreme import ALL, END, FanoutListener, Listener, ListenerState, MemoryCheckpoints
+from trio_extreme import (
+    ALL,
+    END,
+    FanoutListener,
+    InvalidArgument,
+    Listener,
+    ListenerState,
+    MemoryCheckpoints,
+    SqliteCheckpoints,
+)
 from trio_extreme.messages import Command
 
 
@@ -263,3 +272,13 @@ async def test_an_append_whose_answer_was_lost_is_reached(node, conn):
         assert written.position is None
         await listener.reached(written)
         assert "people" in handled
+
+
+async def test_a_handler_that_does_not_fit_its_store_is_refused_at_once(conn, tmp_path):
+    async def plain(event): ...
+    async def with_db(event, db): ...
+
+    with pytest.raises(InvalidArgument, match=r"must take \(event, db\)"):
+        Listener(conn, "people", plain, checkpoints=SqliteCheckpoints(tmp_path / "db"))
+    with pytest.raises(InvalidArgument, match=r"must take \(event\)"):
+        Listener(conn, "people", with_db, checkpoints=MemoryCheckpoints())

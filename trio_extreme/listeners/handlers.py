@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from dis import get_instructions
 from enum import Enum
-from inspect import isasyncgenfunction, iscoroutinefunction, isfunction, isgeneratorfunction, ismethod
+from inspect import isasyncgenfunction, iscoroutinefunction, isfunction, isgeneratorfunction, ismethod, signature
 from itertools import pairwise
 from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar
 from uuid import uuid5
@@ -78,6 +78,18 @@ class Handlers:
     def __call__(self, event: Event, *more: Any) -> Awaitable[object]:
         """Handle one event."""
         return self._by_type.get(event.type, self._otherwise)(event, *more)
+
+
+def check_parameters(handler: Callable[..., object], *names: str) -> None:
+    """Raise `InvalidArgument` unless a handler accepts one positional argument for each name."""
+    try:
+        signature(handler, follow_wrapped=False).bind(*names)
+    except TypeError as error:
+        msg = f"handle must take ({', '.join(names)}) with this checkpoint store; {handler!r} does not: {error}"
+        raise InvalidArgument(msg) from None
+    except ValueError:
+        # Some built-in callables have no signature.
+        return
 
 
 def check_handler(handler: Callable[..., object], argument: str = "handle") -> None:

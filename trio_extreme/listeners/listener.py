@@ -23,7 +23,7 @@ from trio_extreme.errors import (
 )
 from trio_extreme.listeners.checkpoints import BEFORE_FIRST, check_name, to_text
 from trio_extreme.listeners.delivery import Brake, HandlerRunner, check_options, delivery_of
-from trio_extreme.listeners.handlers import STOP, check_handler, check_on_error, parked
+from trio_extreme.listeners.handlers import STOP, check_handler, check_on_error, check_parameters, parked
 from trio_extreme.listeners.progress import ListenerState, ListenerStatus, Progress, Rate
 from trio_extreme.listeners.sqlite_checkpoints import SqliteCheckpoints
 from trio_extreme.model.notices import CaughtUp, Checkpoint, FellBehind, Notice, Reconnected, StreamMissing
@@ -144,7 +144,10 @@ class Listener:
         self._brake = Brake()
         call: Any = handle
         if isinstance(checkpoints, SqliteCheckpoints):
+            check_parameters(handle, "event", "db")
             call = partial(self._handle_in_transaction, handle)
+        else:
+            check_parameters(handle, "event")
         self._runner = HandlerRunner(call, check_on_error(on_error), self._brake, self._progress, self._park)
         self._delivery = delivery_of(self._runner, batch, concurrency, key)
         self._state = ListenerState.STOPPED

@@ -193,7 +193,10 @@ def raise_log_refusal(result: int, text: str, start: Position, *, resolve_links:
         raise _read_denied(ALL, resolve_links=resolve_links)
     if result == _All.Error:
         # Servers take any bytes for an event, so their text speaks of a damaged log.
-        msg = f"the log cannot be read at {start}: is that the position of an event on this server? It says: "
+        msg = (
+            f"the log cannot be read at {start}: is that the position of an event on this server? "
+            "A checkpoint from before a reset is not. It says: "
+        )
         raise ServerError(msg + decode_text(text.encode()))
     raise unknown_result("a read was answered", result)
 
