@@ -24,7 +24,7 @@ def data(given):
 
 
 async def write(conn, given, expected=ANY, batch=2):
-    once = OnceWriter(conn, "s", expected)
+    once = OnceWriter(conn, "s", expected, grpc=conn._engine.settings.grpc)
     for start in range(0, len(given), batch):
         await once.write(given[start : start + batch])
     return once

@@ -72,7 +72,7 @@ async def import_(
 
     The server assigns new event numbers and times. Everything else stays as it was exported.
     """
-    imported = _Import(expected)
+    imported = _Import(expected, grpc=target.settings.grpc)
     with open_input(file) as source:
         async with connect(target) as conn:
             try:
@@ -110,7 +110,8 @@ def _parse(text: str, stream: str | None) -> _Event:
 class _Import:
     """Writes events to their streams, and collects notices about them."""
 
-    def __init__(self, expected: int) -> None:
+    def __init__(self, expected: int, *, grpc: bool) -> None:
+        self._grpc = grpc
         self.writers: dict[str, OnceWriter] = {}
         self._expected = expected
         self._links = 0
@@ -122,7 +123,7 @@ class _Import:
         for batch in _batches(events):
             stream = batch[0].stream
             if stream not in self.writers:
-                self.writers[stream] = OnceWriter(conn, stream, self._expected)
+                self.writers[stream] = OnceWriter(conn, stream, self._expected, grpc=self._grpc)
             additions = await self.writers[stream].write([item.event for item in batch])
             if additions is None:
                 continue

@@ -85,16 +85,26 @@ async def last_event(conn: Connection, stream: str) -> Event | None:
         return None
 
 
-async def last_number(conn: Connection, stream: str) -> int:
-    """Return the number after which a stream continues, also if all its events are hidden. Raises `StreamDeleted`.
+async def ask_last_number(conn: Connection, stream: str) -> int | None:
+    """Return the last number that the refusal of an empty append names, if any. Raises `StreamDeleted`.
 
-    Over gRPC, only the refusal of an append tells it for a soft-deleted stream.
+    Over gRPC, this is the only way to learn it for a soft-deleted stream.
     """
     try:
-        await insist(partial(conn.append, stream, (), expected=_TOO_HIGH))
+        return (await conn.append(stream, (), expected=_TOO_HIGH)).last
     except WrongExpectedVersion as error:
-        if error.actual is not None:
-            return error.actual
+        return error.actual
+    except OutcomeUnknown as error:
+        # The refusal of a second attempt is as good, because the first cannot have written anything.
+        if isinstance(error.__cause__, WrongExpectedVersion):
+            return error.__cause__.actual
+        raise
+
+
+async def last_number(conn: Connection, stream: str) -> int:
+    """Return the number after which a stream continues, also if all its events are hidden. Raises `StreamDeleted`."""
+    if (last := await insist(partial(ask_last_number, conn, stream))) is not None:
+        return last
 
     async def read() -> int:
         # 3.9 does not say it in a refusal, but here.

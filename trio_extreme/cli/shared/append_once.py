@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, NamedTuple
 import trio
 
 from trio_extreme.cli.shared.errors import CommandFailed
+from trio_extreme.copying.calls import ask_last_number
 from trio_extreme.errors import StreamNotFound, WrongExpectedVersion
 from trio_extreme.model.values import ANY, NO_STREAM, STREAM_EXISTS
 
@@ -38,7 +39,7 @@ class OnceWriter:
     earlier run. With NO_STREAM or a number, the stream may have no other events after that.
     """
 
-    def __init__(self, conn: Connection, name: str, expected: int) -> None:
+    def __init__(self, conn: Connection, name: str, expected: int, *, grpc: bool = False) -> None:
         self.name = name
         #: The numbers of appended events and of those that were already there.
         self.written = 0
@@ -47,6 +48,7 @@ class OnceWriter:
         self.first: int = NO_STREAM
         self.last: int = NO_STREAM
         self._conn = conn
+        self._grpc = grpc
         self._expected = expected
         # Only our events may follow this number. None allows others.
         self._base = None if expected in (ANY, STREAM_EXISTS) else expected
@@ -84,6 +86,8 @@ class OnceWriter:
     async def _read_new(self) -> bool:
         """Read the events after the last known one, and return whether there were any changes."""
         before = self._end
+        # Before the read, so that a stream that is created meanwhile is not taken for a deleted one.
+        hidden = await ask_last_number(self._conn, self.name) if self._grpc else None
         reader = self._conn.read_stream(self.name, start=before + 1, resolve_links=False, require_master=True)
         try:
             async for page in reader.pages():
@@ -95,7 +99,8 @@ class OnceWriter:
             self._end = reader.last_number
         except StreamNotFound as error:
             self._end = NO_STREAM
-            self._deleted_at = NO_STREAM if error.last_number is None else error.last_number
+            last = error.last_number if hidden is None else hidden
+            self._deleted_at = NO_STREAM if last is None else last
         return self._end != before
 
     async def _append(self, events: Sequence[NewEvent]) -> Additions | None:
