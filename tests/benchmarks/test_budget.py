@@ -60,6 +60,7 @@ def test_an_event_costs_no_more_with_many_subscriptions():
 
 
 @pytest.mark.parametrize("run", LASTING, ids=lambda run: run.__name__)
+@pytest.mark.long
 def test_memory_does_not_grow(run, monkeypatch):
     # Acked events are remembered for a while, up to four times as many.
     monkeypatch.setattr(library, "IN_FLIGHT", 50)

@@ -75,6 +75,7 @@ def test_a_user_from_the_beginning_to_the_end(web, server):
     assert "jane" in gone.err
 
 
+@pytest.mark.long
 def test_passwords(web, server, monkeypatch):
     create(web, "joe")
     monkeypatch.setenv("TRIO_EXTREME_NEW_PASSWORD", OTHER)

@@ -174,6 +174,7 @@ def test_what_cannot_be_meant(cli):
 
 
 @pytest.mark.parametrize("command", [["export", "[b]people"], ["export", "$all"], ["report"], ["import"]])
+@pytest.mark.long
 def test_progress_is_shown_where_somebody_watches(server, command):
     server.append("[b]people", *numbered(3))
     watched, terminal = os.openpty()

@@ -103,6 +103,7 @@ def test_projections(cli):
 
 
 @pytest.mark.parametrize("options", [[], ["--http-port", "none"], ["--as", "20.10"], ["--gossip-on-single-node"]])
+@pytest.mark.long
 def test_its_web_interface(options):
     with serving(*options) as place:
         port = place["http_port"]
@@ -172,6 +173,7 @@ def test_events_in_a_file_survive_a_kill(cli, tmp_path):
 
 
 @pytest.mark.parametrize("way", ["options", "environment"])
+@pytest.mark.long
 def test_users_can_be_added(cli, way):
     users = ["jane:sesame:staff,readers", "admin:other", "joe:x"]
     options = [word for user in users for word in ("--user", user)] if way == "options" else []

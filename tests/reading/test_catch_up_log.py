@@ -194,7 +194,7 @@ async def test_what_was_pushed_can_never_be_read():
         assert consumer.seen == [10, CaughtUp(), 40, 50, 60, 70]
 
 
-async def test_a_log_that_ends_with_what_is_no_event(conn):
+async def test_a_log_that_ends_with_what_is_no_event(conn, version):
     """An empty append leaves such a record."""
     await append(conn, 3)
     await conn.append("s", [])
@@ -202,7 +202,9 @@ async def test_a_log_that_ends_with_what_is_no_event(conn):
     async with conn.subscribe_all() as events:
         items = events.with_notices()
         assert await take(items, 4) == [*await places(conn), CaughtUp()]
-        assert PATIENCE <= trio.current_time() - began < PATIENCE + 0.5
+        # Over gRPC the log ends with its last event, so there is nothing to wait for.
+        wait = 0 if version == "26.1" else PATIENCE
+        assert wait <= trio.current_time() - began < wait + 0.5
         for _ in range(5):
             await append(conn, 2)
             await conn.append("s", [])

@@ -183,7 +183,9 @@ async def test_the_next_page_is_under_way_while_the_consumer_works():
         assert consumer.seen == [0, 1, 2]
 
 
+@pytest.mark.parametrize("version", ["4.1.1"])
 async def test_no_task_of_its_own(conn):
+    """Over TCP. Over gRPC, each call has a task in the translator."""
     await append(conn, 3)
     root = trio.lowlevel.current_root_task()
     assert root is not None

@@ -1,5 +1,6 @@
 """A server that pushes events faster than they are consumed."""
 
+import pytest
 import trio
 
 from tests.support.answers import confirm, pushed
@@ -10,6 +11,7 @@ BODY = 2e-6
 """Seconds that the consumer needs for an event. Only this advances the clock, so no machine is too slow."""
 
 
+@pytest.mark.long
 async def test_a_flood_of_small_events_loses_none(autojump_clock):
     """The stream always has more, and brings thousands of events at each turn that the consumer gives away."""
     peer = Peer()

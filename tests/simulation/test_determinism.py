@@ -68,14 +68,8 @@ def test_seeds_are_different_days_and_do_not_depend_on_those_before():
     assert persisted[0] == persisted[1] != digests[2]
 
 
-@pytest.mark.parametrize(
-    ("kind", "seeds"),
-    [
-        pytest.param(simulate, FEW, id="few"),
-        pytest.param(simulate, MANY, id="many", marks=pytest.mark.long),
-        pytest.param(simulate_cluster, MANY, id="many of a cluster", marks=pytest.mark.long),
-    ],
-)
+@pytest.mark.parametrize(("kind", "seeds"), [(simulate, MANY), (simulate_cluster, MANY)], ids=["node", "cluster"])
+@pytest.mark.long
 def test_two_processes_with_other_hashes_do_the_same(kind, seeds):
     script = (
         f"from {kind.__module__} import {kind.__name__} as day\n"

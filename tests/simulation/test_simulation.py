@@ -27,6 +27,7 @@ def test_a_day_over_grpc(seed):
 
 
 @pytest.mark.parametrize("seed", FAILED)
+@pytest.mark.long
 def test_what_failed_once_does_not_fail_again(seed):
     must_be_good(simulate(seed))
 
@@ -51,6 +52,7 @@ def test_a_failure_shows_its_frames_and_what_repeats_it(capsys):
     assert lines[-1].endswith(f"python -m tests.simulation --seed {seed} --bug {BUG}")
 
 
+@pytest.mark.long
 def test_a_good_seed_shows_what_happened_only_when_asked(capsys):
     assert main(["--seed", "1"]) == 0
     assert capsys.readouterr().out.startswith("seed 1: nothing is wrong")
