@@ -13,10 +13,18 @@ from typing import Any
 from google.protobuf import any_pb2, duration_pb2, empty_pb2, struct_pb2, timestamp_pb2
 from google.protobuf.descriptor_pb2 import FileDescriptorProto, FileDescriptorSet
 from google.protobuf.descriptor_pool import DescriptorPool
-from google.protobuf.message_factory import GetMessageClassesForFiles
+from google.protobuf.message_factory import GetMessageClass
 
 _COMPILED = Path(__file__).with_name("messages.binpb")
 _GOOGLE = [any_pb2, duration_pb2, empty_pb2, struct_pb2, timestamp_pb2]
+
+
+def _make_class(descriptor: Any) -> Any:
+    message = GetMessageClass(descriptor)
+    # protobuf 4.22 does not make nested messages attributes by itself.
+    for nested in descriptor.nested_types:
+        setattr(message, nested.name, _make_class(nested))
+    return message
 
 
 def _load() -> dict[str, Any]:
@@ -28,10 +36,8 @@ def _load() -> dict[str, Any]:
     for name in TopologicalSorter({file.name: list(file.dependency) for file in files}).static_order():
         pool.AddSerializedFile(by_name[name].SerializeToString())
     modules = {}
-    for name, file in by_name.items():
-        classes = GetMessageClassesForFiles([name], pool)
-        own = {full.removeprefix(f"{file.package}."): kind for full, kind in classes.items()}
-        module = {short: kind for short, kind in own.items() if "." not in short}
+    for name in by_name:
+        module = {short: _make_class(kind) for short, kind in pool.FindFileByName(name).message_types_by_name.items()}
         modules[name.rpartition("/")[2].removesuffix(".proto")] = SimpleNamespace(**module)
     return modules
 
