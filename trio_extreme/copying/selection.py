@@ -141,7 +141,7 @@ def _apply(change: Change, event: Event) -> Event | NewEvent | None:
     """Call the user's function. If it fails, raise `CopyStopped` and name the event."""
     try:
         changed = change(event)
-    except Exception as error:
+    except Exception as error:  # the user's function can raise anything
         msg = f"the function that changes events raised {error!r} for event {event.number} of stream {event.stream!r}"
         raise CopyStopped(msg, event.stream) from error
     if changed is not None and not isinstance(changed, (Event, NewEvent)):
