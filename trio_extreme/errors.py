@@ -5,12 +5,10 @@ No error shows a password, a token, or the data of an event.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from enum import Enum
-from typing import TYPE_CHECKING, NoReturn
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-    from uuid import UUID
+from typing import NoReturn
+from uuid import UUID
 
 
 class TrioExtremeError(Exception):
@@ -34,8 +32,7 @@ class InvalidArgument(TrioExtremeError, ValueError):
 
 def refuse(argument: str, wanted: str, value: object, remedy: str = "") -> NoReturn:
     """Raise `InvalidArgument` for a value that an argument must not have. The value must be no secret."""
-    msg = f"{argument} must be {wanted}, not {value!r}{remedy and '; '}{remedy}"
-    raise InvalidArgument(msg) from None
+    raise InvalidArgument(f"{argument} must be {wanted}, not {value!r}{remedy and '; '}{remedy}") from None
 
 
 class ConnectFailed(TrioExtremeError):

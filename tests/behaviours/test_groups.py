@@ -235,8 +235,7 @@ async def test_a_handler_that_fails_leaves_no_consumer_behind(conn):
     async def handle(*, on_error):
         async with consume(conn, on_error=on_error) as events:
             event = await soon(events)
-            msg = f"no good: {event.number}"
-            raise RuntimeError(msg)
+            raise RuntimeError(f"no good: {event.number}")
 
     for _ in range(5):
         with pytest.raises(RuntimeError):

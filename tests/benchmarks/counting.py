@@ -14,11 +14,13 @@ import gc
 import sys
 import tracemalloc
 from collections import Counter, deque
+from collections.abc import Iterator
 from contextlib import contextmanager
 from functools import cache, partial
 from math import ceil
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, NamedTuple
+from types import FrameType
+from typing import Any, NamedTuple
 from unittest.mock import patch
 
 import trio
@@ -30,10 +32,6 @@ from benchmarks.cases import WORKS, Run
 from benchmarks.peer import EVENT_SIZE, Session, Stream
 from tests.simulation.determinism import scheduled_by
 from trio_extreme import open_connection
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
-    from types import FrameType
 
 _OURS = str(Path(trio_extreme.__file__).parent)
 _PORT = 1113

@@ -6,21 +6,16 @@ import os
 import subprocess
 import sys
 import threading
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
-from typing import IO, TYPE_CHECKING, Any
+from pathlib import Path
+from typing import IO, Any
 
 import trio
 
-from trio_extreme import open_connection
-from trio_extreme.embedded import open_node
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator, Sequence
-    from pathlib import Path
-
-    from trio_extreme import NewEvent, Settings
-    from trio_extreme.embedded import Node
+from trio_extreme import NewEvent, Settings, open_connection
+from trio_extreme.embedded import Node, open_node
 
 TIMEOUT = 20
 

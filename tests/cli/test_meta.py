@@ -170,8 +170,7 @@ def test_somebody_else_was_faster(cli, monkeypatch):
 def test_nobody_knows_whether_it_was_done(cli, monkeypatch):
     async def lose(*args, **options):
         await trio.lowlevel.checkpoint()
-        msg = "it is not known"
-        raise OutcomeUnknown(msg)
+        raise OutcomeUnknown("it is not known")
 
     monkeypatch.setattr(Connection, "set_metadata", lose)
     result = cli("meta", "set", "people", "--custom", "a=1")

@@ -35,8 +35,7 @@ def listen(server, stream, until, *, bad=()):
             return STOP
         if event.number in bad:
             # As an exception of a program that met a broken file name says it.
-            msg = f"no {event.number} \x1b[31m \udcff"
-            raise ValueError(msg)
+            raise ValueError(f"no {event.number} \x1b[31m \udcff")
         handled.append((event.stream, event.number))
         return None
 

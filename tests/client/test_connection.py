@@ -136,7 +136,7 @@ async def test_append_several(events):
 async def test_an_error_while_events_are_made_is_the_callers():
     def make():
         yield NewEvent("t")
-        raise TypeError("mine")  # noqa: EM101
+        raise TypeError("mine")
 
     async with open_to(Peer()) as conn:
         with pytest.raises(TypeError, match="mine"):

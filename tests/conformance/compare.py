@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import re
 from base64 import b64decode
+from collections.abc import Sequence
 from dataclasses import dataclass
 from itertools import pairwise
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from google.protobuf.json_format import MessageToDict
 
@@ -14,9 +15,6 @@ from trio_extreme.errors import ProtocolError
 from trio_extreme.wire import schema
 from trio_extreme.wire.commands import MESSAGES, Command, command_name, decode_payload
 from trio_extreme.wire.framing import NO_CORRELATION
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
 
 _FREE = ("created", "created_epoch", "last_commit_position", "error", "message", "total_time_ms", "scavengeId")
 """These fields may have any value, but must be present if they were recorded."""

@@ -6,9 +6,10 @@ import json
 import re
 from ast import literal_eval
 from base64 import b64encode
+from collections.abc import Mapping
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 from urllib.parse import quote
 
 import h11
@@ -22,10 +23,6 @@ from trio_extreme.embedded import open_cluster, open_node, run_inline
 from trio_extreme.wire import schema
 from trio_extreme.wire.commands import MESSAGES, Command, decode_payload
 from trio_extreme.wire.framing import FrameBuffer, encode_credentials, encode_frame
-
-if TYPE_CHECKING:
-    from collections.abc import Mapping
-
 
 _STREAM = "rec-000000-orders"
 _FROM_START = PersistentSettings(start_from=0)

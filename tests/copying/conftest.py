@@ -2,16 +2,12 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 import pytest
 
-from trio_extreme import find_differences, open_connection, open_copier
-from trio_extreme.embedded import open_node
-
-if TYPE_CHECKING:
-    from trio_extreme import Connection
-    from trio_extreme.embedded import Node
+from trio_extreme import Connection, find_differences, open_connection, open_copier
+from trio_extreme.embedded import Node, open_node
 
 
 class Servers(NamedTuple):

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Callable
 from dataclasses import dataclass, replace
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import pytest
 
@@ -42,10 +43,6 @@ from trio_extreme.errors import InvalidArgument
 from trio_extreme.model.values import Credentials
 from trio_extreme.wire import schema
 from trio_extreme.wire.commands import Command
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
 
 FORWARD, LOG_FORWARD = Command.READ_STREAM_EVENTS_FORWARD, Command.READ_ALL_EVENTS_FORWARD
 FILTERED_FORWARD = Command.FILTERED_READ_ALL_EVENTS_FORWARD

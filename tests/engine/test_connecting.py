@@ -115,8 +115,7 @@ def fail_with_something_large(kept, cause=None):
     def read():
         large = Large()
         kept.append(weakref.ref(large))
-        msg = "no frame" if cause is None else "another protocol"
-        raise ProtocolError(msg) from cause
+        raise ProtocolError("no frame" if cause is None else "another protocol") from cause
 
     with pytest.raises(ProtocolError) as info:
         read()
@@ -139,8 +138,7 @@ def test_what_was_raised_while_another_was_handled_keeps_nothing_either():
         try:
             int("x")
         except ValueError:
-            msg = "handled"
-            raise ConnectionLost(msg)  # noqa: B904 - it is the context that matters here
+            raise ConnectionLost("handled")  # noqa: B904 - it is the context that matters here
 
     failed = attempts()
     with pytest.raises(ConnectionLost) as info:

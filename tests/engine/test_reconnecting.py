@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from itertools import pairwise
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 import pytest
 import trio
@@ -33,10 +34,6 @@ from trio_extreme import (
 )
 from trio_extreme.wire.commands import Command
 from trio_extreme.wire.framing import NO_CORRELATION
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
 
 pytestmark = pytest.mark.usefixtures("autojump_clock")
 

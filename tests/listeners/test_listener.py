@@ -56,8 +56,7 @@ class Store(MemoryCheckpoints):
 
     async def store(self, name, checkpoint):
         if self.broken:
-            msg = "the disk is full"
-            raise OSError(msg)
+            raise OSError("the disk is full")
         await super().store(name, checkpoint)
         self.stored.append(checkpoint.partition("@")[0])
         self.times.append(trio.current_time())
@@ -412,8 +411,7 @@ class SlowStore(MemoryCheckpoints):
             await trio.sleep(10)
             if self.broken:
                 self.broken -= 1
-                msg = "the disk is full"
-                raise OSError(msg)
+                raise OSError("the disk is full")
             await super().store(name, checkpoint)
             self.stored.append(checkpoint)
         finally:

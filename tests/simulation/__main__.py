@@ -13,24 +13,18 @@ import argparse
 import sys
 import time
 from collections import Counter
+from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import FIRST_COMPLETED, ProcessPoolExecutor, wait
 from functools import partial
 from itertools import count, islice, takewhile
-from typing import TYPE_CHECKING, NamedTuple, TypeAlias
+from typing import NamedTuple, TypeAlias
 
 from tests.simulation.bugs import BUGS, WITH_A_FILE, planted
-from tests.simulation.clusters import simulate_cluster
-from tests.simulation.listening import simulate_listeners
+from tests.simulation.clusters import ClusterOutcome, simulate_cluster
+from tests.simulation.listening import ListeningOutcome, simulate_listeners
 from tests.simulation.pinning import pin
 from tests.simulation.report import command, report
-from tests.simulation.simulation import simulate
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Iterator
-
-    from tests.simulation.clusters import ClusterOutcome
-    from tests.simulation.listening import ListeningOutcome
-    from tests.simulation.simulation import Outcome
+from tests.simulation.simulation import Outcome, simulate
 
 _CHUNK = 5
 """Seeds handed to a process at a time."""

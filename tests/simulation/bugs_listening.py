@@ -2,17 +2,13 @@
 
 from __future__ import annotations
 
-from contextlib import contextmanager
-from typing import TYPE_CHECKING
+from collections.abc import Callable
+from contextlib import AbstractContextManager, contextmanager
 from unittest.mock import patch
 
 from trio_extreme.listeners.delivery import OneByOne
 from trio_extreme.listeners.progress import InFlightEvents
 from trio_extreme.listeners.sqlite_checkpoints import SqliteCheckpoints
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-    from contextlib import AbstractContextManager
 
 
 @contextmanager

@@ -6,13 +6,17 @@ the others.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, NamedTuple
+from collections.abc import Callable, Iterator, Sequence
+from random import Random
+from typing import NamedTuple
 
 from tests.simulation.choices import CHOICES
 from tests.simulation.competing import Team, Worker, settings_of
+from tests.simulation.consumers import Consumer
 from tests.simulation.determinism import chance
 from tests.simulation.followers import CatchUp, Filtered, Live
 from tests.simulation.readers import FilteredReader, Pinger, Reader
+from tests.simulation.workloads import Stage, Workload
 from tests.simulation.writers import (
     Bookkeeper,
     Contender,
@@ -25,15 +29,8 @@ from tests.simulation.writers import (
     Undertaker,
     Visitor,
 )
+from trio_extreme.embedded.versions import ServerVersion
 from trio_extreme.model.values import ALL
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Sequence
-    from random import Random
-
-    from tests.simulation.consumers import Consumer
-    from tests.simulation.workloads import Stage, Workload
-    from trio_extreme.embedded.versions import ServerVersion
 
 
 class Cast(NamedTuple):

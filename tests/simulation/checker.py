@@ -11,29 +11,22 @@ Live consumers may miss events only where a possible gap was reported, and after
 
 from __future__ import annotations
 
+from collections.abc import Iterable, Iterator
 from itertools import pairwise
-from typing import TYPE_CHECKING
 
 import trio
 
 from tests.sessions.story import client_tasks
-from tests.simulation.consumers import Heard, Seen
+from tests.simulation.consumers import Consumer, Heard, Period, Seen
 from tests.simulation.followers import CatchUp
-from tests.simulation.ledger import in_words
-from tests.simulation.truth import Truth
+from tests.simulation.ledger import Call, Ledger, in_words
+from tests.simulation.trace import Trace
+from tests.simulation.truth import Place, Truth
 from trio_extreme import NO_STREAM, DeleteResult, WriteResult
+from trio_extreme.embedded import Node
+from trio_extreme.embedded.storage.records import Record
+from trio_extreme.embedded.storage.store import Store
 from trio_extreme.model.notices import CaughtUp, Checkpoint, Reconnected, StreamMissing
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator
-
-    from tests.simulation.consumers import Consumer, Period
-    from tests.simulation.ledger import Call, Ledger
-    from tests.simulation.trace import Trace
-    from tests.simulation.truth import Place
-    from trio_extreme.embedded import Node
-    from trio_extreme.embedded.storage.records import Record
-    from trio_extreme.embedded.storage.store import Store
 
 _MOST_NAMED = 5
 

@@ -2,14 +2,11 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, NamedTuple
+from collections.abc import Callable
+from typing import NamedTuple
 
 from trio_extreme import Filter
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from trio_extreme.embedded.storage.records import Record
+from trio_extreme.embedded.storage.records import Record
 
 
 class Choice(NamedTuple):

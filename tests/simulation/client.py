@@ -2,40 +2,38 @@
 
 from __future__ import annotations
 
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from contextlib import asynccontextmanager, contextmanager
 from math import inf
-from typing import TYPE_CHECKING
+from random import Random
 
 import trio
 
-from tests.simulation.ledger import in_words
+from tests.simulation.determinism import Stalls
+from tests.simulation.ledger import Ledger, Told, in_words
+from tests.simulation.network import Network
+from tests.simulation.trace import Trace
 from tests.simulation.wire import Wire
 from trio_extreme import (
     ANY,
+    Connection,
     ConnectionClosed,
     ConnectionLost,
+    DeleteResult,
     InvalidTransaction,
+    NewEvent,
     NotReady,
     OperationTimedOut,
     OutcomeUnknown,
+    Settings,
     StreamDeleted,
     StreamNotFound,
+    WriteResult,
     WrongExpectedVersion,
 )
 from trio_extreme.client.connection import open_engine
-from trio_extreme.engine.engine import Engine
+from trio_extreme.engine.engine import Engine, Translate
 from trio_extreme.gateway.gateway import open_gateway
-
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Callable, Iterator, Sequence
-    from random import Random
-
-    from tests.simulation.determinism import Stalls
-    from tests.simulation.ledger import Ledger, Told
-    from tests.simulation.network import Network
-    from tests.simulation.trace import Trace
-    from trio_extreme import Connection, DeleteResult, NewEvent, Settings, WriteResult
-    from trio_extreme.engine.engine import Translate
 
 BAD_LUCK = (ConnectionLost, OperationTimedOut, OutcomeUnknown, NotReady)
 """What a network that breaks, or a node that restarts, may lead to; nothing of it may come after the calm."""

@@ -9,9 +9,11 @@ from __future__ import annotations
 
 import traceback
 from array import array
+from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager
 from functools import partial
-from typing import TYPE_CHECKING, NamedTuple
+from random import Random
+from typing import NamedTuple
 
 import trio
 from trio.testing import MockClock
@@ -20,20 +22,12 @@ from tests.simulation.determinism import Livelock, chance, run_deterministically
 from tests.simulation.trace import Trace, log_into
 from tests.soak.consumers import OURS, Consumer, follow, follow_batches, into, into_log
 from tests.soak.ledger import Ledger, LogTrail
-from tests.soak.writers import CarefulWriter, CarelessWriter, RivalWriter
+from tests.soak.writers import CarefulWriter, CarelessWriter, RivalWriter, Writer
 from tests.support.helpers import assert_nothing_left
-from trio_extreme import ConnectionLost, Settings
+from trio_extreme import Connection, ConnectionLost, Settings
 from trio_extreme.client.connection import open_engine
-from trio_extreme.embedded import open_cluster
+from trio_extreme.embedded import Cluster, Node, open_cluster
 from trio_extreme.engine.engine import Engine
-
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Mapping
-    from random import Random
-
-    from tests.soak.writers import Writer
-    from trio_extreme import Connection
-    from trio_extreme.embedded import Cluster, Node
 
 STORM, PATIENCE, TOO_LONG = 15.0, 60.0, 300.0
 """Seconds of bad luck, and then until all has come right; and after which a run is taken for one that hangs."""

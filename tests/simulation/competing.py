@@ -7,27 +7,29 @@ on which the events came.
 from __future__ import annotations
 
 import json
-from typing import TYPE_CHECKING
+from collections.abc import Iterator
+from random import Random
 
 import trio
 
 from tests.simulation.client import BAD_LUCK
 from tests.simulation.ledger import in_words
-from tests.simulation.workloads import Workload
-from trio_extreme import START, ConsumerStrategy, NakAction, PersistentSettings, TrioExtremeError
+from tests.simulation.network import ClientEnd
+from tests.simulation.workloads import Stage, Workload
+from trio_extreme import (
+    START,
+    ConsumerStrategy,
+    NakAction,
+    PersistentEvent,
+    PersistentSettings,
+    PersistentSubscription,
+    TrioExtremeError,
+)
+from trio_extreme.embedded.groups.group import Group
 from trio_extreme.embedded.groups.streams import checkpoint_stream, parked_stream
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
-    from random import Random
-
-    from tests.simulation.network import ClientEnd
-    from tests.simulation.workloads import Stage
-    from trio_extreme import PersistentEvent, PersistentSubscription
-    from trio_extreme.embedded.groups.group import Group
-    from trio_extreme.embedded.node import Node
-    from trio_extreme.embedded.storage.store import Store
-    from trio_extreme.embedded.versions import ServerVersion
+from trio_extreme.embedded.node import Node
+from trio_extreme.embedded.storage.store import Store
+from trio_extreme.embedded.versions import ServerVersion
 
 GROUP = "team"
 _TICK = 1.0

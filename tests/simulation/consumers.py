@@ -7,23 +7,17 @@ from __future__ import annotations
 
 from abc import abstractmethod
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, NamedTuple
+from typing import Any, NamedTuple
 
 import trio
 
 from tests.simulation.client import BAD_LUCK
 from tests.simulation.ledger import in_words
-from tests.simulation.truth import Truth
-from tests.simulation.workloads import Workload
+from tests.simulation.truth import Fact, Place, Truth
+from tests.simulation.workloads import Stage, Workload
 from trio_extreme import DropReason, Event, StreamDeleted, SubscriptionDropped, TrioExtremeError
+from trio_extreme.model.notices import Notice
 from trio_extreme.model.values import ALL
-
-if TYPE_CHECKING:
-    from typing import Any
-
-    from tests.simulation.truth import Fact, Place
-    from tests.simulation.workloads import Stage
-    from trio_extreme.model.notices import Notice
 
 
 class Seen(NamedTuple):

@@ -6,16 +6,12 @@ Rule 2: each kind of choice has a random source of its own, so that a change in 
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from random import Random
-from typing import TYPE_CHECKING
 
 import trio
-
-if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Iterator
-
-    from trio.testing import MockClock
+from trio.testing import MockClock
 
 # Private to trio, and what its own plugin for Hypothesis sets. test_determinism.py says so when they vanish.
 # Private to Trio. test_determinism.py fails if they vanish.

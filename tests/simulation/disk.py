@@ -6,19 +6,17 @@ deleted at the end, so nothing waits for the real disk.
 
 from __future__ import annotations
 
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
+from random import Random
 from tempfile import TemporaryDirectory
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import trio
 
 from trio_extreme.embedded import run_inline
 from trio_extreme.embedded.storage.sqlite_storage import SqliteStorage
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
-    from random import Random
 
 _IN_MEMORY = Path("/dev/shm")  # noqa: S108 - where there is one it is faster
 

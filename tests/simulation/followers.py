@@ -2,19 +2,17 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import trio
 
+from tests.simulation.choices import Choice
 from tests.simulation.consumers import Consumer, Enough, Heard, Period, Seen
+from tests.simulation.truth import Fact, Place
+from tests.simulation.workloads import Stage
 from trio_extreme import END, START, Position
 from trio_extreme.model.notices import Checkpoint, Reconnected
 from trio_extreme.model.values import ALL
-
-if TYPE_CHECKING:
-    from tests.simulation.choices import Choice
-    from tests.simulation.truth import Fact, Place
-    from tests.simulation.workloads import Stage
 
 
 class CatchUp(Consumer):

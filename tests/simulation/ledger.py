@@ -5,19 +5,15 @@ Every append and delete of the workloads goes through here.
 
 from __future__ import annotations
 
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from math import inf
-from typing import TYPE_CHECKING, Literal, TypeAlias
+from typing import Literal, TypeAlias
 
 import trio
 
-from trio_extreme import DeleteResult, OutcomeUnknown, TrioExtremeError, WriteResult
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator, Sequence
-
-    from tests.simulation.trace import Trace
-    from trio_extreme import NewEvent
+from tests.simulation.trace import Trace
+from trio_extreme import DeleteResult, NewEvent, OutcomeUnknown, TrioExtremeError, WriteResult
 
 Told: TypeAlias = WriteResult | DeleteResult | BaseException | None
 """What a call ended with; None while it lasts."""

@@ -9,11 +9,13 @@ from __future__ import annotations
 import sqlite3
 import traceback
 from collections import defaultdict
+from collections.abc import Iterator
 from contextlib import closing
 from functools import partial
 from pathlib import Path
+from random import Random
 from tempfile import TemporaryDirectory
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
 import trio
 from trio.testing import MockClock
@@ -22,7 +24,9 @@ from tests.simulation.determinism import Livelock, chance, run_deterministically
 from tests.simulation.trace import Trace, log_into
 from trio_extreme import (
     Checkpoints,
+    Connection,
     ConnectionLost,
+    Event,
     Filter,
     Listener,
     NewEvent,
@@ -30,18 +34,13 @@ from trio_extreme import (
     OperationTimedOut,
     OutcomeUnknown,
     SqliteCheckpoints,
+    SqliteTransaction,
 )
 from trio_extreme.client.connection import open_engine
 from trio_extreme.embedded import VERSIONS, open_node
 from trio_extreme.engine.engine import Engine
 from trio_extreme.listeners.checkpoints import run_inline
 from trio_extreme.model.values import ALL
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
-    from random import Random
-
-    from trio_extreme import Connection, Event, SqliteTransaction
 
 EVENTS, STORM, PATIENCE, TOO_LONG = 150, 12.0, 60.0, 300.0
 """How many events there are, in so many seconds of bad luck; until all are handled; after which a run hangs."""

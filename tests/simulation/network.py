@@ -6,25 +6,20 @@ it is a client like any other; the client gets it through the seam it opens all 
 
 from __future__ import annotations
 
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from itertools import count
-from typing import TYPE_CHECKING
 
 import trio
 
 from tests.sessions.streams import Wrapped
-from tests.simulation.trace import Cutter
+from tests.simulation.trace import Cutter, Frame, Trace
+from tests.simulation.weather import Blow, Fate, Weather
+from tests.simulation.wire import Wire
 from trio_extreme.embedded.network.memory import memory_connection
+from trio_extreme.engine.engine import Translate
 from trio_extreme.gateway.session import GrpcSession
-
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator
-
-    from tests.simulation.trace import Frame, Trace
-    from tests.simulation.weather import Blow, Fate, Weather
-    from tests.simulation.wire import Wire
-    from trio_extreme.engine.engine import Translate
-    from trio_extreme.net.transport import Address, Connect
+from trio_extreme.net.transport import Address, Connect
 
 _READ_SIZE = 65_536
 

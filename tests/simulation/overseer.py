@@ -8,22 +8,18 @@ Rule 4: an ack names an event that came by the same connection, under the confir
 
 from __future__ import annotations
 
+from collections.abc import Iterable, Iterator
 from contextlib import ExitStack, contextmanager
-from typing import TYPE_CHECKING, Any
+from typing import Any
 from unittest.mock import patch
 
 import trio
 
-from trio_extreme.embedded.groups.consumers import Consumer
+from tests.simulation.trace import Trace
+from trio_extreme.embedded.groups.consumers import Consumer, Message
 from trio_extreme.embedded.groups.group import Group, NakAction
 from trio_extreme.embedded.groups.requests import Groups
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator
-
-    from tests.simulation.trace import Trace
-    from trio_extreme.embedded.groups.consumers import Message
-    from trio_extreme.embedded.requests.clients import Request
+from trio_extreme.embedded.requests.clients import Request
 
 _COMES_AGAIN = (NakAction.Retry, NakAction.Unknown)
 

@@ -8,16 +8,13 @@ written into `seeds`.
 from __future__ import annotations
 
 import re
+from collections.abc import Callable, Iterator
 from concurrent.futures import ProcessPoolExecutor
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from tests.simulation.bugs import BUGS, WITH_A_FILE, planted
 from tests.simulation.simulation import simulate
 from tests.simulation.unlucky import UNLUCKY, happened
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
 
 _ENOUGH = 2000
 """Seeds that are tried. A bug that none of them finds is one that the simulation does not see."""

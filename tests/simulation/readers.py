@@ -3,25 +3,17 @@
 from __future__ import annotations
 
 from contextlib import suppress
-from typing import TYPE_CHECKING
+from typing import Any
 
 import trio
 
+from tests.simulation.choices import Choice
 from tests.simulation.client import BAD_LUCK, REFUSALS
-from tests.simulation.truth import Truth
-from tests.simulation.workloads import Workload
-from trio_extreme.model.notices import Closed, Connected, Lost, Reconnecting
+from tests.simulation.truth import Fact, Truth
+from tests.simulation.workloads import Stage, Workload
+from trio_extreme import Event
+from trio_extreme.model.notices import Change, Closed, Connected, Lost, Reconnecting
 from trio_extreme.model.values import ALL
-
-if TYPE_CHECKING:
-    from typing import Any
-
-    from tests.simulation.choices import Choice
-    from tests.simulation.truth import Fact
-    from tests.simulation.workloads import Stage
-    from trio_extreme import Event
-    from trio_extreme.model.notices import Change
-
 
 _MAY_FOLLOW: dict[type[Change], tuple[type[Change], ...]] = {
     Connected: (Lost, Closed),

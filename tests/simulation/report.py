@@ -2,14 +2,11 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from collections.abc import Iterator
 
-if TYPE_CHECKING:
-    from collections.abc import Iterator
-
-    from tests.simulation.clusters import ClusterOutcome
-    from tests.simulation.listening import ListeningOutcome
-    from tests.simulation.simulation import Outcome
+from tests.simulation.clusters import ClusterOutcome
+from tests.simulation.listening import ListeningOutcome
+from tests.simulation.simulation import Outcome
 
 _BEFORE, _AFTER = 300, 30
 """Lines of the trace shown before the first problem and after it."""

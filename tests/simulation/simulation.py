@@ -27,9 +27,11 @@ ledger knows its events. If that changes the days of the seeds, run `python -m t
 from __future__ import annotations
 
 import traceback
-from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, contextmanager
+from collections.abc import AsyncIterator, Iterator
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, ExitStack, asynccontextmanager, contextmanager
 from functools import partial
-from typing import TYPE_CHECKING, NamedTuple
+from random import Random
+from typing import NamedTuple
 from unittest.mock import patch
 
 import trio
@@ -39,6 +41,8 @@ from tests.simulation.casting import cast
 from tests.simulation.checker import check_everything, check_nothing_is_left
 from tests.simulation.choices import EVENTS
 from tests.simulation.client import Client
+from tests.simulation.competing import Team
+from tests.simulation.consumers import Consumer
 from tests.simulation.determinism import Livelock, Stalls, chance, run_deterministically
 from tests.simulation.disk import Disk, file
 from tests.simulation.ledger import Ledger
@@ -49,22 +53,12 @@ from tests.simulation.readers import Watcher
 from tests.simulation.trace import Trace, log_into
 from tests.simulation.truth import Truth
 from tests.simulation.weather import Weather
-from tests.simulation.workloads import Stage
+from tests.simulation.workloads import Stage, Workload
 from tests.simulation.writers import Curtain
-from trio_extreme.embedded import open_node
+from trio_extreme import Settings
+from trio_extreme.embedded import Node, open_node
 from trio_extreme.embedded.faults import PLAYED
-
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Iterator
-    from contextlib import AbstractAsyncContextManager
-    from random import Random
-
-    from tests.simulation.competing import Team
-    from tests.simulation.consumers import Consumer
-    from tests.simulation.workloads import Workload
-    from trio_extreme import Settings
-    from trio_extreme.embedded import Node
-    from trio_extreme.wire.commands import Command
+from trio_extreme.wire.commands import Command
 
 _EPOCH = 1_700_000_000
 _MORE_OFTEN = ("restart", "drop_reply", "drop_reply", "restart", "kill_connections", "answer_late")

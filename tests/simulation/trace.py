@@ -7,21 +7,18 @@ good.
 from __future__ import annotations
 
 import logging
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from hashlib import sha256
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 import trio
+from google.protobuf.message import Message
 
 from trio_extreme.errors import ProtocolError
 from trio_extreme.wire import schema
 from trio_extreme.wire.commands import Command, command_name, decode_payload, decode_text
 from trio_extreme.wire.framing import AUTHENTICATED, decode_credentials
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator, Sequence
-
-    from google.protobuf.message import Message
 
 _LENGTH_SIZE = 4
 _HEAD_SIZE = 22

@@ -5,21 +5,15 @@ The ledger treats each as one append. None of its events may appear before the c
 
 from __future__ import annotations
 
-from contextlib import suppress
-from typing import TYPE_CHECKING, NamedTuple
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import AbstractContextManager, suppress
+from typing import NamedTuple
 
-from tests.simulation.client import BAD_LUCK
-from trio_extreme import InvalidTransaction, OutcomeUnknown
+import trio
 
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Sequence
-    from contextlib import AbstractContextManager
-
-    import trio
-
-    from tests.simulation.client import Client
-    from tests.simulation.ledger import Call, Told
-    from trio_extreme import NewEvent, Transaction, WriteResult
+from tests.simulation.client import BAD_LUCK, Client
+from tests.simulation.ledger import Call, Told
+from trio_extreme import InvalidTransaction, NewEvent, OutcomeUnknown, Transaction, WriteResult
 
 
 class Manner(NamedTuple):
@@ -86,8 +80,7 @@ class _Work:
             for batch in batches:
                 await self._write(tx, hand, batch)
             if not self._manner.commits:
-                msg = "left without a commit"
-                raise InvalidTransaction(msg)
+                raise InvalidTransaction("left without a commit")
             self._call.is_asked = True
         assert tx.result is not None
         return tx.result

@@ -3,18 +3,14 @@
 from __future__ import annotations
 
 import json
-from typing import TYPE_CHECKING, NamedTuple, TypeAlias
+from collections.abc import Callable, Iterator, Sequence
+from typing import NamedTuple, TypeAlias
 
 from trio_extreme import Position
-from trio_extreme.embedded.storage.records import LogPosition
+from trio_extreme.embedded.storage.records import LogPosition, Record
 from trio_extreme.embedded.storage.sqlite_storage import SqliteStorage
+from trio_extreme.embedded.storage.store import Store
 from trio_extreme.model.values import ALL
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Sequence
-
-    from trio_extreme.embedded.storage.records import Record
-    from trio_extreme.embedded.storage.store import Store
 
 Place: TypeAlias = int | Position
 """Where an event is: its number in a stream, its position in the log."""

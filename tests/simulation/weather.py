@@ -5,15 +5,12 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable, Iterator
 from copy import copy
-from typing import TYPE_CHECKING, Literal, NamedTuple
+from random import Random
+from typing import Literal, NamedTuple, Self
 
 import trio
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
-    from random import Random
-    from typing import Self
 
 Blow = Literal["close", "reset", "silence", "silence there", "silence back", "stall", "stall there"]
 """What can become of a connection: both sides are told, only the network knows, or everything waits a while."""

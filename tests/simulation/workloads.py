@@ -3,21 +3,17 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from contextlib import contextmanager
-from typing import TYPE_CHECKING, NamedTuple
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import AbstractAsyncContextManager, contextmanager
+from random import Random
+from typing import NamedTuple
 from uuid import UUID
 
 import trio
 
+from tests.simulation.client import Client
 from trio_extreme import NewEvent
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Sequence
-    from contextlib import AbstractAsyncContextManager
-    from random import Random
-
-    from tests.simulation.client import Client
-    from trio_extreme.embedded.storage.store import Store
+from trio_extreme.embedded.storage.store import Store
 
 _SIZES = (0, 10, 10, 10, 100, 100, 3000, 30_000)
 """Bytes of an event's data."""

@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 from contextlib import suppress
-from typing import TYPE_CHECKING
 from uuid import UUID
 
 import trio
 
-from tests.simulation.client import BAD_LUCK, REFUSALS
+from tests.simulation.client import BAD_LUCK, REFUSALS, Client
 from tests.simulation.transacting import Manner, transact
-from tests.simulation.workloads import Workload
+from tests.simulation.workloads import Stage, Workload
 from trio_extreme import (
     ANY,
     NO_STREAM,
@@ -20,10 +19,6 @@ from trio_extreme import (
     StreamDeleted,
     WrongExpectedVersion,
 )
-
-if TYPE_CHECKING:
-    from tests.simulation.client import Client
-    from tests.simulation.workloads import Stage
 
 
 class SoleWriter(Workload):

@@ -9,16 +9,13 @@ import argparse
 import json
 import logging
 import sys
+from collections.abc import Sequence
 from random import SystemRandom
-from typing import TYPE_CHECKING
 
 import trio
 
 from tests.soak.node import LONGEST, RATE
 from tests.soak.soak import Outcome, Plan, run_soak
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
 
 _MEGABYTE = 1_000_000
 

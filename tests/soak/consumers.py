@@ -6,21 +6,17 @@ Each way of reading gets a subscription and `take`, which records an event, so i
 from __future__ import annotations
 
 from collections import Counter
-from typing import TYPE_CHECKING, Any, TypeAlias
+from collections.abc import Awaitable, Callable
+from random import Random
+from typing import Any, TypeAlias
 
 import trio
 
-from trio_extreme import CaughtUp, Event, Reconnected
+from tests.soak.ledger import Ledger, LogTrail, Trail
+from trio_extreme import CaughtUp, Event, LogEvent, Reconnected
 
-if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
-    from random import Random
-
-    from tests.soak.ledger import Ledger, LogTrail, Trail
-    from trio_extreme import LogEvent
-
-    Take: TypeAlias = Callable[[Any], None]
-    Way: TypeAlias = Callable[[Any, Take], Awaitable[None]]
+Take: TypeAlias = Callable[[Any], None]
+Way: TypeAlias = Callable[[Any, Take], Awaitable[None]]
 
 OURS = "soak-"
 """What the names of all streams of a soak begin with: the log has others too."""

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Awaitable, Callable
 from functools import partial
 from random import Random
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import trio
 
@@ -13,21 +14,17 @@ from tests.soak.consumers import (
     OURS,
     Consumer,
     NoticeFollower,
+    Take,
+    Way,
     follow,
     follow_batches,
     follow_drowsily,
     into,
     into_log,
 )
-from tests.soak.ledger import LogTrail
+from tests.soak.ledger import Ledger, LogTrail, Trail
 from tests.soak.writers import CarefulWriter, CarelessWriter, Founder, ImpatientWriter, RivalWriter, Writer
-
-if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
-
-    from tests.soak.consumers import Take, Way
-    from tests.soak.ledger import Ledger, Trail
-    from trio_extreme import Connection
+from trio_extreme import Connection
 
 LOG = "the log"
 SHARED = OURS + "shared"

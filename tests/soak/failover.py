@@ -10,24 +10,18 @@ import argparse
 import logging
 import sys
 from array import array
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from random import Random
 from statistics import median
-from typing import TYPE_CHECKING
 
 import trio
 
 from tests.soak.consumers import OURS, Consumer, follow, follow_batches, into, into_log
 from tests.soak.ledger import Ledger, LogTrail, Verdict
 from tests.soak.writers import CarefulWriter, CarelessWriter, RivalWriter, Writer
-from trio_extreme import Settings, open_connection
-from trio_extreme.embedded import open_cluster
-
-if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
-
-    from trio_extreme import Connection
-    from trio_extreme.embedded import Cluster
+from trio_extreme import Connection, Settings, open_connection
+from trio_extreme.embedded import Cluster, open_cluster
 
 FAILOVER = 0.1
 """Seconds until the cluster has another master."""

@@ -11,19 +11,17 @@ import argparse
 import json
 import subprocess
 import sys
+from collections.abc import Iterator
 from contextlib import contextmanager
 from functools import partial
 from math import ceil
-from typing import IO, TYPE_CHECKING, Any
+from typing import IO, Any
 
 import trio
 
 from trio_extreme.wire import schema
 from trio_extreme.wire.commands import Command
 from trio_extreme.wire.framing import AUTHENTICATED, FrameBuffer, decode_credentials, encode_frame
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
 
 FLOOD = "flood"
 PACE = "pace"

@@ -11,12 +11,13 @@ import argparse
 import json
 import logging
 import sys
+from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 from functools import partial
 from random import Random
 from subprocess import PIPE
 from tempfile import TemporaryDirectory
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import trio
 
@@ -24,9 +25,6 @@ from tests.soak.census import count_descriptors
 from tests.soak.proxy import Proxy, listen
 from tests.soak.victim import Victim
 from tests.soak.weather import Weather
-
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Sequence
 
 RATE = 1.0
 """Faults of the network a second, and as many of the node."""

@@ -3,16 +3,12 @@
 from __future__ import annotations
 
 from collections import Counter
-from typing import TYPE_CHECKING
 
 import trio
 
+from tests.soak.ledger import Ledger
 from tests.soak.writers import NOT_WRITTEN
-from trio_extreme import Connected, Lost, Reconnecting
-
-if TYPE_CHECKING:
-    from tests.soak.ledger import Ledger
-    from trio_extreme import Connection
+from trio_extreme import Connected, Connection, Lost, Reconnecting
 
 PING_PAUSE = 0.2
 LOOK_PAUSE = 0.1

@@ -5,13 +5,11 @@ from __future__ import annotations
 import errno
 import socket
 import struct
-from typing import TYPE_CHECKING, Literal, TypeAlias
+from collections.abc import Iterator
+from random import Random
+from typing import Literal, TypeAlias
 
 import trio
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
-    from random import Random
 
 Direction: TypeAlias = Literal["up", "down"]
 """Up is from the client to the node."""

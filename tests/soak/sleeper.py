@@ -10,17 +10,13 @@ import argparse
 import json
 import logging
 from dataclasses import asdict, dataclass
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import trio
 
 from tests.soak.census import memory
-from tests.soak.flood import BLOCK, FLOOD, PACE, running_flood
-from trio_extreme import Settings, open_connection
-
-if TYPE_CHECKING:
-    from tests.soak.flood import FloodProcess
-    from trio_extreme import Connection
+from tests.soak.flood import BLOCK, FLOOD, PACE, FloodProcess, running_flood
+from trio_extreme import Connection, Settings, open_connection
 
 EVENTS = 1_000_000
 PING_PAUSE = 0.05

@@ -6,24 +6,20 @@ import sys
 import time
 from array import array
 from collections import Counter
+from collections.abc import Callable
 from dataclasses import asdict, dataclass
 from random import Random
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import trio
 
 from tests.soak.census import Census, take_census
 from tests.soak.crew import SHARED, STREAMS, Crew
-from tests.soak.ledger import Ledger
+from tests.soak.ledger import Ledger, Verdict
 from tests.soak.node import LONGEST, RATE, NodeProcess, running_node
 from tests.soak.onlookers import LOOK_PAUSE, Onlooker
 from tests.soak.writers import CarelessWriter
 from trio_extreme import Connection, Settings, open_connection
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from tests.soak.ledger import Verdict
 
 WIDE = Settings(
     username="admin",

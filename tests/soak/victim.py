@@ -11,17 +11,15 @@ import json
 import logging
 import sys
 from collections import Counter
+from collections.abc import Sequence
 from math import inf
 from random import Random
 from subprocess import PIPE
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import trio
 
 from trio_extreme.embedded import Node, open_node
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
 
 logger = logging.getLogger(__name__)
 

@@ -4,15 +4,12 @@ from __future__ import annotations
 
 import logging
 from collections import Counter
-from typing import TYPE_CHECKING
+from collections.abc import Awaitable, Callable, Mapping
+from random import Random
 
 import trio
 
-if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Mapping
-    from random import Random
-
-    from tests.soak.proxy import Direction, Proxy
+from tests.soak.proxy import Direction, Proxy
 
 logger = logging.getLogger(__name__)
 

@@ -3,16 +3,18 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
+from collections.abc import Sequence
 from enum import Enum, auto
-from typing import TYPE_CHECKING
+from random import Random
 
 import trio
 
-from tests.soak.ledger import codes_of, make_id
+from tests.soak.ledger import Ledger, codes_of, make_id
 from trio_extreme import (
     ANY,
     NO_STREAM,
     STREAM_EXISTS,
+    Connection,
     ConnectionLost,
     NewEvent,
     NotReady,
@@ -20,13 +22,6 @@ from trio_extreme import (
     OutcomeUnknown,
     WrongExpectedVersion,
 )
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-    from random import Random
-
-    from tests.soak.ledger import Ledger
-    from trio_extreme import Connection
 
 PAUSE = 0.1
 """Seconds between two appends of a writer at most."""

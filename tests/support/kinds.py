@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
+from uuid import UUID
 
 import pytest
 
@@ -39,11 +41,6 @@ from trio_extreme.operations.resending import Resend
 from trio_extreme.operations.writing import CommitTransaction, TransactionOrigin
 from trio_extreme.wire import schema
 from trio_extreme.wire.commands import Command
-
-if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
-    from uuid import UUID
-
 
 EVENTS = new_events(2)
 """The events of every append in this module."""

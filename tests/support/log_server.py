@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import re
 from bisect import bisect_left
+from collections.abc import Callable
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 import trio
 from trio.testing import wait_all_tasks_blocked
@@ -19,10 +20,6 @@ from tests.support.peer import Network, Peer, encode
 from trio_extreme import open_connection
 from trio_extreme.wire import schema
 from trio_extreme.wire.commands import Command
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
 
 READ, READ_BACK = Command.READ_ALL_EVENTS_FORWARD, Command.READ_ALL_EVENTS_BACKWARD
 FILTERED, FILTERED_BACK = Command.FILTERED_READ_ALL_EVENTS_FORWARD, Command.FILTERED_READ_ALL_EVENTS_BACKWARD

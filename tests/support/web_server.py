@@ -66,8 +66,7 @@ def refusing(settings):
 
     async def connect(host, port):
         await trio.lowlevel.checkpoint()
-        msg = f"{host}:{port}, {settings.host}"
-        raise ConnectionRefusedError(msg)
+        raise ConnectionRefusedError(f"{host}:{port}, {settings.host}")
 
     return connect
 

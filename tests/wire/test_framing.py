@@ -241,8 +241,7 @@ def test_a_peer_that_sends_the_command_of_skipped_frames(body):
 
 def test_what_on_oversize_raises_is_raised():
     def refuse(correlation, length):
-        msg = "mine"
-        raise FrameTooLarge(msg, length, 1000)
+        raise FrameTooLarge("mine", length, 1000)
 
     with pytest.raises(FrameTooLarge, match="mine"):
         FrameBuffer(1000, refuse).feed(raw_head(1001))

@@ -8,22 +8,17 @@ The headers of each answer forbid other sites to embed it, and the page to load 
 from __future__ import annotations
 
 import json
+from collections.abc import Awaitable, Callable
 from importlib.resources import files
-from typing import TYPE_CHECKING
 from urllib.parse import parse_qsl, urlsplit
 
 import trio
 
 from trio_extreme.browsing.views import Views
+from trio_extreme.client.admin import Admin
+from trio_extreme.client.connection import Connection
 from trio_extreme.errors import TrioExtremeError
-from trio_extreme.net.http import Response
-
-if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
-
-    from trio_extreme.client.admin import Admin
-    from trio_extreme.client.connection import Connection
-    from trio_extreme.net.http import Handler, Request
+from trio_extreme.net.http import Handler, Request, Response
 
 PATH = "/web/"
 """Where the page is on every server."""

@@ -5,15 +5,11 @@ from __future__ import annotations
 from functools import partial
 from hmac import compare_digest
 from secrets import token_urlsafe
-from typing import TYPE_CHECKING
 
 import trio
 
 from trio_extreme.browsing.page import PATH
-from trio_extreme.net.http import Request, Response, serve
-
-if TYPE_CHECKING:
-    from trio_extreme.net.http import Handler
+from trio_extreme.net.http import Handler, Request, Response, serve
 
 
 async def serve_page(

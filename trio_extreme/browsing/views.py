@@ -9,20 +9,17 @@ far it is, and no request is long.
 from __future__ import annotations
 
 from collections import Counter
-from typing import TYPE_CHECKING, Any
+from collections.abc import Callable, Mapping
+from typing import Any
 
 import trio
 
+from trio_extreme.client.admin import Admin
+from trio_extreme.client.connection import Connection
 from trio_extreme.errors import AccessDenied, StreamDeleted, StreamNotFound
+from trio_extreme.model.events import Event, RecordedEvent
+from trio_extreme.model.groups import GroupDetails
 from trio_extreme.model.values import ALL, END, MAX_NUMBER, Position
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
-
-    from trio_extreme.client.admin import Admin
-    from trio_extreme.client.connection import Connection
-    from trio_extreme.model.events import Event, RecordedEvent
-    from trio_extreme.model.groups import GroupDetails
 
 _BUDGET = 0.4
 """Seconds after which a search reports what it has found."""

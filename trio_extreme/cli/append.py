@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import sys
-from typing import TYPE_CHECKING
+from collections.abc import Sequence
 
 import click
 
@@ -15,14 +15,10 @@ from trio_extreme.cli.shared.expected_option import expected_option
 from trio_extreme.cli.shared.input import open_input, parse_items
 from trio_extreme.cli.shared.output import counted, json_option, notice
 from trio_extreme.cli.shared.stream_argument import stream_argument
+from trio_extreme.cli.shared.target import Target
 from trio_extreme.cli.shared.url_option import url_option
 from trio_extreme.model.events import NewEvent
 from trio_extreme.model.values import ANY, STREAM_EXISTS
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-
-    from trio_extreme.cli.shared.target import Target
 
 _EXAMPLE = '{"type": "PersonCreated", "data": {"name": "Pera"}}'
 _HINT = "the input from line {line} on, after correcting it"

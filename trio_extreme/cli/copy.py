@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import sys
+from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import asdict
 from functools import partial, wraps
 from importlib import import_module
-from typing import TYPE_CHECKING, Any
+from typing import Any
 from urllib.parse import quote as urlquote
 
 import click
@@ -19,24 +20,19 @@ from trio_extreme.cli.shared.filter_options import filter_options, make_filter
 from trio_extreme.cli.shared.output import clean, counted, json_option, notice, quote
 from trio_extreme.cli.shared.progress_bar import ProgressBar
 from trio_extreme.cli.shared.running import run
+from trio_extreme.cli.shared.target import Target
 from trio_extreme.cli.shared.url_option import find_target, parse_url
 from trio_extreme.client.admin import open_admin
+from trio_extreme.client.connection import Connection
 from trio_extreme.copying.check import find_differences
-from trio_extreme.copying.copier import open_copier
+from trio_extreme.copying.copier import Copier, open_copier
+from trio_extreme.copying.groups import GroupLeft
 from trio_extreme.errors import ProjectionsNotRunning, TrioExtremeError
+from trio_extreme.model.filters import Filter
 from trio_extreme.model.groups import PersistentSettings
 from trio_extreme.model.nodes import join_address
+from trio_extreme.model.settings import Settings
 from trio_extreme.model.values import ALL, END
-
-if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Iterable
-
-    from trio_extreme.cli.shared.target import Target
-    from trio_extreme.client.connection import Connection
-    from trio_extreme.copying.copier import Copier
-    from trio_extreme.copying.groups import GroupLeft
-    from trio_extreme.model.filters import Filter
-    from trio_extreme.model.settings import Settings
 
 TARGET_PASSWORD = "TRIO_EXTREME_TARGET_PASSWORD"  # noqa: S105 - the name of the variable
 _STANDARD_USERS = ("admin", "ops")
@@ -66,8 +62,7 @@ def _parse_function(_context: click.Context, _parameter: click.Parameter, text: 
     try:
         return getattr(import_module(module), name)
     except (ImportError, AttributeError, ValueError) as error:
-        msg = f"it must be module:function, and {text!r} cannot be imported: {error}."
-        raise click.BadParameter(msg) from None
+        raise click.BadParameter(f"it must be module:function, and {text!r} cannot be imported: {error}.") from None
 
 
 def _two_servers(command: Callable[..., Awaitable[None]]) -> Callable[..., int]:

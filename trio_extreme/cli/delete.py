@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from contextlib import suppress
-from typing import TYPE_CHECKING
 
 import click
 
@@ -13,13 +12,11 @@ from trio_extreme.cli.shared.errors import CommandFailed
 from trio_extreme.cli.shared.expected_option import expected_option
 from trio_extreme.cli.shared.output import counted, json_option, notice
 from trio_extreme.cli.shared.stream_argument import stream_argument
+from trio_extreme.cli.shared.target import Target
 from trio_extreme.cli.shared.url_option import url_option
 from trio_extreme.cli.shared.yes_option import confirm, yes_option
 from trio_extreme.errors import AccessDenied
 from trio_extreme.model.values import ANY
-
-if TYPE_CHECKING:
-    from trio_extreme.cli.shared.target import Target
 
 _EPILOG = """\
 Keys of the JSON line: stream, hard, events (how many could be read, or null if you

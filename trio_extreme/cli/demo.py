@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import secrets
+from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING
 
 import click
 import trio
@@ -17,15 +17,11 @@ from trio_extreme.cli.shared.running import log_hidden, run
 from trio_extreme.cli.shared.target import Target
 from trio_extreme.cli.shared.url_option import find_target, parse_url
 from trio_extreme.cli.shared.version_option import version_option
+from trio_extreme.client.connection import Connection
 from trio_extreme.embedded import open_node
 from trio_extreme.model.events import NewEvent
+from trio_extreme.model.settings import Settings
 from trio_extreme.net.nursery import open_plain_nursery
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from trio_extreme.client.connection import Connection
-    from trio_extreme.model.settings import Settings
 
 MOST = 100_000
 """Commits that are read without `--count`. All of them are kept in memory."""

@@ -8,9 +8,10 @@ from __future__ import annotations
 
 import json
 import socket
+from collections.abc import Awaitable, Callable
 from functools import partial
 from random import Random
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 import trio
@@ -20,20 +21,16 @@ from trio_extreme.cli.shared import output
 from trio_extreme.cli.shared.errors import NO_CONNECTION, NOT_ALLOWED, CommandFailed
 from trio_extreme.cli.shared.output import json_option
 from trio_extreme.cli.shared.running import log_hidden
+from trio_extreme.cli.shared.target import Target
 from trio_extreme.cli.shared.url_option import url_argument
 from trio_extreme.client.connection import open_connection
 from trio_extreme.engine.connecting import only_node, open_stream
 from trio_extreme.engine.nodes import Discovery
 from trio_extreme.errors import ConnectFailed, ConnectionLost, NotReady, ProtocolError, TrioExtremeError
 from trio_extreme.model.nodes import join_address
+from trio_extreme.model.settings import Settings
 from trio_extreme.net.http import Request, exchange
 from trio_extreme.net.transport import connect_tcp
-
-if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
-
-    from trio_extreme.cli.shared.target import Target
-    from trio_extreme.model.settings import Settings
 
 _EPILOG = """\
 \b
@@ -103,8 +100,7 @@ class _Steps:
         try:
             found = await trio.socket.getaddrinfo(host, self.node.port, type=socket.SOCK_STREAM)
         except (socket.gaierror, ValueError) as error:
-            msg = f"the name {host!r} cannot be looked up ({error}): check the host"
-            raise ConnectionLost(msg) from error
+            raise ConnectionLost(f"the name {host!r} cannot be looked up ({error}): check the host") from error
         return f"{host} is {', '.join(sorted({str(address[0]) for *_, address in found}))}"
 
     async def connect(self) -> str:
@@ -118,8 +114,7 @@ class _Steps:
             except TrioExtremeError:
                 raise error from None
             found = f"its web interface answers: a {version} is running, and its TCP port is off or has another number"
-            msg = f"{error}; {found}"
-            raise ConnectionLost(msg) from error
+            raise ConnectionLost(f"{error}; {found}") from error
         await trio.aclose_forcefully(stream)
         return f"port {self.node.port} accepts connections"
 
@@ -152,8 +147,7 @@ class _Steps:
         except TrioExtremeError as error:
             return f"unknown, because the web interface does not say ({error})"
         if state not in READY_STATES:
-            msg = f"{version}, {state}: it does not accept requests yet; wait, or read its log"
-            raise NotReady(msg)
+            raise NotReady(f"{version}, {state}: it does not accept requests yet; wait, or read its log")
         return f"{version}, {state}"
 
     async def _ask_web_interface(self) -> tuple[str, str]:
@@ -168,13 +162,11 @@ class _Steps:
             with trio.fail_after(settings.gossip_timeout):
                 answer = await exchange(stream, join_address(host, port), Request("GET", "/info"))
         except trio.TooSlowError:
-            msg = f"no answer from {join_address(host, port)} within gossip_timeout"
-            raise ConnectionLost(msg) from None
+            raise ConnectionLost(f"no answer from {join_address(host, port)} within gossip_timeout") from None
         finally:
             await trio.aclose_forcefully(stream)
         try:
             found = json.loads(answer.body)
             return str(found["esVersion"])[:40], str(found["state"])[:40].lower()
         except (ValueError, RecursionError, KeyError, TypeError):
-            msg = f"/info is answered with {answer.status}, and without version and state"
-            raise ProtocolError(msg) from None
+            raise ProtocolError(f"/info is answered with {answer.status}, and without version and state") from None

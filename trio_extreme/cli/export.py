@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 
@@ -15,18 +16,13 @@ from trio_extreme.cli.shared.from_option import check_direction, check_start, fi
 from trio_extreme.cli.shared.output import counted, notice
 from trio_extreme.cli.shared.progress_bar import ProgressBar
 from trio_extreme.cli.shared.stream_argument import is_system_stream, streams_argument
+from trio_extreme.cli.shared.target import Target
 from trio_extreme.cli.shared.url_option import url_option
+from trio_extreme.client.connection import Connection
 from trio_extreme.errors import StreamDeleted
-from trio_extreme.model.values import ALL
+from trio_extreme.model.events import LogEvent
+from trio_extreme.model.values import ALL, Position
 from trio_extreme.net.nursery import open_plain_nursery
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-
-    from trio_extreme.cli.shared.target import Target
-    from trio_extreme.client.connection import Connection
-    from trio_extreme.model.events import LogEvent
-    from trio_extreme.model.values import Position
 
 _EPILOG = """\
 \b
@@ -65,8 +61,7 @@ async def export(
     events that can still be read in their streams; the log also holds deleted and truncated ones until a scavenge.
     """
     if exclude_system and streams != (ALL,):
-        msg = "--exclude-system is for $all; streams that you name are exported."
-        raise click.UsageError(msg)
+        raise click.UsageError("--exclude-system is for $all; streams that you name are exported.")
     for stream in streams:
         check_start(stream, start)
         check_direction(start, backwards=False)

@@ -3,23 +3,20 @@
 from __future__ import annotations
 
 from random import Random
-from typing import TYPE_CHECKING
 
 import click
 
 from trio_extreme.cli.shared import output
 from trio_extreme.cli.shared.errors import NO_CONNECTION, CommandFailed
 from trio_extreme.cli.shared.output import clean, json_option, notice
+from trio_extreme.cli.shared.target import Target
 from trio_extreme.cli.shared.url_option import url_argument
 from trio_extreme.engine.nodes import Discovery
 from trio_extreme.errors import TrioExtremeError
 from trio_extreme.model.nodes import join_address
+from trio_extreme.model.settings import Settings
 from trio_extreme.net.transport import connect_tcp
 from trio_extreme.operations.gossip import choose, is_usable
-
-if TYPE_CHECKING:
-    from trio_extreme.cli.shared.target import Target
-    from trio_extreme.model.settings import Settings
 
 _EPILOG = """\
 \b

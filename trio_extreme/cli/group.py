@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import asdict
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 
@@ -16,16 +17,12 @@ from trio_extreme.cli.shared.group_options import group_argument, make_settings,
 from trio_extreme.cli.shared.output import clean, counted, json_option, notice
 from trio_extreme.cli.shared.parked_links import link_of, notes_of
 from trio_extreme.cli.shared.stream_argument import parse_stream, stream_argument
+from trio_extreme.cli.shared.target import Target
 from trio_extreme.cli.shared.url_option import url_option
 from trio_extreme.cli.shared.web_interface import PORT, connect_web
 from trio_extreme.cli.shared.yes_option import confirm, yes_option
+from trio_extreme.model.groups import GroupSummary
 from trio_extreme.model.values import Place
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from trio_extreme.cli.shared.target import Target
-    from trio_extreme.model.groups import GroupSummary
 
 _EPILOG = """\
 Keys of the JSON line: stream, group, result ("created", "existed", "updated" or

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator, Sequence
 from functools import partial
 from itertools import groupby
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 import click
 
@@ -17,17 +18,12 @@ from trio_extreme.cli.shared.input import open_input, parse_items
 from trio_extreme.cli.shared.output import counted, json_option, notice
 from trio_extreme.cli.shared.progress_bar import ProgressBar
 from trio_extreme.cli.shared.stream_argument import parse_stream
+from trio_extreme.cli.shared.target import Target
 from trio_extreme.cli.shared.url_option import url_option
+from trio_extreme.client.connection import Connection
 from trio_extreme.errors import InvalidArgument
-from trio_extreme.model.events import LINK_TYPE
+from trio_extreme.model.events import LINK_TYPE, NewEvent
 from trio_extreme.operations.validation import check_stream
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator, Sequence
-
-    from trio_extreme.cli.shared.target import Target
-    from trio_extreme.client.connection import Connection
-    from trio_extreme.model.events import NewEvent
 
 BATCH_BYTES = 1024 * 1024
 """Bytes of data that are appended at once. A larger event is appended alone."""
@@ -98,12 +94,10 @@ async def import_(
 def _parse(text: str, stream: str | None) -> _Event:
     event, members = parse_event(text)
     if members.get("id") is None:
-        msg = 'it has no "id", which is needed to import it only once; `append` accepts it'
-        raise InvalidArgument(msg)
+        raise InvalidArgument('it has no "id", which is needed to import it only once; `append` accepts it')
     stream = stream or members.get("stream")
     if stream is None:
-        msg = 'it has no "stream", and there is no --stream'
-        raise InvalidArgument(msg)
+        raise InvalidArgument('it has no "stream", and there is no --stream')
     return _Event(check_stream(stream), event, members.get("number"))
 
 

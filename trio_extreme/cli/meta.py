@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import json
 import sys
-from typing import TYPE_CHECKING, Any
+from collections.abc import Mapping
+from typing import Any
 
 import click
 
@@ -17,16 +18,12 @@ from trio_extreme.cli.shared.input import open_input
 from trio_extreme.cli.shared.meta_options import Changes, change_options, describe
 from trio_extreme.cli.shared.output import clean, json_option, notice, quote
 from trio_extreme.cli.shared.stream_argument import owner_argument
+from trio_extreme.cli.shared.target import Target
 from trio_extreme.cli.shared.url_option import url_option
 from trio_extreme.errors import InvalidArgument, OutcomeUnknown, WrongExpectedVersion
 from trio_extreme.model.events import MAX_EVENT_SIZE
 from trio_extreme.model.metadata import StreamMetadata
 from trio_extreme.model.values import NO_STREAM
-
-if TYPE_CHECKING:
-    from collections.abc import Mapping
-
-    from trio_extreme.cli.shared.target import Target
 
 _NOTHING = "nothing to change: name a setting, or add --replace to read all metadata from standard input."
 _EXAMPLE = '{"$maxCount": 1000, "$acl": {"$w": ["jane", "staff"]}, "owner": "Pera"}'
@@ -141,8 +138,7 @@ async def _read_input() -> StreamMetadata:
     try:
         _, texts = read_object(text)
     except InvalidArgument as error:
-        msg = f"the metadata on standard input is {error if text.strip() else 'empty'}"
-        raise CommandFailed(msg, hint) from None
+        raise CommandFailed(f"the metadata on standard input is {error if text.strip() else 'empty'}", hint) from None
     if {"before", "after"} <= texts.keys():
         msg = 'the input was printed by `meta set`, and has two versions: use the value of "before" or "after"'
         raise CommandFailed(msg, hint)
@@ -150,8 +146,7 @@ async def _read_input() -> StreamMetadata:
         text = texts["metadata"]
     metadata = StreamMetadata.parse(text.encode("utf-8", "replace"))
     if metadata.problem is not None:
-        msg = f"servers would ignore the metadata on standard input: {metadata.problem}"
-        raise CommandFailed(msg, hint)
+        raise CommandFailed(f"servers would ignore the metadata on standard input: {metadata.problem}", hint)
     return metadata
 
 

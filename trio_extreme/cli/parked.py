@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from collections.abc import Sequence
+from typing import Any
 
 import click
 
@@ -13,16 +14,11 @@ from trio_extreme.cli.shared.event_json import created_text, dump, to_line, with
 from trio_extreme.cli.shared.output import clean, counted, json_option, notice
 from trio_extreme.cli.shared.parked_links import link_of, notes_of
 from trio_extreme.cli.shared.stream_argument import parse_stream, stream_argument
+from trio_extreme.cli.shared.target import Target
 from trio_extreme.cli.shared.url_option import url_option
-from trio_extreme.model.events import LINK_TYPE, NewEvent
+from trio_extreme.client.connection import Connection
+from trio_extreme.model.events import LINK_TYPE, Event, NewEvent
 from trio_extreme.model.values import ANY
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-
-    from trio_extreme.cli.shared.target import Target
-    from trio_extreme.client.connection import Connection
-    from trio_extreme.model.events import Event
 
 _EPILOG = """\
 Keys of a JSON line: parked (its number in STREAM), stream, number and type of the
@@ -135,8 +131,7 @@ async def _replay(conn: Connection, stream: str, to: str, numbers: Sequence[int]
         event = await conn.read_event(stream, number, require_master=True)
         if not event.resolved or event.link is None:
             why = f"event {number} of {stream!r} is not a link" if event.resolved else _gone(event)
-            msg = f"{why}; nothing was appended"
-            raise CommandFailed(msg, "the same command without that number")
+            raise CommandFailed(f"{why}; nothing was appended", "the same command without that number")
         events.append(event)
     for event in events:
         link = link_of(event)

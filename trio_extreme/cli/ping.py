@@ -2,18 +2,14 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 import click
 import trio
 
 from trio_extreme.cli.shared import output
 from trio_extreme.cli.shared.connecting import connect
 from trio_extreme.cli.shared.output import json_option
+from trio_extreme.cli.shared.target import Target
 from trio_extreme.cli.shared.url_option import url_argument
-
-if TYPE_CHECKING:
-    from trio_extreme.cli.shared.target import Target
 
 _EPILOG = """\
 \b

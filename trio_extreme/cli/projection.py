@@ -3,19 +3,16 @@
 from __future__ import annotations
 
 from dataclasses import asdict
-from typing import TYPE_CHECKING
 
 import click
 
 from trio_extreme.cli.shared import output
 from trio_extreme.cli.shared.event_json import dump
 from trio_extreme.cli.shared.output import json_option, notice
+from trio_extreme.cli.shared.target import Target
 from trio_extreme.cli.shared.url_option import url_option
 from trio_extreme.cli.shared.web_interface import PORT, connect_web
 from trio_extreme.cli.shared.yes_option import confirm, yes_option
-
-if TYPE_CHECKING:
-    from trio_extreme.cli.shared.target import Target
 
 _LIST_EPILOG = f"""\
 Keys of a JSON line: name, status, reason, mode, position, progress (in percent, or

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 
@@ -12,11 +12,9 @@ from trio_extreme.cli.shared.event_output import FORMAT_KEYS, JSON_KEYS, make_pr
 from trio_extreme.cli.shared.filter_options import filter_options, make_filter, regex_explained
 from trio_extreme.cli.shared.from_option import check_direction, check_start, find_start, parse_start
 from trio_extreme.cli.shared.stream_argument import stream_or_log_argument
+from trio_extreme.cli.shared.target import Target
 from trio_extreme.cli.shared.url_option import url_option
 from trio_extreme.model.values import ALL
-
-if TYPE_CHECKING:
-    from trio_extreme.cli.shared.target import Target
 
 
 @click.command(short_help="Print events.", epilog=JSON_KEYS + "\n" + FORMAT_KEYS)

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import asdict, dataclass
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 from rich import box
@@ -18,16 +19,11 @@ from trio_extreme.cli.shared.event_json import created_text, dump
 from trio_extreme.cli.shared.output import clean, counted, json_option, notice
 from trio_extreme.cli.shared.progress_bar import ProgressBar
 from trio_extreme.cli.shared.stream_argument import is_system_stream
+from trio_extreme.cli.shared.target import Target
 from trio_extreme.cli.shared.url_option import url_option
-from trio_extreme.model.events import TOMBSTONE_TYPE
+from trio_extreme.model.events import TOMBSTONE_TYPE, LogEvent
 from trio_extreme.model.metadata import is_metastream, stream_of
 from trio_extreme.model.values import MAX_NUMBER
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Sequence
-
-    from trio_extreme.cli.shared.target import Target
-    from trio_extreme.model.events import LogEvent
 
 SOFT, HARD = "soft", "hard"
 NAME_WIDTH = 20

@@ -3,10 +3,9 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from importlib import import_module
 from keyword import iskeyword
-from typing import TYPE_CHECKING
 
 import click
 
@@ -14,9 +13,6 @@ from trio_extreme import __version__
 from trio_extreme.cli.shared.errors import FAILED, USAGE
 from trio_extreme.cli.shared.output import notice
 from trio_extreme.cli.shared.running import INTERRUPTED, set_up_log
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator, Sequence
 
 NAME = "trio-extreme"
 _NAMES = (

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import errno
 import ssl
-from contextlib import AsyncExitStack
+from collections.abc import Callable, Container, Mapping, Sequence
+from contextlib import AbstractAsyncContextManager, AsyncExitStack
 from functools import partial
-from typing import TYPE_CHECKING, Any, NoReturn
+from typing import Any, NoReturn
 
 import click
 import trio
@@ -20,18 +21,12 @@ from trio_extreme.cli.shared.running import run
 from trio_extreme.cli.shared.version_option import SERVERS, version_option
 from trio_extreme.client.admin import open_admin
 from trio_extreme.client.connection import open_connection
-from trio_extreme.embedded import Cluster, User, open_cluster, open_node
+from trio_extreme.embedded import Cluster, Node, User, open_cluster, open_node
 from trio_extreme.embedded.requests.acl import with_default_users
 from trio_extreme.embedded.versions import find_version
 from trio_extreme.errors import InvalidArgument
 from trio_extreme.model.nodes import join_address
 from trio_extreme.model.values import Credentials
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Container, Mapping, Sequence
-    from contextlib import AbstractAsyncContextManager
-
-    from trio_extreme.embedded import Node
 
 PORT, HTTP_PORT = 1113, 2113
 NONE = -1
@@ -60,14 +55,12 @@ def _parse_user(text: str) -> tuple[str, User]:
     login, _, rest = text.partition(":")
     password, _, groups = rest.partition(":")
     if not login or not password or ":" in groups:
-        msg = "a user must be NAME:PASSWORD or NAME:PASSWORD:GROUP,GROUP, without other colons."
-        raise click.BadParameter(msg)
+        raise click.BadParameter("a user must be NAME:PASSWORD or NAME:PASSWORD:GROUP,GROUP, without other colons.")
     try:
         Credentials(login, password)
         return login, User(password, tuple(filter(None, groups.split(","))))
     except InvalidArgument as error:
-        msg = f"{error}."
-        raise click.BadParameter(msg) from None
+        raise click.BadParameter(f"{error}.") from None
 
 
 @click.command(short_help="Run a node for development and tests.", epilog=_EPILOG)
@@ -151,8 +144,7 @@ def serve(
             "--http-port none": http_port == NONE,
         }.items():
             if is_given:
-                msg = f"{option} does not work with --cluster."
-                raise click.UsageError(msg)
+                raise click.UsageError(f"{option} does not work with --cluster.")
     http_ports = range(http_port, http_port + (size or 1))
     return run(partial(_serve, start, http_ports, dict(users), keys, as_json=as_json))
 
@@ -260,8 +252,7 @@ def _load_certificate(cert: str | None, key: str | None, *, https: bool) -> ssl.
     """Return the server's side of TLS, or None without a certificate. Raises `click.UsageError`."""
     if cert is None:
         if key is not None or https:
-            msg = f"{'--https' if key is None else '--tls-key'} needs a certificate: add --tls-cert."
-            raise click.UsageError(msg)
+            raise click.UsageError(f"{'--https' if key is None else '--tls-key'} needs a certificate: add --tls-cert.")
         return None
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     try:

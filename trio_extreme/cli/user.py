@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 from dataclasses import asdict
-from typing import TYPE_CHECKING
 
 import click
 
@@ -12,13 +11,11 @@ from trio_extreme.cli.shared import output
 from trio_extreme.cli.shared.errors import CommandFailed
 from trio_extreme.cli.shared.input import Decoder
 from trio_extreme.cli.shared.output import can_ask, clean, json_option
+from trio_extreme.cli.shared.target import Target
 from trio_extreme.cli.shared.url_option import url_option
 from trio_extreme.cli.shared.web_interface import PORT, connect_web
 from trio_extreme.cli.shared.yes_option import confirm, yes_option
-
-if TYPE_CHECKING:
-    from trio_extreme.cli.shared.target import Target
-    from trio_extreme.model.admin import UserDetails
+from trio_extreme.model.admin import UserDetails
 
 NEW_PASSWORD = "TRIO_EXTREME_NEW_PASSWORD"  # noqa: S105 - the name of the variable
 
@@ -48,8 +45,7 @@ def _find_password(context: click.Context, _parameter: click.Parameter, from_std
                     data += stdin.read()
             found = Decoder("standard input", data).decode(data).partition("\n")[0]
         except (CommandFailed, OSError) as error:
-            msg = f"--password-stdin: {error}."
-            raise click.UsageError(msg) from None
+            raise click.UsageError(f"--password-stdin: {error}.") from None
     elif NEW_PASSWORD in os.environ:
         found = os.environ[NEW_PASSWORD]
     elif can_ask():
@@ -61,8 +57,7 @@ def _find_password(context: click.Context, _parameter: click.Parameter, from_std
         msg = f"there is no new password, and no terminal to ask for it: set {NEW_PASSWORD}, or add --password-stdin."
         raise click.UsageError(msg)
     if not found:
-        msg = "the new password is empty, which servers do not accept."
-        raise click.UsageError(msg)
+        raise click.UsageError("the new password is empty, which servers do not accept.")
     return found
 
 
@@ -140,11 +135,9 @@ async def update(
 ) -> None:
     """Change the full name of a user, or replace all groups by those that you name."""
     if groups and no_groups:
-        msg = "--group and --no-groups contradict each other."
-        raise click.UsageError(msg)
+        raise click.UsageError("--group and --no-groups contradict each other.")
     if full_name is None and not groups and not no_groups:
-        msg = "nothing to change: add --name, --group or --no-groups."
-        raise click.UsageError(msg)
+        raise click.UsageError("nothing to change: add --name, --group or --no-groups.")
     async with connect_web(target) as admin:
         known = await admin.user(login)
         kept = known.groups if not groups and not no_groups else groups
@@ -196,8 +189,7 @@ async def password(target: Target, *, new_password: str, as_json: bool) -> None:
     """Change the password of the user in the URL, who need not be an admin."""
     login = target.settings.username
     if not login:
-        msg = "whose password? Name the user in --url, like eventstore://jane@localhost:1113."
-        raise click.UsageError(msg)
+        raise click.UsageError("whose password? Name the user in --url, like eventstore://jane@localhost:1113.")
     async with connect_web(target) as admin:
         await admin.change_password(login, current=target.settings.password, new=new_password)
     await _report(login, "password set", as_json=as_json)

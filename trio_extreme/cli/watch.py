@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 import trio
@@ -18,16 +18,13 @@ from trio_extreme.cli.shared.from_option import check_start, describe_start, fin
 from trio_extreme.cli.shared.group_options import parse_group
 from trio_extreme.cli.shared.output import notice
 from trio_extreme.cli.shared.stream_argument import stream_or_log_argument
+from trio_extreme.cli.shared.target import Target
 from trio_extreme.cli.shared.url_option import url_option
 from trio_extreme.errors import TrioExtremeError
 from trio_extreme.model.events import Event
-from trio_extreme.model.notices import CaughtUp, FellBehind, Reconnected, StreamMissing
+from trio_extreme.model.notices import CaughtUp, FellBehind, Notice, Reconnected, StreamMissing
 from trio_extreme.model.values import ALL, END
 from trio_extreme.net.nursery import open_plain_nursery
-
-if TYPE_CHECKING:
-    from trio_extreme.cli.shared.target import Target
-    from trio_extreme.model.notices import Notice
 
 AHEAD = 64
 """Events that are received while earlier ones are printed. The subscription keeps more, or reads them again later."""
@@ -96,8 +93,7 @@ async def watch(
                 msg = f"{flag} does not work with --group: the group has its own position and sends all events."
                 raise click.UsageError(msg)
         if stream == ALL:
-            msg = "--group: $all has no groups; use a stream."
-            raise click.UsageError(msg)
+            raise click.UsageError("--group: $all has no groups; use a stream.")
         await _consume(target, group, in_flight, count, make_printer(**printing))
         return
     check_start(stream, start)

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import json
 from base64 import b64encode
+from collections.abc import AsyncIterator, Iterable
 from contextlib import asynccontextmanager
-from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
+from typing import Any, Generic, TypeVar, cast
 
 import trio
 
@@ -21,24 +22,18 @@ from trio_extreme.errors import (
     OperationTimedOut,
     OutcomeUnknown,
     ReadOnly,
+    TrioExtremeError,
     Unsupported,
 )
+from trio_extreme.model.admin import ProjectionDetails, UserDetails
+from trio_extreme.model.groups import GroupDetails, GroupSummary
 from trio_extreme.model.nodes import join_address
+from trio_extreme.model.settings import Settings
 from trio_extreme.model.values import Credentials, check_credentials
-from trio_extreme.net.http import Redirected, Request, exchange
-from trio_extreme.net.transport import connect_tcp
+from trio_extreme.net.http import Headers, Redirected, Request, Response, exchange
+from trio_extreme.net.transport import Connect, connect_tcp
 from trio_extreme.operations import admin
-
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Iterable
-
-    from trio_extreme.errors import TrioExtremeError
-    from trio_extreme.model.admin import ProjectionDetails, UserDetails
-    from trio_extreme.model.groups import GroupDetails, GroupSummary
-    from trio_extreme.model.settings import Settings
-    from trio_extreme.net.http import Headers, Response
-    from trio_extreme.net.transport import Connect
-    from trio_extreme.operations.admin import AdminRequest
+from trio_extreme.operations.admin import AdminRequest
 
 V = TypeVar("V")
 
@@ -217,8 +212,7 @@ class Admin:
         if self._is_closed:
             raise ConnectionClosed(_ENDED)
         if request.changes and self._settings.read_only:
-            msg = f"{request.action}: the settings say read_only=True"
-            raise ReadOnly(msg)
+            raise ReadOnly(f"{request.action}: the settings say read_only=True")
         call = _Call(request, self._user(credentials))
         timeout = self._settings.operation_timeout
         with trio.move_on_after(timeout) as scope:
@@ -254,15 +248,13 @@ class Admin:
         if response.status not in (_UNAUTHORIZED, _FORBIDDEN):
             return call.request.read(response.status, response.body, call.secrets)
         if call.user is None:
-            msg = f"{request.action}: anonymous users may not do this; give a username and a password"
-            raise AccessDenied(msg)
+            raise AccessDenied(f"{request.action}: anonymous users may not do this; give a username and a password")
         who = f"user {call.user.login!r}" if call.user.login else "the user of this token"
         # Servers answer 401 both to a wrong password and to a user who lacks the right.
         if (await self._exchange(call, call.make_http("GET", _PING))).status == _UNAUTHORIZED:
             msg = f"{request.action}: the server does not accept {who}: check the password, and whether it is disabled"
             raise NotAuthenticated(msg)
-        msg = f"{request.action}: {who} may not do this"
-        raise AccessDenied(msg)
+        raise AccessDenied(f"{request.action}: {who} may not do this")
 
     async def _can_replay(self, call: _Call[Any], request: admin.ReplayParked) -> bool:
         """True if this server can replay parked events as requested. False if there is nothing to replay.
@@ -323,8 +315,7 @@ class _Call(Generic[V]):
             self._headers += (("authorization", f"Bearer {user.token}"),)
             return
         if ":" in user.login:
-            msg = f"username: {user.login!r} contains a colon, which HTTP cannot express"
-            raise InvalidArgument(msg)
+            raise InvalidArgument(f"username: {user.login!r} contains a colon, which HTTP cannot express")
         pair = b64encode(f"{user.login}:{user.password}".encode()).decode()
         self.secrets = (pair, user.password)
         self._headers += (("authorization", f"Basic {pair}"),)

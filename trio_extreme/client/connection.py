@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
+from collections.abc import AsyncIterator, Callable, Iterable, Mapping
 from contextlib import asynccontextmanager, suppress
+from datetime import timedelta
 from functools import partial
-from typing import TYPE_CHECKING, Any, Literal, ParamSpec, TypeVar
+from typing import Any, Literal, ParamSpec, TypeVar
 
 import trio
+from google.protobuf.message import Message
 
 from trio_extreme.client.opening import check_opening
 from trio_extreme.client.transaction import Transaction
+from trio_extreme.engine.changes import ChangeIterator
 from trio_extreme.engine.engine import Engine
 from trio_extreme.errors import (
     ConnectFailed,
@@ -19,13 +23,27 @@ from trio_extreme.errors import (
     StreamNotFound,
     WrongExpectedVersion,
 )
-from trio_extreme.model.events import Event, LogEvent, PushedEvent
-from trio_extreme.model.groups import PersistentSettings
-from trio_extreme.model.metadata import KEEP, DefaultAcl, StreamMetadata
-from trio_extreme.model.settings import NARROW_VERSION
-from trio_extreme.model.values import ANY, END, START, DeleteResult, Position, WriteResult
+from trio_extreme.model.events import Event, LogEvent, NewEvent, PushedEvent
+from trio_extreme.model.filters import Filter
+from trio_extreme.model.groups import NakAction, PersistentSettings
+from trio_extreme.model.metadata import KEEP, Acl, DefaultAcl, StreamMetadata
+from trio_extreme.model.notices import Statistics
+from trio_extreme.model.settings import NARROW_VERSION, Settings
+from trio_extreme.model.values import (
+    ANY,
+    END,
+    START,
+    Credentials,
+    DeleteResult,
+    LogPlace,
+    Place,
+    Position,
+    ScavengeResult,
+    StreamPlace,
+    WriteResult,
+)
 from trio_extreme.net.nursery import open_plain_nursery
-from trio_extreme.net.transport import connect_tcp
+from trio_extreme.net.transport import Connect, connect_tcp
 from trio_extreme.operations import validation
 from trio_extreme.operations.catch_up import FilteredCatchUpPosition, LogCatchUpPosition, StreamCatchUpPosition
 from trio_extreme.operations.metadata import ReadDefaultAcl, ReadMetadata, SetDefaultAcl, SetMetadata
@@ -39,22 +57,6 @@ from trio_extreme.reading.filtered import FilteredLogReader, FilteredSubscriptio
 from trio_extreme.reading.live import LiveSubscription
 from trio_extreme.reading.persistent import PersistentSubscription
 from trio_extreme.reading.readers import LogReader, StreamReader
-
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Callable, Iterable, Mapping
-    from datetime import timedelta
-
-    from google.protobuf.message import Message
-
-    from trio_extreme.engine.changes import ChangeIterator
-    from trio_extreme.model.events import NewEvent
-    from trio_extreme.model.filters import Filter
-    from trio_extreme.model.groups import NakAction
-    from trio_extreme.model.metadata import Acl
-    from trio_extreme.model.notices import Statistics
-    from trio_extreme.model.settings import Settings
-    from trio_extreme.model.values import Credentials, LogPlace, Place, ScavengeResult, StreamPlace
-    from trio_extreme.net.transport import Connect
 
 G = TypeVar("G", CreateGroup, UpdateGroup)
 P = ParamSpec("P")

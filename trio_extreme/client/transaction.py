@@ -2,24 +2,19 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from collections.abc import Iterable
+from types import TracebackType
+from typing import Self
+from uuid import UUID
 
 import trio
 
+from trio_extreme.engine.requests import RequestManager
 from trio_extreme.errors import InvalidTransaction, OutcomeUnknown, TrioExtremeError
+from trio_extreme.model.events import NewEvent
+from trio_extreme.model.values import Credentials, WriteResult
 from trio_extreme.operations.validation import check_events
-from trio_extreme.operations.writing import CommitTransaction, StartTransaction, WriteTransaction
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable
-    from types import TracebackType
-    from typing import Self
-    from uuid import UUID
-
-    from trio_extreme.engine.requests import RequestManager
-    from trio_extreme.model.events import NewEvent
-    from trio_extreme.model.values import Credentials, WriteResult
-    from trio_extreme.operations.writing import TransactionOrigin
+from trio_extreme.operations.writing import CommitTransaction, StartTransaction, TransactionOrigin, WriteTransaction
 
 
 class Transaction:
@@ -65,8 +60,7 @@ class Transaction:
     def id(self) -> int:
         """The id that `continue_transaction` needs to continue it, in any process."""
         if self._id is None:
-            msg = "a transaction has an id only inside its block: async with conn.transaction(…) as tx"
-            raise RuntimeError(msg)
+            raise RuntimeError("a transaction has an id only inside its block: async with conn.transaction(…) as tx")
         return self._id
 
     @property
@@ -80,8 +74,7 @@ class Transaction:
 
     async def __aenter__(self) -> Self:
         if self._was_entered:
-            msg = "a transaction can be entered only once; begin another with conn.transaction(…)"
-            raise RuntimeError(msg)
+            raise RuntimeError("a transaction can be entered only once; begin another with conn.transaction(…)")
         self._was_entered = True
         self._requests.check_writable()
         self._started_at = self._requests.now()
@@ -123,20 +116,16 @@ class Transaction:
     def _check(self) -> int:
         """Return the id, if the transaction can be written to or committed. Raises otherwise."""
         if not self._was_entered:
-            msg = "write to a transaction inside its block: async with conn.transaction(…) as tx"
-            raise RuntimeError(msg)
+            raise RuntimeError("write to a transaction inside its block: async with conn.transaction(…) as tx")
         if not self._is_open:
-            msg = f"transaction {self._id}: its block has ended, so nothing can be added"
-            raise InvalidTransaction(msg)
+            raise InvalidTransaction(f"transaction {self._id}: its block has ended, so nothing can be added")
         if self._is_writing:
-            msg = f"transaction {self._id}: another task is writing to it"
-            raise trio.BusyResourceError(msg)
+            raise trio.BusyResourceError(f"transaction {self._id}: another task is writing to it")
         if not self._is_certain:
-            msg = (
+            raise InvalidTransaction(
                 f"transaction {self._id}: a write was cancelled or not answered, so nobody knows which events it has; "
                 "it was not committed, and cannot be: begin another"
             )
-            raise InvalidTransaction(msg)
         return self.id
 
     async def __aexit__(  # noqa: ASYNC910 - an error is on its way if there is nothing to commit

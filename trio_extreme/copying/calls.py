@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import logging
+from collections.abc import Awaitable, Callable, Collection
 from functools import partial
-from typing import TYPE_CHECKING, TypeVar
+from typing import TypeVar
 
 import trio
 
+from trio_extreme.client.connection import Connection
 from trio_extreme.errors import (
     ConnectionLost,
     EventNotFound,
@@ -18,14 +20,9 @@ from trio_extreme.errors import (
     StreamNotFound,
     WrongExpectedVersion,
 )
+from trio_extreme.model.events import Event
 from trio_extreme.model.values import END, MAX_NARROW_NUMBER, NO_STREAM
 from trio_extreme.net.nursery import open_plain_nursery
-
-if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Collection
-
-    from trio_extreme.client.connection import Connection
-    from trio_extreme.model.events import Event
 
 T = TypeVar("T")
 V = TypeVar("V")

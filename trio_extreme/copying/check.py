@@ -5,22 +5,16 @@ from __future__ import annotations
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
-from typing import TYPE_CHECKING
 
+from trio_extreme.client.connection import Connection
 from trio_extreme.copying.calls import insist, last_event, side_by_side
-from trio_extreme.copying.numbers import find_numbers, is_soft_delete
-from trio_extreme.copying.selection import Selection, document_of, without_origin
+from trio_extreme.copying.numbers import Numbers, find_numbers, is_soft_delete
+from trio_extreme.copying.selection import Change, CopiedEvent, Selection, document_of, without_origin
 from trio_extreme.errors import StreamDeleted
-from trio_extreme.model.events import LINK_TYPE
+from trio_extreme.model.events import LINK_TYPE, Event
+from trio_extreme.model.filters import Filter
 from trio_extreme.model.metadata import SETTINGS
 from trio_extreme.model.values import ALL, NO_STREAM
-
-if TYPE_CHECKING:
-    from trio_extreme.client.connection import Connection
-    from trio_extreme.copying.numbers import Numbers
-    from trio_extreme.copying.selection import Change, CopiedEvent
-    from trio_extreme.model.events import Event
-    from trio_extreme.model.filters import Filter
 
 
 @dataclass(frozen=True, slots=True)

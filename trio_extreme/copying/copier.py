@@ -7,35 +7,27 @@ again by the next copy, which changes nothing (see `writer`).
 
 from __future__ import annotations
 
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from functools import partial
 from itertools import groupby
-from typing import TYPE_CHECKING
 
 import trio
 
+from trio_extreme.client.connection import Connection
 from trio_extreme.copying.calls import NO_ANSWER, insist, logger, side_by_side
-from trio_extreme.copying.groups import copy_groups
-from trio_extreme.copying.numbers import PROGRESS, find_numbers
-from trio_extreme.copying.selection import Selection
+from trio_extreme.copying.groups import GroupLeft, copy_groups
+from trio_extreme.copying.numbers import PROGRESS, Numbers, find_numbers
+from trio_extreme.copying.selection import Change, Changes, Selection
 from trio_extreme.copying.writer import Writer
 from trio_extreme.errors import CopyStopped
-from trio_extreme.model.events import NewEvent
+from trio_extreme.model.events import LogEvent, NewEvent
+from trio_extreme.model.filters import Filter
 from trio_extreme.model.metadata import StreamMetadata, stream_of
 from trio_extreme.model.values import ANY, Position
 from trio_extreme.net.nursery import open_plain_nursery
-
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Callable, Iterator, Sequence
-
-    from trio_extreme.client.connection import Connection
-    from trio_extreme.copying.groups import GroupLeft
-    from trio_extreme.copying.numbers import Numbers
-    from trio_extreme.copying.selection import Change, Changes
-    from trio_extreme.model.events import LogEvent
-    from trio_extreme.model.filters import Filter
 
 _RECORDS = 100
 """Events that `PROGRESS` keeps. Copies of different selections share it."""

@@ -5,23 +5,19 @@ Both are read from the streams in which servers store them, because not every se
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any, TypeAlias
 
+from trio_extreme.client.connection import Connection
 from trio_extreme.copying.calls import insist, last_event
+from trio_extreme.copying.numbers import Numbers
 from trio_extreme.errors import InvalidArgument
 from trio_extreme.model.groups import PersistentSettings
 from trio_extreme.model.values import ALL, END
 
-if TYPE_CHECKING:
-    from collections.abc import Callable
-    from typing import TypeAlias
-
-    from trio_extreme.client.connection import Connection
-    from trio_extreme.copying.numbers import Numbers
-
-    GroupLeft: TypeAlias = tuple[str, str, PersistentSettings | None]
-    """The stream and name of a group, and its settings unless they are some that this library would refuse."""
+GroupLeft: TypeAlias = tuple[str, str, PersistentSettings | None]
+"""The stream and name of a group, and its settings unless they are some that this library would refuse."""
 
 _CONFIGURATION = "$persistentSubscriptionConfig"
 """The stream whose last event has the settings of all groups."""

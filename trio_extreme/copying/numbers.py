@@ -15,22 +15,18 @@ so that everything can be copied back.
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
+from collections.abc import Sequence
 from functools import partial
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 import trio
 
+from trio_extreme.client.connection import Connection
 from trio_extreme.copying.calls import insist, last_event, last_number
 from trio_extreme.errors import WrongExpectedVersion
-from trio_extreme.model.events import NewEvent
+from trio_extreme.model.events import NewEvent, RecordedEvent
 from trio_extreme.model.metadata import StreamMetadata
 from trio_extreme.model.values import ANY, MAX_NARROW_NUMBER, MAX_NUMBER, NO_STREAM
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-
-    from trio_extreme.client.connection import Connection
-    from trio_extreme.model.events import RecordedEvent
 
 PROGRESS = "$copy-progress"
 """The stream of a target that says how far it is."""

@@ -3,24 +3,19 @@
 from __future__ import annotations
 
 import json
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING
+from typing import TypeAlias
 
+from trio_extreme.copying.numbers import Places
 from trio_extreme.errors import CopyStopped
-from trio_extreme.model.events import LINK_TYPE, Event, NewEvent
+from trio_extreme.model.events import LINK_TYPE, Event, LogEvent, NewEvent
+from trio_extreme.model.filters import Filter
 from trio_extreme.model.metadata import SETTINGS, metastream, stream_of
 from trio_extreme.model.values import ALL
 from trio_extreme.operations.subscribing import is_tombstone
 
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
-    from typing import TypeAlias
-
-    from trio_extreme.copying.numbers import Places
-    from trio_extreme.model.events import LogEvent
-    from trio_extreme.model.filters import Filter
-
-    Change: TypeAlias = Callable[[Event], Event | NewEvent | None]
+Change: TypeAlias = Callable[[Event], Event | NewEvent | None]
 
 _PARKED = ("$persistentsubscription-", "-parked")
 """The beginning and the end of the name of a stream with a group's parked events."""

@@ -10,23 +10,17 @@ changed since. So the older metadata never wins.
 
 from __future__ import annotations
 
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING
 
+from trio_extreme.client.connection import Connection
 from trio_extreme.copying.calls import insist, last_event, last_number
-from trio_extreme.copying.numbers import is_soft_delete
-from trio_extreme.copying.selection import CopiedEvent
+from trio_extreme.copying.numbers import Gap, Numbers, Places, is_soft_delete
+from trio_extreme.copying.selection import Changes, CopiedEvent
 from trio_extreme.errors import BadRequest, CopyStopped, FrameTooLarge, StreamDeleted, WrongExpectedVersion
 from trio_extreme.model.events import LINK_TYPE
 from trio_extreme.model.values import ANY, NO_STREAM
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
-
-    from trio_extreme.client.connection import Connection
-    from trio_extreme.copying.numbers import Gap, Numbers, Places
-    from trio_extreme.copying.selection import Changes
 
 BATCH_EVENTS = 500
 BATCH_BYTES = 1_000_000
@@ -108,8 +102,7 @@ class Writer:
             await last_event(self._source, stream)
         except StreamDeleted:
             return
-        msg = f"stream {stream!r} was hard-deleted on the target, and has events on the source"
-        raise CopyStopped(msg, stream)
+        raise CopyStopped(f"stream {stream!r} was hard-deleted on the target, and has events on the source", stream)
 
     # --- events
 

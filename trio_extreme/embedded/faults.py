@@ -11,28 +11,27 @@ Only `play` is async. All times are Trio's, so faults are deterministic under a 
 from __future__ import annotations
 
 import logging
+from collections.abc import Callable, Container, Iterable, Mapping, Sequence
 from contextlib import AbstractContextManager
 from functools import partial
 from math import isfinite
 from random import Random
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, NamedTuple, Self
 
 import trio
 
+from trio_extreme.embedded.network.connection import Connection
 from trio_extreme.embedded.network.fault_injection import AnswerTreatment, FaultInjector, FaultyConnection, Rule
+from trio_extreme.embedded.network.scheduler import Scheduler
 from trio_extreme.embedded.service import Service, Startup
+from trio_extreme.embedded.web.connections import HttpConnections
 from trio_extreme.errors import InvalidArgument
 from trio_extreme.wire.commands import Command, command_name
+from trio_extreme.wire.framing import Frame
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Container, Iterable, Mapping, Sequence
-    from typing import Self
-
+    # It needs the extra `grpc`.
     from trio_extreme.embedded.grpc.connection import GrpcConnection
-    from trio_extreme.embedded.network.connection import Connection
-    from trio_extreme.embedded.network.scheduler import Scheduler
-    from trio_extreme.embedded.web.connections import HttpConnections
-    from trio_extreme.wire.framing import Frame
 
 logger = logging.getLogger("trio_extreme.embedded")
 

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import os
 import time
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager
 from functools import cached_property
 from importlib.util import find_spec
 from random import Random
+from ssl import SSLContext
 from typing import TYPE_CHECKING
 from urllib.parse import quote
 from uuid import UUID
@@ -22,14 +25,15 @@ from trio_extreme.embedded.network.memory import memory_connection
 from trio_extreme.embedded.network.scheduler import Scheduler
 from trio_extreme.embedded.projections.projections import Projections
 from trio_extreme.embedded.requests.acl import User, with_default_users
+from trio_extreme.embedded.requests.clients import Client
 from trio_extreme.embedded.service import Service
-from trio_extreme.embedded.storage.committer import Committer, in_a_thread, open_storage
+from trio_extreme.embedded.storage.committer import Committer, MakeCommitter, RunSync, in_a_thread, open_storage
 from trio_extreme.embedded.storage.store import Store
-from trio_extreme.embedded.versions import VERSIONS, find_version
+from trio_extreme.embedded.versions import VERSIONS, ServerVersion, find_version
 from trio_extreme.embedded.web.connections import HttpConnections
 from trio_extreme.embedded.web.group_pages import GroupPages
 from trio_extreme.embedded.web.http import Web
-from trio_extreme.embedded.web.node_pages import Pages
+from trio_extreme.embedded.web.node_pages import Pages, Traffic
 from trio_extreme.embedded.web.projection_pages import ProjectionPages
 from trio_extreme.embedded.web.user_pages import UserPages
 from trio_extreme.errors import InvalidArgument
@@ -38,15 +42,8 @@ from trio_extreme.model.values import Credentials
 from trio_extreme.net.nursery import open_plain_nursery
 
 if TYPE_CHECKING:
-    import os
-    from collections.abc import AsyncIterator, Callable, Mapping, Sequence
-    from ssl import SSLContext
-
+    # It needs the extra `grpc`.
     from trio_extreme.embedded.grpc.server import GrpcServer
-    from trio_extreme.embedded.requests.clients import Client
-    from trio_extreme.embedded.storage.committer import MakeCommitter, RunSync
-    from trio_extreme.embedded.versions import ServerVersion
-    from trio_extreme.embedded.web.node_pages import Traffic
 
 _DEFAULT_PORT, _DEFAULT_HTTP_PORT = 1113, 2113
 """The ports that a node without sockets reports: the defaults of a real server."""
@@ -220,8 +217,7 @@ class Node:
         faults = self.faults
         if self._nursery is None or (faults.refuses_http if port == self.http_port else faults.refuses_connections):
             reason = "the node was closed" if self._nursery is None else "a fault of the node refuses connections"
-            msg = f"nothing listens at {host}:{port}: {reason}"
-            raise ConnectionRefusedError(msg)
+            raise ConnectionRefusedError(f"nothing listens at {host}:{port}: {reason}")
         if port != self.http_port and not self.store.version.has_tcp:
             msg = f"nothing listens at {host}:{port}: version {self.version} only has its port {self.http_port}"
             raise ConnectionRefusedError(msg)

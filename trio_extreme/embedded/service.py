@@ -6,11 +6,12 @@ Requests are answered at once and in order. Clients must not rely on that: real 
 from __future__ import annotations
 
 import logging
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
 
 from trio_extreme.embedded.cluster.states import State
 from trio_extreme.embedded.groups.requests import Groups
+from trio_extreme.embedded.projections.projections import Projections
 from trio_extreme.embedded.requests.accounts import StoredAccounts
 from trio_extreme.embedded.requests.acl import NO_TOKENS, Identity, User, authenticate
 from trio_extreme.embedded.requests.clients import Client, NeverAnswered, Refusal, Request, require
@@ -20,17 +21,12 @@ from trio_extreme.embedded.requests.subscriptions import Hub
 from trio_extreme.embedded.requests.transactions import Transactions
 from trio_extreme.embedded.requests.writing import INVALID, Writes
 from trio_extreme.embedded.storage.storage import StorageError
+from trio_extreme.embedded.storage.store import Store
 from trio_extreme.errors import ProtocolError
+from trio_extreme.model.values import Credentials
 from trio_extreme.wire import schema
 from trio_extreme.wire.commands import Command, decode_payload, parse
 from trio_extreme.wire.framing import AUTHENTICATED, NO_CORRELATION, Frame, decode_credentials
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
-
-    from trio_extreme.embedded.projections.projections import Projections
-    from trio_extreme.embedded.storage.store import Store
-    from trio_extreme.model.values import Credentials
 
 logger = logging.getLogger("trio_extreme.embedded")
 
@@ -324,11 +320,9 @@ class Service:
         is_empty = not (credentials.password or credentials.token or payload)
         if is_empty and version.refuses_empty_passwords:
             # The length test of these servers counts one byte too many.
-            msg = "Login length is too big, it doesn't fit into the package"
-            raise ProtocolError(msg)
+            raise ProtocolError("Login length is too big, it doesn't fit into the package")
         if max(len(credentials.login.encode()), len(credentials.password.encode())) > version.longest_name:
-            msg = f"login and password must be at most {version.longest_name} bytes long"
-            raise ProtocolError(msg)
+            raise ProtocolError(f"login and password must be at most {version.longest_name} bytes long")
         return credentials, payload
 
 

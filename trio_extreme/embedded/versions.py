@@ -8,15 +8,13 @@ the TCP and HTTP recordings match only with these values.
 from __future__ import annotations
 
 import re
+from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from enum import Enum
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
 from trio_extreme.errors import InvalidArgument
 from trio_extreme.wire.commands import Command
-
-if TYPE_CHECKING:
-    from collections.abc import Mapping
 
 SOURCES = "sources"
 """Marks a field that is taken from the servers' public source code, and that no replayed recording confirms."""
@@ -436,5 +434,4 @@ def find_version(name: str) -> ServerVersion:
         is_release = version.short != version.name and re.fullmatch(re.escape(version.short) + r"\.\d+", name)
         if name in (version.short, version.name) or is_release:
             return version
-    msg = f"version: must be one of {', '.join(ALL_VERSIONS)}, not {name!r}"
-    raise InvalidArgument(msg)
+    raise InvalidArgument(f"version: must be one of {', '.join(ALL_VERSIONS)}, not {name!r}")

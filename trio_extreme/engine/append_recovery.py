@@ -7,11 +7,12 @@ again.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import trio
 
-from trio_extreme.engine.pending import RETRY_DELAY, State
+from trio_extreme.engine.pending import RETRY_DELAY, PendingRequest, State
+from trio_extreme.engine.session import CurrentSession
 from trio_extreme.errors import (
     ConnectionLost,
     FrameTooLarge,
@@ -22,12 +23,7 @@ from trio_extreme.errors import (
 )
 from trio_extreme.operations.append_lookup import MAX_EVENTS, AppendLookup
 from trio_extreme.operations.base import RetryLater
-from trio_extreme.operations.reading import PageSizer
-
-if TYPE_CHECKING:
-    from trio_extreme.engine.pending import PendingRequest
-    from trio_extreme.engine.session import CurrentSession
-    from trio_extreme.operations.reading import ReadStream, StreamPage
+from trio_extreme.operations.reading import PageSizer, ReadStream, StreamPage
 
 MAX_SEARCHES = 16
 """Streams that are searched at the same time. Servers disconnect clients that request more pages than they can read."""

@@ -4,14 +4,10 @@ from __future__ import annotations
 
 import logging
 from collections import deque
-from typing import TYPE_CHECKING
 
 import trio
 
-from trio_extreme.model.notices import Closed, Connected, Redirected
-
-if TYPE_CHECKING:
-    from trio_extreme.model.notices import Change
+from trio_extreme.model.notices import Change, Closed, Connected, Redirected
 
 logger = logging.getLogger("trio_extreme.connection")
 

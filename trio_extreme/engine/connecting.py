@@ -6,20 +6,14 @@ import logging
 import socket
 from collections import deque
 from math import inf
-from typing import TYPE_CHECKING
+from random import Random
 
 import trio
 
-from trio_extreme.errors import ConnectFailed, ConnectionLost, InvalidArgument
-from trio_extreme.net.transport import Address, start_tls
+from trio_extreme.errors import ConnectFailed, ConnectionLost, InvalidArgument, TrioExtremeError
+from trio_extreme.model.settings import Settings
+from trio_extreme.net.transport import Address, Connect, start_tls
 from trio_extreme.operations.gossip import EXTERNAL_TCP
-
-if TYPE_CHECKING:
-    from random import Random
-
-    from trio_extreme.errors import TrioExtremeError
-    from trio_extreme.model.settings import Settings
-    from trio_extreme.net.transport import Connect
 
 logger = logging.getLogger("trio_extreme.connection")
 

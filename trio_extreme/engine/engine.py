@@ -10,9 +10,10 @@ import logging
 import os
 import socket
 import time
+from collections.abc import Awaitable, Callable
 from math import inf
 from random import Random
-from typing import TYPE_CHECKING, Protocol
+from typing import Protocol
 
 import trio
 
@@ -46,18 +47,13 @@ from trio_extreme.model.notices import (
     Statistics,
     SubscriptionStatistics,
 )
-from trio_extreme.model.settings import NARROW_VERSION
+from trio_extreme.model.settings import NARROW_VERSION, Settings
 from trio_extreme.net.nursery import open_plain_nursery
+from trio_extreme.net.transport import Address, Connect
 from trio_extreme.operations.base import TOKENS, RetryLater
 from trio_extreme.operations.node import Identify, Ping
 
-if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
-
-    from trio_extreme.model.settings import Settings
-    from trio_extreme.net.transport import Address, Connect
-
-    Translate = Callable[[trio.abc.Stream, Address], Awaitable[trio.abc.Stream]]
+Translate = Callable[[trio.abc.Stream, Address], Awaitable[trio.abc.Stream]]
 
 logger = logging.getLogger("trio_extreme.connection")
 
@@ -155,8 +151,7 @@ class Engine:
         """Serve a session that must be open by the deadline."""
         with trio.CancelScope(deadline=deadline) as self._opening:
             return await self._serve_session(task_status)
-        msg = "there was neither a connection nor a refusal before the time was over"
-        raise ConnectionLost(msg)
+        raise ConnectionLost("there was neither a connection nor a refusal before the time was over")
 
     def _first_attempts(self) -> ConnectAttempts:
         settings = self.settings

@@ -6,18 +6,15 @@ The next session may be with a server of another version.
 from __future__ import annotations
 
 import logging
-from typing import TYPE_CHECKING
 
 import trio
 
 from trio_extreme.engine.pending import Interrupted
+from trio_extreme.engine.requests import RequestManager
+from trio_extreme.engine.session import CurrentSession
 from trio_extreme.errors import ConnectionLost
+from trio_extreme.model.values import Credentials
 from trio_extreme.operations.filtering import CheckFilterSupport, ServerTraits
-
-if TYPE_CHECKING:
-    from trio_extreme.engine.requests import RequestManager
-    from trio_extreme.engine.session import CurrentSession
-    from trio_extreme.model.values import Credentials
 
 logger = logging.getLogger("trio_extreme.connection")
 

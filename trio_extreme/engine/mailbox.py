@@ -2,17 +2,15 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from contextlib import suppress
 from math import inf
-from typing import TYPE_CHECKING, Protocol
+from typing import Protocol
 
 import trio
 
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from trio_extreme.errors import TrioExtremeError
-    from trio_extreme.wire.framing import FrameBatch
+from trio_extreme.errors import TrioExtremeError
+from trio_extreme.wire.framing import FrameBatch
 
 MAX_TAKE = 4096
 

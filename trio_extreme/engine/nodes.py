@@ -7,28 +7,27 @@ from __future__ import annotations
 
 import logging
 import socket
+from collections.abc import Collection
 from contextlib import suppress
-from typing import TYPE_CHECKING, NamedTuple
+from random import Random
+from typing import NamedTuple
 
 import trio
 
 from trio_extreme.engine.connecting import Backoff, only_node, system_words
-from trio_extreme.errors import CertificateRefused, ConnectionLost, InvalidArgument, ProtocolError, TrioExtremeError
-from trio_extreme.model.nodes import Seed, join_address, map_endpoint
-from trio_extreme.model.settings import seeds_of
+from trio_extreme.errors import (
+    CertificateRefused,
+    ConnectionLost,
+    InvalidArgument,
+    NotMaster,
+    ProtocolError,
+    TrioExtremeError,
+)
+from trio_extreme.model.nodes import Endpoint, Seed, join_address, map_endpoint
+from trio_extreme.model.settings import Settings, seeds_of
 from trio_extreme.net.http import Request, exchange
-from trio_extreme.net.transport import Address, start_tls
-from trio_extreme.operations.gossip import TARGET, choose, explain_no_choice, read_gossip, unknown_states
-
-if TYPE_CHECKING:
-    from collections.abc import Collection
-    from random import Random
-
-    from trio_extreme.errors import NotMaster
-    from trio_extreme.model.nodes import Endpoint
-    from trio_extreme.model.settings import Settings
-    from trio_extreme.net.transport import Connect, Tls
-    from trio_extreme.operations.gossip import Member
+from trio_extreme.net.transport import Address, Connect, Tls, start_tls
+from trio_extreme.operations.gossip import TARGET, Member, choose, explain_no_choice, read_gossip, unknown_states
 
 logger = logging.getLogger("trio_extreme.connection")
 
@@ -217,8 +216,7 @@ class Discovery:
             msg = f"the name {name!r} cannot be looked up ({error.strerror or error}): check cluster_dns"
             raise ConnectionLost(msg) from error
         except ValueError as error:
-            msg = f"cluster_dns: {name!r} cannot be the name of a cluster: {error}"
-            raise InvalidArgument(msg) from error
+            raise InvalidArgument(f"cluster_dns: {name!r} cannot be the name of a cluster: {error}") from error
         return sorted({str(address[0]) for *_, address in found})
 
     async def ask(self, asked: SeedAddress) -> list[Member]:
@@ -242,11 +240,9 @@ class Discovery:
             )
             raise ConnectionLost(msg) from error
         except OSError as error:
-            msg = f"nothing accepts connections there ({system_words(error)})"
-            raise ConnectionLost(msg) from error
+            raise ConnectionLost(f"nothing accepts connections there ({system_words(error)})") from error
         if response.status != 200:  # noqa: PLR2004 - OK
-            msg = f"it answers {response.status} to /gossip{_GOSSIP_REFUSALS.get(response.status, '')}"
-            raise ProtocolError(msg)
+            raise ProtocolError(f"it answers {response.status} to /gossip{_GOSSIP_REFUSALS.get(response.status, '')}")
         return read_gossip(response.body, for_grpc=self._settings.grpc)
 
 
@@ -260,9 +256,8 @@ def reach(settings: Settings, advertised: Endpoint) -> Address:
     host, port = map_endpoint(settings.endpoint_map, *advertised)
     if host in _ALL_ADDRESSES:
         # Connecting there would reach this machine, and perhaps a node for development.
-        msg = (
+        raise ConnectionLost(
             f"the node says that it is at {host}, which means all its addresses: let it advertise one of them "
             "(AdvertiseHostToClientAs, up to 5.0 ExtIpAdvertiseAs), or give an endpoint_map"
         )
-        raise ConnectionLost(msg)
     return Address(host, port, settings.tls_server_name or advertised[0])

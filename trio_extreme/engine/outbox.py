@@ -7,17 +7,14 @@ has gone is not sent.
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from math import inf
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import trio
 
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
-
-    from trio_extreme.engine.pending import PendingRequest
-
+from trio_extreme.engine.pending import PendingRequest
 
 BATCH_SIZE = 65_536
 """Bytes joined into one send. Above it, joining costs more than the call that it saves."""

@@ -4,31 +4,38 @@ from __future__ import annotations
 
 import os
 from collections import OrderedDict
+from collections.abc import Callable
 from copy import copy
 from enum import Enum
 from functools import partial
 from itertools import count
 from math import inf
-from typing import TYPE_CHECKING, Any, Generic, TypeVar
+from typing import Any, Generic, TypeVar
 
 import trio
 
-from trio_extreme.errors import ConnectionLost, OperationTimedOut, OutcomeUnknown, WrongExpectedVersion
-from trio_extreme.operations.append_lookup import Verdict
+from trio_extreme.engine.mailbox import Inbox
+from trio_extreme.errors import (
+    ConnectionLost,
+    OperationTimedOut,
+    OutcomeUnknown,
+    TrioExtremeError,
+    WrongExpectedVersion,
+)
+from trio_extreme.operations.append_lookup import Finding, Verdict
+from trio_extreme.operations.base import Operation
 from trio_extreme.operations.resending import Resend
-from trio_extreme.operations.subscribing import Confirmation, is_unsubscribed
+from trio_extreme.operations.subscribing import Confirmation, Subscribe, is_unsubscribed
 from trio_extreme.wire.commands import Command
-from trio_extreme.wire.framing import HEADER_SIZE, LENGTH_SIZE, NO_CORRELATION, SKIPPED, encode_head, too_large
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from trio_extreme.engine.mailbox import Inbox
-    from trio_extreme.errors import TrioExtremeError
-    from trio_extreme.operations.append_lookup import Finding
-    from trio_extreme.operations.base import Operation
-    from trio_extreme.operations.subscribing import Subscribe
-    from trio_extreme.wire.framing import FrameBatch
+from trio_extreme.wire.framing import (
+    HEADER_SIZE,
+    LENGTH_SIZE,
+    NO_CORRELATION,
+    SKIPPED,
+    FrameBatch,
+    encode_head,
+    too_large,
+)
 
 T = TypeVar("T")
 

@@ -7,9 +7,10 @@ Rule 2: every error is stored in its request, and raised in the caller's task.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from math import inf
 from operator import attrgetter
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import Any, TypeVar
 
 import trio
 
@@ -26,6 +27,7 @@ from trio_extreme.engine.pending import (
     RequestLimiter,
     fresh,
 )
+from trio_extreme.engine.session import CurrentSession
 from trio_extreme.errors import (
     FrameTooLarge,
     NotMaster,
@@ -36,18 +38,12 @@ from trio_extreme.errors import (
     TrioExtremeError,
     WrongExpectedVersion,
 )
-from trio_extreme.operations.base import RetryLater
+from trio_extreme.model.settings import Settings
+from trio_extreme.model.values import Credentials
+from trio_extreme.operations.base import Operation, RetryLater
 from trio_extreme.operations.resending import Resend
 from trio_extreme.wire.commands import HARMLESS
 from trio_extreme.wire.framing import LENGTH_SIZE, encode_credentials
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from trio_extreme.engine.session import CurrentSession
-    from trio_extreme.model.settings import Settings
-    from trio_extreme.model.values import Credentials
-    from trio_extreme.operations.base import Operation
 
 T = TypeVar("T")
 

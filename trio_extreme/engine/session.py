@@ -12,12 +12,14 @@ Rule 3: errors that are to be expected are not raised here: the session ends, an
 from __future__ import annotations
 
 import os
+from collections.abc import Awaitable, Callable, Iterable
 from math import inf
 from operator import attrgetter
-from typing import TYPE_CHECKING, Any, TypeVar, TypeVarTuple
+from typing import Any, TypeVar, TypeVarTuple
 
 import trio
 
+from trio_extreme.engine.nodes import NodeSelector
 from trio_extreme.engine.outbox import BATCH_SIZE, Outbox
 from trio_extreme.engine.pending import (
     DONE,
@@ -25,27 +27,20 @@ from trio_extreme.engine.pending import (
     QUEUED,
     SENT,
     Moved,
+    PendingRequest,
     PendingSubscription,
     Question,
     correlation_ids,
     fresh,
 )
-from trio_extreme.errors import ConnectionLost, ProtocolError, TrioExtremeError
+from trio_extreme.errors import ConnectionLost, NotMaster, ProtocolError, TrioExtremeError
+from trio_extreme.model.notices import Counters
+from trio_extreme.model.settings import Settings
 from trio_extreme.net.nursery import open_plain_nursery
 from trio_extreme.net.transport import READ_SIZE, write_at_once
+from trio_extreme.operations.base import Operation
 from trio_extreme.wire.commands import Command, decode_text
-from trio_extreme.wire.framing import NO_CORRELATION, FrameBuffer, encode_frame, encode_head
-
-if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Iterable
-
-    from trio_extreme.engine.nodes import NodeSelector
-    from trio_extreme.engine.pending import PendingRequest
-    from trio_extreme.errors import NotMaster
-    from trio_extreme.model.notices import Counters
-    from trio_extreme.model.settings import Settings
-    from trio_extreme.operations.base import Operation
-    from trio_extreme.wire.framing import FrameBatch
+from trio_extreme.wire.framing import NO_CORRELATION, FrameBatch, FrameBuffer, encode_frame, encode_head
 
 T = TypeVar("T")
 Ts = TypeVarTuple("Ts")

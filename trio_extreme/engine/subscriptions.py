@@ -7,24 +7,19 @@ themselves.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from functools import partial
 from math import inf
-from typing import TYPE_CHECKING
 
 import trio
 
+from trio_extreme.engine.mailbox import Inbox
 from trio_extreme.engine.pending import RETRY_DELAY, PendingSubscription, fresh
+from trio_extreme.engine.requests import RequestManager
+from trio_extreme.engine.session import CurrentSession
 from trio_extreme.errors import StreamDeleted, TrioExtremeError
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from trio_extreme.engine.mailbox import Inbox
-    from trio_extreme.engine.requests import RequestManager
-    from trio_extreme.engine.session import CurrentSession
-    from trio_extreme.model.values import Credentials
-    from trio_extreme.operations.subscribing import Confirmation, Subscribe
-
+from trio_extreme.model.values import Credentials
+from trio_extreme.operations.subscribing import Confirmation, Subscribe
 
 MAX_DELAY = 5.0
 """Seconds before a subscription is opened again if the server keeps ending it."""

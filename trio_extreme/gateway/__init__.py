@@ -3,5 +3,4 @@
 try:
     import h2 as _h2  # noqa: F401
 except ImportError as error:
-    msg = "gRPC needs the package h2: pip install h2"
-    raise ImportError(msg) from error
+    raise ImportError("gRPC needs the package h2: pip install h2") from error

@@ -3,25 +3,21 @@
 from __future__ import annotations
 
 from functools import lru_cache
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import trio
+from google.protobuf.message import Message
 
-from trio_extreme.gateway.calls import CallFailed, Status
+from trio_extreme.gateway.calls import Call, CallFailed, Status
 from trio_extreme.gateway.events import decode_id, set_id
+from trio_extreme.gateway.exchange import Exchange
 from trio_extreme.gateway.refusals import in_doubt, refuse
+from trio_extreme.gateway.unanswered import UnansweredAppends
 from trio_extreme.grpc.messages import shared, streams
 from trio_extreme.model.events import JSON_CONTENT
 from trio_extreme.model.values import ANY, NO_STREAM, STREAM_EXISTS
 from trio_extreme.wire import schema
 from trio_extreme.wire.commands import Command
-
-if TYPE_CHECKING:
-    from google.protobuf.message import Message
-
-    from trio_extreme.gateway.calls import Call
-    from trio_extreme.gateway.exchange import Exchange
-    from trio_extreme.gateway.unanswered import UnansweredAppends
 
 _Result = schema.OperationResult
 _EXPECTED: dict[int, str] = {ANY: "any", NO_STREAM: "no_stream", STREAM_EXISTS: "stream_exists"}

@@ -2,20 +2,15 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from contextlib import suppress
 from enum import IntEnum
 from struct import Struct
-from typing import TYPE_CHECKING
 from urllib.parse import unquote
 
-from trio_extreme.grpc.http2 import RequestReset
+from google.protobuf.message import Message
 
-if TYPE_CHECKING:
-    from collections.abc import Mapping
-
-    from google.protobuf.message import Message
-
-    from trio_extreme.grpc.http2 import Headers, Http2Connection, Http2Request
+from trio_extreme.grpc.http2 import Headers, Http2Connection, Http2Request, RequestReset
 
 _PREFIX = Struct(">BI")
 _PREFIX_SIZE = _PREFIX.size

@@ -2,15 +2,12 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from struct import Struct
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from trio_extreme.model.events import JSON_CONTENT
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable
-
-    from trio_extreme.wire import schema
+from trio_extreme.wire import schema
 
 _TICKS_OF_1970 = 621_355_968_000_000_000
 """The TCP protocol counts ticks of 100 ns since the year 1, gRPC since 1970."""

@@ -2,21 +2,17 @@
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable
 from string import punctuation
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 from urllib.parse import quote
 
 import trio
+from google.protobuf.message import Message
 
 from trio_extreme.gateway.calls import Call
+from trio_extreme.grpc.http2 import Http2Connection
 from trio_extreme.wire.framing import encode_frame
-
-if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
-
-    from google.protobuf.message import Message
-
-    from trio_extreme.grpc.http2 import Http2Connection
 
 _RECENT = 0.25
 """Seconds for which bytes from the server prove that it is alive."""

@@ -2,20 +2,16 @@
 
 from __future__ import annotations
 
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
-from typing import TYPE_CHECKING
 
 import trio
 
+from trio_extreme.engine.engine import Translate
 from trio_extreme.gateway.session import GrpcSession
 from trio_extreme.gateway.unanswered import UnansweredAppends
 from trio_extreme.net.nursery import open_plain_nursery
-
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator
-
-    from trio_extreme.engine.engine import Translate
-    from trio_extreme.net.transport import Address
+from trio_extreme.net.transport import Address
 
 
 @asynccontextmanager

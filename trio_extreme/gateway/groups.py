@@ -2,25 +2,21 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import trio
+from google.protobuf.message import Message
 
-from trio_extreme.gateway.calls import CallFailed
+from trio_extreme.gateway.calls import Call, CallFailed
 from trio_extreme.gateway.events import fill_resolved, set_id
+from trio_extreme.gateway.exchange import Exchange, Request
+from trio_extreme.gateway.pages import Pages
 from trio_extreme.gateway.refusals import drop
 from trio_extreme.grpc.messages import persistent_subscriptions as messages
 from trio_extreme.model.values import ALL
 from trio_extreme.wire import schema
 from trio_extreme.wire.commands import MESSAGES, Command
 from trio_extreme.wire.framing import encode_frame
-
-if TYPE_CHECKING:
-    from google.protobuf.message import Message
-
-    from trio_extreme.gateway.calls import Call
-    from trio_extreme.gateway.exchange import Exchange, Request
-    from trio_extreme.gateway.pages import Pages
 
 _SERVICE = "persistent_subscriptions.PersistentSubscriptions"
 

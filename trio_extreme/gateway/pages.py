@@ -11,26 +11,22 @@ from __future__ import annotations
 
 from collections import deque
 from math import inf
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
 import trio
+from google.protobuf.message import Message
 
-from trio_extreme.gateway.calls import CallFailed
+from trio_extreme.gateway.calls import Call, CallFailed
 from trio_extreme.gateway.events import fill_resolved, fill_with_positions
+from trio_extreme.gateway.exchange import Exchange, Request
 from trio_extreme.gateway.refusals import FILTERED, completed
+from trio_extreme.gateway.unanswered import UnansweredAppends
 from trio_extreme.grpc.messages import streams
 from trio_extreme.model.filters import Filter
 from trio_extreme.model.values import MAX_NUMBER
 from trio_extreme.operations.filtering import LocalFilter
 from trio_extreme.wire import schema
 from trio_extreme.wire.commands import Command
-
-if TYPE_CHECKING:
-    from google.protobuf.message import Message
-
-    from trio_extreme.gateway.calls import Call
-    from trio_extreme.gateway.exchange import Exchange, Request
-    from trio_extreme.gateway.unanswered import UnansweredAppends
 
 _BACKWARDS = frozenset(
     (

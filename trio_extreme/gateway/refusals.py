@@ -2,16 +2,13 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
-from trio_extreme.gateway.calls import Status
+from google.protobuf.message import Message
+
+from trio_extreme.gateway.calls import CallFailed, Status
 from trio_extreme.wire import schema
 from trio_extreme.wire.commands import MESSAGES, Command
-
-if TYPE_CHECKING:
-    from google.protobuf.message import Message
-
-    from trio_extreme.gateway.calls import CallFailed
 
 _NotHandled = schema.NotHandled.NotHandledReason
 _Drop = schema.SubscriptionDropped.SubscriptionDropReason

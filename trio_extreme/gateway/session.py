@@ -12,8 +12,8 @@ Rule 3: servers allow 100 calls at a time. More have to wait, so calls that stay
 from __future__ import annotations
 
 from base64 import b64encode
+from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import TYPE_CHECKING
 
 import trio
 from google.protobuf.message import DecodeError
@@ -25,17 +25,13 @@ from trio_extreme.gateway.exchange import Exchange, Request
 from trio_extreme.gateway.pages import Pages
 from trio_extreme.gateway.refusals import SUBSCRIBING, refuse
 from trio_extreme.gateway.subscriptions import Subscription
+from trio_extreme.gateway.unanswered import UnansweredAppends
 from trio_extreme.grpc.http2 import Http2Connection, RequestReset
 from trio_extreme.grpc.messages import google, operations, shared
 from trio_extreme.net.nursery import open_plain_nursery
 from trio_extreme.wire import schema
 from trio_extreme.wire.commands import READS, Command
 from trio_extreme.wire.framing import AUTHENTICATED, FrameBuffer, decode_credentials
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
-
-    from trio_extreme.gateway.unanswered import UnansweredAppends
 
 _MAX_FRAME = 1 << 30
 _MAX_WRITERS = 4

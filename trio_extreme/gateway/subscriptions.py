@@ -2,22 +2,18 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
-from trio_extreme.gateway.calls import CallFailed
+from trio_extreme.gateway.calls import Call, CallFailed
 from trio_extreme.gateway.events import fill_with_positions
-from trio_extreme.gateway.pages import set_filter, set_log_place
+from trio_extreme.gateway.exchange import Exchange, Request
+from trio_extreme.gateway.pages import Pages, set_filter, set_log_place
 from trio_extreme.gateway.refusals import drop
 from trio_extreme.grpc.messages import streams
 from trio_extreme.model.values import MAX_NUMBER
 from trio_extreme.wire import schema
 from trio_extreme.wire.commands import Command
 from trio_extreme.wire.framing import encode_frame
-
-if TYPE_CHECKING:
-    from trio_extreme.gateway.calls import Call
-    from trio_extreme.gateway.exchange import Exchange, Request
-    from trio_extreme.gateway.pages import Pages
 
 
 class Subscription:

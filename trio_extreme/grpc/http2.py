@@ -8,8 +8,8 @@ open, so a slow reader stops the sender of its request, and no other.
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Callable, Iterable
 from contextlib import suppress
-from typing import TYPE_CHECKING
 
 import h2.config
 import h2.connection
@@ -18,9 +18,6 @@ import h2.events
 import h2.exceptions
 import h2.settings
 import trio
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
 
 Headers = list[tuple[bytes, bytes]]
 
@@ -108,8 +105,7 @@ class Http2Request:
         try:
             await self._send(memoryview(data), end=end)
         except h2.exceptions.StreamClosedError:
-            msg = "the request has ended"
-            raise RequestReset(msg) from None
+            raise RequestReset("the request has ended") from None
 
     async def _send(self, rest: memoryview, *, end: bool) -> None:
         connection = self._connection

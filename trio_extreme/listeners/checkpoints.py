@@ -13,17 +13,15 @@ import re
 import shutil
 import sys
 from abc import ABC, abstractmethod
+from collections.abc import AsyncIterator, Callable, Hashable
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Protocol, TypeVar, TypeVarTuple
+from typing import Protocol, TypeVar, TypeVarTuple
 
 import trio
 
 from trio_extreme.errors import CheckpointError, InvalidArgument
 from trio_extreme.model.values import ALL, MAX_NUMBER, Position, utf8_size
-
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Callable, Hashable
 
 T = TypeVar("T")
 Ts = TypeVarTuple("Ts")
@@ -204,11 +202,10 @@ class FileCheckpoints(Checkpoints):
         except (ValueError, RecursionError):
             texts = None
         if not isinstance(texts, dict) or not all(isinstance(text, str) for text in texts.values()):
-            msg = (
+            raise CheckpointError(
                 f"{self._path} is damaged, or not a file of checkpoints: it must be a JSON object of strings; repair "
                 "it, or name another file"
             )
-            raise CheckpointError(msg)
         return texts
 
 
@@ -222,11 +219,10 @@ def _read(path: Path) -> bytes | None:
 def _replace(path: Path, before: bytes | None, after: bytes) -> None:
     """Replace the content `before`. A symbolic link stays one, and the new file has the permissions of the old one."""
     if _read(path) not in {before, after}:
-        msg = (
+        raise CheckpointError(
             f"{path} was changed by another program: only one FileCheckpoints at a time can use a file; name another "
             "file"
         )
-        raise CheckpointError(msg)
     target = path.resolve()
     draft = target.with_name(target.name + ".new")
     with draft.open("wb") as file:
@@ -248,8 +244,7 @@ def _replace(path: Path, before: bytes | None, after: bytes) -> None:
 def check_name(name: str) -> str:
     """Return the name of a checkpoint. Raises `InvalidArgument` unless it is a non-empty string."""
     if not isinstance(name, str) or not name:
-        msg = f"name must be a non-empty string, not {name!r}"
-        raise InvalidArgument(msg)
+        raise InvalidArgument(f"name must be a non-empty string, not {name!r}")
     utf8_size("name", name)
     return name
 
@@ -263,11 +258,10 @@ def from_text(text: str, stream: str, where: str) -> int | Position:
     """Return the event number or position of a stored text. `where` names the checkpoint in errors."""
     found, _, other = text.partition("@")
     if other and other != stream:
-        msg = (
+        raise CheckpointError(
             f"{where} belongs to a listener to {other!r}, not to {stream!r}: give this listener a name= of its own, or "
             "remove the checkpoint to start from the beginning"
         )
-        raise CheckpointError(msg)
     if other == ALL:
         with suppress(InvalidArgument):
             return Position.parse(found)

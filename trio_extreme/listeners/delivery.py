@@ -5,29 +5,24 @@ from __future__ import annotations
 import logging
 from abc import ABC, abstractmethod
 from collections import deque
+from collections.abc import AsyncIterator, Awaitable, Callable, Hashable, Iterator, Sequence
 from contextlib import asynccontextmanager, contextmanager
 from math import inf
-from typing import TYPE_CHECKING, Any, TypeAlias
+from typing import Any, TypeAlias
 
 import trio
 
 from trio_extreme.errors import CheckpointError, InvalidArgument
-from trio_extreme.listeners.handlers import STOP, Handlers, Park, Retry, Stop, check_handler
-from trio_extreme.listeners.progress import InFlightEvents
+from trio_extreme.listeners.checkpoints import Checkpoints
+from trio_extreme.listeners.handlers import STOP, Handler, Handlers, OnError, Park, Retry, Stop, check_handler
+from trio_extreme.listeners.progress import InFlightEvent, InFlightEvents, Progress
 from trio_extreme.listeners.sqlite_checkpoints import SqliteCheckpoints
+from trio_extreme.model.events import Event
+from trio_extreme.model.values import Position
 from trio_extreme.net.nursery import open_plain_nursery
 from trio_extreme.reading.readers import ITEMS_PER_TURN, TURN
 
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Awaitable, Callable, Hashable, Iterator, Sequence
-
-    from trio_extreme.listeners.checkpoints import Checkpoints
-    from trio_extreme.listeners.handlers import Handler, OnError
-    from trio_extreme.listeners.progress import InFlightEvent, Progress
-    from trio_extreme.model.events import Event
-    from trio_extreme.model.values import Position
-
-    Call: TypeAlias = Callable[[Any], Awaitable[object]]
+Call: TypeAlias = Callable[[Any], Awaitable[object]]
 
 logger = logging.getLogger("trio_extreme.listeners")
 
@@ -351,11 +346,9 @@ def check_options(
     """Raise `InvalidArgument` for options of a listener that are wrong, or exclude each other."""
     for argument, value in (("batch", batch), ("concurrency", concurrency), ("checkpoint_events", events)):
         if value is not None and (not isinstance(value, int) or isinstance(value, bool) or value < 1):
-            msg = f"{argument} must be a number of events, 1 or more, not {value!r}"
-            raise InvalidArgument(msg)
+            raise InvalidArgument(f"{argument} must be a number of events, 1 or more, not {value!r}")
     if not seconds > 0:
-        msg = f"checkpoint_seconds must be more than 0, not {seconds!r}"
-        raise InvalidArgument(msg)
+        raise InvalidArgument(f"checkpoint_seconds must be more than 0, not {seconds!r}")
     check_handler(handle)
     problem = None
     if isinstance(checkpoints, SqliteCheckpoints) and (concurrency, events, seconds) != (1, 1, inf):

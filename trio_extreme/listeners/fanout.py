@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import logging
+from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import trio
 
+from trio_extreme.client.connection import Connection
 from trio_extreme.errors import (
     ConnectionLost,
     DropReason,
@@ -18,15 +20,9 @@ from trio_extreme.errors import (
 )
 from trio_extreme.listeners.handlers import STOP, check_handler
 from trio_extreme.model.notices import Notice, Reconnected
-from trio_extreme.model.values import ALL
+from trio_extreme.model.values import ALL, Credentials
 from trio_extreme.operations import validation
-
-if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
-
-    from trio_extreme.client.connection import Connection
-    from trio_extreme.model.values import Credentials
-    from trio_extreme.reading.live import LiveSubscription
+from trio_extreme.reading.live import LiveSubscription
 
 logger = logging.getLogger("trio_extreme.listeners")
 
@@ -84,8 +80,7 @@ class FanoutListener:
         interrupts the handler.
         """
         if self._running:
-            msg = f"the listener to {self._stream!r} runs already; run it once at a time"
-            raise trio.BusyResourceError(msg)
+            raise trio.BusyResourceError(f"the listener to {self._stream!r} runs already; run it once at a time")
         self._running = True
         try:
             async with self._subscribe() as events:

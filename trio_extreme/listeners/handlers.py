@@ -9,16 +9,13 @@ from dis import get_instructions
 from enum import Enum
 from inspect import isasyncgenfunction, iscoroutinefunction, isfunction, isgeneratorfunction, ismethod, signature
 from itertools import pairwise
-from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar
+from typing import Any, Final, TypeAlias, TypeVar
 from uuid import uuid5
 
 from trio_extreme.errors import InvalidArgument
 from trio_extreme.listeners.sqlite_checkpoints import SqliteTransaction
-from trio_extreme.model.events import LINK_TYPE, NewEvent
+from trio_extreme.model.events import LINK_TYPE, Event, NewEvent
 from trio_extreme.operations import validation
-
-if TYPE_CHECKING:
-    from trio_extreme.model.events import Event
 
 Handler: TypeAlias = Callable[[Any], Awaitable[object]] | Callable[[Any, SqliteTransaction], Awaitable[object]]
 """`handle(event)`, or `handle(event, db)` with `SqliteCheckpoints`. With `batch=` it gets a list of events."""
@@ -56,8 +53,7 @@ class Handlers:
         """Return a decorator that registers a function for these event types. Each type has one handler."""
         for type_ in types:
             if type_ in self._by_type:
-                msg = f"type {type_!r} has a handler already; call one handler from the other"
-                raise InvalidArgument(msg)
+                raise InvalidArgument(f"type {type_!r} has a handler already; call one handler from the other")
         if not types:
             msg = 'name at least one event type: @handlers.on("PersonCreated"), or use @handlers.otherwise for the rest'
             raise InvalidArgument(msg)
@@ -108,8 +104,7 @@ def check_handler(handler: Callable[..., object], argument: str = "handle") -> N
         if returned <= {"LOAD_CONST"}:
             problem = "is a plain function: write async def"
     if problem is not None:
-        msg = f"{argument} must be a coroutine function; {handler!r} {problem}"
-        raise InvalidArgument(msg)
+        raise InvalidArgument(f"{argument} must be a coroutine function; {handler!r} {problem}")
 
 
 async def _ignore(*_: object) -> None:  # noqa: ASYNC910 - the listener lets other tasks run
@@ -170,8 +165,7 @@ OnError: TypeAlias = Retry | Skip | Stop | Park | None
 def check_on_error(on_error: OnError) -> OnError:
     """Return `on_error`. Raises `InvalidArgument` for an unknown value."""
     if on_error is not None and not isinstance(on_error, Retry | Skip | Stop | Park):
-        msg = f"on_error must be Retry(…), Skip(), Park(…), Stop() or None, not {on_error!r}"
-        raise InvalidArgument(msg)
+        raise InvalidArgument(f"on_error must be Retry(…), Skip(), Park(…), Stop() or None, not {on_error!r}")
     return on_error
 
 

@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 import logging
+from collections.abc import Awaitable, Callable, Hashable, Iterator, Sequence
 from contextlib import contextmanager
 from datetime import UTC, datetime
 from functools import partial
 from math import inf
-from typing import TYPE_CHECKING, Any, Literal
+from typing import Any, Literal
 
 import trio
 
+from trio_extreme.client.connection import Connection
 from trio_extreme.errors import (
     ConnectionLost,
     DropReason,
@@ -21,25 +23,24 @@ from trio_extreme.errors import (
     StreamNotFound,
     SubscriptionDropped,
 )
-from trio_extreme.listeners.checkpoints import BEFORE_FIRST, check_name, to_text
+from trio_extreme.listeners.checkpoints import BEFORE_FIRST, Checkpoints, check_name, to_text
 from trio_extreme.listeners.delivery import Brake, HandlerRunner, check_options, delivery_of
-from trio_extreme.listeners.handlers import STOP, check_handler, check_on_error, check_parameters, parked
+from trio_extreme.listeners.handlers import (
+    STOP,
+    Handler,
+    OnError,
+    check_handler,
+    check_on_error,
+    check_parameters,
+    parked,
+)
 from trio_extreme.listeners.progress import ListenerState, ListenerStatus, Progress, Rate
-from trio_extreme.listeners.sqlite_checkpoints import SqliteCheckpoints
+from trio_extreme.listeners.sqlite_checkpoints import SqliteCheckpoints, SqliteTransaction
+from trio_extreme.model.events import Event
+from trio_extreme.model.filters import Filter
 from trio_extreme.model.notices import CaughtUp, Checkpoint, FellBehind, Notice, Reconnected, StreamMissing
-from trio_extreme.model.values import ALL, ANY, END, START, Position, WriteResult
-
-if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Hashable, Iterator, Sequence
-
-    from trio_extreme.client.connection import Connection
-    from trio_extreme.listeners.checkpoints import Checkpoints
-    from trio_extreme.listeners.handlers import Handler, OnError
-    from trio_extreme.listeners.sqlite_checkpoints import SqliteTransaction
-    from trio_extreme.model.events import Event
-    from trio_extreme.model.filters import Filter
-    from trio_extreme.model.values import Credentials, LogPlace, StreamPlace
-    from trio_extreme.reading.catch_up import CatchUpSubscription
+from trio_extreme.model.values import ALL, ANY, END, START, Credentials, LogPlace, Position, StreamPlace, WriteResult
+from trio_extreme.reading.catch_up import CatchUpSubscription
 
 logger = logging.getLogger("trio_extreme.listeners")
 
@@ -210,8 +211,7 @@ class Listener:
         the same event. It can run any number of times, but only once at a time.
         """
         if self._task is not None:
-            msg = f"listener {self._name!r} runs already; run it once at a time"
-            raise trio.BusyResourceError(msg)
+            raise trio.BusyResourceError(f"listener {self._name!r} runs already; run it once at a time")
         self._task = trio.lowlevel.current_task()
         self._started = False
         self._brake.stopped = False
@@ -259,15 +259,13 @@ class Listener:
         check_handler(handle)
         if self._task is None or self._patch is not None:
             why = "does not run; start it first" if self._task is None else "is being patched; one at a time"
-            msg = f"listener {self._name!r} {why}"
-            raise trio.BusyResourceError(msg)
+            raise trio.BusyResourceError(f"listener {self._name!r} {why}")
         with self._patching() as scope:
             await self._at_rest.wait()
             if self._task is not None:
                 await self._replay(handle, first)
         if scope.cancelled_caught or self._task is None:
-            msg = f"listener {self._name!r} ended before its patch was done"
-            raise SubscriptionDropped(msg, DropReason.LEFT)
+            raise SubscriptionDropped(f"listener {self._name!r} ended before its patch was done", DropReason.LEFT)
         return self._progress.last_handled
 
     async def reached(self, written: WriteResult | int | Position) -> None:
@@ -521,11 +519,10 @@ class Listener:
     def _refuse_handler(self, call: str) -> None:
         task = trio.lowlevel.current_task()
         if task is self._task or task in self._delivery.tasks:
-            msg = (
+            raise RuntimeError(
                 f"{call} waits until the handler has returned, so the handler cannot call it; return STOP, or call it "
                 "from another task"
             )
-            raise RuntimeError(msg)
 
     async def _checkpoint_of(self, written: WriteResult | int | Position) -> int | Position:
         await trio.lowlevel.checkpoint()
@@ -533,17 +530,15 @@ class Listener:
         if isinstance(written, WriteResult):
             if self._stream != ALL:
                 if self._stream.startswith(("$ce-", "$et-", "$bc-")):
-                    msg = (
+                    raise InvalidArgument(
                         f"written: {self._stream!r} consists of links with numbers of their own: pass the checkpoint "
                         "of a link, not the result of an append"
                     )
-                    raise InvalidArgument(msg)
                 return written.last
             if written.position is None:
                 # An append that was repeated has no position, but it lies before the end of the master's log.
                 return await self._conn.head(require_master=True, credentials=self._credentials)
             checkpoint = written.position
         if isinstance(checkpoint, Position) != (self._stream == ALL) or not isinstance(checkpoint, int | Position):
-            msg = f"written must be a WriteResult or a checkpoint of {self._stream!r}, not {written!r}"
-            raise InvalidArgument(msg)
+            raise InvalidArgument(f"written must be a WriteResult or a checkpoint of {self._stream!r}, not {written!r}")
         return checkpoint

@@ -6,16 +6,12 @@ from collections import deque
 from dataclasses import dataclass
 from enum import Enum
 from math import inf
-from typing import TYPE_CHECKING
 
 import trio
 
 from trio_extreme.errors import DropReason, SubscriptionDropped
-from trio_extreme.listeners.checkpoints import BEFORE_FIRST, from_text, to_text
-
-if TYPE_CHECKING:
-    from trio_extreme.listeners.checkpoints import Checkpoints
-    from trio_extreme.model.values import Position
+from trio_extreme.listeners.checkpoints import BEFORE_FIRST, Checkpoints, from_text, to_text
+from trio_extreme.model.values import Position
 
 _RATE_SECONDS = 10.0
 _RATE_STEP = 1.0

@@ -4,19 +4,15 @@ from __future__ import annotations
 
 import os
 import sqlite3
+from collections.abc import AsyncIterator, Awaitable, Callable, Hashable, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager, closing
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeVar, TypeVarTuple
+from typing import Any, TypeVar, TypeVarTuple
 
 import trio
 
 from trio_extreme.errors import CheckpointError, InvalidArgument
-from trio_extreme.listeners.checkpoints import Checkpoints, run_blocking
-
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Awaitable, Callable, Hashable, Iterable, Mapping, Sequence
-
-    from trio_extreme.listeners.checkpoints import RunSync
+from trio_extreme.listeners.checkpoints import Checkpoints, RunSync, run_blocking
 
 T = TypeVar("T")
 Ts = TypeVarTuple("Ts")
@@ -75,8 +71,7 @@ class SqliteTransaction:
     @property
     def _open(self) -> _Session:
         if self._session is None:
-            msg = "this transaction is over: its handler has returned"
-            raise RuntimeError(msg)
+            raise RuntimeError("this transaction is over: its handler has returned")
         return self._session
 
     def end(self) -> None:
@@ -99,10 +94,9 @@ class SqliteCheckpoints(Checkpoints):
 
     def __init__(self, path: str | os.PathLike[str], *, setup: str = "", run_sync: RunSync = run_blocking) -> None:
         if os.fspath(path) in ("", ":memory:"):
-            msg = (
+            raise InvalidArgument(
                 f"path must name a file, not {os.fspath(path)!r}, which is lost when closed; or use MemoryCheckpoints()"
             )
-            raise InvalidArgument(msg)
         self._path = Path(path).absolute()
         self._setup = setup
         self._run_sync = run_sync
@@ -286,12 +280,11 @@ class _Database:
         if checkpoint is not None:
             sql, known = (_INSERT, []) if self._known is None else (_UPDATE, [self._known])
             if self._db.execute(sql, [checkpoint, self._name, *known]).rowcount != 1:
-                msg = (
+                raise CheckpointError(
                     f"checkpoint {self._name!r} in {self.path} was changed by another listener with the same name, "
                     "perhaps in another process; stop one of them, or give each a name= of its own if their handlers "
                     "differ"
                 )
-                raise CheckpointError(msg)
         self._db.execute(_COMMIT)
         self.begun = False
         if checkpoint is not None:
@@ -307,8 +300,7 @@ class _Database:
         if self.begun:
             if not self._db.in_transaction:
                 # `INSERT OR ROLLBACK` does that, and so does a full disk.
-                msg = f"{self.path}: a statement of the handler rolled its transaction back"
-                raise sqlite3.OperationalError(msg)
+                raise sqlite3.OperationalError(f"{self.path}: a statement of the handler rolled its transaction back")
             return
         try:
             self._db.execute(_BEGIN)
@@ -336,8 +328,7 @@ def _open(path: Path, setup: str) -> sqlite3.Connection:
             except sqlite3.OperationalError as error:
                 if error.sqlite_errorcode != sqlite3.SQLITE_ERROR:
                     raise
-                msg = f"setup: {error}"
-                raise InvalidArgument(msg) from error
+                raise InvalidArgument(f"setup: {error}") from error
             # `setup` may have changed it.
             db.execute("PRAGMA busy_timeout = 0")
         except BaseException:

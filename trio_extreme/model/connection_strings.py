@@ -9,14 +9,12 @@ No error of this module shows a value, because it may contain a password.
 from __future__ import annotations
 
 import re
+from collections.abc import Callable
 from difflib import get_close_matches
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from trio_extreme.errors import InvalidArgument
 from trio_extreme.model.urls import parse_url, read_flag, read_seeds
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
 
 _START = re.compile(r"\s*[A-Za-z][A-Za-z ]*=")
 _PAIR = re.compile(r"""\s*([A-Za-z ]+?)\s*=\s*("(?:[^"]|"")*"|'(?:[^']|'')*'|[^;]*?)\s*(?:;|$)""")
@@ -53,8 +51,7 @@ def parse_connection_string(text: str) -> dict[str, Any]:
         given[key.replace(" ", "").lower()] = key, value
         place = match.end()
     if {"connectto", "gossipseeds"} <= given.keys():
-        msg = "url: give either ConnectTo or GossipSeeds, because each says where to connect"
-        raise InvalidArgument(msg)
+        raise InvalidArgument("url: give either ConnectTo or GossipSeeds, because each says where to connect")
     if given.get("usesslconnection", ("", ""))[1].lower() == "false":
         for name in _ABOUT_CERTIFICATES:
             given.pop(name, None)
@@ -71,15 +68,13 @@ def _read(key: str, name: str, value: str) -> dict[str, Any]:
     if name in _IGNORED:
         harmless, remedy = _IGNORED[name]
         if value.lower() not in harmless:
-            msg = f"url: this value of {key} cannot be honoured: {remedy}"
-            raise InvalidArgument(msg)
+            raise InvalidArgument(f"url: this value of {key} cannot be honoured: {remedy}")
         return {}
     names = {known.lower(): known for known in _SETTINGS}
     if name not in names:
         near = get_close_matches(name, names, n=1)
         hint = f"did you mean {names[near[0]]}?" if near else f"known are {', '.join(sorted(_SETTINGS))}"
-        msg = f"url: unknown key {key!r} of a connection string; {hint}"
-        raise InvalidArgument(msg)
+        raise InvalidArgument(f"url: unknown key {key!r} of a connection string; {hint}")
     setting, convert = _SETTINGS[names[name]]
     try:
         found = convert(value)

@@ -9,18 +9,14 @@ from __future__ import annotations
 
 import json
 import os
-from collections.abc import Sequence
+from collections.abc import Callable, Iterator, Sequence
 from datetime import UTC, datetime, timedelta
 from operator import eq
-from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar, overload
+from typing import Any, Final, Protocol, Self, TypeVar, overload
 from uuid import UUID
 
 from trio_extreme.errors import InvalidArgument, ProtocolError, refuse
 from trio_extreme.model.values import Position, utf8_size
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
-    from typing import Self
 
 MAX_EVENT_SIZE = 16 * 1024 * 1024 - 10_000
 """The servers' limit for data, metadata and two bytes for each character of the type (docs/protocol.md, 3.1)."""
@@ -124,8 +120,7 @@ def _to_json(argument: str, value: object, default: Callable[[Any], Any] | None)
         text = json.dumps(value, ensure_ascii=False, separators=(",", ":"), allow_nan=False, default=default)
         return text.encode()
     except (TypeError, ValueError, RecursionError) as error:
-        msg = f"{argument} cannot be written as JSON: {error}"
-        raise InvalidArgument(msg) from error
+        raise InvalidArgument(f"{argument} cannot be written as JSON: {error}") from error
 
 
 class Record(Protocol):

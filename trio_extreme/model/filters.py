@@ -8,14 +8,12 @@ groups.
 from __future__ import annotations
 
 import re
+from collections.abc import Callable
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Literal
+from typing import Literal
 
 from trio_extreme.errors import InvalidArgument, refuse
 from trio_extreme.model.values import utf8_size
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
 
 _NO_SYSTEM_EVENTS = r"^[^\$].*"
 """The expression with which .NET clients exclude events that servers write for themselves (docs/protocol.md, 3.7)."""
@@ -95,6 +93,5 @@ class Filter:
 
 def _check(argument: str, noun: str, value: str) -> None:
     if not isinstance(value, str) or not value:
-        msg = f"{argument}: a {noun} must be a non-empty string, not {value!r}"
-        raise InvalidArgument(msg)
+        raise InvalidArgument(f"{argument}: a {noun} must be a non-empty string, not {value!r}")
     utf8_size(argument, value)

@@ -2,17 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from enum import IntEnum, StrEnum
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from trio_extreme.errors import InvalidArgument, refuse
-from trio_extreme.model.values import END, MAX_NUMBER, Place, check_seconds
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-
-    from trio_extreme.model.values import StreamPlace
+from trio_extreme.model.values import END, MAX_NUMBER, Place, StreamPlace, check_seconds
 
 MAX_INT32 = 2**31 - 1
 
@@ -102,17 +98,15 @@ class PersistentSettings:
             if isinstance(value, bool) or not isinstance(value, int) or not least <= value <= MAX_INT32:
                 refuse(name, f"a whole number from {least} to {MAX_INT32:,}", value)
         if self.read_batch_size >= self.buffer_size:
-            msg = (
+            raise InvalidArgument(
                 f"read_batch_size ({self.read_batch_size}) must be less than buffer_size ({self.buffer_size}), or the "
                 "server never has room to read events; give a larger buffer_size"
             )
-            raise InvalidArgument(msg)
         if self.checkpoint_min_count > self.checkpoint_max_count:
-            msg = (
+            raise InvalidArgument(
                 f"checkpoint_min_count ({self.checkpoint_min_count}) must not exceed checkpoint_max_count "
                 f"({self.checkpoint_max_count}); give a larger checkpoint_max_count"
             )
-            raise InvalidArgument(msg)
 
     def replace(self, **changes: Any) -> PersistentSettings:
         """Return a copy with some settings changed. Raises `InvalidArgument` like the constructor."""

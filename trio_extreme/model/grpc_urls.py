@@ -8,16 +8,14 @@ from __future__ import annotations
 
 import re
 import ssl
+from collections.abc import Callable
 from difflib import get_close_matches
-from typing import TYPE_CHECKING, Any
+from typing import Any
 from urllib.parse import parse_qsl, unquote
 
 from trio_extreme.errors import InvalidArgument
 from trio_extreme.model.nodes import show
 from trio_extreme.model.urls import check_user, read_flag, read_seeds
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
 
 _URL = re.compile(r"(esdb|kurrent|kurrentdb)(\+discover)?://(?:([^/?#]*)@)?([^/?#@]*)/?(?:\?([^#]*))?", re.IGNORECASE)
 _SCHEME = re.compile(r"(esdb|kurrent|kurrentdb)(\+discover)?:", re.IGNORECASE)
@@ -96,8 +94,7 @@ def _read_options(query: str) -> dict[str, Any]:
         if name is None:
             near = get_close_matches(key, _OPTIONS, n=1)
             hint = f"did you mean {near[0]!r}?" if near else f"known are {', '.join(sorted(_OPTIONS))}"
-            msg = f"url: unknown option of a gRPC address; {hint}"
-            raise InvalidArgument(msg)
+            raise InvalidArgument(f"url: unknown option of a gRPC address; {hint}")
         if name.startswith("keepAlive") and text == "-1":
             # The official clients turn heartbeats off then. Ours stay on, because reconnecting depends on them.
             continue
@@ -105,8 +102,7 @@ def _read_options(query: str) -> dict[str, Any]:
         try:
             found[setting] = parse(text)
         except (ValueError, KeyError):
-            msg = f"url: {name} must be {wanted}, not {show(text)}"
-            raise InvalidArgument(msg) from None
+            raise InvalidArgument(f"url: {name} must be {wanted}, not {show(text)}") from None
     return found
 
 

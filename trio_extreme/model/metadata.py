@@ -182,17 +182,14 @@ class _Document(ABC):
             refuse("custom", "a mapping of keys to JSON values", self.custom)
         for key in self.custom:
             if not isinstance(key, str):
-                msg = f"custom: the key {key!r} must be a string"
-                raise InvalidArgument(msg)
+                raise InvalidArgument(f"custom: the key {key!r} must be a string")
             if key in self._keys:
-                msg = f"custom: {key!r} has its own argument, {self._keys[key]}"
-                raise InvalidArgument(msg)
+                raise InvalidArgument(f"custom: {key!r} has its own argument, {self._keys[key]}")
         object.__setattr__(self, "custom", dict(self.custom))
         try:
             dump(self.custom)
         except (TypeError, ValueError, RecursionError) as error:
-            msg = f"custom cannot be written as JSON: {error}"
-            raise InvalidArgument(msg) from error
+            raise InvalidArgument(f"custom cannot be written as JSON: {error}") from error
 
     def __repr__(self) -> str:
         empty: tuple[object, ...] = (None, {}, NO_ACL, NO_STREAM)

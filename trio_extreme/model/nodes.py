@@ -69,8 +69,7 @@ def check_host(argument: str, host: str) -> str:
         except ValueError:
             remedy = "give the port as an argument of its own"
     if remedy is not None:
-        msg = f"{argument} must be the name or address of one host, not {show(host)}; {remedy}"
-        raise InvalidArgument(msg)
+        raise InvalidArgument(f"{argument} must be the name or address of one host, not {show(host)}; {remedy}")
     return host
 
 
@@ -91,8 +90,7 @@ def read_nodes(nodes: object) -> tuple[Seed, ...]:
     elif isinstance(nodes, tuple) and len(nodes) > 1 and isinstance(nodes[1], int):
         nodes = [nodes]
     if not isinstance(nodes, Iterable):
-        msg = f"nodes must be a list such as [('10.0.0.1', 2113)], not {type(nodes).__name__}"
-        raise InvalidArgument(msg)
+        raise InvalidArgument(f"nodes must be a list such as [('10.0.0.1', 2113)], not {type(nodes).__name__}")
     return tuple(map(read_seed, nodes))
 
 
@@ -132,8 +130,7 @@ def map_endpoint(endpoint_map: EndpointMap | None, host: str, port: int) -> Endp
         return host, port
     mapped = endpoint_map(host, port) if callable(endpoint_map) else endpoint_map.get((host, port), (host, port))
     if not (isinstance(mapped, tuple) and len(mapped) == 2 and isinstance(mapped[0], str)) or not is_port(mapped[1]):  # noqa: PLR2004 - host and port
-        msg = f"endpoint_map must return (host, port), not {mapped!r}, for ({host!r}, {port})"
-        raise InvalidArgument(msg)
+        raise InvalidArgument(f"endpoint_map must return (host, port), not {mapped!r}, for ({host!r}, {port})")
     return mapped
 
 

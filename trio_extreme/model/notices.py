@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, TypeAlias
+from typing import TypeAlias
 
-if TYPE_CHECKING:
-    from trio_extreme.errors import TrioExtremeError
-    from trio_extreme.model.values import Position
+from trio_extreme.errors import TrioExtremeError
+from trio_extreme.model.values import Position
 
 
 @dataclass(frozen=True, slots=True)

@@ -4,21 +4,25 @@ from __future__ import annotations
 
 import os
 import ssl
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, fields, replace
-from typing import TYPE_CHECKING, Any, Literal, TypeAlias, cast
+from typing import Any, Literal, TypeAlias, cast
 
 from trio_extreme.errors import InvalidArgument, refuse
 from trio_extreme.model.connection_strings import is_connection_string, parse_connection_string
 from trio_extreme.model.grpc_urls import is_grpc_url, parse_grpc_url
-from trio_extreme.model.nodes import GOSSIP_PORT, check_host, join_address, read_nodes, read_port
+from trio_extreme.model.nodes import (
+    GOSSIP_PORT,
+    Endpoint,
+    EndpointMap,
+    Seed,
+    check_host,
+    join_address,
+    read_nodes,
+    read_port,
+)
 from trio_extreme.model.urls import parse_url, parse_variables, read_flag, read_seeds
 from trio_extreme.model.values import MAX_READ, Credentials, check_seconds, utf8_size
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
-
-    from trio_extreme.model.nodes import Endpoint, EndpointMap, Seed
 
 MAX_FRAME = 64 * 1024 * 1024
 MAX_NAME = 1000
@@ -155,14 +159,12 @@ class Settings:
         if self.username or self.token:
             Credentials(self.username, self.password, self.token)
         elif self.password:
-            msg = "password: give a username too"
-            raise InvalidArgument(msg)
+            raise InvalidArgument("password: give a username too")
 
     def _read_addresses(self) -> None:
         """Check the settings that say where to connect, and store them in one form."""
         if not self.host:
-            msg = "host must be the name or address of a node, like 'localhost', not ''"
-            raise InvalidArgument(msg)
+            raise InvalidArgument("host must be the name or address of a node, like 'localhost', not ''")
         found: dict[str, object] = {name: check_host(name, getattr(self, name)) for name in _HOSTS}
         for name in ("port", "http_port", "gossip_port"):
             found[name] = port = read_port(getattr(self, name))
@@ -175,16 +177,13 @@ class Settings:
         for name, value in found.items():
             object.__setattr__(self, name, value)
         if self.nodes and self.cluster_dns:
-            msg = f"cluster_dns: give either cluster_dns ({self.cluster_dns!r}) or nodes"
-            raise InvalidArgument(msg)
+            raise InvalidArgument(f"cluster_dns: give either cluster_dns ({self.cluster_dns!r}) or nodes")
         if self.is_cluster and (self.host, self.port) != (_HOST, _PORT):
             where = join_address(self.host, self.port)
-            msg = f"host: give one node ({where}) or a cluster (nodes or cluster_dns), not both"
-            raise InvalidArgument(msg)
+            raise InvalidArgument(f"host: give one node ({where}) or a cluster (nodes or cluster_dns), not both")
         endpoint_map = self.endpoint_map
         if not (endpoint_map is None or isinstance(endpoint_map, Mapping) or callable(endpoint_map)):
-            msg = f"endpoint_map must be a mapping or a function, not {type(endpoint_map).__name__}"
-            raise InvalidArgument(msg)
+            raise InvalidArgument(f"endpoint_map must be a mapping or a function, not {type(endpoint_map).__name__}")
 
     @property
     def is_cluster(self) -> bool:

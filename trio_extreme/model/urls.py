@@ -6,17 +6,13 @@ No error of this module shows a URL, because it may contain a password.
 from __future__ import annotations
 
 import re
+from collections.abc import Callable, Mapping
 from difflib import get_close_matches
-from typing import TYPE_CHECKING, Any, Literal, NamedTuple, NoReturn
+from typing import Any, Literal, NamedTuple, NoReturn
 from urllib.parse import parse_qsl, unquote, urlsplit
 
 from trio_extreme.errors import InvalidArgument
-from trio_extreme.model.nodes import read_nodes, show
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
-
-    from trio_extreme.model.nodes import Seed
+from trio_extreme.model.nodes import Seed, read_nodes, show
 
 
 class _Scheme(NamedTuple):
@@ -55,8 +51,7 @@ def parse_url(url: str, options: Mapping[str, Callable[[str], object]]) -> dict[
     """
     url = url.strip()
     if not url:
-        msg = "url: it is empty; write one like eventstore://admin:changeit@localhost:1113"
-        raise InvalidArgument(msg)
+        raise InvalidArgument("url: it is empty; write one like eventstore://admin:changeit@localhost:1113")
     if "://" not in url:
         url = f"eventstore://{url}"
     url, seeds = _take_seeds(url)
@@ -93,16 +88,14 @@ def _read_address(scheme: _Scheme, host: str, port: int | None, seeds: str) -> d
     if scheme.names == "seeds":
         return {"nodes": read_seeds(seeds)}
     if scheme.names == "dns" and not host:
-        msg = "url: the name of the cluster is missing, as in eventstore+dns://es.example.com:2113"
-        raise InvalidArgument(msg)
+        raise InvalidArgument("url: the name of the cluster is missing, as in eventstore+dns://es.example.com:2113")
     host_key, port_key = ("host", "port") if scheme.names == "node" else ("cluster_dns", "gossip_port")
     return ({host_key: host} if host else {}) | ({} if port is None else {port_key: port})
 
 
 def _refuse_scheme(scheme: str) -> NoReturn:
     hint = _HINTS.get(scheme, "use eventstore:// (or tcp://), like eventstore://admin:changeit@localhost:1113")
-    msg = f"url: the scheme {scheme + '://'!r} does not fit a TCP connection: {hint}"
-    raise InvalidArgument(msg)
+    raise InvalidArgument(f"url: the scheme {scheme + '://'!r} does not fit a TCP connection: {hint}")
 
 
 def _read_options(query: str, options: Mapping[str, Callable[[str], object]]) -> dict[str, Any]:
@@ -113,8 +106,7 @@ def _read_options(query: str, options: Mapping[str, Callable[[str], object]]) ->
             shown = repr(key) if _KEY.fullmatch(key) else "(not shown)"
             near = get_close_matches(key, options, n=1)
             hint = f"did you mean {near[0]!r}?" if near else f"known are {', '.join(sorted(options))}"
-            msg = f"url: unknown option {shown}; {hint}"
-            raise InvalidArgument(msg)
+            raise InvalidArgument(f"url: unknown option {shown}; {hint}")
         found[key] = _convert(f"url: {key}", text, options[key])
     return found
 
@@ -129,8 +121,7 @@ def parse_variables(
         if key not in options:
             near = get_close_matches(key, options, n=1)
             hint = f"did you mean {prefix}{near[0].upper()}?" if near else "docs/settings.md lists the settings"
-            msg = f"environment: {name} is unknown; {hint}"
-            raise InvalidArgument(msg)
+            raise InvalidArgument(f"environment: {name} is unknown; {hint}")
         found[key] = _convert(f"environment: {name}", text, options[key])
     return found
 
@@ -143,8 +134,7 @@ def read_seeds(text: str) -> tuple[Seed, ...]:
         msg = "url: write the nodes like h1:2113,h2:2113, with the port of their gossip, which is the HTTP port"
         raise InvalidArgument(msg) from None
     if not seeds:
-        msg = "url: the nodes are missing, as in eventstore+seeds://h1:2113,h2:2113"
-        raise InvalidArgument(msg)
+        raise InvalidArgument("url: the nodes are missing, as in eventstore+seeds://h1:2113,h2:2113")
     return seeds
 
 
@@ -182,5 +172,4 @@ def _convert(name: str, text: str, parse: Callable[[str], object]) -> object:
     except InvalidArgument:
         raise
     except ValueError:
-        msg = f"{name} must be {_WANTED.get(parse, 'a whole number')}, not {show(text)}"
-        raise InvalidArgument(msg) from None
+        raise InvalidArgument(f"{name} must be {_WANTED.get(parse, 'a whole number')}, not {show(text)}") from None

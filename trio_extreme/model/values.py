@@ -71,8 +71,7 @@ class Position:
         """Return the position whose `str` is this text. Raises `InvalidArgument` for any other text."""
         match = _POSITION_TEXT.fullmatch(text)
         if match is None or max(int(match[1]), int(match[2])) > MAX_NUMBER:
-            msg = f"position must look like 'C:1250/P:1250', not {text!r}"
-            raise InvalidArgument(msg)
+            raise InvalidArgument(f"position must look like 'C:1250/P:1250', not {text!r}")
         return cls(int(match[1]), int(match[2]), bool(match[3]))
 
     def __str__(self) -> str:
@@ -98,14 +97,12 @@ def utf8_size(argument: str, value: str) -> int:
     """Return the size of a text in bytes. Raises `InvalidArgument` if it is no string, or UTF-8 cannot encode it."""
     if not isinstance(value, str):
         # Only the type: the value may be a password as bytes.
-        msg = f"{argument} must be a string, not {type(value).__name__}"
-        raise InvalidArgument(msg)
+        raise InvalidArgument(f"{argument} must be a string, not {type(value).__name__}")
     try:
         return len(value.encode())
     except UnicodeEncodeError:
         # The cause holds the text, which may be a password.
-        msg = f"{argument}: half of a surrogate pair in it cannot be encoded as UTF-8"
-        raise InvalidArgument(msg) from None
+        raise InvalidArgument(f"{argument}: half of a surrogate pair in it cannot be encoded as UTF-8") from None
 
 
 _NO_LIMIT = 10_000_000
@@ -147,15 +144,13 @@ class Credentials:
     def __post_init__(self) -> None:
         for argument, value in (("username", self.login), ("password", self.password)):
             if (size := utf8_size(argument, value)) > MAX_NAME_SIZE:
-                msg = f"{argument}: {size} bytes of UTF-8; the protocol's limit is {MAX_NAME_SIZE}"
-                raise InvalidArgument(msg)
+                raise InvalidArgument(f"{argument}: {size} bytes of UTF-8; the protocol's limit is {MAX_NAME_SIZE}")
         utf8_size("token", self.token)
         if not self.token.isascii() or len(self.token) > MAX_TOKEN_SIZE:
             msg = f"token must be ASCII and at most {MAX_TOKEN_SIZE} characters long; this one has {len(self.token)}"
             raise InvalidArgument(msg)
         if bool(self.token) == bool(self.login):
-            msg = "credentials: give a login with its password, or a token"
-            raise InvalidArgument(msg)
+            raise InvalidArgument("credentials: give a login with its password, or a token")
 
     def __repr__(self) -> str:
         return "Credentials(token=…)" if self.token else f"Credentials({self.login!r}, …)"
@@ -164,8 +159,7 @@ class Credentials:
 def check_credentials(credentials: Credentials) -> None:
     """Refuse anything but `Credentials`. The error shows only the type, because the value may be a password."""
     if not isinstance(credentials, Credentials):
-        msg = f"credentials must be Credentials('user', 'password'), not {type(credentials).__name__}"
-        raise InvalidArgument(msg)
+        raise InvalidArgument(f"credentials must be Credentials('user', 'password'), not {type(credentials).__name__}")
 
 
 StreamPlace: TypeAlias = int | Literal[Place.START, Place.END]

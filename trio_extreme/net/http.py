@@ -107,10 +107,8 @@ async def exchange(stream: trio.abc.Stream, host: str, request: Request, *, max_
     except _BROKEN_RULES as error:
         if http.ended:
             where = "in the middle of its" if http.heard else "without an"
-            msg = f"the peer closed the connection {where} HTTP answer"
-            raise ConnectionLost(msg) from error
-        msg = f"the peer does not answer in HTTP: {_short(str(error))}"
-        raise ProtocolError(msg) from error
+            raise ConnectionLost(f"the peer closed the connection {where} HTTP answer") from error
+        raise ProtocolError(f"the peer does not answer in HTTP: {_short(str(error))}") from error
     location = response.header("location")
     if response.status in _REDIRECTION and location is not None:
         raise Redirected(response.status, location)
@@ -248,8 +246,7 @@ class _HttpStream:
             data = await self.stream.receive_some(_READ_SIZE)
         except trio.BrokenResourceError as error:
             # A body without a length ends when the peer closes the stream, but this one is cut off.
-            msg = f"the connection broke ({error.__cause__ or error})"
-            raise ConnectionLost(msg) from error
+            raise ConnectionLost(f"the connection broke ({error.__cause__ or error})") from error
         self.heard = self.heard or bool(data)
         self.ended = not data
         self.connection.receive_data(bytes(data))
@@ -277,8 +274,7 @@ def _check_length(headers: Headers, most: int) -> None:
 
 def _check_size(size: int, most: int) -> None:
     if size > most:
-        msg = f"the peer sends an HTTP body of {size:,} bytes or more; the limit is {most:,}"
-        raise ProtocolError(msg)
+        raise ProtocolError(f"the peer sends an HTTP body of {size:,} bytes or more; the limit is {most:,}")
 
 
 def _short(text: str) -> str:

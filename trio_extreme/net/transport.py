@@ -47,8 +47,7 @@ async def connect_tcp(host: str, port: int) -> trio.abc.Stream:
     try:
         return await trio.open_tcp_stream(host, port)
     except ValueError as error:
-        msg = f"host must be a valid name or address, not {host!r}: {error}"
-        raise InvalidArgument(msg) from error
+        raise InvalidArgument(f"host must be a valid name or address, not {host!r}: {error}") from error
 
 
 def write_at_once(stream: trio.abc.Stream) -> Callable[[bytes], int] | None:

@@ -8,10 +8,10 @@ from __future__ import annotations
 import json
 import re
 import warnings
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from math import inf, isfinite
-from typing import TYPE_CHECKING, Any, Generic, TypeVar
+from typing import Any, Generic, TypeVar
 from urllib.parse import quote, urlencode, urlsplit
 
 from trio_extreme.errors import (
@@ -34,9 +34,6 @@ from trio_extreme.errors import (
 from trio_extreme.model.admin import ProjectionDetails, UserDetails
 from trio_extreme.model.groups import ConsumerStrategy, GroupConsumer, GroupDetails, GroupSummary, PersistentSettings
 from trio_extreme.model.values import END, MAX_NUMBER, Credentials, utf8_size
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
 
 V = TypeVar("V")
 
@@ -110,8 +107,7 @@ def _parse_json(action: str, body: bytes) -> Any:
     try:
         return json.loads(body.decode("utf-8-sig")) if body.strip() else None
     except (ValueError, RecursionError) as error:
-        msg = f"{action}: the server's answer is not valid JSON"
-        raise ProtocolError(msg) from error
+        raise ProtocolError(f"{action}: the server's answer is not valid JSON") from error
 
 
 def _member(document: Any, name: str, kind: type[V] | tuple[type[V], ...], default: V | None = None) -> V:
@@ -235,8 +231,7 @@ def _profile(full_name: str, groups: Iterable[str]) -> dict[str, object]:
         refuse("groups", "several names, like ('staff',)", groups)
     names = [_check_text("groups", group) for group in groups]
     if "" in names:
-        msg = "groups must not contain ''"
-        raise InvalidArgument(msg)
+        raise InvalidArgument("groups must not contain ''")
     return {"fullName": _check_text("full_name", full_name), "groups": names}
 
 

@@ -11,18 +11,14 @@ explicit transaction have the time when they were written, not committed, so new
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Iterable, Sequence
 from enum import Enum
 from math import inf
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
+from trio_extreme.errors import StreamNotFound
 from trio_extreme.model.values import MAX_READ
-from trio_extreme.operations.reading import LAST, ReadStream
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Sequence
-
-    from trio_extreme.errors import StreamNotFound
-    from trio_extreme.operations.reading import StreamPage
+from trio_extreme.operations.reading import LAST, ReadStream, StreamPage
 
 MAX_EVENTS = MAX_READ
 MAX_BYTES = 16 * 1024 * 1024

@@ -7,7 +7,11 @@ from __future__ import annotations
 
 import re
 from abc import ABC, abstractmethod
-from typing import TYPE_CHECKING, Generic, NamedTuple, NoReturn, TypeVar
+from collections.abc import Sequence
+from typing import Generic, NamedTuple, NoReturn, TypeVar
+from uuid import UUID
+
+from google.protobuf.message import Message
 
 from trio_extreme.errors import (
     AccessDenied,
@@ -26,12 +30,6 @@ from trio_extreme.model.values import ALL
 from trio_extreme.operations.resending import Resend
 from trio_extreme.wire import schema
 from trio_extreme.wire.commands import Command, command_name, decode_text, parse
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-    from uuid import UUID
-
-    from google.protobuf.message import Message
 
 T = TypeVar("T")
 
@@ -117,8 +115,7 @@ class Operation(ABC, Generic[T]):
                 name = f"the command {command_name(self.command)}"
                 raise (_FILTERS if self.command in _FILTERED else Feature(name, "3.9.4")).missing()
             raise BadRequest(decode_text(payload))
-        msg = f"{command_name(command)} came as the answer to {command_name(self.command)}"
-        raise ProtocolError(msg)
+        raise ProtocolError(f"{command_name(command)} came as the answer to {command_name(self.command)}")
 
 
 def _raise_not_handled(answer: schema.NotHandled) -> NoReturn:
@@ -128,11 +125,9 @@ def _raise_not_handled(answer: schema.NotHandled) -> NoReturn:
         secure = _endpoint(master.external_secure_tcp_address, master.external_secure_tcp_port)
         known = plain or secure
         where = f"which is {known[0]}:{known[1]}" if known else "and this node does not know its address"
-        msg = f"this node is not the master (leader); only the master does this, {where}"
-        raise NotMaster(msg, plain, secure)
+        raise NotMaster(f"this node is not the master (leader); only the master does this, {where}", plain, secure)
     if answer.reason == _Reason.IsReadOnly:
-        msg = "this node is a read-only replica; connect to another to write"
-        raise NotMaster(msg, None)
+        raise NotMaster("this node is a read-only replica; connect to another to write", None)
     busy = answer.reason == _Reason.TooBusy
     msg = f"the node is {'too busy' if busy else 'not ready'}: it is starting, stopping, or has no master at the moment"
     raise RetryLater(NotReady(msg), executed=False)

@@ -7,22 +7,18 @@ decide which events are new, and when enough has been read that nothing can be m
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from typing import TYPE_CHECKING, Generic, NamedTuple, TypeVar
+from collections.abc import Sequence
+from typing import Generic, NamedTuple, TypeVar
 
 from trio_extreme.errors import ProtocolError
 from trio_extreme.model.events import Event, Events, LogEvent, PushedEvent
+from trio_extreme.model.filters import Filter
 from trio_extreme.model.values import Position
-from trio_extreme.operations.filtering import LogRequests, is_beyond
+from trio_extreme.operations.base import Operation
+from trio_extreme.operations.filtering import LocalFilter, LogRequests, ReadFiltered, is_beyond
 from trio_extreme.operations.reading import LAST, LogPage, ReadAll, ReadStream, StreamPage
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-
-    from trio_extreme.model.filters import Filter
-    from trio_extreme.operations.base import Operation
-    from trio_extreme.operations.filtering import LocalFilter, ReadFiltered
-    from trio_extreme.operations.subscribing import Confirmation
-    from trio_extreme.wire.schema import ResolvedEvent
+from trio_extreme.operations.subscribing import Confirmation
+from trio_extreme.wire.schema import ResolvedEvent
 
 E = TypeVar("E", bound=Event)
 P = TypeVar("P")

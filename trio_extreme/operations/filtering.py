@@ -6,8 +6,9 @@ the same kind of page either way: few events or none, and a next position after 
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from functools import cached_property
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from trio_extreme.errors import BadRequest
 from trio_extreme.model.events import Events, LogEvent
@@ -18,9 +19,6 @@ from trio_extreme.operations.reading import LAST, LogPage, ReadAll, check_count,
 from trio_extreme.operations.subscribing import ALL_STREAMS, Confirmation, Subscribe
 from trio_extreme.wire import schema
 from trio_extreme.wire.commands import Command, parse
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
 
 _Context = schema.Filter.FilterContext
 _Type = schema.Filter.FilterType

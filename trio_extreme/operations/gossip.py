@@ -7,16 +7,12 @@ from __future__ import annotations
 
 import json
 from collections import Counter
-from typing import TYPE_CHECKING, Any, NamedTuple
+from collections.abc import Collection, Sequence
+from random import Random
+from typing import Any, NamedTuple
 
 from trio_extreme.errors import ProtocolError
-from trio_extreme.model.nodes import is_host, is_port
-
-if TYPE_CHECKING:
-    from collections.abc import Collection, Sequence
-    from random import Random
-
-    from trio_extreme.model.nodes import Endpoint
+from trio_extreme.model.nodes import Endpoint, is_host, is_port
 
 TARGET = "/gossip?format=json"
 
@@ -81,12 +77,10 @@ def read_gossip(body: bytes, *, for_grpc: bool = False) -> list[Member]:
         document = json.loads(body)
     # RecursionError comes from thousands of nested brackets.
     except (ValueError, RecursionError) as error:
-        msg = "the answer is not valid JSON"
-        raise ProtocolError(msg) from error
+        raise ProtocolError("the answer is not valid JSON") from error
     members = document.get("members") if isinstance(document, dict) else None
     if not isinstance(members, list):
-        msg = "the answer is JSON without a list of members"
-        raise ProtocolError(msg)
+        raise ProtocolError("the answer is JSON without a list of members")
     found = [_read_member(member) for member in members if isinstance(member, dict)]
     return [member._replace(plain=member.http, secure=member.http) for member in found] if for_grpc else found
 

@@ -3,22 +3,18 @@
 from __future__ import annotations
 
 from abc import abstractmethod
-from typing import TYPE_CHECKING, TypeVar
+from typing import TypeVar
 
 from trio_extreme.errors import InvalidArgument, StreamDeleted
-from trio_extreme.model.events import JSON_CONTENT, MAX_EVENT_SIZE, NewEvent
+from trio_extreme.model.events import JSON_CONTENT, MAX_EVENT_SIZE, NewEvent, Record
 from trio_extreme.model.metadata import METADATA_TYPE, SETTINGS, DefaultAcl, StreamMetadata, metastream
-from trio_extreme.model.values import NO_STREAM
+from trio_extreme.model.values import NO_STREAM, WriteResult
 from trio_extreme.operations.base import Operation, right_denied, server_error, unknown_result
 from trio_extreme.operations.reading import LAST
 from trio_extreme.operations.resending import Resend
 from trio_extreme.operations.writing import Append
 from trio_extreme.wire import schema
 from trio_extreme.wire.commands import Command, parse
-
-if TYPE_CHECKING:
-    from trio_extreme.model.events import Record
-    from trio_extreme.model.values import WriteResult
 
 D = TypeVar("D")
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from google.protobuf.message import Message
 
 from trio_extreme.errors import AccessDenied, InvalidArgument, refuse
 from trio_extreme.model.values import ScavengeResult, ScavengeStatus
@@ -11,9 +11,6 @@ from trio_extreme.operations.resending import Resend
 from trio_extreme.operations.validation import refuse_harmful_stream
 from trio_extreme.wire import schema
 from trio_extreme.wire.commands import MESSAGES, READS, Command, command_name, decode_payload
-
-if TYPE_CHECKING:
-    from google.protobuf.message import Message
 
 PROTOCOL_VERSION = 1
 """64-bit event numbers. Servers accept 2 and more, and then cannot answer (docs/protocol.md, 1.3)."""
@@ -134,8 +131,7 @@ class Raw(Operation["Message"]):
             refuse("command", "one of trio_extreme.messages.Command", command)
         if self.command not in _ANSWERS:
             name = command_name(self.command)
-            msg = f"command: {name} is not for execute(); the library sends it itself"
-            raise InvalidArgument(msg)
+            raise InvalidArgument(f"command: {name} is not for execute(); the library sends it itself")
         if not isinstance(message, MESSAGES[self.command]):
             wanted = MESSAGES[self.command].DESCRIPTOR.name
             msg = f"message: {command_name(self.command)} carries a {wanted}, not {type(message).__name__}"
@@ -168,5 +164,4 @@ def _command_of(message: Message) -> int:
         names = " or ".join(command_name(command) for command in commands)
         msg = f"command: {type(message).__name__} belongs to several commands; add command=Command.{names}"
         raise InvalidArgument(msg)
-    msg = f"message must be a request from trio_extreme.messages, not {type(message).__name__}"
-    raise InvalidArgument(msg)
+    raise InvalidArgument(f"message must be a request from trio_extreme.messages, not {type(message).__name__}")

@@ -5,13 +5,22 @@ Servers do not answer acks and naks, so these are no operations: `UnsentAcks` co
 
 from __future__ import annotations
 
+from collections.abc import Iterable, Iterator, Sequence
 from functools import partial
 from itertools import repeat
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import Any, Self, TypeVar
 
-from trio_extreme.errors import BadRequest, GroupExists, GroupNotFound, NotMaster, TooManyConsumers, Unsupported
+from trio_extreme.errors import (
+    BadRequest,
+    GroupExists,
+    GroupNotFound,
+    NotMaster,
+    ServerError,
+    TooManyConsumers,
+    Unsupported,
+)
 from trio_extreme.model.events import Events, PersistentEvent
-from trio_extreme.model.groups import ConsumerStrategy
+from trio_extreme.model.groups import ConsumerStrategy, NakAction, PersistentSettings
 from trio_extreme.model.values import END, START
 from trio_extreme.operations.base import PINNED_BY_CORRELATION, Operation, access_denied, unknown_result
 from trio_extreme.operations.resending import Resend
@@ -20,17 +29,10 @@ from trio_extreme.wire import schema
 from trio_extreme.wire.commands import PARSE_ERRORS, Command, decode_text, parse
 from trio_extreme.wire.schema import (
     EventRecord,
+    HandedEvent,
     PersistentSubscriptionStreamEventAppeared,
     PersistentSubscriptionStreamEventsAppeared,
 )
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator, Sequence
-    from typing import Self
-
-    from trio_extreme.errors import ServerError
-    from trio_extreme.model.groups import NakAction, PersistentSettings
-    from trio_extreme.wire.schema import HandedEvent
 
 T = TypeVar("T")
 

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, NamedTuple, NoReturn
+from collections.abc import Sequence
+from typing import NamedTuple, NoReturn
 
 from trio_extreme.errors import AccessDenied, EventNotFound, ProtocolError, ServerError, StreamDeleted, StreamNotFound
 from trio_extreme.model.events import Event, Events, LogEvent
@@ -10,9 +11,6 @@ from trio_extreme.model.values import ALL, MAX_NUMBER, Position
 from trio_extreme.operations.base import Operation, right_denied, server_error, unknown_result
 from trio_extreme.wire import schema
 from trio_extreme.wire.commands import Command, decode_text, parse
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
 
 _Event = schema.ReadEventCompleted.ReadEventResult
 _Stream = schema.ReadStreamEventsCompleted.ReadStreamResult
@@ -209,8 +207,7 @@ def _read_denied(stream: str, *, resolve_links: bool) -> AccessDenied:
 def check_count(received: int, count: int) -> None:
     """Refuse a page with more events than were asked for, which could fill the memory."""
     if received > count:
-        msg = f"the peer sent a page of {received:,} events, but {count:,} were requested"
-        raise ProtocolError(msg)
+        raise ProtocolError(f"the peer sent a page of {received:,} events, but {count:,} were requested")
 
 
 def no_progress(following: object) -> ProtocolError:

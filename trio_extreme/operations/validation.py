@@ -37,8 +37,7 @@ def check_stream(stream: str) -> str:
     if not isinstance(stream, str) or not stream:
         refuse("stream", "a non-empty string", stream)
     if stream == ALL:
-        msg = f"stream must not be {ALL!r}: use read_all(), subscribe_all() or subscribe_all_live()"
-        raise InvalidArgument(msg)
+        raise InvalidArgument(f"stream must not be {ALL!r}: use read_all(), subscribe_all() or subscribe_all_live()")
     refuse_harmful_stream(stream)
     if not stream.isascii():
         utf8_size("stream", stream)
@@ -48,15 +47,13 @@ def check_stream(stream: str) -> str:
 def refuse_harmful_stream(stream: str) -> None:
     """Refuse the metastream of a stream without a name: the process of servers up to 22.10 ends at a write to it."""
     if stream == _NAMELESS:
-        msg = f"stream must not be {stream!r}: servers up to 22.10 stop if something is written to it"
-        raise InvalidArgument(msg)
+        raise InvalidArgument(f"stream must not be {stream!r}: servers up to 22.10 stop if something is written to it")
 
 
 def check_stream_of_group(stream: str) -> str:
     """Accept the name of a stream that can have groups."""
     if stream == ALL:
-        msg = f"stream must not be {ALL!r}: over TCP only streams have groups"
-        raise InvalidArgument(msg)
+        raise InvalidArgument(f"stream must not be {ALL!r}: over TCP only streams have groups")
     return check_stream(stream)
 
 
@@ -122,8 +119,7 @@ def check_owner(stream: str) -> str:
         return stream
     check_stream(stream)
     if is_metastream(stream):
-        msg = f"stream must be {stream_of(stream)!r}, not {stream!r}, which holds its metadata"
-        raise InvalidArgument(msg)
+        raise InvalidArgument(f"stream must be {stream_of(stream)!r}, not {stream!r}, which holds its metadata")
     return stream
 
 

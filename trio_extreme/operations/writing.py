@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, NamedTuple, NoReturn
+from collections.abc import Sequence
+from typing import NamedTuple, NoReturn
+from uuid import UUID
 
 from trio_extreme.errors import (
     FrameTooLarge,
@@ -14,19 +16,13 @@ from trio_extreme.errors import (
     WrongExpectedVersion,
     named,
 )
-from trio_extreme.model.events import JSON_CONTENT
+from trio_extreme.model.events import JSON_CONTENT, NewEvent
 from trio_extreme.model.values import ANY, NO_STREAM, STREAM_EXISTS, DeleteResult, Position, WriteResult
 from trio_extreme.operations.base import Operation, RetryLater, access_denied, right_denied, unknown_result
 from trio_extreme.operations.resending import Resend, rule_for_append
 from trio_extreme.wire import schema
 from trio_extreme.wire.commands import Command, parse
 from trio_extreme.wire.framing import MAX_FRAME_SIZE
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-    from uuid import UUID
-
-    from trio_extreme.model.events import NewEvent
 
 _Result = schema.OperationResult
 _SUCCESS = _Result.Success
@@ -273,8 +269,7 @@ def _raise_refusal(
     if result == _Result.AccessDenied:
         raise right_denied(stream, right)
     if result == _Result.InvalidTransaction:
-        msg = "the server does not know this transaction, or it was already committed"
-        raise InvalidTransaction(msg)
+        raise InvalidTransaction("the server does not know this transaction, or it was already committed")
     if result in _TIMEOUTS:
         msg = f"the servers did not agree in time on a write to {named(stream)}; it may or may not have happened"
         raise RetryLater(OutcomeUnknown(msg), executed=True)

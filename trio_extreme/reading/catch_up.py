@@ -8,11 +8,13 @@ or the session ends: then it reads pages again, from the event after the last on
 from __future__ import annotations
 
 import logging
+from collections.abc import Awaitable, Callable, Sequence
 from math import inf
-from typing import TYPE_CHECKING, Any, Literal, TypeVar
+from typing import Any, Literal, TypeVar
 
 import trio
 
+from trio_extreme.engine.engine import Engine
 from trio_extreme.engine.mailbox import Mailbox
 from trio_extreme.engine.pending import Interrupted
 from trio_extreme.errors import (
@@ -36,19 +38,13 @@ from trio_extreme.model.notices import (
     StreamMissing,
     SubscriptionStatistics,
 )
+from trio_extreme.model.settings import Settings
+from trio_extreme.model.values import Credentials
 from trio_extreme.operations.catch_up import CatchUpPosition, LogCatchUpPosition
 from trio_extreme.operations.subscribing import Subscribe
-from trio_extreme.reading.readers import MAX_DEATHS_LASTING, LogPager, Pager
+from trio_extreme.reading.readers import MAX_DEATHS_LASTING, LogPager, MakePage, Pager
 from trio_extreme.reading.subscription import SingleSubscription
-
-if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Sequence
-
-    from trio_extreme.engine.engine import Engine
-    from trio_extreme.model.settings import Settings
-    from trio_extreme.model.values import Credentials
-    from trio_extreme.reading.readers import MakePage
-    from trio_extreme.wire.framing import FrameBatch
+from trio_extreme.wire.framing import FrameBatch
 
 E = TypeVar("E", bound=Event)
 

@@ -6,38 +6,32 @@ requested from the server that we are connected to by then.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from contextlib import suppress
 from math import inf
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import trio
 
+from trio_extreme.engine.filter_support import FilterSupport
+from trio_extreme.engine.requests import RequestManager
 from trio_extreme.errors import InvalidArgument, ProtocolError, Unsupported
 from trio_extreme.model.events import LogEvent
 from trio_extreme.model.notices import Checkpoint
-from trio_extreme.model.values import MAX_READ
+from trio_extreme.model.values import MAX_READ, Credentials
+from trio_extreme.operations.base import Operation
 from trio_extreme.operations.catch_up import FilteredCatchUpPosition
 from trio_extreme.operations.filtering import (
     CHECKPOINT_INTERVAL,
     SubscribeFiltered,
     read_checkpoint,
 )
-from trio_extreme.operations.reading import SearchSizer
+from trio_extreme.operations.reading import LogPage, SearchSizer
+from trio_extreme.operations.subscribing import Subscribe
 from trio_extreme.reading.catch_up import CatchUpSubscription
-from trio_extreme.reading.readers import MAX_DEATHS, LogPager, LogReader
+from trio_extreme.reading.readers import MAX_DEATHS, LogPager, LogReader, MakePage
 from trio_extreme.wire.commands import Command
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-
-    from trio_extreme.engine.filter_support import FilterSupport
-    from trio_extreme.engine.requests import RequestManager
-    from trio_extreme.model.values import Credentials
-    from trio_extreme.operations.base import Operation
-    from trio_extreme.operations.reading import LogPage
-    from trio_extreme.operations.subscribing import Subscribe
-    from trio_extreme.reading.readers import MakePage
-    from trio_extreme.wire.framing import FrameBatch
+from trio_extreme.wire.framing import FrameBatch
 
 _CHECKPOINT = int(Command.CHECKPOINT_REACHED)
 

@@ -2,22 +2,19 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from itertools import groupby
-from typing import TYPE_CHECKING, TypeVar
+from typing import TypeVar
 
+from trio_extreme.engine.engine import Engine
 from trio_extreme.engine.mailbox import Mailbox
 from trio_extreme.errors import DropReason, ProtocolError, StreamDeleted, SubscriptionDropped, TrioExtremeError
 from trio_extreme.model.events import Events, PushedEvent
 from trio_extreme.model.notices import Reconnected, StreamMissing, SubscriptionStatistics
+from trio_extreme.model.values import Credentials
 from trio_extreme.operations.subscribing import Subscribe
 from trio_extreme.reading.subscription import SingleSubscription
 from trio_extreme.wire.commands import Command
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from trio_extreme.engine.engine import Engine
-    from trio_extreme.model.values import Credentials
 
 E = TypeVar("E", bound=PushedEvent)
 

@@ -3,37 +3,32 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from inspect import CORO_CLOSED, getcoroutinestate
 from math import inf
-from typing import TYPE_CHECKING
+from typing import TypeAlias
 from uuid import UUID
 
 import trio
 from trio.lowlevel import checkpoint, checkpoint_if_cancelled
 
+from trio_extreme.engine.engine import Engine
 from trio_extreme.engine.mailbox import MAX_TAKE
 from trio_extreme.engine.pending import fresh
 from trio_extreme.errors import InvalidArgument, ProtocolError, StreamDeleted, TrioExtremeError
 from trio_extreme.model.events import PersistentEvent
 from trio_extreme.model.groups import NakAction
 from trio_extreme.model.notices import FellBehind, Notice, StreamMissing, SubscriptionStatistics
+from trio_extreme.model.values import Credentials
 from trio_extreme.operations.persistent import Connect, GroupEvents, group_drop_error
 from trio_extreme.operations.validation import check_nak
 from trio_extreme.reading.persistent_buffer import PersistentBuffer
 from trio_extreme.reading.readers import ITEMS_PER_TURN, TURN
 from trio_extreme.reading.subscription import Subscription
 
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
-    from typing import TypeAlias
-
-    from trio_extreme.engine.engine import Engine
-    from trio_extreme.model.values import Credentials
-
-    Nak: TypeAlias = tuple[NakAction, str]
-    """What the server shall do with an event that was not handled, and why."""
+Nak: TypeAlias = tuple[NakAction, str]
+"""What the server shall do with an event that was not handled, and why."""
 
 logger = logging.getLogger("trio_extreme.subscriptions")
 
@@ -383,11 +378,9 @@ class PersistentSubscription(Subscription[PersistentEvent]):
         flat = [event for item in events for event in (item if isinstance(item, Sequence) else [item])]
         for event in flat:
             if not isinstance(event, PersistentEvent | UUID):
-                msg = f"events must come from this subscription, not {type(event).__name__}"
-                raise InvalidArgument(msg)
+                raise InvalidArgument(f"events must come from this subscription, not {type(event).__name__}")
             if isinstance(event, PersistentEvent) and event.lease.subscription is not buffer.identity:
-                msg = f"events: {event!r} came through another subscription than that to {self._name}"
-                raise InvalidArgument(msg)
+                raise InvalidArgument(f"events: {event!r} came through another subscription than that to {self._name}")
         ids = []
         for event in flat:
             ack_id: bytes | None

@@ -11,8 +11,9 @@ is about to look at it. So neither the processor's cache nor Python's garbage co
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Callable, Iterator, Sequence
 from operator import length_hint
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import trio
 
@@ -23,12 +24,7 @@ from trio_extreme.operations.persistent import GroupEvents, UnsentAcks, parse_gr
 from trio_extreme.operations.subscribing import TOMBSTONE_NUMBERS, is_tombstone
 from trio_extreme.wire import schema
 from trio_extreme.wire.commands import PARSE_ERRORS, Command
-from trio_extreme.wire.framing import encode_frame
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Sequence
-
-    from trio_extreme.wire.framing import FrameBatch
+from trio_extreme.wire.framing import FrameBatch, encode_frame
 
 _PUSHED = int(Command.PERSISTENT_SUBSCRIPTION_STREAM_EVENT_APPEARED)
 _NOTHING = GroupEvents(None, (), (), (), (), ())

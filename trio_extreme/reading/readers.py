@@ -3,34 +3,28 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from itertools import islice
-from typing import TYPE_CHECKING, Any, Generic, Protocol, TypeVar
+from types import TracebackType
+from typing import Any, Generic, Protocol, Self, TypeAlias, TypeVar
 
 import trio
 from trio.lowlevel import cancel_shielded_checkpoint, checkpoint, checkpoint_if_cancelled
 
-from trio_extreme.engine.pending import Interrupted
+from trio_extreme.engine.filter_support import FilterSupport
+from trio_extreme.engine.pending import Interrupted, PendingRequest
+from trio_extreme.engine.requests import RequestManager
 from trio_extreme.errors import ConnectionLost, FrameTooLarge, StreamNotFound
 from trio_extreme.model.events import Event, LogEvent
-from trio_extreme.model.values import MAX_READ, NO_STREAM
+from trio_extreme.model.filters import Filter
+from trio_extreme.model.values import MAX_READ, NO_STREAM, Credentials, Position
+from trio_extreme.operations.base import Operation
 from trio_extreme.operations.filtering import LogRequests
 from trio_extreme.operations.reading import PAGE_BYTES, LogPage, PageSizer, ReadStream, StreamPage
 
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Sequence
-    from types import TracebackType
-    from typing import Self, TypeAlias
-
-    from trio_extreme.engine.filter_support import FilterSupport
-    from trio_extreme.engine.pending import PendingRequest
-    from trio_extreme.engine.requests import RequestManager
-    from trio_extreme.model.filters import Filter
-    from trio_extreme.model.values import Credentials, Position
-    from trio_extreme.operations.base import Operation
-
-    MakePage: TypeAlias = Callable[..., Operation[Any]]
-    """Makes the request for a page of a given size. In the log it also takes `by_server`: who filters."""
+MakePage: TypeAlias = Callable[..., Operation[Any]]
+"""Makes the request for a page of a given size. In the log it also takes `by_server`: who filters."""
 
 T = TypeVar("T")
 T_co = TypeVar("T_co", covariant=True)
@@ -117,8 +111,7 @@ class ListIterator(ABC, Generic[T]):
 
     def _refuse_second_task(self) -> None:
         if self._busy:
-            msg = "another task is waiting for this iterator's next event; one at a time"
-            raise trio.BusyResourceError(msg)
+            raise trio.BusyResourceError("another task is waiting for this iterator's next event; one at a time")
 
     @abstractmethod
     async def _take(self) -> Sequence[T]:
@@ -379,8 +372,7 @@ class StreamReader(Reader[Event]):
         page.
         """
         if self._last_number is None:
-            msg = "last_number is known after the first page has been read; iterate first"
-            raise RuntimeError(msg)
+            raise RuntimeError("last_number is known after the first page has been read; iterate first")
         return self._last_number
 
     async def _next_page(self) -> Sequence[Event]:

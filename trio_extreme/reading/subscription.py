@@ -5,11 +5,14 @@ from __future__ import annotations
 import logging
 from abc import ABC, abstractmethod
 from collections import deque
+from collections.abc import Sequence
 from itertools import takewhile
-from typing import TYPE_CHECKING, Generic, TypeVar
+from types import TracebackType
+from typing import Generic, Self, TypeVar
 
 import trio
 
+from trio_extreme.engine.engine import Engine
 from trio_extreme.engine.pending import fresh
 from trio_extreme.errors import (
     ConnectFailed,
@@ -21,22 +24,12 @@ from trio_extreme.errors import (
     TrioExtremeError,
 )
 from trio_extreme.model.events import Event
-from trio_extreme.model.notices import CaughtUp, FellBehind, Notice, Reconnected
+from trio_extreme.model.notices import CaughtUp, FellBehind, Notice, Reconnected, SubscriptionStatistics
 from trio_extreme.operations.subscribing import ALL_STREAMS, drop_error, is_tombstone
 from trio_extreme.reading.readers import Batches, ListIterator
 from trio_extreme.wire.commands import PARSE_ERRORS, Command, command_name
-from trio_extreme.wire.framing import SKIPPED, too_large
-from trio_extreme.wire.schema import StreamEventsAppeared
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-    from types import TracebackType
-    from typing import Self
-
-    from trio_extreme.engine.engine import Engine
-    from trio_extreme.model.notices import SubscriptionStatistics
-    from trio_extreme.wire.framing import FrameBatch
-    from trio_extreme.wire.schema import ResolvedEvent
+from trio_extreme.wire.framing import SKIPPED, FrameBatch, too_large
+from trio_extreme.wire.schema import ResolvedEvent, StreamEventsAppeared
 
 E = TypeVar("E", bound=Event)
 
@@ -63,8 +56,7 @@ class Subscription(ABC, Generic[E]):
 
     async def __aenter__(self) -> Self:
         if self._entered:
-            msg = "a subscription can be entered once; ask the connection for another"
-            raise RuntimeError(msg)
+            raise RuntimeError("a subscription can be entered once; ask the connection for another")
         self._entered = True
         self._engine.join(self)
         try:

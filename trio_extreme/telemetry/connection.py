@@ -2,18 +2,19 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
 from functools import partial, wraps
 from inspect import signature
-from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar, cast
+from typing import Any, ParamSpec, TypeVar, cast
 from uuid import uuid4
 
-from opentelemetry.trace import SpanKind
+from opentelemetry.trace import SpanKind, TracerProvider
 
 from trio_extreme.client.connection import Connection
 from trio_extreme.client.transaction import Transaction
-from trio_extreme.model.events import Event
+from trio_extreme.model.events import Event, NewEvent
 from trio_extreme.model.metadata import SETTINGS
-from trio_extreme.model.values import ALL, ANY
+from trio_extreme.model.values import ALL, ANY, Credentials, WriteResult
 from trio_extreme.operations.validation import check_events
 from trio_extreme.reading.catch_up import CatchUpSubscription
 from trio_extreme.reading.filtered import FilteredLogReader, FilteredSubscription
@@ -34,14 +35,6 @@ from trio_extreme.telemetry.requesting import (
     TracedTransaction,
 )
 from trio_extreme.telemetry.spans import APPEND, READ, Spans, within
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
-
-    from opentelemetry.trace import TracerProvider
-
-    from trio_extreme.model.events import NewEvent
-    from trio_extreme.model.values import Credentials, WriteResult
 
 P = ParamSpec("P")
 V = TypeVar("V")

@@ -2,11 +2,16 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Generic, TypeVar
+from collections.abc import Sequence
+from contextvars import Token
+from types import TracebackType
+from typing import Any, Generic, TypeVar
 from uuid import uuid4
 
 import trio
 from opentelemetry import context, trace
+from opentelemetry.context import Context
+from opentelemetry.trace import Span
 
 from trio_extreme.model.events import Event
 from trio_extreme.reading.catch_up import CatchUpSubscription
@@ -15,17 +20,7 @@ from trio_extreme.reading.live import LiveSubscription
 from trio_extreme.reading.persistent import PersistentSubscription
 from trio_extreme.reading.readers import Batches
 from trio_extreme.reading.subscription import Subscription
-from trio_extreme.telemetry.spans import note_error
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-    from contextvars import Token
-    from types import TracebackType
-
-    from opentelemetry.context import Context
-    from opentelemetry.trace import Span
-
-    from trio_extreme.telemetry.spans import Spans
+from trio_extreme.telemetry.spans import Spans, note_error
 
 E = TypeVar("E", bound=Event)
 

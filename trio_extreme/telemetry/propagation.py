@@ -3,15 +3,12 @@
 from __future__ import annotations
 
 import json
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from opentelemetry.trace import SpanContext, TraceFlags
 
 from trio_extreme.errors import InvalidArgument
-from trio_extreme.model.events import NewEvent
-
-if TYPE_CHECKING:
-    from trio_extreme.model.events import RecordedEvent
+from trio_extreme.model.events import NewEvent, RecordedEvent
 
 TRACE_ID, SPAN_ID = "$traceId", "$spanId"
 _MARK = f'"{TRACE_ID}"'.encode()

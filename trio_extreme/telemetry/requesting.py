@@ -2,25 +2,19 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, TypeVar
+from collections.abc import Iterable, Sequence
+from typing import Any, Self, TypeVar
 
 from opentelemetry.trace import SpanKind
 
 from trio_extreme.client.transaction import Transaction
-from trio_extreme.model.events import Event
+from trio_extreme.model.events import Event, NewEvent
 from trio_extreme.model.values import ALL
 from trio_extreme.operations.validation import check_events
 from trio_extreme.reading.filtered import FilteredLogReader
 from trio_extreme.reading.readers import LogReader, Reader, StreamReader
 from trio_extreme.telemetry.propagation import carrying
-from trio_extreme.telemetry.spans import READ
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Sequence
-    from typing import Self
-
-    from trio_extreme.model.events import NewEvent
-    from trio_extreme.telemetry.spans import Spans
+from trio_extreme.telemetry.spans import READ, Spans
 
 E = TypeVar("E", bound=Event)
 

@@ -2,28 +2,21 @@
 
 from __future__ import annotations
 
-from contextlib import contextmanager, suppress
+from collections.abc import Iterator, Sequence
+from contextlib import AbstractContextManager, contextmanager, suppress
 from importlib.metadata import version
-from typing import TYPE_CHECKING
 
 from opentelemetry import trace
-from opentelemetry.trace import Link, SpanKind, StatusCode
+from opentelemetry.trace import Link, Span, SpanKind, StatusCode, TracerProvider
+from opentelemetry.util.types import AttributeValue
 
+from trio_extreme.engine.changes import Changes
 from trio_extreme.errors import ProtocolError
+from trio_extreme.model.events import Event
 from trio_extreme.model.notices import Connected
+from trio_extreme.model.settings import Settings
+from trio_extreme.model.values import Credentials
 from trio_extreme.telemetry.propagation import context_of
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator, Sequence
-    from contextlib import AbstractContextManager
-
-    from opentelemetry.trace import Span, TracerProvider
-    from opentelemetry.util.types import AttributeValue
-
-    from trio_extreme.engine.changes import Changes
-    from trio_extreme.model.events import Event
-    from trio_extreme.model.settings import Settings
-    from trio_extreme.model.values import Credentials
 
 APPEND, READ, SUBSCRIBE = "streams.append", "streams.read", "streams.subscribe"
 

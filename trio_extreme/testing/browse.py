@@ -2,18 +2,14 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 import trio
 
 from trio_extreme.browsing import make_page, serve_page
 from trio_extreme.client.admin import open_admin
 from trio_extreme.client.connection import open_connection
+from trio_extreme.embedded import Node
 from trio_extreme.errors import InvalidArgument
 from trio_extreme.testing.opening import clock_is_mock
-
-if TYPE_CHECKING:
-    from trio_extreme.embedded import Node
 
 
 async def browse(node: Node) -> None:

@@ -2,16 +2,12 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from collections.abc import Callable
 
 import trio
 
 from trio_extreme.errors import CheckpointError
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from trio_extreme.listeners.checkpoints import Checkpoints
+from trio_extreme.listeners.checkpoints import Checkpoints
 
 _OLD, _NEW = "41@people", "C:9223372036854775807/P:9223372036854775807+@$all"
 _NAMES = ("people", "People", "people ", "$ce-orders/ж", "n" * 200)

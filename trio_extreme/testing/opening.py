@@ -2,20 +2,15 @@
 
 from __future__ import annotations
 
+from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import trio
 from trio.testing import MockClock
 
-from trio_extreme.client.connection import open_connection
-from trio_extreme.embedded import open_node, run_inline
-
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Mapping
-
-    from trio_extreme.client.connection import Connection
-    from trio_extreme.embedded import Node
+from trio_extreme.client.connection import Connection, open_connection
+from trio_extreme.embedded import Node, open_node, run_inline
 
 
 @asynccontextmanager

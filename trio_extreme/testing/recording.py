@@ -3,18 +3,15 @@
 from __future__ import annotations
 
 from datetime import UTC, datetime, timedelta
-from typing import TYPE_CHECKING, overload
+from typing import overload
+from uuid import UUID
 
 from trio_extreme.errors import InvalidArgument
 from trio_extreme.model.events import LINK_TYPE, Event, LogEvent, NewEvent, PersistentEvent
+from trio_extreme.model.values import Position
 from trio_extreme.operations import validation
 from trio_extreme.reading.persistent_buffer import GroupConnection
 from trio_extreme.wire.schema import EventRecord, ResolvedEvent, ResolvedIndexedEvent
-
-if TYPE_CHECKING:
-    from uuid import UUID
-
-    from trio_extreme.model.values import Position
 
 _YEAR_1 = datetime(1, 1, 1, tzinfo=UTC)
 _YEAR_1970 = datetime(1970, 1, 1, tzinfo=UTC)
@@ -124,6 +121,5 @@ def _when(created: datetime | None) -> datetime:
     if created is None:
         return datetime.now(UTC)
     if created.tzinfo is None:
-        msg = f"created must have a time zone, as in datetime(…, tzinfo=UTC), not {created}"
-        raise InvalidArgument(msg)
+        raise InvalidArgument(f"created must have a time zone, as in datetime(…, tzinfo=UTC), not {created}")
     return created

@@ -2,18 +2,14 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable, Iterator
 from concurrent.futures import FIRST_COMPLETED, Future, ThreadPoolExecutor, wait
 from contextlib import contextmanager, suppress
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import Any, TypeVar
 
 import trio
 
-from trio_extreme.embedded import open_node
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
-
-    from trio_extreme.embedded import Node
+from trio_extreme.embedded import Node, open_node
 
 T = TypeVar("T")
 

@@ -172,8 +172,7 @@ def decode_payload(command: int, payload: bytes) -> Message:
     """
     message = MESSAGES.get(command)
     if message is None:
-        msg = f"command {command_name(command)} carries no message"
-        raise ProtocolError(msg)
+        raise ProtocolError(f"command {command_name(command)} carries no message")
     decoded = parse(message, payload)
     if isinstance(decoded, schema.ScavengeDatabaseCompleted) and not decoded.HasField("total_time_ms"):
         return parse(schema.ScavengeDatabaseResponse, payload)
@@ -185,5 +184,4 @@ def parse(message: type[M], payload: bytes) -> M:
     try:
         return message.FromString(payload)
     except PARSE_ERRORS as error:
-        msg = f"the peer sent {len(payload)} bytes that are no {message.DESCRIPTOR.name}"
-        raise ProtocolError(msg) from error
+        raise ProtocolError(f"the peer sent {len(payload)} bytes that are no {message.DESCRIPTOR.name}") from error

@@ -7,13 +7,11 @@ Rule 2: whatever a peer sends, this allocates at most one frame of the allowed s
 from __future__ import annotations
 
 import struct
-from typing import TYPE_CHECKING, NoReturn, TypeAlias
+from collections.abc import Callable
+from typing import NoReturn, TypeAlias
 
 from trio_extreme.errors import FrameTooLarge, InvalidArgument, ProtocolError
 from trio_extreme.model.values import Credentials, check_credentials
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
 
 MAX_FRAME_SIZE = 64 * 1024 * 1024
 """The largest length, in bytes after the length prefix, that servers accept."""
@@ -174,8 +172,7 @@ class FrameBuffer:
             self._parts.append(bytearray(chunk))
 
     def _refuse_oversize(self, _correlation: bytes, length: int) -> NoReturn:
-        msg = f"the peer sent a frame of {length:,} bytes; the limit is {self._limit:,} (max_frame_size)"
-        raise ProtocolError(msg)
+        raise ProtocolError(f"the peer sent a frame of {length:,} bytes; the limit is {self._limit:,} (max_frame_size)")
 
 
 def _check_length(length: int) -> None:
@@ -187,8 +184,7 @@ def _check_length(length: int) -> None:
 def too_large(body: bytes) -> FrameTooLarge:
     """Return the error for the request whose answer was replaced by a frame with the command `SKIPPED`."""
     if len(body) != _SKIPPED_BODY.size:
-        msg = "the peer sent a frame with the unknown command 0x00"
-        raise ProtocolError(msg)
+        raise ProtocolError("the peer sent a frame with the unknown command 0x00")
     length, limit = _SKIPPED_BODY.unpack(body)
     msg = f"a frame of {length:,} bytes arrived; the limit is {limit:,} (max_frame_size)"
     return FrameTooLarge(msg, length, limit)
@@ -222,8 +218,7 @@ def decode_credentials(body: bytes, *, tokens: bool = False) -> tuple[Credential
         password = _text(body, login_end + 1, body[login_end])
         return Credentials(login, password), body[password_end:]
     except (IndexError, UnicodeDecodeError, InvalidArgument) as error:
-        msg = "the credentials in a frame are cut short, not UTF-8, or invalid"
-        raise ProtocolError(msg) from error
+        raise ProtocolError("the credentials in a frame are cut short, not UTF-8, or invalid") from error
 
 
 def _text(body: bytes, start: int, size: int) -> str:

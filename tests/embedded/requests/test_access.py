@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import json
+from collections.abc import Callable
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
 
 import pytest
 from google.protobuf.json_format import MessageToDict
+from google.protobuf.message import Message
 
 from tests.embedded.groups.competing import CONNECT, connect
 from tests.embedded.talk import (
@@ -35,12 +36,6 @@ from trio_extreme.embedded.versions import VERSIONS
 from trio_extreme.model.values import Credentials
 from trio_extreme.wire import schema
 from trio_extreme.wire.commands import Command
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from google.protobuf.message import Message
-
 
 JANE, OPS = Credentials("jane", "secret"), Credentials("ops", "changeit")
 EVERYBODY = {"anonymous": None, "ops": OPS, "jane": JANE, "admin": ADMIN}

@@ -3,23 +3,18 @@
 from __future__ import annotations
 
 import sqlite3
+from collections.abc import Sequence
 from contextlib import closing
 from dataclasses import dataclass
 from itertools import count
 from random import Random
-from typing import TYPE_CHECKING
 
 import pytest
 import trio
 
 from tests.embedded.storage.persisting import running_node
-from trio_extreme import ANY, NO_STREAM, ConnectFailed, NewEvent, OutcomeUnknown, Settings, open_connection
+from trio_extreme import ANY, NO_STREAM, ConnectFailed, NewEvent, OutcomeUnknown, Settings, WriteResult, open_connection
 from trio_extreme.embedded import open_node
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-
-    from trio_extreme import WriteResult
 
 SETTINGS = Settings(
     username="admin",

@@ -9,20 +9,17 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, NamedTuple
+from collections.abc import Sequence
+from typing import NamedTuple
 
 import trio
 
 from trio_extreme.cli.shared.errors import CommandFailed
+from trio_extreme.client.connection import Connection
 from trio_extreme.copying.calls import ask_last_number
 from trio_extreme.errors import StreamNotFound, WrongExpectedVersion
+from trio_extreme.model.events import NewEvent
 from trio_extreme.model.values import ANY, NO_STREAM, STREAM_EXISTS
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-
-    from trio_extreme.client.connection import Connection
-    from trio_extreme.model.events import NewEvent
 
 
 class Additions(NamedTuple):

@@ -2,27 +2,22 @@
 
 from __future__ import annotations
 
+from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager, nullcontext
-from typing import TYPE_CHECKING
 
 import trio
 
 from trio_extreme.cli.shared.errors import NO_CONNECTION, CommandFailed
 from trio_extreme.cli.shared.running import log_hidden, log_shown
+from trio_extreme.cli.shared.target import Target
 from trio_extreme.cli.shared.url_option import FIRST_ATTEMPTS
-from trio_extreme.client.connection import open_connection
+from trio_extreme.client.connection import Connection, open_connection
 from trio_extreme.engine.connecting import open_stream
 from trio_extreme.errors import ConnectFailed, ProtocolError, TrioExtremeError
+from trio_extreme.model.settings import Settings
 from trio_extreme.net.http import Redirected, Request, exchange
 from trio_extreme.net.nursery import open_plain_nursery
 from trio_extreme.net.transport import connect_tcp
-
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator
-
-    from trio_extreme.cli.shared.target import Target
-    from trio_extreme.client.connection import Connection
-    from trio_extreme.model.settings import Settings
 
 PORT, WEB_PORT = 1113, 2113
 """The ports of servers whose settings nobody changed."""

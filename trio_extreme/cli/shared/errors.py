@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import re
-from typing import TYPE_CHECKING
+from collections.abc import Iterable
 
 from trio_extreme.cli.shared.output import quote
+from trio_extreme.cli.shared.target import Target
 from trio_extreme.errors import (
     AccessDenied,
     CertificateRefused,
@@ -36,11 +37,6 @@ from trio_extreme.errors import (
     UserNotFound,
     WrongExpectedVersion,
 )
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable
-
-    from trio_extreme.cli.shared.target import Target
 
 FAILED = 1
 USAGE = 2

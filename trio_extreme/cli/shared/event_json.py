@@ -5,16 +5,12 @@ from __future__ import annotations
 import base64
 import json
 import re
-from typing import TYPE_CHECKING, Any, NamedTuple, NoReturn
+from collections.abc import Mapping
+from typing import Any, NamedTuple, NoReturn
 from uuid import UUID
 
 from trio_extreme.errors import InvalidArgument
-from trio_extreme.model.events import NewEvent
-
-if TYPE_CHECKING:
-    from collections.abc import Mapping
-
-    from trio_extreme.model.events import Event, RecordedEvent
+from trio_extreme.model.events import Event, NewEvent, RecordedEvent
 
 # Keys that are printed but cannot be chosen: the server assigns them.
 _IGNORED = {"stream", "number", "created", "position", "link", "retry_count"}
@@ -106,8 +102,7 @@ def is_json(text: str) -> bool:
 
 
 def _refuse_constant(name: str) -> NoReturn:
-    msg = f"{name} is not JSON"
-    raise ValueError(msg)
+    raise ValueError(f"{name} is not JSON")
 
 
 # --- parsing
@@ -127,24 +122,20 @@ def parse_event(text: str, default_type: str | None = None) -> ParsedEvent:
     """
     members, texts = read_object(text)
     if unknown := members.keys() - _KNOWN - _IGNORED:
-        msg = f"unknown key {min(unknown)!r}; the known keys are {', '.join(sorted(_KNOWN))}"
-        raise InvalidArgument(msg)
+        raise InvalidArgument(f"unknown key {min(unknown)!r}; the known keys are {', '.join(sorted(_KNOWN))}")
     data, is_json_data = _bytes_of("data", members, texts)
     metadata, _ = _bytes_of("metadata", members, texts)
     type_ = members.get("type", default_type)
     if type_ is None:
-        msg = 'it has no "type", and there is no --type'
-        raise InvalidArgument(msg)
+        raise InvalidArgument('it has no "type", and there is no --type')
     marked = members.get("is_json", is_json_data)
     if not isinstance(marked, bool):
-        msg = f"is_json must be true or false, not {marked!r}"
-        raise InvalidArgument(msg)
+        raise InvalidArgument(f"is_json must be true or false, not {marked!r}")
     given = members.get("id")
     try:
         event_id = None if given is None else UUID(given)
     except (ValueError, AttributeError, TypeError):
-        msg = f"id must be a UUID, not {given!r}"
-        raise InvalidArgument(msg) from None
+        raise InvalidArgument(f"id must be a UUID, not {given!r}") from None
     return ParsedEvent(NewEvent(type_, data, metadata, id=event_id, is_json=marked), members)
 
 
@@ -164,8 +155,7 @@ def read_object(text: str) -> tuple[dict[str, Any], dict[str, str]]:
             msg = f"not JSON: {error.msg} at {text[error.pos : error.pos + 20]!r}"
         raise InvalidArgument(msg) from None
     if not isinstance(members, dict):
-        msg = "not a JSON object with braces"
-        raise InvalidArgument(msg)
+        raise InvalidArgument("not a JSON object with braces")
     found: dict[str, str] = {}
     at = 0
     while key := _BEFORE_KEY.match(text, at):
@@ -183,20 +173,16 @@ def _bytes_of(name: str, members: Mapping[str, Any], texts: Mapping[str, str]) -
     if not given:
         return b"", False
     if len(given) > 1:
-        msg = f"it has both {given[0]} and {given[1]}; use one of them"
-        raise InvalidArgument(msg)
+        raise InvalidArgument(f"it has both {given[0]} and {given[1]}; use one of them")
     (key,) = given
     value = members[key]
     if key == name:
         return (b"", False) if key == "metadata" and value is None else (texts[key].encode(), True)
     if not isinstance(value, str):
-        msg = f"{key} must be a string"
-        raise InvalidArgument(msg)
+        raise InvalidArgument(f"{key} must be a string")
     try:
         return value.encode() if key.endswith("_text") else base64.b64decode(value, validate=True), False
     except UnicodeEncodeError:
-        msg = f"{key} has half of a surrogate pair, which UTF-8 cannot encode"
-        raise InvalidArgument(msg) from None
+        raise InvalidArgument(f"{key} has half of a surrogate pair, which UTF-8 cannot encode") from None
     except ValueError as error:
-        msg = f"{key} is not base64: {error}"
-        raise InvalidArgument(msg) from None
+        raise InvalidArgument(f"{key} is not base64: {error}") from None

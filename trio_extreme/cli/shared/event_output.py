@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Callable, Iterable
 from fnmatch import fnmatchcase
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
 import click
 from rich.console import Console
@@ -13,11 +14,7 @@ from rich.text import Text
 from trio_extreme.cli.shared import output
 from trio_extreme.cli.shared.event_json import created_text, to_line
 from trio_extreme.cli.shared.output import clean
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
-
-    from trio_extreme.model.events import Event
+from trio_extreme.model.events import Event
 
 PREVIEW = 1000
 """Bytes of data that are decoded for a line of a terminal. Most of them do not fit."""
@@ -84,8 +81,7 @@ def print_options(command: Callable[..., Any]) -> Callable[..., Any]:
 def make_printer(*, types: str | None, as_json: bool, raw: bool, template: str | None) -> EventPrinter:
     """Return the printer for the values of `print_options`. Raises `click.UsageError` if they contradict each other."""
     if as_json + raw + (template is not None) > 1:
-        msg = "--json, --raw and --format exclude each other; use one of them."
-        raise click.UsageError(msg)
+        raise click.UsageError("--json, --raw and --format exclude each other; use one of them.")
     patterns = tuple(part for part in map(str.strip, (types or "").split(",")) if part)
     if template is not None:
         return EventPrinter(_own_format(template), patterns)

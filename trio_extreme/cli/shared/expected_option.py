@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from collections.abc import Callable
+from typing import Any
 
 import click
 
 from trio_extreme.model.values import ANY, MAX_NUMBER, NO_STREAM, STREAM_EXISTS
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
 
 
 def expected_option(

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 
@@ -11,9 +12,6 @@ from trio_extreme.cli.shared.errors import CommandFailed
 from trio_extreme.errors import BadRequest, InvalidArgument
 from trio_extreme.model.filters import Filter
 from trio_extreme.model.values import ALL
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
 
 
 def filter_options(command: Callable[..., Any]) -> Callable[..., Any]:
@@ -32,8 +30,7 @@ def make_filter(stream: str, *, filter_streams: str | None, filter_types: str | 
     if filter_streams is None and filter_types is None:
         return None
     if stream != ALL:
-        msg = "--filter-streams and --filter-types are for '$all'. In a stream, use --types."
-        raise click.UsageError(msg)
+        raise click.UsageError("--filter-streams and --filter-types are for '$all'. In a stream, use --types.")
     if filter_streams is not None and filter_types is not None:
         msg = "servers accept --filter-streams or --filter-types, but not both; use --types for the second one."
         raise click.UsageError(msg)

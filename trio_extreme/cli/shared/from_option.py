@@ -3,18 +3,16 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, TypeAlias
+from typing import TypeAlias
 
 import click
 import trio
 
 from trio_extreme.cli.shared.output import counted
+from trio_extreme.client.connection import Connection
 from trio_extreme.errors import InvalidArgument
+from trio_extreme.model.filters import Filter
 from trio_extreme.model.values import ALL, END, MAX_NUMBER, START, Place, Position
-
-if TYPE_CHECKING:
-    from trio_extreme.client.connection import Connection
-    from trio_extreme.model.filters import Filter
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,8 +47,7 @@ def check_start(stream: str, start: object) -> None:
         msg = "--from: $all has no event numbers; use start, end, -100, or a position as `read '$all'` prints it."
         raise click.UsageError(msg)
     if stream != ALL and isinstance(start, Position):
-        msg = "--from: positions are for '$all'; in a stream, use an event number."
-        raise click.UsageError(msg)
+        raise click.UsageError("--from: positions are for '$all'; in a stream, use an event number.")
 
 
 def check_direction(start: object, *, backwards: bool) -> None:
@@ -59,8 +56,7 @@ def check_direction(start: object, *, backwards: bool) -> None:
         msg = "--from end: there is nothing after the end; add --backwards, or use `trio-extreme watch`."
         raise click.UsageError(msg)
     if isinstance(start, FromEnd) and backwards:
-        msg = f"--from -{start.count} --backwards: use --backwards --count {start.count}."
-        raise click.UsageError(msg)
+        raise click.UsageError(f"--from -{start.count} --backwards: use --backwards --count {start.count}.")
 
 
 async def find_start(

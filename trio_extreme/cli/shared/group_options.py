@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from collections.abc import Callable
+from typing import Any
 
 import click
 
@@ -11,9 +12,6 @@ from trio_extreme.errors import InvalidArgument
 from trio_extreme.model.groups import ConsumerStrategy, PersistentSettings
 from trio_extreme.model.values import Place
 from trio_extreme.operations.validation import check_group
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
 
 _HELP = {
     "start_from": "The first event of a new group: start, end, or an event number.",
@@ -57,16 +55,14 @@ def _parse_start(text: str) -> int | Place:
         return Place[text.upper()]
     if text.isascii() and text.isdigit():
         return int(text[:20])
-    msg = f"it must be start, end, or an event number, not {text!r}."
-    raise click.BadParameter(msg)
+    raise click.BadParameter(f"it must be start, end, or an event number, not {text!r}.")
 
 
 def _parse_strategy(text: str) -> ConsumerStrategy:
     for strategy in ConsumerStrategy:
         if strategy.lower() == text.lower():
             return strategy
-    msg = f"it must be one of {', '.join(ConsumerStrategy)}, not {text!r}."
-    raise click.BadParameter(msg)
+    raise click.BadParameter(f"it must be one of {', '.join(ConsumerStrategy)}, not {text!r}.")
 
 
 def make_settings(options: dict[str, Any]) -> PersistentSettings:

@@ -14,17 +14,15 @@ import os
 import re
 import stat
 import sys
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
-from typing import TYPE_CHECKING, NamedTuple, TypeVar
+from typing import NamedTuple, TypeVar
 
 import trio
 
 from trio_extreme.cli.shared.errors import CommandFailed
 from trio_extreme.errors import InvalidArgument
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Sequence
 
 T = TypeVar("T")
 STDIN = 0
@@ -65,8 +63,7 @@ def open_input(path: str | None = None) -> Iterator[Input]:
         with Path(path).open("rb", buffering=0) as file:
             yield Input(file.fileno(), path)
     elif sys.stdin is None:
-        msg = "standard input is closed"
-        raise CommandFailed(msg, "the same command with its input on standard input")
+        raise CommandFailed("standard input is closed", "the same command with its input on standard input")
     else:
         yield Input(STDIN, "the input")
 

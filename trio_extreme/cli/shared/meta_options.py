@@ -4,17 +4,15 @@ from __future__ import annotations
 
 import json
 import re
+from collections.abc import Callable, Mapping, Sequence
 from datetime import timedelta
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
 import click
 
 from trio_extreme.cli.shared.errors import with_option_names
 from trio_extreme.errors import InvalidArgument
 from trio_extreme.model.metadata import KEEP, RIGHTS, STREAM_KEYS, Acl, StreamMetadata, dump
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping, Sequence
 
 _UNITS = {"d": 86_400, "h": 3600, "m": 60, "s": 1}
 _NUMBERS = {
@@ -36,16 +34,14 @@ _ROLES = {
 
 def _parse_number(text: str) -> int:
     if not (text.isascii() and text.isdigit()):
-        msg = f"it must be a whole number or none, not {text!r}."
-        raise click.BadParameter(msg)
+        raise click.BadParameter(f"it must be a whole number or none, not {text!r}.")
     return int(text[:20])
 
 
 def _parse_time(text: str) -> timedelta:
     match = re.fullmatch(r"([0-9]{1,12})([dhms]?)", text)
     if match is None:
-        msg = f"it must be seconds, or like 90s, 15m, 12h, 7d, or none, not {text!r}."
-        raise click.BadParameter(msg)
+        raise click.BadParameter(f"it must be seconds, or like 90s, 15m, 12h, 7d, or none, not {text!r}.")
     try:
         return timedelta(seconds=int(match[1]) * _UNITS[match[2] or "s"])
     except OverflowError:

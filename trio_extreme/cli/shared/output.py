@@ -5,15 +5,12 @@ from __future__ import annotations
 import os
 import shlex
 import sys
-from typing import TYPE_CHECKING
+from collections.abc import Mapping
 
 import click
 import trio
 
 from trio_extreme.cli.shared.event_json import dump
-
-if TYPE_CHECKING:
-    from collections.abc import Mapping
 
 STDOUT = 1
 

@@ -3,10 +3,8 @@
 from __future__ import annotations
 
 import json
-from typing import TYPE_CHECKING
 
-if TYPE_CHECKING:
-    from trio_extreme.model.events import Event, RecordedEvent
+from trio_extreme.model.events import Event, RecordedEvent
 
 
 def link_of(event: Event) -> RecordedEvent:

@@ -2,16 +2,13 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from types import TracebackType
+from typing import Self
 
 from rich.console import Console
 from rich.progress import BarColumn, MofNCompleteColumn, Progress, TaskProgressColumn, TextColumn, TimeElapsedColumn
 
 from trio_extreme.cli.shared.output import clean, is_watched
-
-if TYPE_CHECKING:
-    from types import TracebackType
-    from typing import Self
 
 
 class ProgressBar:

@@ -5,20 +5,16 @@ from __future__ import annotations
 import logging
 import os
 import signal
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
-from typing import TYPE_CHECKING
 
 import click
 import trio
 
 from trio_extreme.cli.shared.errors import explain
 from trio_extreme.cli.shared.output import clean, is_watched, notice
+from trio_extreme.cli.shared.target import Target
 from trio_extreme.net.nursery import open_plain_nursery
-
-if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Iterator
-
-    from trio_extreme.cli.shared.target import Target
 
 SIGNALS = (signal.SIGINT, signal.SIGTERM)
 INTERRUPTED = 128 + signal.SIGINT

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from collections.abc import Callable
+from typing import Any
 
 import click
 
@@ -11,21 +12,16 @@ from trio_extreme.model.metadata import is_metastream, stream_of
 from trio_extreme.model.values import ALL
 from trio_extreme.operations.validation import check_stream
 
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
 
 def parse_stream(name: str) -> str:
     """Return the name of a stream. Raises `click.BadParameter` for `$all`, and for names that no stream can have."""
     if not name:
-        msg = "the name is empty. In a shell, put names with a $ in single quotes: '$all'."
-        raise click.BadParameter(msg)
+        raise click.BadParameter("the name is empty. In a shell, put names with a $ in single quotes: '$all'.")
     try:
         return check_stream(name)
     except InvalidArgument:
         why = "it is the log of all streams" if name == ALL else "UTF-8 cannot encode it"
-        msg = f"{name!r} is not the name of a stream: {why}."
-        raise click.BadParameter(msg) from None
+        raise click.BadParameter(f"{name!r} is not the name of a stream: {why}.") from None
 
 
 def parse_stream_or_log(name: str) -> str:
@@ -39,8 +35,7 @@ stream_or_log_argument = click.argument("stream", type=parse_stream_or_log, meta
 
 def _parse_owner(name: str) -> str:
     if is_metastream(name):
-        msg = f"{name!r} holds the metadata of {stream_of(name)!r}; use that name."
-        raise click.BadParameter(msg)
+        raise click.BadParameter(f"{name!r} holds the metadata of {stream_of(name)!r}; use that name.")
     return parse_stream_or_log(name)
 
 
@@ -50,8 +45,7 @@ owner_argument = click.argument("stream", type=_parse_owner, metavar="STREAM|'$a
 
 def _check_streams(_context: click.Context, _parameter: click.Parameter, names: tuple[str, ...]) -> tuple[str, ...]:
     if ALL in names and len(names) > 1:
-        msg = "$all contains all streams; use it alone, or leave it out."
-        raise click.BadParameter(msg)
+        raise click.BadParameter("$all contains all streams; use it alone, or leave it out.")
     return tuple(dict.fromkeys(names))
 
 

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import os
+from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from functools import partial, wraps
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 from click.core import ParameterSource
@@ -15,9 +16,6 @@ from trio_extreme.cli.shared.running import run
 from trio_extreme.cli.shared.target import Target
 from trio_extreme.errors import InvalidArgument
 from trio_extreme.model.settings import Settings
-
-if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
 
 DEFAULT_URL = "eventstore://localhost:1113"
 PASSWORD = "TRIO_EXTREME_PASSWORD"  # noqa: S105 - the name of the variable

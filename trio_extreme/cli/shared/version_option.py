@@ -2,15 +2,13 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from collections.abc import Callable
+from typing import Any
 
 import click
 
 from trio_extreme.embedded.versions import ALL_VERSIONS, find_version
 from trio_extreme.errors import InvalidArgument
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
 
 _LINES = "".join(f"  {version.name:<7}  {version.summary}\n" for version in ALL_VERSIONS.values())
 SERVERS = f"""\

@@ -2,20 +2,15 @@
 
 from __future__ import annotations
 
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
-from typing import TYPE_CHECKING
 
 from trio_extreme.cli.shared.connecting import is_refused
 from trio_extreme.cli.shared.errors import NO_CONNECTION, CommandFailed
-from trio_extreme.client.admin import open_admin
+from trio_extreme.cli.shared.target import Target
+from trio_extreme.client.admin import Admin, open_admin
 from trio_extreme.errors import ConnectFailed
 from trio_extreme.model.nodes import join_address
-
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator
-
-    from trio_extreme.cli.shared.target import Target
-    from trio_extreme.client.admin import Admin
 
 PORT = "\n\b\nThis uses the web interface, on port 2113 unless --url has ?http_port=.\n"
 

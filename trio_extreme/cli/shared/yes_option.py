@@ -15,8 +15,7 @@ STDIN = 0
 
 def _check(_context: click.Context, _parameter: click.Parameter, given: bool) -> bool:  # noqa: FBT001 - click's
     if not given and not can_ask():
-        msg = "there is no terminal to ask for confirmation: add --yes."
-        raise click.UsageError(msg)
+        raise click.UsageError("there is no terminal to ask for confirmation: add --yes.")
     return given
 
 

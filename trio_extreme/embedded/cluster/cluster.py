@@ -15,26 +15,21 @@ All times are Trio's, and all randomness comes from one source. With a mock cloc
 from __future__ import annotations
 
 import logging
+from collections.abc import Callable, Sequence
 from functools import partial
-from typing import TYPE_CHECKING
+from random import Random
 from uuid import UUID
 
 import trio
 
 from trio_extreme.embedded.cluster.forwarding import Forwarded
-from trio_extreme.embedded.cluster.gossip import Epoch
+from trio_extreme.embedded.cluster.gossip import Epoch, Member
+from trio_extreme.embedded.cluster.peer import Peer
 from trio_extreme.embedded.cluster.states import State
 from trio_extreme.embedded.network.scheduler import Scheduler
+from trio_extreme.embedded.node import Node
+from trio_extreme.embedded.requests.clients import Request
 from trio_extreme.errors import InvalidArgument
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
-    from random import Random
-
-    from trio_extreme.embedded.cluster.gossip import Member
-    from trio_extreme.embedded.cluster.peer import Peer
-    from trio_extreme.embedded.node import Node
-    from trio_extreme.embedded.requests.clients import Request
 
 logger = logging.getLogger("trio_extreme.embedded")
 
@@ -125,8 +120,7 @@ class Cluster:
             if port in (node.port, node.http_port):
                 return await node.connect(host, port)
         await trio.lowlevel.checkpoint()
-        msg = f"nothing listens at {host}:{port}: no node of the cluster has this port"
-        raise ConnectionRefusedError(msg)
+        raise ConnectionRefusedError(f"nothing listens at {host}:{port}: no node of the cluster has this port")
 
     # Faults
 
@@ -134,8 +128,7 @@ class Cluster:
         """Kill a node, by default the master, and return it. It keeps its log, as on a disk."""
         node = node or self.master
         if node is None:
-            msg = "node: there is no master at the moment; name the node to kill"
-            raise InvalidArgument(msg)
+            raise InvalidArgument("node: there is no master at the moment; name the node to kill")
         self._find(node)
         node.faults.kill()
         return node
@@ -161,8 +154,7 @@ class Cluster:
     def lag(self, node: Node, seconds: float) -> None:
         """Let a node, while it is a replica, show each write this many seconds late. 0 ends that."""
         if not 0 <= seconds < float("inf"):
-            msg = f"seconds: a replica cannot lag by {seconds!r}; use 0 or a positive number"
-            raise InvalidArgument(msg)
+            raise InvalidArgument(f"seconds: a replica cannot lag by {seconds!r}; use 0 or a positive number")
         peer = self._find(node)
         peer.lag = seconds
         if not seconds:
@@ -172,8 +164,7 @@ class Cluster:
         for peer in self._peers:
             if peer.node is node:
                 return peer
-        msg = f"node: {node!r} is not in this cluster; use one of `cluster.nodes`"
-        raise InvalidArgument(msg)
+        raise InvalidArgument(f"node: {node!r} is not in this cluster; use one of `cluster.nodes`")
 
     # Missing nodes
 

@@ -6,22 +6,17 @@ so, and the write may or may not have happened.
 
 from __future__ import annotations
 
+from collections.abc import Callable, Mapping
 from functools import partial
-from typing import TYPE_CHECKING
 
-from trio_extreme.embedded.requests.clients import Client
+from google.protobuf.message import Message
+
+from trio_extreme.embedded.requests.clients import Client, Request
 from trio_extreme.embedded.requests.writing import INVALID
+from trio_extreme.embedded.versions import ServerVersion
 from trio_extreme.wire import schema
 from trio_extreme.wire.commands import Command
 from trio_extreme.wire.framing import FrameBuffer
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
-
-    from google.protobuf.message import Message
-
-    from trio_extreme.embedded.requests.clients import Request
-    from trio_extreme.embedded.versions import ServerVersion
 
 FORWARD_TIMEOUT = 4.3
 """Seconds to wait for the master: the servers' timeouts for preparing and committing, and 300 ms."""

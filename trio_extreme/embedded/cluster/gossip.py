@@ -2,15 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from datetime import UTC, datetime, timedelta
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
+from uuid import UUID
 
-if TYPE_CHECKING:
-    from collections.abc import Iterable
-    from uuid import UUID
-
-    from trio_extreme.embedded.cluster.states import State
-    from trio_extreme.embedded.versions import ServerVersion
+from trio_extreme.embedded.cluster.states import State
+from trio_extreme.embedded.versions import ServerVersion
 
 _1970 = datetime(1970, 1, 1, tzinfo=UTC)
 

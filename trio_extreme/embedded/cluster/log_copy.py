@@ -7,14 +7,10 @@ Rule 2: nothing that a majority has is ever removed. A node that is no longer th
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, NamedTuple
+from collections.abc import Callable, Sequence
+from typing import NamedTuple
 
-from trio_extreme.embedded.storage.storage import MemoryStorage
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
-
-    from trio_extreme.embedded.storage.storage import Batch
+from trio_extreme.embedded.storage.storage import Batch, MemoryStorage
 
 
 class Entry(NamedTuple):

@@ -6,18 +6,13 @@ Each connection holds them back in the same way as those of a node with a file w
 from __future__ import annotations
 
 from collections import deque
-from typing import TYPE_CHECKING
+from collections.abc import Awaitable, Callable
 
 import trio
 
-from trio_extreme.embedded.storage.committer import SIGNS_OF_LIFE, Committer
+from trio_extreme.embedded.cluster.log_copy import LogCopy
+from trio_extreme.embedded.storage.committer import SIGNS_OF_LIFE, Committer, RunSync
 from trio_extreme.wire.commands import Command
-
-if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
-
-    from trio_extreme.embedded.cluster.log_copy import LogCopy
-    from trio_extreme.embedded.storage.committer import RunSync
 
 _MOST_PENDING = 4 * 1024 * 1024
 """Bytes that may wait for a majority. Beyond that, the master accepts no writes."""

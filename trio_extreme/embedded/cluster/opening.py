@@ -3,33 +3,27 @@
 from __future__ import annotations
 
 import time
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import asynccontextmanager
 from random import Random
-from typing import TYPE_CHECKING
+from ssl import SSLContext
+
+import trio
 
 from trio_extreme.embedded.cluster.cluster import Cluster
 from trio_extreme.embedded.cluster.log_copy import LogCopy
 from trio_extreme.embedded.cluster.majority import MajorityCommitter
 from trio_extreme.embedded.cluster.peer import Peer
 from trio_extreme.embedded.node import Node, check_addresses, check_tokens, running
-from trio_extreme.embedded.requests.acl import with_default_users
+from trio_extreme.embedded.requests.acl import User, with_default_users
 from trio_extreme.embedded.service import Service
-from trio_extreme.embedded.storage.committer import run_inline
+from trio_extreme.embedded.storage.committer import RunSync, run_inline
 from trio_extreme.embedded.storage.log import Log
+from trio_extreme.embedded.storage.storage import Storage
 from trio_extreme.embedded.storage.store import Store
 from trio_extreme.embedded.versions import find_version
 from trio_extreme.errors import InvalidArgument
 from trio_extreme.net.nursery import open_plain_nursery
-
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
-    from ssl import SSLContext
-
-    import trio
-
-    from trio_extreme.embedded.requests.acl import User
-    from trio_extreme.embedded.storage.committer import RunSync
-    from trio_extreme.embedded.storage.storage import Storage
 
 FAILOVER_TIME = 1.0
 """Seconds until there is another master, as measured with real clusters on one machine."""
@@ -66,11 +60,9 @@ async def open_cluster(
     Raises `OSError` if a port cannot be used, and `InvalidArgument` for an invalid argument.
     """
     if size < 1:
-        msg = f"size: a cluster has at least one node, not {size}"
-        raise InvalidArgument(msg)
+        raise InvalidArgument(f"size: a cluster has at least one node, not {size}")
     if not 0 < failover_time < float("inf"):
-        msg = f"failover_time: {failover_time!r} must be a number of seconds above 0"
-        raise InvalidArgument(msg)
+        raise InvalidArgument(f"failover_time: {failover_time!r} must be a number of seconds above 0")
     for name, first in (("port", port or 0), ("http_port", http_port)):
         last = first and first + size - 1
         if not 0 <= first <= last <= _HIGHEST_PORT:

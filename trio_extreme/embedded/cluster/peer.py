@@ -2,23 +2,19 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from collections.abc import Callable, Sequence
 
+from trio_extreme.embedded.cluster.gossip import Epoch, Member
+from trio_extreme.embedded.cluster.log_copy import LogCopy
+from trio_extreme.embedded.cluster.majority import MajorityCommitter
 from trio_extreme.embedded.cluster.routing import FOLLOWING, Verdict, name_master, route
 from trio_extreme.embedded.cluster.states import State
+from trio_extreme.embedded.node import Node
+from trio_extreme.embedded.requests.clients import Request
+from trio_extreme.embedded.service import Service
 from trio_extreme.net import http
 from trio_extreme.wire import schema
 from trio_extreme.wire.commands import Command
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
-
-    from trio_extreme.embedded.cluster.gossip import Epoch, Member
-    from trio_extreme.embedded.cluster.log_copy import LogCopy
-    from trio_extreme.embedded.cluster.majority import MajorityCommitter
-    from trio_extreme.embedded.node import Node
-    from trio_extreme.embedded.requests.clients import Request
-    from trio_extreme.embedded.service import Service
 
 
 class Peer:

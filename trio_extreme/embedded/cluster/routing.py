@@ -3,15 +3,12 @@
 from __future__ import annotations
 
 from enum import Enum, auto
-from typing import TYPE_CHECKING
 
+from trio_extreme.embedded.cluster.gossip import Endpoints
 from trio_extreme.embedded.cluster.states import State
+from trio_extreme.embedded.versions import ServerVersion
 from trio_extreme.wire import schema
 from trio_extreme.wire.commands import Command
-
-if TYPE_CHECKING:
-    from trio_extreme.embedded.cluster.gossip import Endpoints
-    from trio_extreme.embedded.versions import ServerVersion
 
 FOLLOWING = frozenset((State.PRE_REPLICA, State.REPLICA))
 """The states in which a node knows the master."""

@@ -3,10 +3,8 @@
 from __future__ import annotations
 
 from enum import Enum
-from typing import TYPE_CHECKING
 
-if TYPE_CHECKING:
-    from trio_extreme.embedded.versions import ServerVersion
+from trio_extreme.embedded.versions import ServerVersion
 
 
 class State(Enum):

@@ -4,19 +4,22 @@ from __future__ import annotations
 
 import json
 from collections import Counter, deque
+from collections.abc import Callable
 from enum import Enum, auto
 from math import ceil
-from typing import TYPE_CHECKING, NamedTuple, Protocol
+from typing import NamedTuple, Protocol
 from zlib import crc32
 
-from trio_extreme.embedded.storage.records import LINK_TYPE, encode_field, encode_indexed, encode_varint
+from trio_extreme.embedded.requests.clients import Client
+from trio_extreme.embedded.storage.records import (
+    LINK_TYPE,
+    Record,
+    Resolved,
+    encode_field,
+    encode_indexed,
+    encode_varint,
+)
 from trio_extreme.wire.commands import Command
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from trio_extreme.embedded.requests.clients import Client
-    from trio_extreme.embedded.storage.records import Record, Resolved
 
 ROUND_ROBIN, DISPATCH_TO_SINGLE = "RoundRobin", "DispatchToSingle"
 PINNED, PINNED_BY_CORRELATION = "Pinned", "PinnedByCorrelation"

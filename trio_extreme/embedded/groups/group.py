@@ -12,21 +12,15 @@ because real servers queue the news that it has gone.
 
 from __future__ import annotations
 
+from collections.abc import Callable, Iterable, Sequence
 from math import inf
-from typing import TYPE_CHECKING
 
-from trio_extreme.embedded.groups.consumers import STRATEGIES, Message, Pushed, is_link_with_at
+from trio_extreme.embedded.groups.consumers import STRATEGIES, Consumer, Message, Pushed, is_link_with_at
 from trio_extreme.embedded.groups.queues import Backlog, Outstanding
-from trio_extreme.embedded.storage.records import Resolved
+from trio_extreme.embedded.groups.streams import GroupStreams
+from trio_extreme.embedded.storage.records import Record, Resolved
 from trio_extreme.wire import schema
 from trio_extreme.wire.commands import Command
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Sequence
-
-    from trio_extreme.embedded.groups.consumers import Consumer
-    from trio_extreme.embedded.groups.streams import GroupStreams
-    from trio_extreme.embedded.storage.records import Record
 
 NakAction = schema.PersistentSubscriptionNakEvents.NakAction
 

@@ -6,21 +6,17 @@ Rule: for such a group, the number of an event is its position. Each record gets
 from __future__ import annotations
 
 from bisect import bisect_right
-from typing import TYPE_CHECKING, Any
+from collections.abc import Callable
+from typing import Any
 
+from trio_extreme.embedded.groups.consumers import Message
 from trio_extreme.embedded.groups.group import Group
 from trio_extreme.embedded.groups.streams import GroupStreams
 from trio_extreme.embedded.requests.filters import make_chooser
+from trio_extreme.embedded.requests.subscriptions import Hub
 from trio_extreme.embedded.storage.reading import StreamPage, StreamResult
-from trio_extreme.embedded.storage.records import LogPosition
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from trio_extreme.embedded.groups.consumers import Message
-    from trio_extreme.embedded.requests.subscriptions import Hub
-    from trio_extreme.embedded.storage.records import Record
-    from trio_extreme.embedded.storage.store import Store
+from trio_extreme.embedded.storage.records import LogPosition, Record
+from trio_extreme.embedded.storage.store import Store
 
 _OWN = "$persistentsubscription-$all::"
 """The prefix of these groups' own streams. Delivering their events would cause new checkpoints without end."""

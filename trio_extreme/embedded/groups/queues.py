@@ -4,18 +4,13 @@ from __future__ import annotations
 
 from bisect import insort
 from collections import deque
+from collections.abc import Callable, Iterator
 from heapq import heapify, heappop, heappush
 from itertools import count, islice
 from math import inf
-from typing import TYPE_CHECKING, TypeVar
+from typing import TypeVar
 
-from trio_extreme.embedded.groups.consumers import Pushed
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
-
-    from trio_extreme.embedded.groups.consumers import Message
-
+from trio_extreme.embedded.groups.consumers import Message, Pushed
 
 N = TypeVar("N", int, float)
 

@@ -2,39 +2,32 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable, Iterable, Sequence
 from enum import Enum
-from typing import TYPE_CHECKING, Any, TypeAlias
+from typing import Any, TypeAlias
+
+from google.protobuf.message import Message
 
 from trio_extreme.embedded.groups.consumers import DISPATCH_TO_SINGLE, ROUND_ROBIN, STRATEGIES, Consumer
 from trio_extreme.embedded.groups.group import Group, NakAction, key_of
 from trio_extreme.embedded.groups.log_groups import LogGroup
 from trio_extreme.embedded.groups.streams import GroupStreams, LogSettings
-from trio_extreme.embedded.requests.acl import ADMINS, OPERATORS, is_allowed
-from trio_extreme.embedded.requests.clients import require
-from trio_extreme.embedded.requests.subscriptions import DropReason
+from trio_extreme.embedded.requests.acl import ADMINS, OPERATORS, Identity, is_allowed
+from trio_extreme.embedded.requests.clients import Client, Request, require
+from trio_extreme.embedded.requests.subscriptions import DropReason, Hub
 from trio_extreme.embedded.storage.metadata import Right
-from trio_extreme.embedded.storage.store import SETTINGS_STREAM
+from trio_extreme.embedded.storage.records import Record
+from trio_extreme.embedded.storage.store import SETTINGS_STREAM, Store
 from trio_extreme.embedded.versions import GroupChecks
 from trio_extreme.wire import schema
 from trio_extreme.wire.commands import Command
+from trio_extreme.wire.schema import (
+    ConnectToPersistentSubscription,
+    PersistentSubscriptionAckEvents,
+    PersistentSubscriptionNakEvents,
+)
 
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Sequence
-
-    from google.protobuf.message import Message
-
-    from trio_extreme.embedded.requests.acl import Identity
-    from trio_extreme.embedded.requests.clients import Client, Request
-    from trio_extreme.embedded.requests.subscriptions import Hub
-    from trio_extreme.embedded.storage.records import Record
-    from trio_extreme.embedded.storage.store import Store
-    from trio_extreme.wire.schema import (
-        ConnectToPersistentSubscription,
-        PersistentSubscriptionAckEvents,
-        PersistentSubscriptionNakEvents,
-    )
-
-    Settings: TypeAlias = schema.CreatePersistentSubscription
+Settings: TypeAlias = schema.CreatePersistentSubscription
 
 TICK = 1.0
 """Seconds between two calls of `Group.tick`."""

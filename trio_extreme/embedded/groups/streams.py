@@ -3,26 +3,20 @@
 from __future__ import annotations
 
 import json
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from datetime import UTC, datetime
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from google.protobuf.json_format import MessageToDict, ParseDict
 
+from trio_extreme.embedded.groups.consumers import Message
+from trio_extreme.embedded.requests.subscriptions import Hub
 from trio_extreme.embedded.storage.metadata import META, dump
-from trio_extreme.embedded.storage.reading import read_forward, resolve
-from trio_extreme.embedded.storage.records import JSON, LINK_TYPE, METADATA_TYPE, WIDE_TOMBSTONE
-from trio_extreme.embedded.storage.store import Written
+from trio_extreme.embedded.storage.reading import StreamPage, read_forward, resolve
+from trio_extreme.embedded.storage.records import JSON, LINK_TYPE, METADATA_TYPE, WIDE_TOMBSTONE, Record, Resolved
+from trio_extreme.embedded.storage.store import Store, Written
 from trio_extreme.model.values import ANY
 from trio_extreme.wire import schema
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator, Mapping, Sequence
-
-    from trio_extreme.embedded.groups.consumers import Message
-    from trio_extreme.embedded.requests.subscriptions import Hub
-    from trio_extreme.embedded.storage.reading import StreamPage
-    from trio_extreme.embedded.storage.records import Record, Resolved
-    from trio_extreme.embedded.storage.store import Store
 
 CONFIGURATION = "$persistentSubscriptionConfig"
 """The stream whose last event has the settings of all groups."""

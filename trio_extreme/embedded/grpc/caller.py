@@ -6,22 +6,18 @@ So both protocols share the rules of clusters and the faults.
 from __future__ import annotations
 
 from types import SimpleNamespace
-from typing import TYPE_CHECKING, Any
+from typing import Any
 from uuid import UUID
 
 import trio
 
-from trio_extreme.embedded.grpc.calls import CallFailed, Status
+from trio_extreme.embedded.grpc.calls import Call, CallFailed, Status
+from trio_extreme.embedded.network.fault_injection import FaultInjector
 from trio_extreme.embedded.requests.clients import Client, Request
+from trio_extreme.embedded.service import Service
 from trio_extreme.wire import schema
 from trio_extreme.wire.commands import Command, decode_payload
-from trio_extreme.wire.framing import FrameBuffer
-
-if TYPE_CHECKING:
-    from trio_extreme.embedded.grpc.calls import Call
-    from trio_extreme.embedded.network.fault_injection import FaultInjector
-    from trio_extreme.embedded.service import Service
-    from trio_extreme.wire.framing import Frame
+from trio_extreme.wire.framing import Frame, FrameBuffer
 
 _CORRELATION = UUID(int=1).bytes
 

@@ -9,25 +9,20 @@ import gzip
 import logging
 import struct
 import zlib
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import suppress
 from enum import IntEnum
-from typing import TYPE_CHECKING, Any, TypeAlias
+from typing import Any, TypeAlias
 from urllib.parse import quote
 
 import trio
+from google.protobuf.message import Message
 from h2.errors import ErrorCodes
 
+from trio_extreme.embedded.requests.acl import Identity
 from trio_extreme.embedded.storage.storage import StorageError
-from trio_extreme.grpc.http2 import RequestReset
-
-if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Iterable, Mapping
-
-    from google.protobuf.message import Message
-
-    from trio_extreme.embedded.requests.acl import Identity
-    from trio_extreme.embedded.versions import ServerVersion
-    from trio_extreme.grpc.http2 import Http2Request
+from trio_extreme.embedded.versions import ServerVersion
+from trio_extreme.grpc.http2 import Http2Request, RequestReset
 
 logger = logging.getLogger("trio_extreme.embedded")
 

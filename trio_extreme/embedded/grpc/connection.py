@@ -2,20 +2,16 @@
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from typing import TYPE_CHECKING
 
 import trio
 
+from trio_extreme.embedded.network.fault_injection import FaultInjector
 from trio_extreme.embedded.requests.clients import Client
+from trio_extreme.embedded.versions import ServerVersion
 from trio_extreme.grpc.http2 import Http2Connection, Http2Request, RequestReset
-
-if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
-
-    from trio_extreme.embedded.network.fault_injection import FaultInjector
-    from trio_extreme.embedded.versions import ServerVersion
-    from trio_extreme.wire.framing import Frame
+from trio_extreme.wire.framing import Frame
 
 _KEEP_ALIVE = 10.0
 """Seconds between pings to a client with open calls, and seconds that it has to answer."""

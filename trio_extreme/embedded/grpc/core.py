@@ -6,34 +6,28 @@ A request goes through the node as one from a client over TCP does, without the 
 from __future__ import annotations
 
 from base64 import b64decode
-from typing import TYPE_CHECKING, Any
+from collections.abc import Mapping
+from random import Random
+from typing import Any
 from uuid import UUID
 
 import trio
+from google.protobuf.message import Message
 
 from trio_extreme.embedded.cluster.states import State
 from trio_extreme.embedded.grpc.caller import Caller
-from trio_extreme.embedded.grpc.calls import CallFailed, Status, thrown
-from trio_extreme.embedded.requests.acl import SYSTEM, authenticate, is_allowed
+from trio_extreme.embedded.grpc.calls import Call, CallFailed, Status, thrown
+from trio_extreme.embedded.network.fault_injection import FaultInjector
+from trio_extreme.embedded.requests.acl import SYSTEM, Identity, authenticate, is_allowed
+from trio_extreme.embedded.service import Service
+from trio_extreme.embedded.storage.committer import Committer
+from trio_extreme.embedded.storage.metadata import Right
+from trio_extreme.embedded.storage.storage import StorageError
 from trio_extreme.embedded.web.http import may_see
+from trio_extreme.embedded.web.node_pages import Subject
 from trio_extreme.model.values import Credentials
 from trio_extreme.wire import schema
 from trio_extreme.wire.commands import Command
-
-if TYPE_CHECKING:
-    from collections.abc import Mapping
-    from random import Random
-
-    from google.protobuf.message import Message
-
-    from trio_extreme.embedded.grpc.calls import Call
-    from trio_extreme.embedded.network.fault_injection import FaultInjector
-    from trio_extreme.embedded.requests.acl import Identity
-    from trio_extreme.embedded.service import Service
-    from trio_extreme.embedded.storage.committer import Committer
-    from trio_extreme.embedded.storage.metadata import Right
-    from trio_extreme.embedded.storage.storage import StorageError
-    from trio_extreme.embedded.web.node_pages import Subject
 
 _Result = schema.OperationResult
 

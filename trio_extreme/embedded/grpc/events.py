@@ -4,20 +4,16 @@ from __future__ import annotations
 
 from functools import lru_cache
 from struct import Struct
-from typing import TYPE_CHECKING, Any
+from typing import Any
 from uuid import UUID
 
-from trio_extreme.embedded.requests.acl import is_allowed
+from trio_extreme.embedded.requests.acl import Identity, is_allowed
 from trio_extreme.embedded.storage.metadata import Right
 from trio_extreme.embedded.storage.reading import resolve
-from trio_extreme.embedded.storage.records import LINK_TYPE, TICKS_OF_1970, encode_field, encode_varint
+from trio_extreme.embedded.storage.records import LINK_TYPE, TICKS_OF_1970, Record, encode_field, encode_varint
+from trio_extreme.embedded.storage.store import Store
 from trio_extreme.grpc.messages import shared, streams
-
-if TYPE_CHECKING:
-    from trio_extreme.embedded.requests.acl import Identity
-    from trio_extreme.embedded.storage.records import Record
-    from trio_extreme.embedded.storage.store import Store
-    from trio_extreme.wire.schema import EventRecord
+from trio_extreme.wire.schema import EventRecord
 
 JSON = "application/json"
 BINARY = "application/octet-stream"

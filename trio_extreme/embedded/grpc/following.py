@@ -2,19 +2,15 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from collections.abc import Callable, Iterator, Sequence
+from typing import Any
 
 from trio_extreme.embedded.grpc.calls import CallFailed, Status
 from trio_extreme.embedded.grpc.core import deleted
 from trio_extreme.embedded.storage.log import LogReadError
 from trio_extreme.embedded.storage.reading import StreamResult, first_visible, read_backward, read_forward
-from trio_extreme.embedded.storage.records import WIDE_TOMBSTONE, LogPosition
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Sequence
-
-    from trio_extreme.embedded.storage.records import Record
-    from trio_extreme.embedded.storage.store import Store
+from trio_extreme.embedded.storage.records import WIDE_TOMBSTONE, LogPosition, Record
+from trio_extreme.embedded.storage.store import Store
 
 PAGE = 500
 """Records that are taken from the storage at a time."""

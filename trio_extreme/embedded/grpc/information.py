@@ -2,21 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import TYPE_CHECKING, Any
+from collections.abc import Iterator, Mapping
+from typing import Any
 
 import trio
 
+from trio_extreme.embedded.cluster.gossip import Member
+from trio_extreme.embedded.grpc.calls import Call, Methods
+from trio_extreme.embedded.grpc.core import Core
 from trio_extreme.embedded.grpc.events import set_uuid
 from trio_extreme.embedded.web.node_pages import statistics_of
 from trio_extreme.grpc.messages import gossip, monitoring, server_features, shared
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
-
-    from trio_extreme.embedded.cluster.gossip import Member
-    from trio_extreme.embedded.grpc.calls import Call, Methods
-    from trio_extreme.embedded.grpc.core import Core
 
 _FEATURES = {
     "persistent_subscriptions": ["stream", "all"],

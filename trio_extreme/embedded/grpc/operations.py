@@ -3,17 +3,12 @@
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import Any
 
-from trio_extreme.embedded.grpc.calls import Call, CallFailed, Status, thrown
+from trio_extreme.embedded.grpc.calls import Call, CallFailed, Methods, Status, thrown
+from trio_extreme.embedded.grpc.core import Core
 from trio_extreme.embedded.requests.acl import ADMINS, OPERATORS
 from trio_extreme.grpc.messages import operations as messages, shared
-
-if TYPE_CHECKING:
-    from typing import Any
-
-    from trio_extreme.embedded.grpc.calls import Methods
-    from trio_extreme.embedded.grpc.core import Core
 
 _Result = messages.ScavengeResp.ScavengeResult
 

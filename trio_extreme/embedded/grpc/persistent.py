@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import math
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
+from trio_extreme.embedded.groups.group import Group
 from trio_extreme.embedded.groups.streams import LogSettings
-from trio_extreme.embedded.grpc.calls import Call, CallFailed, Status, thrown
-from trio_extreme.embedded.grpc.core import denied
+from trio_extreme.embedded.grpc.calls import Call, CallFailed, Methods, Status, thrown
+from trio_extreme.embedded.grpc.core import Core, denied
 from trio_extreme.embedded.grpc.events import EventWriter, decode_uuid
 from trio_extreme.embedded.grpc.filters import decode_filter
 from trio_extreme.embedded.requests.acl import EVERYONE
@@ -16,11 +17,6 @@ from trio_extreme.model.values import ALL
 from trio_extreme.net.nursery import open_plain_nursery
 from trio_extreme.wire import schema
 from trio_extreme.wire.commands import Command
-
-if TYPE_CHECKING:
-    from trio_extreme.embedded.groups.group import Group
-    from trio_extreme.embedded.grpc.calls import Methods
-    from trio_extreme.embedded.grpc.core import Core
 
 _STRATEGIES = ("DispatchToSingle", "RoundRobin", "Pinned")
 _REASONS = {

@@ -2,21 +2,16 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING
 
-from trio_extreme.embedded.grpc.calls import Call, CallFailed, Status
+from trio_extreme.embedded.grpc.calls import Call, CallFailed, Methods, Status
+from trio_extreme.embedded.grpc.core import Core
+from trio_extreme.embedded.projections.projections import Projections as Running
+from trio_extreme.embedded.projections.state import ProjectionState
 from trio_extreme.embedded.requests.acl import ADMINS, EVERYONE, OPERATORS
 from trio_extreme.embedded.web.projection_pages import figures_of
 from trio_extreme.grpc.messages import projections as messages, shared
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from trio_extreme.embedded.grpc.calls import Methods
-    from trio_extreme.embedded.grpc.core import Core
-    from trio_extreme.embedded.projections.projections import Projections as Running
-    from trio_extreme.embedded.projections.state import ProjectionState
 
 
 class Projections:

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+import trio
 
-from trio_extreme.embedded.grpc.calls import serve_call
+from trio_extreme.embedded.grpc.calls import Methods, serve_call
 from trio_extreme.embedded.grpc.connection import GrpcConnection
+from trio_extreme.embedded.grpc.core import Core
 from trio_extreme.embedded.grpc.information import Gossip, Monitoring, ServerFeatures
 from trio_extreme.embedded.grpc.operations import Operations
 from trio_extreme.embedded.grpc.persistent import PersistentSubscriptions
@@ -13,13 +14,7 @@ from trio_extreme.embedded.grpc.projections import Projections
 from trio_extreme.embedded.grpc.streams import Streams
 from trio_extreme.embedded.grpc.users import Users
 from trio_extreme.embedded.storage.storage import StorageError
-
-if TYPE_CHECKING:
-    import trio
-
-    from trio_extreme.embedded.grpc.calls import Methods
-    from trio_extreme.embedded.grpc.core import Core
-    from trio_extreme.grpc.http2 import Http2Request
+from trio_extreme.grpc.http2 import Http2Request
 
 
 class GrpcServer:

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from math import inf
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import trio
 
-from trio_extreme.embedded.grpc.calls import Call, CallFailed, Status, thrown
-from trio_extreme.embedded.grpc.core import deleted
+from trio_extreme.embedded.grpc.caller import Caller
+from trio_extreme.embedded.grpc.calls import Call, CallFailed, Methods, Status, thrown
+from trio_extreme.embedded.grpc.core import Core, deleted
 from trio_extreme.embedded.grpc.events import JSON, EventWriter, decode_uuid
 from trio_extreme.embedded.grpc.filters import decode_filter
 from trio_extreme.embedded.grpc.following import (
@@ -23,20 +25,12 @@ from trio_extreme.embedded.requests.clients import Refusal
 from trio_extreme.embedded.requests.filters import make_chooser
 from trio_extreme.embedded.storage.log import LogReadError
 from trio_extreme.embedded.storage.metadata import Right
-from trio_extreme.embedded.storage.records import WIDE_TOMBSTONE, LogPosition
+from trio_extreme.embedded.storage.records import WIDE_TOMBSTONE, LogPosition, Record
 from trio_extreme.grpc.messages import google, shared, status, streams
 from trio_extreme.model.values import ANY, NO_STREAM, STREAM_EXISTS
 from trio_extreme.net.nursery import open_plain_nursery
 from trio_extreme.wire import schema
 from trio_extreme.wire.commands import Command
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from trio_extreme.embedded.grpc.caller import Caller
-    from trio_extreme.embedded.grpc.calls import Methods
-    from trio_extreme.embedded.grpc.core import Core
-    from trio_extreme.embedded.storage.records import Record
 
 _LARGEST = 2**64 - 1
 _TYPES = "EventStore.Client.Streams.{}+Types+Options"

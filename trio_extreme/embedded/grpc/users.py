@@ -2,20 +2,15 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
-from trio_extreme.embedded.grpc.calls import Call, CallFailed, Status
-from trio_extreme.embedded.grpc.core import denied
+from trio_extreme.embedded.grpc.calls import Call, CallFailed, Methods, Status
+from trio_extreme.embedded.grpc.core import Core, denied
+from trio_extreme.embedded.requests.accounts import Stored
 from trio_extreme.embedded.requests.acl import ADMINS, EVERYONE
 from trio_extreme.grpc.messages import users as messages
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from trio_extreme.embedded.grpc.calls import Methods
-    from trio_extreme.embedded.grpc.core import Core
-    from trio_extreme.embedded.requests.accounts import Stored
 
 _TICKS = 10
 """Ticks in a microsecond."""

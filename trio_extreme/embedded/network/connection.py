@@ -9,12 +9,16 @@ Rule 3: frames that follow a write are held back until that write is on disk. He
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Callable, Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING
+from random import Random
 
 import trio
 
+from trio_extreme.embedded.network.fault_injection import FaultInjector
 from trio_extreme.embedded.requests.clients import Client
+from trio_extreme.embedded.service import Service
+from trio_extreme.embedded.storage.committer import Committer
 from trio_extreme.embedded.storage.storage import StorageError
 from trio_extreme.embedded.web.node_pages import Traffic
 from trio_extreme.errors import ProtocolError
@@ -30,14 +34,6 @@ from trio_extreme.wire.framing import (
     FrameBuffer,
     encode_frame,
 )
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
-    from random import Random
-
-    from trio_extreme.embedded.network.fault_injection import FaultInjector
-    from trio_extreme.embedded.service import Service
-    from trio_extreme.embedded.storage.committer import Committer
 
 _JOIN = 65_536
 """Small frames are joined up to this many bytes."""
@@ -308,8 +304,7 @@ def _check_length(head: bytes) -> None:
     """Refuse an oversized frame as soon as its length arrives, as servers do. `FrameBuffer` waits for the header."""
     length = int.from_bytes(head[:LENGTH_SIZE], "little")
     if length > MAX_FRAME_SIZE:
-        msg = f"a frame of {length:,} bytes is above the limit of {MAX_FRAME_SIZE:,}"
-        raise ProtocolError(msg)
+        raise ProtocolError(f"a frame of {length:,} bytes is above the limit of {MAX_FRAME_SIZE:,}")
 
 
 def _address(ask: Callable[[], tuple[object, ...]]) -> str:

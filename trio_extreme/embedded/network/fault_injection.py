@@ -8,20 +8,17 @@ server pushes an event before it has confirmed the subscription.
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Callable, Container, Iterable
 from dataclasses import dataclass
 from functools import partial
-from typing import TYPE_CHECKING, Protocol, TypeAlias
+from typing import Protocol, TypeAlias
 
 import trio
 
+from trio_extreme.embedded.network.scheduler import Scheduler
+from trio_extreme.embedded.requests.clients import Client
 from trio_extreme.wire.commands import Command
 from trio_extreme.wire.framing import Frame, FrameBuffer
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Container, Iterable
-
-    from trio_extreme.embedded.network.scheduler import Scheduler
-    from trio_extreme.embedded.requests.clients import Client
 
 
 class FaultyConnection(Protocol):

@@ -4,14 +4,11 @@ from __future__ import annotations
 
 import struct
 import sys
+from collections.abc import Awaitable, Callable
 from socket import SO_LINGER, SOL_SOCKET
-from typing import TYPE_CHECKING
+from ssl import SSLContext
 
 import trio
-
-if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
-    from ssl import SSLContext
 
 _RESET = struct.pack("hh" if sys.platform == "win32" else "ii", 1, 0)
 """The value of SO_LINGER that makes closing a socket reset its connection."""

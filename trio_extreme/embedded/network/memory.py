@@ -3,14 +3,11 @@
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Iterator
 from contextlib import contextmanager
 from operator import index
-from typing import TYPE_CHECKING
 
 import trio
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
 
 CAPACITY = 256 * 1024
 """Bytes that one direction holds, about as many as a socket's buffers."""
@@ -80,8 +77,7 @@ class MemoryStream(trio.abc.Stream):
         """Return some bytes, or `b""` at the end of the stream."""
         most = CAPACITY if max_bytes is None else index(max_bytes)
         if most < 1:
-            msg = f"max_bytes: {max_bytes} must be 1 or more"
-            raise ValueError(msg)
+            raise ValueError(f"max_bytes: {max_bytes} must be 1 or more")
         with self._exclusively("receiving"):
             await trio.lowlevel.checkpoint()
             pipe = self._incoming
@@ -113,19 +109,16 @@ class MemoryStream(trio.abc.Stream):
     def _check_outgoing(self) -> None:
         self._check_open()
         if self._outgoing.unread:
-            msg = "the other end is closed"
-            raise trio.BrokenResourceError(msg)
+            raise trio.BrokenResourceError("the other end is closed")
 
     def _check_open(self) -> None:
         if self._closed:
-            msg = "this end was closed"
-            raise trio.ClosedResourceError(msg)
+            raise trio.ClosedResourceError("this end was closed")
 
     @contextmanager
     def _exclusively(self, action: str) -> Iterator[None]:
         if action in self._busy:
-            msg = f"another task is {action} on this stream"
-            raise trio.BusyResourceError(msg)
+            raise trio.BusyResourceError(f"another task is {action} on this stream")
         self._busy.add(action)
         try:
             yield

@@ -3,18 +3,15 @@
 from __future__ import annotations
 
 import json
+from collections.abc import Callable, Mapping
 from datetime import UTC, datetime
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 from uuid import UUID
 
 from trio_extreme.embedded.storage.metadata import META, parse_metadata
 from trio_extreme.embedded.storage.reading import EventResult, link_target, read_event
 from trio_extreme.embedded.storage.records import DELETED_TYPE, JSON, LINK_TYPE, METADATA_TYPE, WIDE_TOMBSTONE, Record
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
-
-    from trio_extreme.embedded.storage.store import Store
+from trio_extreme.embedded.storage.store import Store
 
 STREAMS, CATEGORY, BY_CATEGORY, BY_TYPE, BY_CORRELATION = "$streams", "$category-", "$ce-", "$et-", "$bc-"
 """The stream that `$streams` writes, and the prefixes of the streams of the other projections."""

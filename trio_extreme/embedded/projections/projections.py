@@ -9,8 +9,8 @@ Rule 3: events of system streams are ignored, and so are the links.
 
 from __future__ import annotations
 
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import chain
-from typing import TYPE_CHECKING
 
 from trio_extreme.embedded.projections.links import (
     BY_CATEGORY,
@@ -25,23 +25,17 @@ from trio_extreme.embedded.projections.links import (
 from trio_extreme.embedded.projections.state import (
     FIRST_EPOCH,
     STREAM,
+    ProjectionState,
     read_common_position,
     read_epoch,
     read_position,
     read_state,
 )
+from trio_extreme.embedded.requests.subscriptions import Hub
 from trio_extreme.embedded.storage.log import position_after, position_before
 from trio_extreme.embedded.storage.metadata import META, dump, with_truncate_before
-from trio_extreme.embedded.storage.records import LINK_TYPE, METADATA_TYPE, WIDE_TOMBSTONE, LogPosition
-from trio_extreme.embedded.storage.store import OwnEvent
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Iterator, Sequence
-
-    from trio_extreme.embedded.projections.state import ProjectionState
-    from trio_extreme.embedded.requests.subscriptions import Hub
-    from trio_extreme.embedded.storage.records import Record
-    from trio_extreme.embedded.storage.store import Store
+from trio_extreme.embedded.storage.records import LINK_TYPE, METADATA_TYPE, WIDE_TOMBSTONE, LogPosition, Record
+from trio_extreme.embedded.storage.store import OwnEvent, Store
 
 DELAY = 0.002
 """Seconds between an append and its links, as on real servers."""

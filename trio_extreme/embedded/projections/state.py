@@ -8,15 +8,11 @@ from __future__ import annotations
 
 import json
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from trio_extreme.embedded.storage.metadata import dump
-from trio_extreme.embedded.storage.records import WIDE_TOMBSTONE, LogPosition
-from trio_extreme.embedded.storage.store import OwnEvent
-
-if TYPE_CHECKING:
-    from trio_extreme.embedded.storage.records import Record
-    from trio_extreme.embedded.storage.store import Store
+from trio_extreme.embedded.storage.records import WIDE_TOMBSTONE, LogPosition, Record
+from trio_extreme.embedded.storage.store import OwnEvent, Store
 
 STREAM, TYPE = "$projections-", "$ProjectionUpdated"
 FIRST_EPOCH, FIRST_VERSION = -1, 1
@@ -118,5 +114,4 @@ def read_epoch(metadata: bytes) -> int:
 def _to_position(commit: object, prepare: object) -> LogPosition:
     if type(commit) is int and type(prepare) is int and 0 <= commit < WIDE_TOMBSTONE and 0 <= prepare < WIDE_TOMBSTONE:
         return LogPosition(commit, prepare)
-    msg = "a position is two numbers"
-    raise ValueError(msg)
+    raise ValueError("a position is two numbers")

@@ -8,27 +8,22 @@ from __future__ import annotations
 
 import json
 from base64 import b64decode, b64encode
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
 from hashlib import pbkdf2_hmac
 from hmac import compare_digest
 from math import inf
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
-from trio_extreme.embedded.requests.acl import ADMINS
+from trio_extreme.embedded.requests.acl import ADMINS, Account, User
+from trio_extreme.embedded.requests.subscriptions import Hub
 from trio_extreme.embedded.storage.cache import Cache
 from trio_extreme.embedded.storage.metadata import META, dump
 from trio_extreme.embedded.storage.records import JSON, METADATA_TYPE
-from trio_extreme.embedded.storage.store import Written
+from trio_extreme.embedded.storage.store import Store, Written
 from trio_extreme.model.values import ANY
 from trio_extreme.wire import schema
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping, Sequence
-
-    from trio_extreme.embedded.requests.acl import Account, User
-    from trio_extreme.embedded.requests.subscriptions import Hub
-    from trio_extreme.embedded.storage.store import Store
 
 USER, USERS = "$user-", "$users"
 NOTICES = "$users-password-notifications"

@@ -2,17 +2,15 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from hmac import compare_digest
 from types import MappingProxyType
-from typing import TYPE_CHECKING, Protocol
+from typing import Protocol
 
 from trio_extreme.embedded.storage.metadata import META, Acl, Metadata, Right, split_metastream
 from trio_extreme.errors import InvalidArgument
 from trio_extreme.model.values import MAX_NAME_SIZE, Credentials, utf8_size
-
-if TYPE_CHECKING:
-    from collections.abc import Mapping
 
 ADMINS = "$admins"
 OPERATORS = "$ops"
@@ -37,8 +35,7 @@ class User:
             raise InvalidArgument(msg)
         object.__setattr__(self, "groups", self.groups if isinstance(self.groups, str) else tuple(self.groups))
         if isinstance(self.groups, str) or not all(isinstance(group, str) and group for group in self.groups):
-            msg = f"groups: must be a tuple of names such as ('staff',), not {self.groups!r}"
-            raise InvalidArgument(msg)
+            raise InvalidArgument(f"groups: must be a tuple of names such as ('staff',), not {self.groups!r}")
 
     def has_password(self, password: str) -> bool:
         """Check a password in constant time."""
@@ -60,8 +57,7 @@ def with_default_users(users: Mapping[str, User]) -> dict[str, User]:
     for login, user in users.items():
         if not isinstance(user, User):
             # Show only the type, because the value may be a password.
-            msg = f"users: the account of {login!r} is a {type(user).__name__}; give a User"
-            raise InvalidArgument(msg)
+            raise InvalidArgument(f"users: the account of {login!r} is a {type(user).__name__}; give a User")
         Credentials(login, user.password)
     kept = {login: DEFAULT_USERS[login].groups for login, user in users.items() if login in DEFAULT_USERS}
     return {

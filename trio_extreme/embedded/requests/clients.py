@@ -2,21 +2,18 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, NamedTuple
+from collections.abc import Callable
+from typing import Any, NamedTuple
 
+from google.protobuf.message import Message
+
+from trio_extreme.embedded.requests.acl import Identity
 from trio_extreme.embedded.storage.encoding import Form, encode
 from trio_extreme.embedded.storage.records import NARROW_TOMBSTONE, WIDE_TOMBSTONE
+from trio_extreme.embedded.versions import ServerVersion
+from trio_extreme.model.values import Credentials
+from trio_extreme.wire.commands import Command
 from trio_extreme.wire.framing import encode_frame
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from google.protobuf.message import Message
-
-    from trio_extreme.embedded.requests.acl import Identity
-    from trio_extreme.embedded.versions import ServerVersion
-    from trio_extreme.model.values import Credentials
-    from trio_extreme.wire.commands import Command
 
 
 class Client:

@@ -3,17 +3,13 @@
 from __future__ import annotations
 
 import re
-from typing import TYPE_CHECKING, NamedTuple
+from collections.abc import Callable, Iterator
+from typing import NamedTuple
 
 from trio_extreme.embedded.requests.clients import Refusal, require
-from trio_extreme.embedded.storage.log import LogPage, position_after, position_before
+from trio_extreme.embedded.storage.log import Log, LogPage, position_after, position_before
+from trio_extreme.embedded.storage.records import LogPosition, Record
 from trio_extreme.wire import schema
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
-
-    from trio_extreme.embedded.storage.log import Log
-    from trio_extreme.embedded.storage.records import LogPosition, Record
 
 _Context = schema.Filter.FilterContext
 _Type = schema.Filter.FilterType
@@ -54,8 +50,7 @@ def _regex(text: str) -> Callable[[str], bool]:
     try:
         search = re.compile(_DOTNET_SYNTAX.sub(_translate, text)).search
     except (re.error, OverflowError, RecursionError) as error:
-        msg = f"regular expression: {error}"
-        raise Refusal(msg) from error
+        raise Refusal(f"regular expression: {error}") from error
     return lambda name: search(name) is not None
 
 

@@ -5,12 +5,15 @@ Events are serialized when they are written. A page joins those bytes and encode
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from collections.abc import Callable, Iterable, Sequence
+from typing import TypeAlias
+
+from google.protobuf.message import Message
 
 from trio_extreme.embedded.requests.acl import ALL_STREAM, is_allowed
-from trio_extreme.embedded.requests.clients import require
+from trio_extreme.embedded.requests.clients import Request, require
 from trio_extreme.embedded.requests.filters import Search, anything, make_chooser, search_backward, search_forward
-from trio_extreme.embedded.storage.encoding import encode
+from trio_extreme.embedded.storage.encoding import Form, encode
 from trio_extreme.embedded.storage.log import LogPage, LogReadError
 from trio_extreme.embedded.storage.metadata import Right
 from trio_extreme.embedded.storage.reading import (
@@ -34,21 +37,12 @@ from trio_extreme.embedded.storage.records import (
     encode_resolved,
     encode_stored,
 )
+from trio_extreme.embedded.storage.store import Store
 from trio_extreme.model.values import MAX_READ
 from trio_extreme.wire import schema
 from trio_extreme.wire.commands import Command
 
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Sequence
-    from typing import TypeAlias
-
-    from google.protobuf.message import Message
-
-    from trio_extreme.embedded.requests.clients import Request
-    from trio_extreme.embedded.storage.encoding import Form
-    from trio_extreme.embedded.storage.store import Store
-
-    _LogReply: TypeAlias = schema.ReadAllEventsCompleted | schema.FilteredReadAllEventsCompleted
+_LogReply: TypeAlias = schema.ReadAllEventsCompleted | schema.FilteredReadAllEventsCompleted
 
 LogResult = schema.ReadAllEventsCompleted.ReadAllResult
 _END = _NOWHERE = LogPosition(-1, -1)
@@ -241,8 +235,7 @@ class Reads:
         """Fail like a server if the stream's `$maxAge` reaches back before the year 1."""
         age = self._store.metadata(stream).max_age
         if age is not None and self._store.now() // 1_000_000 - age < _YEAR_1 and self._store.last_number(stream) >= 0:
-            msg = "The added or subtracted value results in an un-representable DateTime."
-            raise _Unreadable(msg)
+            raise _Unreadable("The added or subtracted value results in an un-representable DateTime.")
 
     def _resolve(self, request: Request, records: Sequence[Record]) -> Sequence[Resolved]:
         """Follow links if requested. On some versions, one forbidden target raises `_AccessDenied` for the page."""

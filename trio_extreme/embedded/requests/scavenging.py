@@ -6,22 +6,18 @@ number. Unlike the node, real servers leave the newest part of their log alone.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, NamedTuple
+from collections.abc import Callable, Generator, Sequence
+from typing import NamedTuple
 from uuid import UUID
 
 from trio_extreme.embedded.requests.acl import ADMINS, OPERATORS
+from trio_extreme.embedded.requests.clients import Request
 from trio_extreme.embedded.storage.log import position_after
 from trio_extreme.embedded.storage.reading import first_visible, oldest_visible
-from trio_extreme.embedded.storage.records import WIDE_TOMBSTONE, LogPosition
+from trio_extreme.embedded.storage.records import WIDE_TOMBSTONE, LogPosition, Record
+from trio_extreme.embedded.storage.store import Store
 from trio_extreme.wire import schema
 from trio_extreme.wire.commands import Command
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Generator, Sequence
-
-    from trio_extreme.embedded.requests.clients import Request
-    from trio_extreme.embedded.storage.records import Record
-    from trio_extreme.embedded.storage.store import Store
 
 _Finished = schema.ScavengeDatabaseCompleted.ScavengeResult
 _Started = schema.ScavengeDatabaseResponse.ScavengeResult

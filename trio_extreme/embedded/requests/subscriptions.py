@@ -2,24 +2,20 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, NamedTuple
+from collections.abc import Callable, Iterable, Sequence
+from typing import NamedTuple
 
 from trio_extreme.embedded.requests.acl import ALL_STREAM, is_allowed
+from trio_extreme.embedded.requests.clients import Client, Request
 from trio_extreme.embedded.requests.filters import make_chooser
-from trio_extreme.embedded.storage.encoding import encode
+from trio_extreme.embedded.storage.encoding import Form, encode
 from trio_extreme.embedded.storage.metadata import Right
 from trio_extreme.embedded.storage.reading import MEMORY, resolve
 from trio_extreme.embedded.storage.records import Record, Resolved, encode_field, encode_resolved
+from trio_extreme.embedded.storage.store import Store
 from trio_extreme.embedded.versions import Nameless
 from trio_extreme.wire import schema
 from trio_extreme.wire.commands import Command
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Sequence
-
-    from trio_extreme.embedded.requests.clients import Client, Request
-    from trio_extreme.embedded.storage.encoding import Form
-    from trio_extreme.embedded.storage.store import Store
 
 DropReason = schema.SubscriptionDropped.SubscriptionDropReason
 _EVERYTHING = ""

@@ -6,21 +6,16 @@ A transaction's whole state is in the log, so any connection can continue it by 
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING
 
 from trio_extreme.embedded.requests.acl import is_allowed
-from trio_extreme.embedded.requests.clients import require
+from trio_extreme.embedded.requests.clients import Request, require
+from trio_extreme.embedded.requests.subscriptions import Hub
 from trio_extreme.embedded.requests.writing import check_event, check_stream, conclude, fill_reply
 from trio_extreme.embedded.storage.metadata import Right
-from trio_extreme.embedded.storage.store import Refused, Written
+from trio_extreme.embedded.storage.store import Refused, Store, Written
 from trio_extreme.model.values import ANY
 from trio_extreme.wire import schema
 from trio_extreme.wire.commands import Command
-
-if TYPE_CHECKING:
-    from trio_extreme.embedded.requests.clients import Request
-    from trio_extreme.embedded.requests.subscriptions import Hub
-    from trio_extreme.embedded.storage.store import Store
 
 _Result = schema.OperationResult
 _NO_ID = -1

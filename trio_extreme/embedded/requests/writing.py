@@ -3,25 +3,18 @@
 from __future__ import annotations
 
 import logging
-from typing import TYPE_CHECKING
+from collections.abc import Callable, Sequence
 
 from trio_extreme.embedded.requests.acl import is_allowed
-from trio_extreme.embedded.requests.clients import Refusal, require
+from trio_extreme.embedded.requests.clients import Refusal, Request, require
+from trio_extreme.embedded.requests.subscriptions import Hub
 from trio_extreme.embedded.storage.metadata import META, Right
-from trio_extreme.embedded.storage.records import WIDE_TOMBSTONE
-from trio_extreme.embedded.storage.store import Refused, Written
+from trio_extreme.embedded.storage.records import WIDE_TOMBSTONE, Record
+from trio_extreme.embedded.storage.store import Refused, Store, Written
+from trio_extreme.embedded.versions import ServerVersion
 from trio_extreme.model.values import ANY, STREAM_EXISTS
 from trio_extreme.wire import schema
 from trio_extreme.wire.commands import Command
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
-
-    from trio_extreme.embedded.requests.clients import Request
-    from trio_extreme.embedded.requests.subscriptions import Hub
-    from trio_extreme.embedded.storage.records import Record
-    from trio_extreme.embedded.storage.store import Store
-    from trio_extreme.embedded.versions import ServerVersion
 
 logger = logging.getLogger("trio_extreme.embedded")
 
@@ -124,13 +117,11 @@ def check_event(version: ServerVersion, event: schema.NewEvent) -> None:
     """Refuse a request with an invalid event."""
     event_id, type_, size = event.event_id, event.event_type, len(event.data)
     if len(event_id) != _ID_SIZE or event_id == _NO_ID or not type_:
-        msg = "an event id is 16 bytes, not all zero" if type_ else "an event's type is empty"
-        raise Refusal(msg)
+        raise Refusal("an event id is 16 bytes, not all zero" if type_ else "an event's type is empty")
     if not version.counts_data_only:
         size += len(event.metadata) + 2 * len(type_)
     if size > MAX_EVENT_SIZE:
-        msg = f"Record is too big: {size} bytes"
-        raise Refusal(msg)
+        raise Refusal(f"Record is too big: {size} bytes")
 
 
 def conclude(store: Store, hub: Hub, outcome: Written | Refused, answer: Callable[[], None]) -> None:

@@ -9,23 +9,19 @@ clients wait for the disk as often as one.
 
 from __future__ import annotations
 
+import os
+from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Protocol, TypeVar
+from typing import Any, Protocol, TypeVar
 
 import trio
 
 from trio_extreme.embedded.storage.sqlite_storage import SqliteStorage
-from trio_extreme.embedded.storage.storage import MemoryStorage
+from trio_extreme.embedded.storage.storage import MemoryStorage, Storage, StorageError
+from trio_extreme.embedded.versions import ServerVersion
 from trio_extreme.wire.commands import Command
-
-if TYPE_CHECKING:
-    import os
-    from collections.abc import AsyncIterator, Awaitable, Callable
-
-    from trio_extreme.embedded.storage.storage import Storage, StorageError
-    from trio_extreme.embedded.versions import ServerVersion
 
 _Result = TypeVar("_Result")
 

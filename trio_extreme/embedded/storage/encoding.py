@@ -6,19 +6,16 @@ this.
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from functools import cache
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from google.protobuf.descriptor_pb2 import DescriptorProto, FileDescriptorProto
 from google.protobuf.descriptor_pool import DescriptorPool
+from google.protobuf.message import Message
 from google.protobuf.message_factory import GetMessageClass
 
 from trio_extreme.wire.descriptor import DESCRIPTOR
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable
-
-    from google.protobuf.message import Message
 
 
 class Form(NamedTuple):

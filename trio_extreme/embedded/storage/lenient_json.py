@@ -42,8 +42,7 @@ class _Reader:
         """Return the kind and the content of the next token."""
         match = _TOKEN.match(self._text, self._at)
         if match is None or match.lastgroup is None:
-            msg = f"nothing that can be read at character {self._at}"
-            raise ValueError(msg)
+            raise ValueError(f"nothing that can be read at character {self._at}")
         self._at = match.end()
         return match.lastgroup, match[match.lastgroup]
 
@@ -60,15 +59,13 @@ class _Reader:
             return dict(self._members())
         if content == "[":
             return list(self._items())
-        msg = f"{content!r} where a value was expected"
-        raise ValueError(msg)
+        raise ValueError(f"{content!r} where a value was expected")
 
     def _members(self) -> Any:
         while (token := self._next()) != ("sign", "}"):
             kind, key = token
             if kind == "sign" or self._next() != ("sign", ":"):
-                msg = f"no key and colon before character {self._at}"
-                raise ValueError(msg)
+                raise ValueError(f"no key and colon before character {self._at}")
             yield key if kind == "word" else self._value(kind, key), self.read_value()
             if self._ends("}"):
                 return
@@ -83,8 +80,7 @@ class _Reader:
         """Return whether the next token is this closing bracket. Otherwise it has to be a comma."""
         token = self._next()
         if token not in (("sign", ","), ("sign", sign)):
-            msg = f"no comma before character {self._at}"
-            raise ValueError(msg)
+            raise ValueError(f"no comma before character {self._at}")
         return token == ("sign", sign)
 
 

@@ -2,16 +2,12 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, NamedTuple
+from collections.abc import Sequence
+from typing import NamedTuple
 
 from trio_extreme.embedded.storage.records import LogPosition, Record
-from trio_extreme.embedded.storage.storage import Batch
+from trio_extreme.embedded.storage.storage import Batch, Storage
 from trio_extreme.errors import TrioExtremeError
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-
-    from trio_extreme.embedded.storage.storage import Storage
 
 EPOCH_SIZE = 168
 """The size of the record that each new master writes, and with which a log begins. It is no event."""
@@ -62,8 +58,7 @@ class Log:
     def backward(self, start: LogPosition, count: int) -> LogPage:
         """Return the events before a position, descending. An event is before it if it ends there or earlier."""
         if start.commit > self.end:
-            msg = f"Requested position {start.commit} is greater than writer checkpoint {self.end}."
-            raise LogReadError(msg)
+            raise LogReadError(f"Requested position {start.commit} is greater than writer checkpoint {self.end}.")
         self._check(start.commit)
         records = self._storage.backward(start, count)
         return LogPage(records, start, position_before(records[-1]) if records else start)
@@ -71,8 +66,7 @@ class Log:
     def _check(self, position: int) -> None:
         """Refuse a position where no record begins, as servers do. The next one will begin at the end."""
         if position != self.end and not self._storage.begins(position):
-            msg = f"Log record at actual pos {position} has an impossible length: no record begins there."
-            raise LogReadError(msg)
+            raise LogReadError(f"Log record at actual pos {position} has an impossible length: no record begins there.")
 
 
 def position_after(record: Record) -> LogPosition:

@@ -115,16 +115,14 @@ def _parse_number(document: dict[str, Any], key: str, least: int, most: int = _I
 def _parse_acl(document: object) -> Acl:
     """Return the rights. Servers accept neither null, here and above, nor any other key."""
     if not isinstance(document, dict):
-        msg = "an ACL is an object"
-        raise ValueError(msg)  # noqa: TRY004 - one kind of error for data that is no metadata
+        raise ValueError("an ACL is an object")  # noqa: TRY004 - one kind of error for data that is no metadata
     return {Right(key): _parse_roles(value) for key, value in document.items()}
 
 
 def _parse_roles(value: object) -> tuple[str, ...]:
     roles = [value] if isinstance(value, str) else value
     if not isinstance(roles, list) or not all(isinstance(role, str) for role in roles):
-        msg = "roles are a string or a list of strings"
-        raise ValueError(msg)
+        raise ValueError("roles are a string or a list of strings")
     return tuple(roles)
 
 

@@ -4,17 +4,13 @@ from __future__ import annotations
 
 import re
 from bisect import bisect_left
-from typing import TYPE_CHECKING, NamedTuple
+from collections.abc import Sequence
+from typing import NamedTuple
 
-from trio_extreme.embedded.storage.metadata import META
+from trio_extreme.embedded.storage.metadata import META, Metadata
 from trio_extreme.embedded.storage.records import LINK_TYPE, WIDE_TOMBSTONE, Record, Resolved
+from trio_extreme.embedded.storage.store import Store
 from trio_extreme.wire import schema
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-
-    from trio_extreme.embedded.storage.metadata import Metadata
-    from trio_extreme.embedded.storage.store import Store
 
 EventResult = schema.ReadEventCompleted.ReadEventResult
 StreamResult = schema.ReadStreamEventsCompleted.ReadStreamResult

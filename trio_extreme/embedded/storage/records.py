@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from functools import lru_cache
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from trio_extreme.embedded.storage.encoding import Form, leave_out_zeros
 from trio_extreme.wire import schema
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable
 
 WIDE_TOMBSTONE = 2**63 - 1
 NARROW_TOMBSTONE = 2**31 - 1

@@ -10,17 +10,13 @@ from __future__ import annotations
 import os
 import sqlite3
 from contextlib import closing
+from pathlib import Path
 from struct import Struct
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from trio_extreme.embedded.storage.lock import FileLock, Held
 from trio_extreme.embedded.storage.storage import StorageError
-from trio_extreme.embedded.versions import ALL_VERSIONS
-
-if TYPE_CHECKING:
-    from pathlib import Path
-
-    from trio_extreme.embedded.versions import ServerVersion
+from trio_extreme.embedded.versions import ALL_VERSIONS, ServerVersion
 
 APPLICATION = 0x54724578
 """SQLite's `application_id` of our files: "TrEx"."""
@@ -109,8 +105,7 @@ class StoreFile:
             return
         (mode,) = db.execute("PRAGMA journal_mode = WAL").fetchone()
         if mode != "wal":
-            msg = f"{self.path} cannot have a write-ahead log: put it on a local disk"
-            raise StorageError(msg, str(self.path))
+            raise StorageError(f"{self.path} cannot have a write-ahead log: put it on a local disk", str(self.path))
         # A commit survives a power cut. macOS needs `fullfsync` for that.
         for pragma in ("synchronous = FULL", "fullfsync = ON", "checkpoint_fullfsync = ON"):
             db.execute(f"PRAGMA {pragma}")
@@ -244,12 +239,10 @@ def _check_header(path: Path, *, has_log: bool) -> None:
         raise StorageError(msg, str(path)) from None
     if len(header) < _HEADER.size or not header.startswith(_MAGIC):
         advice = f"name another file, or {_restore_backup(path)}"
-        msg = f"{path} is not the file of a node, or its beginning is damaged: {advice}"
-        raise StorageError(msg, str(path))
+        raise StorageError(f"{path} is not the file of a node, or its beginning is damaged: {advice}", str(path))
     _, page_size, write_version, pages, format_, application = _HEADER.unpack(header)
     if application != APPLICATION:
-        msg = f"{path} is the database of another program: name another file"
-        raise StorageError(msg, str(path))
+        raise StorageError(f"{path} is the database of another program: name another file", str(path))
     if format_ > FORMAT:
         msg = f"{path} has format {format_}, and this release knows {FORMAT}: open it with the release that wrote it"
         raise StorageError(msg, str(path))

@@ -11,22 +11,18 @@ and is not committed yet, so whoever adds has to stop when `gathered` is large.
 from __future__ import annotations
 
 import sqlite3
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from itertools import chain
-from typing import TYPE_CHECKING, Any, NamedTuple
+from pathlib import Path
+from typing import Any, NamedTuple
 
 from trio_extreme.embedded.storage.cache import Cache
 from trio_extreme.embedded.storage.records import WIDE_TOMBSTONE, LogPosition, Record
 from trio_extreme.embedded.storage.sqlite_file import EVENTS, StoreFile, failure, read_heads
 from trio_extreme.embedded.storage.sqlite_writer import PendingCommit, Writer
-from trio_extreme.embedded.storage.storage import Mark
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Iterator, Sequence
-    from pathlib import Path
-
-    from trio_extreme.embedded.storage.storage import Batch
-    from trio_extreme.embedded.versions import ServerVersion
+from trio_extreme.embedded.storage.storage import Batch, Mark
+from trio_extreme.embedded.versions import ServerVersion
 
 _CACHE_SIZE = 16 * 1024 * 1024
 """Roughly how many bytes `_heads` may take."""

@@ -7,21 +7,15 @@ releases the GIL, and takes five milliseconds to get it back while the node is b
 from __future__ import annotations
 
 import sqlite3
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from itertools import chain, repeat
 from threading import Lock
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
-from trio_extreme.embedded.storage.records import LogPosition
-from trio_extreme.embedded.storage.sqlite_file import EVENTS, failure
-from trio_extreme.embedded.storage.storage import MemoryStorage, StorageError
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator, Sequence
-
-    from trio_extreme.embedded.storage.records import Record
-    from trio_extreme.embedded.storage.sqlite_file import StoreFile
-    from trio_extreme.embedded.storage.storage import Mark
+from trio_extreme.embedded.storage.records import LogPosition, Record
+from trio_extreme.embedded.storage.sqlite_file import EVENTS, StoreFile, failure
+from trio_extreme.embedded.storage.storage import Mark, MemoryStorage, StorageError
 
 _ROWS = 512
 """The most rows that one statement writes."""

@@ -20,16 +20,12 @@ Arguments are not checked, and nothing here waits.
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from operator import attrgetter
-from typing import TYPE_CHECKING, NamedTuple, Protocol
+from typing import NamedTuple, Protocol
 
-from trio_extreme.embedded.storage.records import WIDE_TOMBSTONE
+from trio_extreme.embedded.storage.records import WIDE_TOMBSTONE, LogPosition, Record
 from trio_extreme.errors import TrioExtremeError
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Iterator, Sequence
-
-    from trio_extreme.embedded.storage.records import LogPosition, Record
 
 
 class StorageError(TrioExtremeError):

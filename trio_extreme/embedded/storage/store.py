@@ -7,9 +7,10 @@ Rule 2: nothing here knows who the client is. `acl` checks rights before.
 from __future__ import annotations
 
 import time
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from random import Random
-from typing import TYPE_CHECKING, NamedTuple, TypeAlias
+from typing import NamedTuple, TypeAlias
 
 from trio_extreme.embedded.storage.cache import Cache
 from trio_extreme.embedded.storage.log import EPOCH_SIZE, Log
@@ -33,21 +34,16 @@ from trio_extreme.embedded.storage.records import (
     JSON,
     METADATA_TYPE,
     WIDE_TOMBSTONE,
+    Record,
     make_event,
     make_record,
     make_records,
     record_size,
 )
-from trio_extreme.embedded.storage.storage import Batch, MemoryStorage
+from trio_extreme.embedded.storage.storage import Batch, MemoryStorage, Storage
+from trio_extreme.embedded.versions import ServerVersion
 from trio_extreme.model.values import ANY, NO_STREAM, STREAM_EXISTS
 from trio_extreme.wire import schema
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Sequence
-
-    from trio_extreme.embedded.storage.records import Record
-    from trio_extreme.embedded.storage.storage import Storage
-    from trio_extreme.embedded.versions import ServerVersion
 
 SETTINGS_STREAM = "$settings"
 _CACHE_SIZE = 4 * 1024 * 1024

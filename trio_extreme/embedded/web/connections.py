@@ -2,23 +2,22 @@
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
 import trio
 
+from trio_extreme.embedded.network.fault_injection import FaultInjector
 from trio_extreme.embedded.requests.clients import NeverAnswered
+from trio_extreme.embedded.storage.committer import Committer
 from trio_extreme.embedded.storage.storage import StorageError
-from trio_extreme.net.http import PATIENCE, Response, serve
+from trio_extreme.embedded.web.http import Web
+from trio_extreme.net.http import PATIENCE, Request, Response, serve
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
-
+    # It needs the extra `grpc`.
     from trio_extreme.embedded.grpc.connection import GrpcConnection
-    from trio_extreme.embedded.network.fault_injection import FaultInjector
-    from trio_extreme.embedded.storage.committer import Committer
-    from trio_extreme.embedded.web.http import Web
-    from trio_extreme.net.http import Request
 
 _GIVE_UP = 10.0
 """Seconds after which servers up to 5.0 answer 408 to a request that failed internally."""

@@ -2,26 +2,20 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from collections.abc import Callable, Sequence
+from typing import Any
 from urllib.parse import quote
 from uuid import UUID
 
-from trio_extreme.embedded.groups.consumers import ROUND_ROBIN
-from trio_extreme.embedded.groups.group import key_of
+from trio_extreme.embedded.groups.consumers import ROUND_ROBIN, Consumer
+from trio_extreme.embedded.groups.group import Group, key_of
+from trio_extreme.embedded.groups.requests import Groups
 from trio_extreme.embedded.requests.acl import ADMINS, OPERATORS
+from trio_extreme.embedded.requests.clients import Client
 from trio_extreme.embedded.storage.records import WIDE_TOMBSTONE
-from trio_extreme.embedded.web.http import ANY_USER, ANYBODY, JSON, as_json, plain
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
-
-    from trio_extreme.embedded.groups.consumers import Consumer
-    from trio_extreme.embedded.groups.group import Group
-    from trio_extreme.embedded.groups.requests import Groups
-    from trio_extreme.embedded.requests.clients import Client
-    from trio_extreme.embedded.versions import ServerVersion
-    from trio_extreme.embedded.web.http import Visit, Web
-    from trio_extreme.net.http import Response
+from trio_extreme.embedded.versions import ServerVersion
+from trio_extreme.embedded.web.http import ANY_USER, ANYBODY, JSON, Visit, Web, as_json, plain
+from trio_extreme.net.http import Response
 
 _CONFIG = {
     "resolveLinktos": "resolve_link_tos",

@@ -9,23 +9,17 @@ import json
 import logging
 import re
 from base64 import b64decode
-from collections.abc import Callable
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple, TypeAlias
 from urllib.parse import parse_qsl, quote, unquote, urlsplit
 
-from trio_extreme.embedded.requests.acl import EVERYONE
+from trio_extreme.embedded.requests.acl import EVERYONE, Identity
 from trio_extreme.embedded.requests.clients import NeverAnswered
+from trio_extreme.embedded.service import Service
 from trio_extreme.embedded.storage.storage import StorageError
 from trio_extreme.model.values import Credentials
-from trio_extreme.net.http import Request, Response
-
-if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
-
-    from trio_extreme.embedded.requests.acl import Identity
-    from trio_extreme.embedded.service import Service
-    from trio_extreme.net.http import Handler
+from trio_extreme.net.http import Handler, Request, Response
 
 logger = logging.getLogger("trio_extreme.embedded")
 

@@ -3,21 +3,16 @@
 from __future__ import annotations
 
 import os
+from collections.abc import Iterable, Mapping, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
+from typing import Any, NamedTuple, Protocol
 from xml.sax.saxutils import escape
 
-from trio_extreme.embedded.cluster.gossip import encode_gossip, encode_time
+from trio_extreme.embedded.cluster.gossip import Endpoints, Member, encode_gossip, encode_time
 from trio_extreme.embedded.requests.clients import NeverAnswered
-from trio_extreme.embedded.web.http import ANY_USER, ANYBODY, JSON, TEXT, XML, as_json, plain
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping, Sequence
-
-    from trio_extreme.embedded.cluster.gossip import Endpoints, Member
-    from trio_extreme.embedded.service import Service
-    from trio_extreme.embedded.web.http import Visit, Web
-    from trio_extreme.net.http import Response
+from trio_extreme.embedded.service import Service
+from trio_extreme.embedded.web.http import ANY_USER, ANYBODY, JSON, TEXT, XML, Visit, Web, as_json, plain
+from trio_extreme.net.http import Response
 
 _PING = "Ping request successfully handled"
 

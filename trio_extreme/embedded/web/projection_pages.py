@@ -2,23 +2,18 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
+from trio_extreme.embedded.projections.projections import Projections
+from trio_extreme.embedded.projections.state import ProjectionState
 from trio_extreme.embedded.requests.acl import ADMINS, OPERATORS
 from trio_extreme.embedded.storage.metadata import dump
-from trio_extreme.embedded.web.http import ANY_USER, ANYBODY, JSON, as_json, may_see, plain
+from trio_extreme.embedded.storage.records import LogPosition
+from trio_extreme.embedded.storage.store import Store
+from trio_extreme.embedded.web.http import ANY_USER, ANYBODY, JSON, Page, Visit, Web, as_json, may_see, plain
 from trio_extreme.net.http import Response
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from trio_extreme.embedded.projections.projections import Projections
-    from trio_extreme.embedded.projections.state import ProjectionState
-    from trio_extreme.embedded.storage.records import LogPosition
-    from trio_extreme.embedded.storage.store import Store
-    from trio_extreme.embedded.web.http import Page, Visit, Web
-
 
 _JAVASCRIPT = "application/javascript"
 _CONFIG = {

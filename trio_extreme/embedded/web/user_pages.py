@@ -3,25 +3,20 @@
 from __future__ import annotations
 
 import json
+from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
 from urllib.parse import quote
 
 from trio_extreme.embedded.cluster.gossip import encode_time
-from trio_extreme.embedded.requests.accounts import Unwritable
+from trio_extreme.embedded.requests.accounts import Stored, Unwritable
 from trio_extreme.embedded.requests.acl import ADMINS
 from trio_extreme.embedded.requests.clients import NeverAnswered
-from trio_extreme.embedded.web.http import ANY_USER, ANYBODY, as_json, as_url, may_see
+from trio_extreme.embedded.service import Service
+from trio_extreme.embedded.web.http import ANY_USER, ANYBODY, Page, Visit, Web, as_json, as_url, may_see
 from trio_extreme.errors import InvalidArgument
 from trio_extreme.model.values import Credentials, utf8_size
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from trio_extreme.embedded.requests.accounts import Stored
-    from trio_extreme.embedded.service import Service
-    from trio_extreme.embedded.web.http import Page, Visit, Web
-    from trio_extreme.net.http import Response
+from trio_extreme.net.http import Response
 
 ONLY_ADMINS = frozenset((ADMINS,))
 _STATUS = {"Success": 200, "NotFound": 404, "Conflict": 409, "Unauthorized": 401, "Error": 500}
