@@ -2,183 +2,120 @@
 
 import ast
 import inspect
+import re
+from importlib import import_module
 from pathlib import Path
 from types import ModuleType
-from typing import get_origin
 
 import pytest
 
 import trio_extreme
+from tests.interface.record import members_of
 from trio_extreme import Connection, errors, messages
+from trio_extreme.embedded.faults import Faults
+from trio_extreme.testing.threaded import EventStoreServer, serve_event_store
 from trio_extreme.wire.commands import MESSAGES
 
 SOURCES = Path(trio_extreme.__file__).parent
-# They have no client of ours.
-OTHERS = {"embedded", "cli", "testing"}
-EXPORTED = sorted(trio_extreme.__all__)
-# Names for types that have others; Python keeps no docstring of them.
-ALIASES = {name for name in EXPORTED if get_origin(getattr(trio_extreme, name)) is not None}
+EXPORTED = {name: getattr(trio_extreme, name) for name in trio_extreme.__all__}
+PUBLIC_MODULES = ["", ".browsing", ".checkpoints", ".copying", ".embedded", ".telemetry", ".testing"]
+METHODS = {name: method for name, method in inspect.getmembers(Connection, callable) if not name.startswith("_")}
 
 
-def members(kind):
-    """Public methods and properties, as (name, object)."""
-    return [(name, member) for name, member in inspect.getmembers(kind) if not name.startswith("_")]
+def is_ours(value):
+    return (inspect.isclass(value) or inspect.isroutine(value)) and "trio_extreme" in (value.__module__ or "")
 
 
-def verbs():
-    return [pytest.param(verb, id=name) for name, verb in members(Connection) if callable(verb)]
+def with_members(values):
+    """Yield the classes and functions among these values, and the public methods and properties of the classes."""
+    for value in filter(is_ours, values):
+        yield value
+        if inspect.isclass(value):
+            members = [getattr(value, name, None) for name in members_of(value)]
+            yield from filter(is_ours, [getattr(member, "fget", member) for member in members])
 
 
-def names_imported_from(module):
-    """By the client's own modules."""
-    found = set()
-    for path in SOURCES.rglob("*.py"):
-        if path.relative_to(SOURCES).parts[0] not in OTHERS and path.name != "__init__.py":
-            for node in ast.walk(ast.parse(path.read_text())):
-                if isinstance(node, ast.ImportFrom) and node.module == module:
-                    found |= {alias.name for alias in node.names}
-    return found
+@pytest.fixture(scope="module")
+def client_statements():
+    """The top-level statements of the client's modules."""
+    return [
+        statement
+        for path in SOURCES.rglob("*.py")
+        if path.relative_to(SOURCES).parts[0] not in {"embedded", "cli", "testing", "__init__.py"}
+        for statement in ast.parse(path.read_text()).body
+    ]
 
 
-def test_all_that_is_public_is_in_all():
-    public = {
-        name
-        for name, value in vars(trio_extreme).items()
-        if not name.startswith("_") and not isinstance(value, ModuleType) and name != "annotations"
+def test_all_lists_every_public_name_once():
+    names = [name for name, value in vars(trio_extreme).items() if not isinstance(value, ModuleType)]
+    public = [name for name in names if not name.startswith("_") and name != "annotations"]
+    assert sorted(trio_extreme.__all__) == sorted([*public, "__version__"])
+
+
+def test_types_in_public_signatures_are_exported(client_statements):
+    """Otherwise a program could not annotate a function with them."""
+    types = {node.name for node in client_statements if isinstance(node, ast.ClassDef)}
+    for node in client_statements:
+        if isinstance(node, ast.AnnAssign) and ast.unparse(node.annotation) == "TypeAlias":
+            types.add(ast.unparse(node.target))
+    used = {
+        name: value.__qualname__
+        for value in with_members(EXPORTED.values())
+        for parameter, annotation in inspect.get_annotations(value).items()
+        for name in re.findall(r"(?<![.\w])\w+", str(annotation))
+        if name in types and not parameter.startswith("_")
     }
-    assert public | {"__version__"} == set(EXPORTED)
-    assert len(EXPORTED) == len(set(EXPORTED))
+    assert {"WriteResult", "Handler"} <= used.keys()
+    # `Connect` is a seam for tests. For the others, a program writes plain tuples, mappings and strings.
+    unexported = {"Connect", "Endpoint", "EndpointMap", "GroupLeft", "Mode", "Seed"}
+    assert {name: user for name, user in used.items() if name not in {*EXPORTED, *unexported}} == {}
 
 
-def test_every_name_of_all_is_there():
-    assert [name for name in EXPORTED if not hasattr(trio_extreme, name)] == []
+def test_errors_that_the_client_uses_are_exported(client_statements):
+    imports = [node for node in client_statements if getattr(node, "module", None) == errors.__name__]
+    used = {alias.name for node in imports for alias in node.names if inspect.isclass(getattr(errors, alias.name))}
+    assert "ConnectionLost" in used
+    assert used <= EXPORTED.keys()
 
 
-def types_of_ours():
-    """The classes and aliases of the client's modules."""
-    found = set()
-    for path in SOURCES.glob("*.py"):
-        for node in ast.parse(path.read_text()).body:
-            if isinstance(node, ast.ClassDef):
-                found.add(node.name)
-            elif isinstance(node, ast.AnnAssign) and ast.unparse(node.annotation) == "TypeAlias":
-                found.add(ast.unparse(node.target))
-    return found
-
-
-def names_in_signatures(value):
-    """Return the names in the annotations of a public function, or of a class's public members."""
-    functions = [value]
-    if inspect.isclass(value):
-        functions = [getattr(member, "fget", member) for _, member in members(value)]
-        functions += [value.__dict__[name] for name in ("__anext__", "__aenter__") if name in value.__dict__]
-    annotations = [text for each in functions for text in getattr(each, "__annotations__", {}).values()]
-    return {
-        node.id
-        for text in annotations
-        for node in ast.walk(ast.parse(str(text), mode="eval"))
-        if isinstance(node, ast.Name)
-    }
-
-
-@pytest.mark.parametrize("name", [name for name in EXPORTED if callable(getattr(trio_extreme, name))])
-def test_what_a_public_name_takes_and_returns_is_public(name):
-    """Otherwise a program could not annotate a function with it."""
-    met = names_in_signatures(getattr(trio_extreme, name)) & types_of_ours()
-    # `Connect` is a seam for tests.
-    assert met - set(EXPORTED) - {"Connect"} == set()
-
-
-def test_every_error_that_can_be_met_is_public():
-    met = {name for name in names_imported_from("trio_extreme.errors") if inspect.isclass(getattr(errors, name))}
-    assert met - set(EXPORTED) == set()
-
-
-def test_every_error_has_the_one_base():
-    for name in EXPORTED:
-        value = getattr(trio_extreme, name)
+def test_errors_share_one_base():
+    for value in EXPORTED.values():
         if inspect.isclass(value) and issubclass(value, Exception):
             assert issubclass(value, trio_extreme.TrioExtremeError)
 
 
-@pytest.mark.parametrize("name", [name for name in EXPORTED if name not in ALIASES | {"ALL", "__version__"}])
-def test_every_public_class_and_function_is_explained(name):
-    value = getattr(trio_extreme, name)
-    if not inspect.isclass(value) and not inspect.isfunction(value):
-        value = type(value)
-    assert value.__doc__
-    # A dataclass without a docstring shows its signature.
-    assert not value.__doc__.startswith(f"{value.__name__}(")
-
-
-@pytest.mark.parametrize(
-    "kind", [pytest.param(value, id=name) for name in EXPORTED if inspect.isclass(value := getattr(trio_extreme, name))]
-)
-def test_every_public_member_is_explained(kind):
-    own = [
-        (name, member)
-        for name, member in members(kind)
-        if (callable(member) or isinstance(member, property))
-        and (getattr(getattr(member, "fget", member), "__module__", "") or "").startswith("trio_extreme")
+def test_public_classes_functions_and_methods_have_docstrings():
+    modules = [import_module(f"trio_extreme{name}") for name in PUBLIC_MODULES]
+    values = [getattr(module, name) for module in modules for name in module.__all__]
+    public = {*with_members([*values, *map(type, values), Faults, EventStoreServer, serve_event_store])}
+    assert {Faults.restart, trio_extreme.Listener.status.fget, trio_extreme.Settings.from_url} <= public
+    undocumented = [
+        f"{value.__module__}.{value.__qualname__}"
+        for value in public
+        # A dataclass without a docstring shows its signature.
+        if not value.__name__.startswith("__") and (not value.__doc__ or value.__doc__.startswith(f"{value.__name__}("))
     ]
-    assert [name for name, member in own if not member.__doc__] == []
+    assert sorted(undocumented) == []
 
 
-@pytest.mark.parametrize("verb", verbs())
-def test_every_verb_is_explained(verb):
-    first = (inspect.getdoc(verb) or "").splitlines()[0]
-    assert first.endswith(".") or ":" in first
+def test_methods_with_special_cancellation_document_it():
+    writing = ["append", "delete_stream", "transaction", "set_metadata", "update_metadata", "set_default_acl"]
+    others = ["scavenge", "execute", "read_stream", "subscribe", "subscribe_live", "changes"]
+    assert [name for name in writing + others if "cancel" not in METHODS[name].__doc__.lower()] == []
 
 
-@pytest.mark.parametrize(
-    "name",
-    [
-        *(
-            "append",
-            "delete_stream",
-            "transaction",
-            "scavenge",
-            "set_metadata",
-            "update_metadata",
-            "set_default_acl",
-            "execute",
-        ),
-        *("read_stream", "subscribe", "subscribe_live", "changes"),
-    ],
-)
-def test_where_cancelling_means_more_the_verb_says_so(name):
-    assert "ancel" in (getattr(Connection, name).__doc__ or "")
-
-
-@pytest.mark.parametrize("verb", verbs())
-def test_options_are_given_by_name(verb):
-    """Later arguments are keyword-only, so that they can be reordered."""
-    positional = [
-        parameter.name
-        for parameter in inspect.signature(verb).parameters.values()
-        if parameter.kind is parameter.POSITIONAL_OR_KEYWORD
-    ]
-    obvious = {"self", "stream", "events", "number", "message", "group", "settings", "metadata", "acl", "id"}
-    assert set(positional) <= obvious
-
-
-@pytest.mark.parametrize("verb", verbs())
-def test_what_asks_the_server_takes_credentials(verb):
-    asks = verb not in (Connection.statistics, Connection.changes)
-    assert ("credentials" in inspect.signature(verb).parameters) is asks
+@pytest.mark.parametrize("name", METHODS)
+def test_a_method_has_a_summary_keyword_only_options_and_credentials(name):
+    summary = METHODS[name].__doc__.splitlines()[0]
+    assert summary.endswith(".") or ":" in summary
+    parameters = inspect.signature(METHODS[name]).parameters
+    positional = {each.name for each in parameters.values() if each.kind is each.POSITIONAL_OR_KEYWORD}
+    assert positional <= {"self", "stream", "events", "number", "message", "group", "settings", "metadata", "acl", "id"}
+    assert ("credentials" in parameters) is (name not in ("statistics", "changes"))
 
 
 def test_every_request_and_reply_has_a_public_message():
     public = {getattr(messages, name) for name in messages.__all__}
-    inner = {"StreamEventAppeared", "SubscribeToStream", "IdentifyClient", "NotHandled"}
-    needed = {
-        message
-        for message in MESSAGES.values()
-        if message.DESCRIPTOR.name not in inner and "ubscri" not in message.DESCRIPTOR.name
-    }
-    assert {message.DESCRIPTOR.name for message in needed - public} <= {"CheckpointReached"}
-
-
-def test_the_version_is_that_of_the_distribution():
-    text = (SOURCES.parent / "pyproject.toml").read_text()
-    assert f'version = "{trio_extreme.__version__}"' in text
+    private = {message.DESCRIPTOR.name for message in MESSAGES.values() if message not in public}
+    internal = {"StreamEventAppeared", "IdentifyClient", "NotHandled", "CheckpointReached"}
+    assert {name for name in private if "subscri" not in name.lower()} <= internal

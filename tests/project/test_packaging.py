@@ -20,7 +20,3 @@ def test_the_types_are_announced():
 def test_the_command_is_installed():
     (script,) = entry_points(group="console_scripts", name="trio-extreme")
     assert script.load() is main
-
-
-def test_all_public_names_are_there():
-    assert [name for name in trio_extreme.__all__ if not hasattr(trio_extreme, name)] == []

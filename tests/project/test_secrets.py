@@ -53,7 +53,8 @@ def record(caplog):
     found = Record()
     with caplog.at_level(logging.DEBUG):
         yield found
-        found.check(caplog.text)
+    # Not `caplog.text`, which at this point has only what was logged during the teardown.
+    found.check("\n".join(map(caplog.handler.format, caplog.get_records("call"))))
     assert found.failures
 
 
