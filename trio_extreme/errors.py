@@ -31,7 +31,7 @@ class InvalidArgument(TrioExtremeError, ValueError):
 
 
 def refuse(argument: str, wanted: str, value: object, remedy: str = "") -> NoReturn:
-    """Raise `InvalidArgument` for a value that an argument must not have. The value must be no secret."""
+    """Raise `InvalidArgument` for a value that an argument must not have. The error shows the value."""
     raise InvalidArgument(f"{argument} must be {wanted}, not {value!r}{remedy and '; '}{remedy}") from None
 
 
@@ -149,7 +149,7 @@ class CheckpointBeyondEnd(CheckpointError):
 
 
 class CopyStopped(TrioExtremeError):
-    """A copy to another server cannot continue before somebody has decided something. `stream` is where it stopped."""
+    """A copy to another server cannot continue without a decision from you. `stream` is where it stopped."""
 
     def __init__(self, message: str, stream: str) -> None:
         super().__init__(message)
@@ -293,7 +293,7 @@ class Unsupported(ServerError):
 
 
 class InvalidTransaction(ServerError):
-    """The transaction was not committed or written to, because that is impossible.
+    """The transaction cannot be committed or written to.
 
     The server does not know it or has committed it, its block has ended, or its content is unknown, because a write to
     it was cancelled or not answered.
@@ -304,7 +304,7 @@ class GroupNotFound(ServerError):
     """The stream has no persistent subscription group of this name."""
 
     def __init__(self, stream: str, group: str, words: str = "") -> None:
-        super().__init__(f"stream {stream!r} has no group {group!r}{_quoted(words)}")
+        super().__init__(f"stream {stream!r} has no group {group!r}{words and ': '}{words}")
         self.stream = stream
         self.group = group
 
@@ -313,7 +313,7 @@ class GroupExists(ServerError):
     """The stream already has a persistent subscription group of this name, perhaps with other settings."""
 
     def __init__(self, stream: str, group: str, words: str = "") -> None:
-        super().__init__(f"stream {stream!r} has a group {group!r} already{_quoted(words)}")
+        super().__init__(f"stream {stream!r} has a group {group!r} already{words and ': '}{words}")
         self.stream = stream
         self.group = group
 
@@ -356,8 +356,3 @@ class ProjectionNotFound(ServerError):
     def __init__(self, name: str) -> None:
         super().__init__(f"there is no projection {name!r}; a server that runs none has none (--run-projections)")
         self.name = name
-
-
-def _quoted(words: str) -> str:
-    """Return the server's own text as the end of a sentence."""
-    return f": {words}" if words else ""

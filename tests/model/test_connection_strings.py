@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given, strategies as st
 
 from trio_extreme.errors import InvalidArgument
-from trio_extreme.model.connection_strings import is_connection_string, parse_connection_string
+from trio_extreme.model.connection_strings import parse_connection_string
 from trio_extreme.model.nodes import Seed
 from trio_extreme.model.settings import Settings
 
@@ -49,7 +49,6 @@ from trio_extreme.model.settings import Settings
     ],
 )
 def test_what_is_understood(text, found):
-    assert is_connection_string(text)
     assert parse_connection_string(text) == found
     assert Settings.from_url(text) == Settings(**found)
 

@@ -117,6 +117,7 @@ def test_long_times_are_no_milliseconds():
 def test_flags():
     for value in (None, 0, 1, "true"):
         refuse(f"read_only must be True or False, not {value!r}", read_only=value)
+        refuse(f"grpc must be True or False, not {value!r}", grpc=value)
     assert Settings.from_url("tcp://h?read_only=true").read_only
     assert not Settings.from_url("tcp://h?read_only=False").read_only
     for text in ("1", "yes", ""):

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import json
 from base64 import b64encode
-from collections.abc import AsyncIterator, Iterable
-from contextlib import asynccontextmanager
-from typing import Any, Generic, TypeVar, cast
+from collections.abc import AsyncIterator, Iterable, Iterator
+from contextlib import asynccontextmanager, contextmanager
+from typing import Any
+from urllib.parse import urlencode
 
 import trio
 
-from trio_extreme.client.opening import check_opening
+from trio_extreme.client.connection import check_opening
 from trio_extreme.engine.connecting import open_stream
 from trio_extreme.errors import (
     AccessDenied,
@@ -21,27 +22,23 @@ from trio_extreme.errors import (
     NotAuthenticated,
     OperationTimedOut,
     OutcomeUnknown,
+    ProjectionsNotRunning,
     ReadOnly,
     TrioExtremeError,
     Unsupported,
+    UserExists,
 )
 from trio_extreme.model.admin import ProjectionDetails, UserDetails
 from trio_extreme.model.groups import GroupDetails, GroupSummary
-from trio_extreme.model.nodes import join_address
 from trio_extreme.model.settings import Settings
-from trio_extreme.model.values import Credentials, check_credentials
+from trio_extreme.model.values import MAX_NUMBER, Credentials, check_credentials, check_integer, utf8_size
 from trio_extreme.net.http import Headers, Redirected, Request, Response, exchange
 from trio_extreme.net.transport import Connect, connect_tcp
 from trio_extreme.operations import admin
-from trio_extreme.operations.admin import AdminRequest
-
-V = TypeVar("V")
+from trio_extreme.operations.admin import AdminRequest, about_group, about_projection, about_user
 
 _UNAUTHORIZED, _FORBIDDEN, _NOT_FOUND = 401, 403, 404
 _MAX_BODY = 8 * 1024 * 1024
-_INFO, _PING = "/info", "/ping"
-"""Pages that every user may see whose name and password are right."""
-
 _ENDED = "the block of open_admin() has ended"
 
 
@@ -86,26 +83,27 @@ class Admin:
     def __init__(self, settings: Settings, connect: Connect) -> None:
         host, port = settings.web_endpoint
         self._settings = settings.replace(host=host, port=port, nodes=(), cluster_dns="", tls=settings.web_tls)
-        self._address = join_address(host, port)
         self._connect = connect
         self._calls: set[trio.CancelScope] = set()
         self._is_closed = False
 
     def __repr__(self) -> str:
-        return f"<Admin of {self._address}>"
+        return f"<Admin of {self._settings.address}>"
 
     # --- users
 
     async def users(self, *, credentials: Credentials | None = None) -> list[UserDetails]:
         """Return all users, sorted by name. Servers from 5.0 show them only to admins."""
-        return await self._send(admin.list_users(), credentials)
+        answer = await self._send(AdminRequest("listing users", "GET", "/users/"), credentials)
+        return [admin.read_user(user) for user in admin.items(answer, "data")]
 
     async def user(self, login: str, *, credentials: Credentials | None = None) -> UserDetails:
         """Return one user. Raises `UserNotFound`.
 
         Servers from 5.0 show users by name only to admins. Every user can look up their own account as `$current`.
         """
-        return await self._send(admin.get_user(login), credentials)
+        answer = await self._send(about_user("looking up", login, "GET"), credentials)
+        return admin.read_user(admin.member(answer, "data", dict))
 
     async def create_user(
         self,
@@ -123,78 +121,101 @@ class Admin:
 
         If the user exists with the same password, nothing changes; with another password, this raises `UserExists`.
         """
-        await self._send(admin.create_user(login, password, full_name, groups), credentials)
+        admin.escape("login", login)  # other requests have the name in their path
+        admin.check_password("password", login, password)
+        body = {"loginName": login, **admin.user_profile(full_name, groups), "password": password}
+        request = AdminRequest(f"creating user {login!r}", "POST", "/users/", body, {409: UserExists(login)})
+        await self._send(request, credentials)
 
     async def update_user(
         self, login: str, *, full_name: str, groups: Iterable[str], credentials: Credentials | None = None
     ) -> None:
         """Replace the full name and the groups of a user. Raises `UserNotFound`."""
-        await self._send(admin.update_user(login, full_name, groups), credentials)
+        await self._send(about_user("changing", login, "PUT", body=admin.user_profile(full_name, groups)), credentials)
 
     async def enable_user(self, login: str, *, credentials: Credentials | None = None) -> None:
         """Allow a disabled user to log in again. Raises `UserNotFound`."""
-        await self._send(admin.enable_user(login), credentials)
+        await self._send(about_user("enabling", login, "POST", "/command/enable"), credentials)
 
     async def disable_user(self, login: str, *, credentials: Credentials | None = None) -> None:
         """Prevent a user from logging in until `enable_user`. Raises `UserNotFound`."""
-        await self._send(admin.disable_user(login), credentials)
+        await self._send(about_user("disabling", login, "POST", "/command/disable"), credentials)
 
     async def delete_user(self, login: str, *, credentials: Credentials | None = None) -> None:
         """Delete a user. The name can be used again. Raises `UserNotFound`."""
-        await self._send(admin.delete_user(login), credentials)
+        await self._send(about_user("deleting", login, "DELETE"), credentials)
 
     async def reset_password(self, login: str, password: str, *, credentials: Credentials | None = None) -> None:
         """Set a user's password as an admin, without the current one. Raises `UserNotFound`."""
-        await self._send(admin.reset_password(login, password), credentials)
+        admin.check_password("password", login, password)
+        body = {"newPassword": password}
+        await self._send(
+            about_user("resetting the password of", login, "POST", "/command/reset-password", body), credentials
+        )
 
     async def change_password(self, login: str, *, current: str, new: str) -> None:
         """Change a user's password as that user, with the current one.
 
         Raises `UserNotFound`, and `NotAuthenticated` if `current` is wrong or the user is disabled.
         """
-        await self._send(admin.change_password(login, current, new), Credentials(login, current))
+        admin.check_password("current", login, current)
+        admin.check_password("new", login, new)
+        body = {"currentPassword": current, "newPassword": new}
+        request = about_user("changing the password of", login, "POST", "/command/change-password", body)
+        await self._send(request, Credentials(login, current))
 
     # --- projections
 
     async def projections(self, *, credentials: Credentials | None = None) -> list[ProjectionDetails]:
         """Return all projections with their status."""
-        return await self._send(admin.list_projections(), credentials)
+        request = AdminRequest("listing projections", "GET", "/projections/any", None, {404: ProjectionsNotRunning()})
+        answer = await self._send(request, credentials)
+        return [admin.read_projection(projection) for projection in admin.items(answer, "projections")]
 
     async def projection(self, name: str, *, credentials: Credentials | None = None) -> ProjectionDetails:
         """Return one projection with its status. Raises `ProjectionNotFound`."""
-        return await self._send(admin.get_projection(name), credentials)
+        return admin.read_projection(await self._send(about_projection("looking up", name, "GET"), credentials))
 
     async def projection_state(self, name: str, *, partition: str = "", credentials: Credentials | None = None) -> Any:
         """Return the state of a projection, or of one of its partitions, as parsed JSON.
 
         None means that it has no state, like the standard projections. Raises `ProjectionNotFound`.
         """
-        return await self._send(admin.read_state(name, partition), credentials)
+        page = "/state"
+        if partition:
+            utf8_size("partition", partition)
+            page += "?" + urlencode({"partition": partition})
+        return await self._send(about_projection("reading the state of", name, "GET", page), credentials)
 
     async def enable_projection(self, name: str, *, credentials: Credentials | None = None) -> None:
         """Start a projection. It resumes where it stopped. Raises `ProjectionNotFound`."""
-        await self._send(admin.command_projection(name, "enable"), credentials)
+        await self._send(about_projection("enabling", name, "POST", "/command/enable"), credentials)
 
     async def disable_projection(self, name: str, *, credentials: Credentials | None = None) -> None:
         """Stop a projection. It keeps its position. Raises `ProjectionNotFound`."""
-        await self._send(admin.command_projection(name, "disable"), credentials)
+        await self._send(about_projection("disabling", name, "POST", "/command/disable"), credentials)
 
     async def reset_projection(self, name: str, *, credentials: Credentials | None = None) -> None:
         """Restart a projection from the beginning. Its old output is hidden, and written again.
 
         Raises `ProjectionNotFound`.
         """
-        await self._send(admin.command_projection(name, "reset"), credentials)
+        await self._send(about_projection("resetting", name, "POST", "/command/reset"), credentials)
 
     # --- groups of persistent subscriptions
 
     async def groups(self, stream: str | None = None, *, credentials: Credentials | None = None) -> list[GroupSummary]:
         """Return all groups, or those of one stream."""
-        return await self._send(admin.list_groups(stream), credentials)
+        if stream is not None:
+            utf8_size("stream", stream)
+        # The servers' page for one stream is missing if it has no group.
+        answer = await self._send(AdminRequest("listing groups", "GET", "/subscriptions"), credentials)
+        groups = map(admin.read_summary, admin.items({"groups": answer}, "groups"))
+        return [group for group in groups if stream in (None, group.stream)]
 
     async def group(self, stream: str, group: str, *, credentials: Credentials | None = None) -> GroupDetails:
         """Return one group with its settings and consumers. Raises `GroupNotFound`."""
-        return await self._send(admin.get_group(stream, group), credentials)
+        return admin.read_group(await self._send(about_group("looking up", stream, group, "GET", "/info"), credentials))
 
     async def replay_parked(
         self, stream: str, group: str, *, stop_at: int | None = None, credentials: Credentials | None = None
@@ -204,129 +225,116 @@ class Admin:
         Parked events are in the stream `$persistentsubscription-STREAM::GROUP-parked`. Raises `GroupNotFound`, and
         `Unsupported` for `stop_at` on servers before 20.10, which would replay all of them.
         """
-        await self._send(admin.replay_parked(stream, group, stop_at), credentials)
+        page = "/replayParked"
+        if stop_at is not None:
+            check_integer("stop_at", stop_at, 0, MAX_NUMBER - 1, wanted="the number of a parked event, from 0 up")
+            page += f"?stopAt={stop_at}"
+        request = about_group("replaying the parked events of", stream, group, "POST", page)
+        with self._call(request, credentials) as call:
+            info = await call.exchange("GET", "/info")
+            version = admin.read_version(info.status, info.body)
+            if version and version < (20, 10) and stop_at is not None:
+                raise Unsupported("a replay of only some parked events", "20.10")
+            if version and version < (4, 0):
+                # There a replay never ends if no event was ever parked, and the group then ignores all later ones.
+                details = await call.exchange("GET", request.target.removesuffix(page) + "/info")
+                name = admin.escape("group", f"$persistentsubscription-{stream}::{group}-parked")
+                parked = await call.exchange("GET", f"/streams/{name}")
+                if parked.status == _NOT_FOUND and details.status != _NOT_FOUND:
+                    return
+            await call.send()
 
     # --- sending
 
-    async def _send(self, request: AdminRequest[V], credentials: Credentials | None) -> V:
+    async def _send(self, request: AdminRequest, credentials: Credentials | None) -> Any:
+        with self._call(request, credentials) as call:
+            return await call.send()
+
+    @contextmanager
+    def _call(self, request: AdminRequest, credentials: Credentials | None) -> Iterator[_Call]:
+        """Run one call, which fails after `operation_timeout` or when the block of `open_admin` ends."""
+        settings = self._settings
         if self._is_closed:
             raise ConnectionClosed(_ENDED)
-        if request.changes and self._settings.read_only:
+        if request.changes and settings.read_only:
             raise ReadOnly(f"{request.action}: the settings say read_only=True")
-        call = _Call(request, self._user(credentials))
-        timeout = self._settings.operation_timeout
-        with trio.move_on_after(timeout) as scope:
+        call = _Call(settings, self._connect, request, settings.credentials if credentials is None else credentials)
+        with trio.move_on_after(settings.operation_timeout) as scope:
             self._calls.add(scope)
             try:
-                return await self._answer(call)
+                yield call
             finally:
                 self._calls.remove(scope)
-        if self._is_closed:
-            raise call.failure(ConnectionClosed(_ENDED))
-        raise call.failure(
-            OperationTimedOut(f"no answer from {self._address} within {timeout:g} s (operation_timeout)")
-        )
-
-    def _user(self, credentials: Credentials | None) -> Credentials | None:
-        """Return the credentials for a request; None for anonymous."""
-        if credentials is None:
-            return self._settings.credentials
-        check_credentials(credentials)
-        return credentials
+        if scope.cancelled_caught:
+            msg = f"no answer from {settings.address} within {settings.operation_timeout:g} s (operation_timeout)"
+            raise call.failure(ConnectionClosed(_ENDED) if self._is_closed else OperationTimedOut(msg)) from None
 
     def _close(self) -> None:
         self._is_closed = True
         for scope in self._calls:
             scope.cancel()
 
-    async def _answer(self, call: _Call[V]) -> V:
-        request = call.request
-        if isinstance(request, admin.ReplayParked) and not await self._can_replay(call, request):
-            return cast("V", None)  # noqa: ASYNC910 - `_can_replay` was a checkpoint
-        response = await self._exchange(call, call.http)
-        call.may_have_changed = False
+
+class _Call:
+    """The HTTP exchanges for one request of one user; `user` is None for anonymous."""
+
+    def __init__(self, settings: Settings, connect: Connect, request: AdminRequest, user: Credentials | None) -> None:
+        self._settings = settings
+        self._connect = connect
+        self._request = request
+        self._user = user
+        #: True while a change is sent and not answered.
+        self._may_have_changed = False
+        #: Texts that no error may show.
+        self._secrets: tuple[str, ...] = ()
+        self._headers: Headers = (("accept", "application/json"),)
+        if user is not None:
+            check_credentials(user)
+            if ":" in user.login:
+                raise InvalidArgument(f"username: {user.login!r} contains a colon, which HTTP cannot express")
+            secret = user.token or b64encode(f"{user.login}:{user.password}".encode()).decode()
+            self._secrets = (secret, user.password)
+            self._headers += (("authorization", f"{'Bearer' if user.token else 'Basic'} {secret}"),)
+
+    async def send(self) -> Any:
+        """Send the request, and return the JSON of the answer."""
+        request = self._request
+        body = b"" if request.body is None else json.dumps(request.body).encode()
+        response = await self.exchange(request.method, request.target, body)
+        self._may_have_changed = False
         if response.status not in (_UNAUTHORIZED, _FORBIDDEN):
-            return call.request.read(response.status, response.body, call.secrets)
-        if call.user is None:
+            return request.read(response.status, response.body, self._secrets)
+        if self._user is None:
             raise AccessDenied(f"{request.action}: anonymous users may not do this; give a username and a password")
-        who = f"user {call.user.login!r}" if call.user.login else "the user of this token"
-        # Servers answer 401 both to a wrong password and to a user who lacks the right.
-        if (await self._exchange(call, call.make_http("GET", _PING))).status == _UNAUTHORIZED:
+        who = f"user {self._user.login!r}" if self._user.login else "the user of this token"
+        # Servers answer 401 both to a wrong password and to a user who lacks the right. Every user may ping.
+        if (await self.exchange("GET", "/ping")).status == _UNAUTHORIZED:
             msg = f"{request.action}: the server does not accept {who}: check the password, and whether it is disabled"
             raise NotAuthenticated(msg)
         raise AccessDenied(f"{request.action}: {who} may not do this")
 
-    async def _can_replay(self, call: _Call[Any], request: admin.ReplayParked) -> bool:
-        """True if this server can replay parked events as requested. False if there is nothing to replay.
-
-        Before 4.0 a replay never ends if no event was ever parked, and the group then ignores all later ones.
-        """
-        info = await self._exchange(call, call.make_http("GET", _INFO))
-        version = admin.read_version(info.status, info.body)
-        if version is None:
-            return True
-        if request.is_partial and version < (20, 10):
-            feature = "a replay of only some parked events"
-            raise Unsupported(feature, "20.10")
-        if version >= (4, 0):
-            return True
-        group = await self._exchange(call, call.make_http("GET", request.group_page))
-        parked = await self._exchange(call, call.make_http("GET", request.parked_page))
-        # If the group is missing too, the server may say so.
-        return group.status == _NOT_FOUND or parked.status != _NOT_FOUND
-
-    async def _exchange(self, call: _Call[Any], http: Request) -> Response:
+    async def exchange(self, method: str, target: str, body: bytes = b"") -> Response:
         """Send an HTTP request over a new connection, and return the response."""
+        content_type = (("content-type", "application/json"),) if body else ()
+        http = Request(method, target, (*self._headers, *content_type), body)
+        address = self._settings.address
         try:
             stream = await open_stream(self._settings, self._connect)
         except ConnectionLost as error:
-            msg = f"{call.request.action}: could not connect to the web interface at {self._address}: {error}"
+            msg = f"{self._request.action}: could not connect to the web interface at {address}: {error}"
             raise ConnectFailed(msg, [error]) from error
         try:
-            call.may_have_changed = http is call.http and call.request.changes
-            return await exchange(stream, self._address, http, max_body=_MAX_BODY)
+            self._may_have_changed = method != "GET"
+            return await exchange(stream, address, http, max_body=_MAX_BODY)
         except Redirected as error:
-            raise call.request.redirected(error.location) from None
+            raise self._request.redirected(error.location) from None
         except ConnectionLost as error:
-            raise call.failure(error) from error
+            raise self.failure(error) from error
         finally:
             await trio.aclose_forcefully(stream)
 
-
-class _Call(Generic[V]):
-    """A request as one user sends it; `user` is None for anonymous."""
-
-    def __init__(self, request: AdminRequest[V], user: Credentials | None) -> None:
-        self.request = request
-        self.user = user
-        #: Texts that no error may show.
-        self.secrets: tuple[str, ...] = ()
-        self._headers: Headers = (("accept", "application/json"),)
-        if user is not None:
-            self._authorize(user)
-        body = b"" if request.body is None else json.dumps(request.body).encode()
-        self.http = self.make_http(request.method, request.target, body)
-        #: True while a change is sent and not answered.
-        self.may_have_changed = False
-
-    def _authorize(self, user: Credentials) -> None:
-        if user.token:
-            self.secrets = (user.token,)
-            self._headers += (("authorization", f"Bearer {user.token}"),)
-            return
-        if ":" in user.login:
-            raise InvalidArgument(f"username: {user.login!r} contains a colon, which HTTP cannot express")
-        pair = b64encode(f"{user.login}:{user.password}".encode()).decode()
-        self.secrets = (pair, user.password)
-        self._headers += (("authorization", f"Basic {pair}"),)
-
-    def make_http(self, method: str, target: str, body: bytes = b"") -> Request:
-        """Return an HTTP request that this user sends."""
-        content_type = (("content-type", "application/json"),) if body else ()
-        return Request(method, target, (*self._headers, *content_type), body)
-
     def failure(self, error: TrioExtremeError) -> TrioExtremeError:
         """Return the exception for a request that `error` left unanswered."""
-        if self.may_have_changed:
-            return OutcomeUnknown(f"{self.request.action}: {error}; it may or may not have been done")
-        return type(error)(f"{self.request.action}: {error}")
+        if self._may_have_changed:
+            return OutcomeUnknown(f"{self._request.action}: {error}; it may or may not have been done")
+        return type(error)(f"{self._request.action}: {error}")

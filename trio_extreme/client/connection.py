@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping
 from contextlib import asynccontextmanager, suppress
+from dataclasses import replace
 from datetime import timedelta
 from functools import partial
 from typing import Any, Literal, ParamSpec, TypeVar
@@ -11,7 +12,6 @@ from typing import Any, Literal, ParamSpec, TypeVar
 import trio
 from google.protobuf.message import Message
 
-from trio_extreme.client.opening import check_opening
 from trio_extreme.client.transaction import Transaction
 from trio_extreme.engine.changes import ChangeIterator
 from trio_extreme.engine.engine import Engine
@@ -25,13 +25,15 @@ from trio_extreme.errors import (
 )
 from trio_extreme.model.events import Event, LogEvent, NewEvent, PushedEvent
 from trio_extreme.model.filters import Filter
-from trio_extreme.model.groups import NakAction, PersistentSettings
+from trio_extreme.model.groups import MAX_INT32, NakAction, PersistentSettings
 from trio_extreme.model.metadata import KEEP, Acl, DefaultAcl, StreamMetadata
 from trio_extreme.model.notices import Statistics
 from trio_extreme.model.settings import NARROW_VERSION, Settings
 from trio_extreme.model.values import (
     ANY,
     END,
+    MAX_NUMBER,
+    MAX_READ,
     START,
     Credentials,
     DeleteResult,
@@ -41,6 +43,7 @@ from trio_extreme.model.values import (
     ScavengeResult,
     StreamPlace,
     WriteResult,
+    check_integer,
 )
 from trio_extreme.net.nursery import open_plain_nursery
 from trio_extreme.net.transport import Connect, connect_tcp
@@ -65,9 +68,9 @@ V = TypeVar("V")
 GROUP_DEFAULTS = PersistentSettings()
 
 UPDATE_ATTEMPTS = 20
-"""How often `update_metadata` writes. Each failure is another client's success, so only a crowd needs this many."""
+"""How often `update_metadata` writes. Each failure is another client's success, so this many are rare."""
 
-_LOG_START = Position(0, 0)
+_CHECKPOINT = "an event's checkpoint (its {}), or None if nothing was handled yet"
 _LOG_END = Position(-1, -1)
 
 
@@ -99,7 +102,7 @@ async def open_connection(settings: Settings | str, *, connect: Connect | None =
     """
     settings, connect = check_opening(settings), connect or connect_tcp
     if settings.grpc:
-        # Here, because it needs an extra.
+        # Imported late, because it needs an optional dependency.
         from trio_extreme.gateway.gateway import open_gateway  # noqa: PLC0415
 
         async with (
@@ -207,7 +210,7 @@ class Connection:
         """Append one event or several to a stream. Several are written together or not at all.
 
         `expected` makes the append conditional: it is the number of the stream's last event (as
-        `StreamReader.last_number` has it), or ANY, NO_STREAM or STREAM_EXISTS. If the stream is not there, this raises
+        `StreamReader.last_number` has it), or ANY, NO_STREAM or STREAM_EXISTS. If it does not match, this raises
         `WrongExpectedVersion`. It raises `StreamDeleted` for a hard-deleted stream, and `FrameTooLarge`, before
         anything is sent, if the events exceed `max_frame_size`.
 
@@ -218,12 +221,9 @@ class Connection:
         same event number as `expected`. NO_STREAM is as safe unless the stream is deleted in between; ANY is not.
         """
         batch = validation.check_events(events)
-        operation = Append(
-            validation.check_stream(stream),
-            batch,
-            validation.check_expected(self._check_event_number("expected", expected)),
-            require_master=self._requires_master(require_master),
-        )
+        validation.check_stream(stream)
+        expected = validation.check_expected(expected, narrow=self._is_narrow)
+        operation = Append(stream, batch, expected, require_master=self._requires_master(require_master))
         return await self._engine.requests.call(operation, credentials)
 
     async def delete_stream(
@@ -244,10 +244,9 @@ class Connection:
         `StreamDeleted`, and `OutcomeUnknown` if no answer comes. If you cancel it, the stream may have been deleted.
         """
         validation.check_stream(stream)
-        version = validation.check_expected(self._check_event_number("expected", expected), exists=False)
-        return await self._engine.requests.call(
-            Delete(stream, version, hard=hard, require_master=self._requires_master(require_master)), credentials
-        )
+        expected = validation.check_expected(expected, narrow=self._is_narrow, exists=False)
+        operation = Delete(stream, expected, hard=hard, require_master=self._requires_master(require_master))
+        return await self._engine.requests.call(operation, credentials)
 
     def transaction(
         self, stream: str, *, expected: int, require_master: bool | None = None, credentials: Credentials | None = None
@@ -255,7 +254,7 @@ class Connection:
         """Write events in several steps that become visible together: `async with conn.transaction(…) as tx`.
 
         You rarely need it, because `append` is atomic too. A transaction is for more events than fit into one frame.
-        There are none over gRPC, so that this raises `InvalidArgument` there.
+        There are none over gRPC, so this raises `InvalidArgument` there.
 
         Call `await tx.write(events)` inside the block. When the block ends normally, the transaction is committed, and
         `tx.result` is what `append` would return. If the block raises or is cancelled, none of the events is ever seen.
@@ -268,15 +267,9 @@ class Connection:
         number, or, with NO_STREAM, if the stream shows that nothing was committed. Otherwise the block raises
         `OutcomeUnknown`. If you cancel the commit, it may have happened.
         """
-        self._check_transactions()
-        version = validation.check_expected(self._check_event_number("expected", expected), exists=False)
-        return self._factory(Transaction)(
-            self._engine.requests,
-            TransactionOrigin(validation.check_stream(stream), version),
-            None,
-            require_master=self._requires_master(require_master),
-            credentials=credentials,
-        )
+        expected = validation.check_expected(expected, narrow=self._is_narrow, exists=False)
+        origin = TransactionOrigin(validation.check_stream(stream), expected)
+        return self._transaction(origin, require_master=require_master, credentials=credentials)
 
     def continue_transaction(
         self, id: int, *, require_master: bool | None = None, credentials: Credentials | None = None
@@ -287,19 +280,17 @@ class Connection:
         knows neither the stream nor the expected version of this transaction: errors do not name the stream, and a
         commit without an answer always raises `OutcomeUnknown`.
         """
-        self._check_transactions()
-        return self._factory(Transaction)(
-            self._engine.requests,
-            None,
-            validation.check_transaction(id),
-            require_master=self._requires_master(require_master),
-            credentials=credentials,
-        )
+        check_integer("id", id, 0, MAX_NUMBER, wanted="the `id` of a transaction that was started")
+        return self._transaction(id, require_master=require_master, credentials=credentials)
 
-    def _check_transactions(self) -> None:
+    def _transaction(
+        self, origin_or_id: TransactionOrigin | int, *, require_master: bool | None, credentials: Credentials | None
+    ) -> Transaction:
         if self._engine.settings.grpc:
             msg = "transaction: there are no explicit transactions over gRPC; use append, which writes all or nothing"
             raise InvalidArgument(msg)
+        for_master = self._requires_master(require_master)
+        return self._factory(Transaction)(self._engine.requests, origin_or_id, credentials, require_master=for_master)
 
     async def scavenge(self, *, credentials: Credentials | None = None) -> ScavengeResult:
         """Make this node free the disk space of events that were deleted, truncated or have expired.
@@ -421,13 +412,9 @@ class Connection:
         `OutcomeUnknown`. If you cancel it, the metadata may have been written.
         """
         validation.check_owner(stream)
-        validation.check_document("metadata", metadata, StreamMetadata)
-        operation = SetMetadata(
-            stream,
-            metadata,
-            validation.check_expected(self._check_event_number("expected", expected)),
-            require_master=self._requires_master(require_master),
-        )
+        validation.check_type("metadata", metadata, StreamMetadata)
+        expected = validation.check_expected(expected, narrow=self._is_narrow)
+        operation = SetMetadata(stream, metadata, expected, require_master=self._requires_master(require_master))
         return await self._engine.requests.call(operation, credentials)
 
     async def update_metadata(
@@ -510,12 +497,9 @@ class Connection:
         This appends to the stream `$settings`: `expected`, the errors, and the effect of cancelling are those of
         `append`.
         """
-        validation.check_document("acl", acl, DefaultAcl)
-        operation = SetDefaultAcl(
-            acl,
-            validation.check_expected(self._check_event_number("expected", expected)),
-            require_master=self._requires_master(require_master),
-        )
+        validation.check_type("acl", acl, DefaultAcl)
+        expected = validation.check_expected(expected, narrow=self._is_narrow)
+        operation = SetDefaultAcl(acl, expected, require_master=self._requires_master(require_master))
         return await self._engine.requests.call(operation, credentials)
 
     # --- reading
@@ -534,13 +518,8 @@ class Connection:
         Raises `EventNotFound`, `StreamNotFound` and `StreamDeleted`.
         """
         validation.check_stream(stream)
-        if number is END:
-            wanted = LAST
-        elif number is START:
-            wanted = 0
-        else:
-            wanted = validation.check_number(self._check_event_number("number", number))
-        operation = ReadEvent(stream, wanted, resolve_links=resolve_links, require_master=require_master)
+        number = self._event_number("number", number)
+        operation = ReadEvent(stream, number, resolve_links=resolve_links, require_master=require_master)
         return await self._engine.requests.call(operation, credentials)
 
     def read_stream(
@@ -565,12 +544,10 @@ class Connection:
         yields nothing instead. It raises `StreamDeleted` for a hard-deleted stream. Cancelling loses no event: the
         iterator continues where it was.
         """
-        validation.check_stream(stream)
-        place = validation.check_place_in_stream(self._check_event_number("start", _first_place(start, backwards)))
         return self._factory(StreamReader)(
             self._engine.requests,
-            stream,
-            LAST if place is END else 0 if place is START else place,
+            validation.check_stream(stream),
+            self._event_number("start", _start_of_read(start, backwards)),
             backwards=backwards,
             count=validation.check_count(count),
             missing_ok=missing_ok,
@@ -603,13 +580,12 @@ class Connection:
         expression that the server cannot read, and `InvalidArgument` for one that Python cannot read if the events are
         filtered here.
         """
-        place = validation.check_place_in_log(_first_place(start, backwards))
         reader: Callable[..., LogReader] = self._factory(LogReader)
         if filter is not None:
             reader = partial(self._factory(FilteredLogReader), filter=validation.check_filter(filter))
         return reader(
             self._engine.requests,
-            _LOG_END if place is END else _LOG_START if place is START else place,
+            _log_position(_start_of_read(start, backwards)),
             support=self._engine.filter_support,
             backwards=backwards,
             count=validation.check_count(count),
@@ -676,23 +652,24 @@ class Connection:
         Entering the block sends nothing unless `start` is END. Cancelling loses no event.
         """
         validation.check_stream(stream)
-        validation.check_one_place(start, after)
-        place = validation.check_place_in_stream(self._check_event_number("start", start))
+        validation.check_catch_up(start, after, on_ahead)
+        first = self._event_number("start", start)
         if after is not None:
-            place = validation.check_after_in_stream(self._check_event_number("after", after)) + 1
+            if self._is_narrow:
+                validation.check_narrow("after", after)
+            first = check_integer("after", after, 0, MAX_NUMBER - 2, wanted=_CHECKPOINT.format("number")) + 1
 
         async def find_start() -> StreamCatchUpPosition:
-            if place is END:
+            nonlocal first
+            if start is END:
                 read = ReadStream(stream, LAST, 1, backwards=True, resolve_links=False, require_master=require_master)
                 try:
-                    last = (await self._engine.requests.call(read, credentials)).last_number
+                    first = (await self._engine.requests.call(read, credentials)).last_number + 1
                 except StreamNotFound as error:
                     # A soft-deleted stream continues its old numbering.
-                    last = -1 if error.last_number is None else error.last_number
-                first = last + 1
+                    first = 0 if error.last_number is None else error.last_number + 1
             else:
                 await trio.lowlevel.checkpoint()
-                first = 0 if place is START else place
             return StreamCatchUpPosition(stream, first, resolve_links=resolve_links, require_master=require_master)  # noqa: ASYNC910 - each branch was a checkpoint
 
         kind: type[CatchUpSubscription[Event]] = CatchUpSubscription
@@ -700,7 +677,7 @@ class Connection:
             self._engine,
             stream,
             find_start,
-            on_ahead=validation.check_on_ahead(on_ahead),
+            on_ahead=on_ahead,
             resolve_links=resolve_links,
             page_size=self._page_size(page_size),
             credentials=credentials,
@@ -727,19 +704,20 @@ class Connection:
         `filter` selects events as in `read_all`. While no event matches, `events.with_notices()` yields a `Checkpoint`
         now and then: save its `position` as you would save an event's checkpoint.
         """
-        validation.check_one_place(start, after)
-        place = validation.check_place_in_log(start) if after is None else validation.check_after_in_log(after)
+        validation.check_catch_up(start, after, on_ahead)
+        if after is None:
+            first = replace(_log_position(start), inclusive=True)
+        else:
+            first = validation.check_position("after", after, _CHECKPOINT.format("Position"))
         if filter is not None:
             validation.check_filter(filter)
 
         async def find_start() -> LogCatchUpPosition:
-            if place is END:
+            nonlocal first
+            if start is END:
                 first = await self.head(require_master=require_master, credentials=credentials)
             else:
                 await trio.lowlevel.checkpoint()
-                first = _LOG_START if place is START else place
-                if after is None:
-                    first = Position(first.commit, first.prepare, inclusive=True)
             if filter is None:
                 return LogCatchUpPosition(first, resolve_links=resolve_links, require_master=require_master)
             return FilteredCatchUpPosition(first, filter, resolve_links=resolve_links, require_master=require_master)
@@ -749,7 +727,7 @@ class Connection:
             self._engine,
             ALL_STREAMS,
             find_start,
-            on_ahead=validation.check_on_ahead(on_ahead),
+            on_ahead=on_ahead,
             resolve_links=resolve_links,
             page_size=self._page_size(page_size),
             credentials=credentials,
@@ -816,7 +794,7 @@ class Connection:
             self._engine,
             validation.check_stream_of_group(stream),
             validation.check_group(group),
-            in_flight=validation.check_in_flight(in_flight),
+            in_flight=check_integer("in_flight", in_flight, 1, MAX_INT32, wanted=f"from 1 to {MAX_INT32:,}"),
             auto_ack=auto_ack,
             on_error=validation.check_on_error(on_error),
             credentials=credentials,
@@ -832,7 +810,9 @@ class Connection:
         self, operation: type[G], stream: str, group: str, settings: PersistentSettings, *, repeatable: bool = False
     ) -> G:
         """Return the request that gives a group these settings."""
-        self._check_event_number("start_from", validation.check_group_settings(settings).start_from)
+        validation.check_type("settings", settings, PersistentSettings)
+        if self._is_narrow:
+            validation.check_narrow("start_from", settings.start_from)
         return operation(
             validation.check_stream_of_group(stream), validation.check_group(group), settings, repeatable=repeatable
         )
@@ -841,18 +821,43 @@ class Connection:
         """Return whether only the master may carry out a write. Other nodes would forward it to the master."""
         return self._writes_require_master if require_master is None else require_master
 
-    def _check_event_number(self, argument: str, value: V) -> V:
-        """Refuse an event number above 32 bits if the settings say `protocol_version=3`."""
+    def _event_number(self, argument: str, number: StreamPlace) -> int:
+        """Check an event number, START or END, and return it as it is on the wire."""
+        if isinstance(number, Place):
+            return LAST if number is END else 0
         if self._is_narrow:
-            validation.check_narrow(argument, value)
-        return value
+            validation.check_narrow(argument, number)
+        return validation.check_number(number, argument)
 
     def _page_size(self, page_size: int | None) -> int:
-        return self._engine.settings.page_size if page_size is None else validation.check_page_size(page_size)
+        if page_size is None:
+            return self._engine.settings.page_size
+        return check_integer("page_size", page_size, 1, MAX_READ, wanted=f"from 1 to {MAX_READ}")
 
 
-def _first_place(start: V | None, backwards: bool) -> V | Literal[Place.START, Place.END]:  # noqa: FBT001 - passed on from the caller
-    """Return where a read begins if `start` may be None."""
+def check_opening(settings: Settings | str) -> Settings:
+    """Return the settings, which may be a URL. Raises `RuntimeError` if Trio is not running."""
+    try:
+        trio.lowlevel.current_task()
+    except RuntimeError:
+        msg = "trio_extreme needs Trio: start your program with trio.run(main), not with asyncio.run(main())"
+        raise RuntimeError(msg) from None
+    if isinstance(settings, str):
+        return Settings.from_url(settings)
+    if not isinstance(settings, Settings):
+        msg = f"settings must be Settings or a URL such as 'eventstore://localhost:1113', not {type(settings).__name__}"
+        raise InvalidArgument(msg)
+    return settings
+
+
+def _log_position(start: LogPlace) -> Position:
+    """Check a position, START or END, and return it as it is on the wire."""
+    if isinstance(start, Place):
+        return _LOG_END if start is END else Position(0, 0)
+    return validation.check_position("start", start, "the Position of an event, START or END")
+
+
+def _start_of_read(start: V | None, backwards: bool) -> V | Literal[Place.START, Place.END]:  # noqa: FBT001 - passed on from the caller
     if start is None:
         return END if backwards else START
     if start is END and not backwards:

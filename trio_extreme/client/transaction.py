@@ -31,16 +31,15 @@ class Transaction:
     def __init__(
         self,
         requests: RequestManager,
-        origin: TransactionOrigin | None,
-        id: int | None,
+        origin_or_id: TransactionOrigin | int,
+        credentials: Credentials | None,
         *,
         require_master: bool,
-        credentials: Credentials | None,
     ) -> None:
         self._requests = requests
         #: None if another connection began it.
-        self._origin = origin
-        self._id = id
+        self._origin = None if isinstance(origin_or_id, int) else origin_or_id
+        self._id = origin_or_id if isinstance(origin_or_id, int) else None
         self._require_master = require_master
         self._credentials = credentials
         self._was_entered = False
@@ -98,22 +97,20 @@ class Transaction:
         or never sent, has added nothing: you may handle the error and continue.
         """
         batch = check_events(events)
-        operation = WriteTransaction(self._check(), batch, require_master=self._require_master)
+        operation = WriteTransaction(self._usable_id(), batch, require_master=self._require_master)
         self._is_writing = True
         self._is_certain = False
         try:
             await self._requests.call(operation, self._credentials)
-        except OutcomeUnknown:
-            raise
-        except TrioExtremeError:
-            self._is_certain = True
+        except TrioExtremeError as error:
+            self._is_certain = not isinstance(error, OutcomeUnknown)
             raise
         finally:
             self._is_writing = False
         self._is_certain = True
         self._event_ids += operation.event_ids
 
-    def _check(self) -> int:
+    def _usable_id(self) -> int:
         """Return the id, if the transaction can be written to or committed. Raises otherwise."""
         if not self._was_entered:
             raise RuntimeError("write to a transaction inside its block: async with conn.transaction(…) as tx")
@@ -132,11 +129,11 @@ class Transaction:
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
         try:
-            committed = self._check() if kind is None else None
+            to_commit = self._usable_id() if kind is None else None
         finally:
             self._is_open = False
-        if committed is not None:
-            await self._commit(committed)  # noqa: ASYNC102 - a cancelled block shall not commit
+        if to_commit is not None:
+            await self._commit(to_commit)  # noqa: ASYNC102 - a cancelled block must not commit
 
     async def _commit(self, id: int) -> None:
         operation = CommitTransaction(id, self._origin, self._event_ids, require_master=self._require_master)

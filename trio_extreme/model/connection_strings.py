@@ -9,14 +9,14 @@ No error of this module shows a value, because it may contain a password.
 from __future__ import annotations
 
 import re
-from collections.abc import Callable
 from difflib import get_close_matches
 from typing import Any
 
 from trio_extreme.errors import InvalidArgument
-from trio_extreme.model.urls import parse_url, read_flag, read_seeds
+from trio_extreme.model.nodes import MODE_OF_ROLE
+from trio_extreme.model.urls import Parser, parse_url, read_flag, read_milliseconds, read_seeds
 
-_START = re.compile(r"\s*[A-Za-z][A-Za-z ]*=")
+FIRST_KEY = re.compile(r"\s*[A-Za-z][A-Za-z ]*=")
 _PAIR = re.compile(r"""\s*([A-Za-z ]+?)\s*=\s*("(?:[^"]|"")*"|'(?:[^']|'')*'|[^;]*?)\s*(?:;|$)""")
 _NO_LIMIT = ("-1", "2147483647")
 
@@ -27,11 +27,6 @@ _RAISED = (("attempt_timeout", 30.0, "operation_timeout"), ("reconnect_delay", 5
 """Settings that have to be as high as another one, if that is above their own default."""
 
 
-def is_connection_string(text: str) -> bool:
-    """Return whether this is `key=value;…` and not a URL."""
-    return _START.match(text) is not None
-
-
 def parse_connection_string(text: str) -> dict[str, Any]:
     """Return the settings in a connection string as keyword arguments.
 
@@ -39,9 +34,9 @@ def parse_connection_string(text: str) -> dict[str, Any]:
     library does not do, and for a value that does not fit its key.
     """
     given: dict[str, tuple[str, str]] = {}
-    place = 0
-    while text[place:].strip(" ;"):
-        match = _PAIR.match(text, place)
+    offset = 0
+    while text[offset:].strip(" ;"):
+        match = _PAIR.match(text, offset)
         if match is None:
             msg = "url: a connection string must be key=value;key=value; write a value that contains ; in quotes"
             raise InvalidArgument(msg)
@@ -49,7 +44,7 @@ def parse_connection_string(text: str) -> dict[str, Any]:
         if value[:1] in ("'", '"') and len(value) > 1:
             value = value[1:-1].replace(value[0] * 2, value[0])
         given[key.replace(" ", "").lower()] = key, value
-        place = match.end()
+        offset = match.end()
     if {"connectto", "gossipseeds"} <= given.keys():
         raise InvalidArgument("url: give either ConnectTo or GossipSeeds, because each says where to connect")
     if given.get("usesslconnection", ("", ""))[1].lower() == "false":
@@ -57,14 +52,14 @@ def parse_connection_string(text: str) -> dict[str, Any]:
             given.pop(name, None)
     found: dict[str, Any] = {}
     for name, (key, value) in given.items():
-        found |= _read(key, name, value)
+        found |= _read_pair(key, name, value)
     for setting, default, other in _RAISED:
         if found.get(setting, 0) > default:
             found[other] = found[setting]
     return found
 
 
-def _read(key: str, name: str, value: str) -> dict[str, Any]:
+def _read_pair(key: str, name: str, value: str) -> dict[str, Any]:
     if name in _IGNORED:
         harmless, remedy = _IGNORED[name]
         if value.lower() not in harmless:
@@ -89,10 +84,6 @@ def _read(key: str, name: str, value: str) -> dict[str, Any]:
     return {setting: found} if setting else found
 
 
-def _seconds(value: str) -> float:
-    return int(value) / 1000
-
-
 def _attempts(value: str) -> int | None:
     return None if value in _NO_LIMIT else int(value)
 
@@ -105,28 +96,19 @@ def _connect_to(value: str) -> dict[str, Any]:
 
 
 def _credentials(value: str) -> dict[str, Any]:
-    username, colon, password = value.partition(":")
-    if not colon:
-        raise ValueError
+    username, password = value.split(":", 1)
     return {"username": username, "password": password}
 
 
-_MODES = {
-    "master": "write",
-    "leader": "write",
-    "slave": "read",
-    "follower": "read",
-    "readonlyreplica": "read",
-    "random": "any",
-}
+_MODES = MODE_OF_ROLE | {"readonlyreplica": "read", "random": "any"}
 
-_SETTINGS: dict[str, tuple[str, Callable[[str], Any]]] = {
+_SETTINGS: dict[str, tuple[str, Parser]] = {
     "ConnectTo": ("", _connect_to),
     "GossipSeeds": ("nodes", read_seeds),
     "ClusterDns": ("cluster_dns", str),
     "ExternalGossipPort": ("gossip_port", int),
     "GossipPort": ("gossip_port", int),
-    "GossipTimeout": ("gossip_timeout", _seconds),
+    "GossipTimeout": ("gossip_timeout", read_milliseconds),
     "NodePreference": ("mode", lambda value: _MODES[value.lower()]),
     "DefaultUserCredentials": ("", _credentials),
     "UseSslConnection": ("tls", lambda value: read_flag(value) or None),
@@ -134,11 +116,11 @@ _SETTINGS: dict[str, tuple[str, Callable[[str], Any]]] = {
     "MaxConcurrentItems": ("max_in_flight", int),
     "MaxReconnections": ("max_attempts", _attempts),
     "MaxDiscoverAttempts": ("first_attempts", _attempts),
-    "ReconnectionDelay": ("reconnect_delay", _seconds),
-    "OperationTimeout": ("attempt_timeout", lambda value: _seconds(value) or _NO_TIMEOUT),
-    "HeartbeatInterval": ("heartbeat_interval", _seconds),
-    "HeartbeatTimeout": ("heartbeat_timeout", _seconds),
-    "ClientConnectionTimeout": ("connect_timeout", _seconds),
+    "ReconnectionDelay": ("reconnect_delay", read_milliseconds),
+    "OperationTimeout": ("attempt_timeout", lambda value: read_milliseconds(value) or _NO_TIMEOUT),
+    "HeartbeatInterval": ("heartbeat_interval", read_milliseconds),
+    "HeartbeatTimeout": ("heartbeat_timeout", read_milliseconds),
+    "ClientConnectionTimeout": ("connect_timeout", read_milliseconds),
 }
 """The setting for each key, and the function that converts its value. Without a name, it returns several settings."""
 

@@ -64,7 +64,9 @@ class NewEvent:
         self.data: Final = data
         self.metadata: Final = metadata
         self.is_json: Final = is_json
-        self.id_bytes: Final = _new_id() if id is None else _id_bytes(id)
+        if id is not None and not (isinstance(id, UUID) and id.int):
+            refuse("id", "a uuid.UUID that is not all zeros", id)
+        self.id_bytes: Final = _new_id() if id is None else id.bytes_le
         if not isinstance(type, str) or not type:
             refuse("type", "a non-empty string", type)
         if not type.isascii():
@@ -73,8 +75,8 @@ class NewEvent:
             name, value = ("metadata", metadata) if isinstance(data, bytes) else ("data", data)
             msg = f"{name} must be bytes, not {value.__class__.__name__}; NewEvent.json() encodes other values"
             raise InvalidArgument(msg)
-        if len(data) + len(metadata) + 2 * len(type) > MAX_EVENT_SIZE:
-            size = len(data) + len(metadata) + 2 * len(type)
+        size = len(data) + len(metadata) + 2 * len(type)
+        if size > MAX_EVENT_SIZE:
             msg = f"data: {size:,} bytes with metadata and type {type!r}; the servers' limit is {MAX_EVENT_SIZE:,}"
             raise InvalidArgument(msg)
 
@@ -109,12 +111,6 @@ class NewEvent:
         return f"<NewEvent {self.type} {self.id}, {len(self.data)} bytes>"
 
 
-def _id_bytes(id: UUID) -> bytes:
-    if not isinstance(id, UUID) or not id.int:
-        refuse("id", "a uuid.UUID that is not all zeros", id)
-    return id.bytes_le
-
-
 def _to_json(argument: str, value: object, default: Callable[[Any], Any] | None) -> bytes:
     try:
         text = json.dumps(value, ensure_ascii=False, separators=(",", ":"), allow_nan=False, default=default)
@@ -138,21 +134,13 @@ class Record(Protocol):
 
 
 class Resolved(Protocol):
-    """The server's message for an event, a link, or a link with its event."""
+    """The server's message for an event, a link, or a link with its event. A missing record is empty."""
 
     @property
-    def event(self) -> Record:
-        """The event; empty if it is gone."""
-        ...
-
+    def event(self) -> Record: ...
     @property
-    def link(self) -> Record:
-        """The link through which it was read; empty if there was none."""
-        ...
-
-    def HasField(self, name: Any, /) -> bool:  # noqa: N802 - protobuf's name
-        """Return whether there is an event, or a link."""
-        ...
+    def link(self) -> Record: ...
+    def HasField(self, name: Any, /) -> bool: ...  # noqa: N802 - protobuf's name
 
 
 class Positioned(Resolved, Protocol):

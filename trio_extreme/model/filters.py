@@ -85,10 +85,10 @@ class Filter:
         return lambda name: search(name) is not None
 
     def __repr__(self) -> str:
-        if self.by == "type" and self.regex == _NO_SYSTEM_EVENTS and not self.prefixes:
+        if self.by == "type" and self.regex == _NO_SYSTEM_EVENTS:
             return "Filter.exclude_system()"
-        said = [*map(repr, self.prefixes), *([] if self.regex is None else [f"regex={self.regex!r}"])]
-        return f"Filter.by_{self.by}({', '.join(said)})"
+        arguments = ", ".join(map(repr, self.prefixes)) or f"regex={self.regex!r}"
+        return f"Filter.by_{self.by}({arguments})"
 
 
 def _check(argument: str, noun: str, value: str) -> None:

@@ -8,7 +8,7 @@ from enum import IntEnum, StrEnum
 from typing import Any
 
 from trio_extreme.errors import InvalidArgument, refuse
-from trio_extreme.model.values import END, MAX_NUMBER, Place, StreamPlace, check_seconds
+from trio_extreme.model.values import END, MAX_NUMBER, Place, StreamPlace, check_integer, check_seconds
 
 MAX_INT32 = 2**31 - 1
 
@@ -80,10 +80,9 @@ class PersistentSettings:
         for name in ("resolve_link_tos", "record_statistics"):
             if not isinstance(getattr(self, name), bool):
                 refuse(name, "True or False", getattr(self, name))
-        start = self.start_from
-        is_number = isinstance(start, int) and not isinstance(start, bool) and -1 <= start < MAX_NUMBER
-        if not (is_number or isinstance(start, Place)):
-            refuse("start_from", "an event number from 0 up, START or END", start)
+        if not isinstance(self.start_from, Place):
+            wanted = "an event number from 0 up, START or END"
+            check_integer("start_from", self.start_from, -1, MAX_NUMBER - 1, wanted=wanted)
         try:
             strategy = ConsumerStrategy(self.named_consumer_strategy)
         except ValueError:
@@ -93,10 +92,10 @@ class PersistentSettings:
         for setting, least, usual, remedy in _SECONDS:
             # The protocol has 32 bits for milliseconds.
             check_seconds(setting, getattr(self, setting), least, MAX_INT32 / 1000, usual=usual, remedy=remedy)
-        for name, least in _LEAST_COUNTS.items():
-            value = getattr(self, name)
-            if isinstance(value, bool) or not isinstance(value, int) or not least <= value <= MAX_INT32:
-                refuse(name, f"a whole number from {least} to {MAX_INT32:,}", value)
+        for name in _POSITIVE:
+            check_integer(name, getattr(self, name), 1, MAX_INT32)
+        for name in ("max_retry_count", "subscriber_max_count"):
+            check_integer(name, getattr(self, name), 0, MAX_INT32)
         if self.read_batch_size >= self.buffer_size:
             raise InvalidArgument(
                 f"read_batch_size ({self.read_batch_size}) must be less than buffer_size ({self.buffer_size}), or the "
@@ -117,15 +116,7 @@ _SECONDS = (
     ("message_timeout", 0.001, 3600, "for no limit give a long time, such as 86400"),
     ("checkpoint_after_time", 0.0, 100, "0 disables checkpoints by time"),
 )
-_LEAST_COUNTS = {
-    "live_buffer_size": 1,
-    "read_batch_size": 1,
-    "buffer_size": 1,
-    "checkpoint_min_count": 1,
-    "checkpoint_max_count": 1,
-    "max_retry_count": 0,
-    "subscriber_max_count": 0,
-}
+_POSITIVE = ("live_buffer_size", "read_batch_size", "buffer_size", "checkpoint_min_count", "checkpoint_max_count")
 
 
 @dataclass(frozen=True, slots=True)
@@ -139,12 +130,12 @@ class GroupSummary:
     status: str
     #: Number of connected consumers.
     consumers: int
-    #: Events that consumers have and have not acked.
+    #: Events that consumers have received but not acked.
     in_flight: int
     #: Events delivered since the group was started.
     processed: int
-    #: The number of the last event of which the last checkpoint says that it and all before it were handled. On 3.9 it
-    #: is the number of the first event that was not. None without a checkpoint.
+    #: The last checkpoint: all events up to this number were handled. On 3.9 it is the number of the first event that
+    #: was not. None without a checkpoint.
     checkpoint: int | None
     #: The number of the last event in the stream that the group knows of, or None.
     last_known: int | None
@@ -162,7 +153,7 @@ class GroupConsumer:
     name: str
     #: Number of events that it has received.
     processed: int
-    #: Events that it has and has not acked, and how many more it has room for.
+    #: Events that it has received but not acked, and how many more it has room for.
     in_flight: int
     available: int
 
@@ -172,7 +163,7 @@ class GroupDetails:
     """A group with its settings and consumers, as `Admin.group` returns it."""
 
     summary: GroupSummary
-    #: Its settings; None if they are some that this library would refuse.
+    #: Its settings; None if this library would refuse them.
     settings: PersistentSettings | None
     connections: Sequence[GroupConsumer]
     #: Events that wait for their first delivery, and for another one.

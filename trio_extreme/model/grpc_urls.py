@@ -8,51 +8,34 @@ from __future__ import annotations
 
 import re
 import ssl
-from collections.abc import Callable
-from difflib import get_close_matches
 from typing import Any
 from urllib.parse import parse_qsl, unquote
 
 from trio_extreme.errors import InvalidArgument
-from trio_extreme.model.nodes import show
-from trio_extreme.model.urls import check_user, read_flag, read_seeds
+from trio_extreme.model.urls import Parser, check_user, convert, read_flag, read_milliseconds, read_seeds, suggest
 
 _URL = re.compile(r"(esdb|kurrent|kurrentdb)(\+discover)?://(?:([^/?#]*)@)?([^/?#@]*)/?(?:\?([^#]*))?", re.IGNORECASE)
-_SCHEME = re.compile(r"(esdb|kurrent|kurrentdb)(\+discover)?:", re.IGNORECASE)
+GRPC_SCHEME = re.compile(r"(esdb|kurrent|kurrentdb)(\+discover)?:", re.IGNORECASE)
 _MODES = {"leader": "write", "follower": "read", "readonlyreplica": "read", "random": "any"}
 
 
-def _mode(text: str) -> str:
-    return _MODES[text.lower()]
-
-
-def _milliseconds(text: str) -> float:
-    return int(text) / 1000
-
-
-# The setting for each option, and how to read it.
-_OPTIONS: dict[str, tuple[str, Callable[[str], object], str]] = {
+# The setting for each option, its parser, and what its value must be.
+_OPTIONS: dict[str, tuple[str, Parser, str]] = {
     "tls": ("tls", read_flag, "true or false"),
     "tlsVerifyCert": ("verify", read_flag, "true or false"),
     "tlsCaFile": ("ca_file", str, ""),
     "userCertFile": ("cert_file", str, ""),
     "userKeyFile": ("key_file", str, ""),
     "connectionName": ("connection_name", str, ""),
-    "nodePreference": ("mode", _mode, "leader, follower, readOnlyReplica or random"),
+    "nodePreference": ("mode", lambda text: _MODES[text.lower()], "leader, follower, readOnlyReplica or random"),
     "maxDiscoverAttempts": ("first_attempts", int, "a whole number"),
-    "discoveryInterval": ("reconnect_delay", _milliseconds, "milliseconds"),
+    "discoveryInterval": ("reconnect_delay", read_milliseconds, "milliseconds"),
     "gossipTimeout": ("gossip_timeout", float, "seconds"),
-    "defaultDeadline": ("operation_timeout", _milliseconds, "milliseconds"),
-    "keepAliveInterval": ("heartbeat_interval", _milliseconds, "milliseconds"),
-    "keepAliveTimeout": ("heartbeat_timeout", _milliseconds, "milliseconds"),
+    "defaultDeadline": ("operation_timeout", read_milliseconds, "milliseconds"),
+    "keepAliveInterval": ("heartbeat_interval", read_milliseconds, "milliseconds"),
+    "keepAliveTimeout": ("heartbeat_timeout", read_milliseconds, "milliseconds"),
 }
-_IGNORED = {"throwonappendfailure"}
 _BY_LOWER = {name.lower(): name for name in _OPTIONS}
-
-
-def is_grpc_url(text: str) -> bool:
-    """Return whether this is meant for gRPC."""
-    return _SCHEME.match(text) is not None
 
 
 def parse_grpc_url(url: str) -> dict[str, Any]:
@@ -65,45 +48,29 @@ def parse_grpc_url(url: str) -> dict[str, Any]:
         msg = "url: it must look like esdb://user:password@host:2113?tls=false; write / ? # @ in a password with %"
         raise InvalidArgument(msg)
     _, discovers, user, hosts, query = match.groups()
-    found = _read_options(query or "")
+    found = {}
+    for key, text in parse_qsl(query or "", keep_blank_values=True):
+        if key.lower() == "throwonappendfailure":
+            continue
+        name = _BY_LOWER.get(key.lower())
+        if name is None:
+            raise InvalidArgument(f"url: unknown option of a gRPC address; {suggest(key, _OPTIONS)}")
+        # With -1 the official clients turn heartbeats off. Ours stay on, because reconnecting depends on them.
+        if not (name.startswith("keepAlive") and text == "-1"):
+            setting, parse, wanted = _OPTIONS[name]
+            found[setting] = convert(f"url: {name}", text, parse, wanted)
     found |= {"grpc": True, "tls": _make_tls(found)}
     if user is not None:
         check_user(user)
         login, _, password = user.partition(":")
         found |= {"username": unquote(login), "password": unquote(password)}
-    return found | _read_hosts(hosts, discovers=discovers is not None)
-
-
-def _read_hosts(hosts: str, *, discovers: bool) -> dict[str, Any]:
-    """Return the settings that say where to connect: one node, several seeds, or a DNS name for all nodes."""
     seeds = read_seeds(hosts or "localhost")
-    host, port = seeds[0].host, seeds[0].port
+    host, port, _ = seeds[0]
     if len(seeds) > 1:
-        return {"nodes": seeds}
+        return found | {"nodes": seeds}
     if discovers:
-        return {"cluster_dns": host, "gossip_port": port}
-    return {"host": host, "port": port, "http_port": port}
-
-
-def _read_options(query: str) -> dict[str, Any]:
-    found = {}
-    for key, text in parse_qsl(query, keep_blank_values=True):
-        if key.lower() in _IGNORED:
-            continue
-        name = _BY_LOWER.get(key.lower())
-        if name is None:
-            near = get_close_matches(key, _OPTIONS, n=1)
-            hint = f"did you mean {near[0]!r}?" if near else f"known are {', '.join(sorted(_OPTIONS))}"
-            raise InvalidArgument(f"url: unknown option of a gRPC address; {hint}")
-        if name.startswith("keepAlive") and text == "-1":
-            # The official clients turn heartbeats off then. Ours stay on, because reconnecting depends on them.
-            continue
-        setting, parse, wanted = _OPTIONS[name]
-        try:
-            found[setting] = parse(text)
-        except (ValueError, KeyError):
-            raise InvalidArgument(f"url: {name} must be {wanted}, not {show(text)}") from None
-    return found
+        return found | {"cluster_dns": host, "gossip_port": port}
+    return found | {"host": host, "port": port, "http_port": port}
 
 
 def _make_tls(found: dict[str, Any]) -> bool | ssl.SSLContext | None:

@@ -27,9 +27,9 @@ def to_strict_json(text: str) -> str:
     the object. They do not accept comments.
     """
     parts: list[str] = []
-    depth = place = 0
-    while match := _TOKEN.match(text, place):
-        place = match.end()
+    depth = offset = 0
+    while match := _TOKEN.match(text, offset):
+        offset = match.end()
         kind = match.lastgroup or ""
         part = match[kind]
         if kind == "open":

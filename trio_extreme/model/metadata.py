@@ -3,23 +3,23 @@
 Two rules for metadata that others wrote:
 
 1. Parsing never raises. If a part of the metadata is invalid, servers ignore all of it. So does this module, and
-`problem` says why (docs/protocol.md, 3.12). 2. Metadata with a `problem` cannot be changed or written, because that
-would lose what is stored. It can be replaced.
+   `problem` says why (docs/protocol.md, 3.12).
+2. Metadata with a `problem` cannot be changed or written, because that would lose what is stored. It can be replaced.
 """
 
 from __future__ import annotations
 
 import json
-from abc import ABC, abstractmethod
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field, fields, replace
 from datetime import timedelta
 from enum import Enum
+from math import isinf
 from typing import Any, ClassVar, Final, NoReturn, Self
 
 from trio_extreme.errors import InvalidArgument, refuse
 from trio_extreme.model.lenient_json import to_strict_json
-from trio_extreme.model.values import MAX_NUMBER, NO_STREAM
+from trio_extreme.model.values import MAX_NUMBER, NO_STREAM, is_integer
 
 METADATA_TYPE = "$metadata"
 """The event type of metadata. The last event of the stream `$$NAME` has the metadata of NAME."""
@@ -160,7 +160,7 @@ NO_ACL = Acl()
 
 
 @dataclass(frozen=True, kw_only=True, repr=False)
-class _Document(ABC):
+class _Document:
     """A JSON object in the last event of a stream."""
 
     #: Your own keys, and all others that this library does not know, with their JSON values.
@@ -176,6 +176,11 @@ class _Document(ABC):
     _keys: ClassVar[Mapping[str, str]]
 
     def __post_init__(self) -> None:
+        for name in (each.name for each in fields(self) if each.default is NO_ACL):
+            if getattr(self, name) is None:
+                object.__setattr__(self, name, NO_ACL)
+            elif not isinstance(getattr(self, name), Acl):
+                refuse(name, "an Acl", getattr(self, name))
         if self.custom is None:
             object.__setattr__(self, "custom", {})
         if not isinstance(self.custom, Mapping):
@@ -205,11 +210,16 @@ class _Document(ABC):
     def to_json(self) -> bytes:
         """Return the JSON to store. Raises `InvalidArgument` if there is a `problem`."""
         self._check_readable()
-        return dump(self._members() | dict(self.custom))
-
-    @abstractmethod
-    def _members(self) -> dict[str, Any]:
-        """Return the JSON members besides `custom`."""
+        members = {}
+        for key, name in self._keys.items():
+            value = getattr(self, name)
+            if isinstance(value, timedelta):
+                value //= _SECOND
+            elif isinstance(value, Acl):
+                value = value.members() or None
+            if value is not None:
+                members[key] = value
+        return dump(members | dict(self.custom))
 
     def _check_readable(self) -> None:
         if self.problem is not None:
@@ -258,14 +268,16 @@ class StreamMetadata(_Document):
     acl: Acl = NO_ACL
 
     def __post_init__(self) -> None:
-        _check_time("max_age", self.max_age, MAX_AGE_SECONDS)
-        _check_time("cache_control", self.cache_control, MAX_CACHE_SECONDS)
+        for name, most in (("max_age", MAX_AGE_SECONDS), ("cache_control", MAX_CACHE_SECONDS)):
+            value = getattr(self, name)
+            is_valid = isinstance(value, timedelta) and not value % _SECOND and 1 <= value // _SECOND <= most
+            if value is not None and not is_valid:
+                example = f"write {name}=timedelta(seconds=3600)"
+                refuse(name, f"a timedelta of whole seconds from 1 to {most:,}, or None", value, example)
         for name, least in (("max_count", 1), ("truncate_before", 0)):
             value = getattr(self, name)
-            is_integer = isinstance(value, int) and not isinstance(value, bool)
-            if value is not None and not (is_integer and least <= value <= MAX_NUMBER):
+            if value is not None and not is_integer(value, least, MAX_NUMBER):
                 refuse(name, f"a whole number from {least} to 2**63 - 1, or None", value)
-        _check_acl(self, "acl")
         super().__post_init__()
 
     @classmethod
@@ -308,16 +320,6 @@ class StreamMetadata(_Document):
             given["custom"] = {key: value for key, value in {**self.custom, **custom}.items() if key not in removed}
         return self.replace(**given)
 
-    def _members(self) -> dict[str, Any]:
-        values = {
-            "$maxCount": self.max_count,
-            "$maxAge": None if self.max_age is None else self.max_age // _SECOND,
-            "$tb": self.truncate_before,
-            "$cacheControl": None if self.cache_control is None else self.cache_control // _SECOND,
-            "$acl": self.acl.members() or None,
-        }
-        return {key: value for key, value in values.items() if value is not None}
-
 
 @dataclass(frozen=True, kw_only=True, repr=False)
 class DefaultAcl(_Document):
@@ -334,11 +336,6 @@ class DefaultAcl(_Document):
     #: The rights on system streams, whose names begin with `$`, and on the log of all streams.
     system_streams: Acl = NO_ACL
 
-    def __post_init__(self) -> None:
-        for name in self._keys.values():
-            _check_acl(self, name)
-        super().__post_init__()
-
     @classmethod
     def parse(cls, data: bytes, *, version: int = NO_STREAM) -> DefaultAcl:
         """Return the default rights in an event's data. It never raises."""
@@ -348,25 +345,6 @@ class DefaultAcl(_Document):
             return cls(version=version, custom=document, **acls)
         except (ValueError, RecursionError) as error:
             return cls._invalid(error, version)
-
-    def _members(self) -> dict[str, Any]:
-        return {key: acl.members() for key, name in self._keys.items() if (acl := getattr(self, name))}
-
-
-def _check_time(name: str, value: timedelta | None, most: int) -> None:
-    if value is None:
-        return
-    if not isinstance(value, timedelta) or value % _SECOND or not 1 <= value // _SECOND <= most:
-        example = f"write {name}=timedelta(seconds=3600)"
-        refuse(name, f"a timedelta of whole seconds from 1 to {most:,}, or None", value, example)
-
-
-def _check_acl(document: _Document, name: str) -> None:
-    value = getattr(document, name)
-    if value is None:
-        object.__setattr__(document, name, NO_ACL)
-    elif not isinstance(value, Acl):
-        refuse(name, "an Acl", value)
 
 
 # --- JSON
@@ -400,19 +378,16 @@ def _load(data: bytes) -> dict[str, Any]:
 
 def _parse(text: str) -> Any:
     # Servers accept control characters in strings, which strict=False allows.
-    return json.loads(text, strict=False, parse_float=_parse_float, parse_constant=_refuse_constant)
+    return json.loads(text, strict=False, parse_float=_parse_float, parse_constant=_parse_float)
 
 
 def _parse_float(text: str) -> float:
-    value = float(text)
-    if value in (float("inf"), float("-inf")):
-        # It could not be written again.
+    """Refuse numbers that could not be written again."""
+    if text in ("NaN", "Infinity", "-Infinity"):
+        _refuse(f"no JSON: {text} in it")
+    if isinf(float(text)):
         _refuse("a number in it is too large")
-    return value
-
-
-def _refuse_constant(name: str) -> NoReturn:
-    _refuse(f"no JSON: {name} in it")
+    return float(text)
 
 
 def _stored_number(document: Mapping[str, Any], key: str, least: int, most: int) -> int | None:
@@ -420,7 +395,7 @@ def _stored_number(document: Mapping[str, Any], key: str, least: int, most: int)
     if key not in document:
         return None
     value = document[key]
-    if isinstance(value, bool) or not isinstance(value, int) or not -most - 1 <= value <= most:
+    if not is_integer(value, -most - 1, most):
         _refuse(f"{key} is no whole number that a server can count")
     return value if value >= least else None
 

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
 from ipaddress import IPv6Address
 from typing import NamedTuple, TypeAlias, TypeGuard
 from urllib.parse import urlsplit
 
 from trio_extreme.errors import InvalidArgument
+from trio_extreme.model.values import is_integer
 
 GOSSIP_PORT = 2113
 """The default HTTP port of a node, which also serves gossip."""
@@ -17,6 +19,9 @@ Endpoint: TypeAlias = tuple[str, int]
 
 EndpointMap: TypeAlias = Mapping[Endpoint, Endpoint] | Callable[[str, int], Endpoint]
 """From the address that a node reports to the address at which you reach it."""
+
+MODE_OF_ROLE = {"master": "write", "leader": "write", "slave": "read", "follower": "read"}
+"""The `mode` that prefers nodes of each role."""
 
 _MAX_PORT = 65_535
 _LONGEST_NAME = 253
@@ -29,7 +34,7 @@ _NOT_IN_HOSTS = {
     "@": "give the user as username= and password=",
     "/": "leave out the path",
 }
-"""Texts that show what somebody meant, with the remedy."""
+"""Common mistakes in a host name, with the remedy."""
 
 
 class Seed(NamedTuple):
@@ -95,7 +100,7 @@ def read_nodes(nodes: object) -> tuple[Seed, ...]:
 
 
 def read_seed(value: object) -> Seed:
-    """Return the seed that a value means. Raises `InvalidArgument` if it means none.
+    """Parse the address of one seed. Raises `InvalidArgument`.
 
     It is `"host:2113"`, `("host", 2113)` or `{"host": "host", "port": 2113}`. The host may begin with `http://` or
     `https://`.
@@ -107,21 +112,20 @@ def read_seed(value: object) -> Seed:
         text, port = value["host"], value.get("port", GOSSIP_PORT)
     elif isinstance(value, tuple | list) and len(value) == 2:  # noqa: PLR2004 - host and port
         text, port = value
-    try:
-        if not isinstance(text, str):
-            raise ValueError  # noqa: TRY004, TRY301 - the same error as for any other wrong value
-        text = text.strip()
-        if port is not None and "://" not in text and ":" in text:
-            text = f"[{text}]"
+    text = text.strip() if isinstance(text, str) else ""
+    if port is not None and "://" not in text and ":" in text:
+        text = f"[{text}]"
+    seed = None
+    with suppress(ValueError):
         parts = urlsplit(text if "://" in text else f"//{text}")
         found = read_port((GOSSIP_PORT if parts.port is None else parts.port) if port is None else port)
         is_bare = not (parts.path.strip("/") or parts.query or parts.fragment or "@" in parts.netloc)
-        if not parts.hostname or found is None or parts.scheme not in _SCHEMES or not is_bare:
-            raise ValueError  # noqa: TRY301 - as above
-    except ValueError:
+        if parts.hostname and found and parts.scheme in _SCHEMES and is_bare:
+            seed = Seed(parts.hostname, found, _SCHEMES[parts.scheme])
+    if seed is None:
         msg = f"nodes: give the address of a node's gossip as 'host:2113' or ('host', 2113), not {show(value)}"
-        raise InvalidArgument(msg) from None
-    return Seed(check_host("nodes", parts.hostname), found, _SCHEMES[parts.scheme])
+        raise InvalidArgument(msg)
+    return seed._replace(host=check_host("nodes", seed.host))
 
 
 def map_endpoint(endpoint_map: EndpointMap | None, host: str, port: int) -> Endpoint:
@@ -141,4 +145,4 @@ def is_host(host: object) -> TypeGuard[str]:
 
 def is_port(port: object) -> TypeGuard[int]:
     """Return whether this is a port number; 0 is not."""
-    return isinstance(port, int) and not isinstance(port, bool) and 1 <= port <= _MAX_PORT
+    return is_integer(port, 1, _MAX_PORT)

@@ -153,14 +153,12 @@ class Statistics:
     subscriptions: tuple[SubscriptionStatistics, ...]
 
 
+@dataclass(slots=True)
 class Counters:
     """Counters that all sessions of a connection share."""
 
-    __slots__ = ("bytes_received", "bytes_sent", "frames_received", "frames_sent", "stray_frames")
-
-    def __init__(self) -> None:
-        self.bytes_sent = 0
-        self.bytes_received = 0
-        self.frames_sent = 0
-        self.frames_received = 0
-        self.stray_frames = 0
+    bytes_sent: int = 0
+    bytes_received: int = 0
+    frames_sent: int = 0
+    frames_received: int = 0
+    stray_frames: int = 0

@@ -4,15 +4,18 @@ from __future__ import annotations
 
 import os
 import ssl
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, fields, replace
+from functools import cache
+from math import inf
 from typing import Any, Literal, TypeAlias, cast
 
 from trio_extreme.errors import InvalidArgument, refuse
-from trio_extreme.model.connection_strings import is_connection_string, parse_connection_string
-from trio_extreme.model.grpc_urls import is_grpc_url, parse_grpc_url
+from trio_extreme.model.connection_strings import FIRST_KEY, parse_connection_string
+from trio_extreme.model.grpc_urls import GRPC_SCHEME, parse_grpc_url
 from trio_extreme.model.nodes import (
     GOSSIP_PORT,
+    MODE_OF_ROLE,
     Endpoint,
     EndpointMap,
     Seed,
@@ -21,8 +24,8 @@ from trio_extreme.model.nodes import (
     read_nodes,
     read_port,
 )
-from trio_extreme.model.urls import parse_url, parse_variables, read_flag, read_seeds
-from trio_extreme.model.values import MAX_READ, Credentials, check_seconds, utf8_size
+from trio_extreme.model.urls import Parser, parse_url, parse_variables, read_flag, read_seeds
+from trio_extreme.model.values import MAX_READ, Credentials, check_integer, check_seconds, utf8_size
 
 MAX_FRAME = 64 * 1024 * 1024
 MAX_NAME = 1000
@@ -94,10 +97,10 @@ class Settings:
 
     #: Time to open a TCP connection, including the TLS handshake.
     connect_timeout: float = 3.0
-    #: Time for the server to answer IdentifyClient. If it does not, it is one before 3.9.4, which does not know it.
+    #: Time for the server to answer IdentifyClient. Servers before 3.9.4 do not know it, and may stay silent.
     identify_timeout: float = 2.0
-    #: The delay before the second attempt to connect. It doubles for each further attempt; the actual delay is random
-    #: below.
+    #: The delay before the second attempt to connect. It doubles for each further attempt. The actual delay is a random
+    #: fraction of it.
     reconnect_delay: float = 0.1
     #: The maximum of that delay.
     max_reconnect_delay: float = 5.0
@@ -140,18 +143,24 @@ class Settings:
 
     def __post_init__(self) -> None:
         self._check_texts()
-        if not isinstance(self.read_only, bool):
-            refuse("read_only", "True or False", self.read_only)
-        for name, least in _SECONDS.items():
+        for name in _fields_of("bool"):
+            if not isinstance(getattr(self, name), bool):
+                refuse(name, "True or False", getattr(self, name))
+        for name in _fields_of("float"):
+            least = 0 if name in ("reconnect_delay", "max_reconnect_delay", "close_timeout") else 0.001
             check_seconds(name, getattr(self, name), least, usual=3600 if name in _LONG_TIMES else 100)
-        for name, (least, most) in _INTEGERS.items():
-            _check_integer(name, getattr(self, name), least, most)
+        for name in _fields_of("int"):
+            if name not in _PORTS:
+                check_integer(name, getattr(self, name), *_LIMITS.get(name, (1, inf)))
+        for name in _fields_of("int | None"):
+            if getattr(self, name) is not None:
+                check_integer(name, getattr(self, name), 0)
         for name in ("tls", "gossip_tls"):
             _check_tls(name, getattr(self, name))
         self._read_addresses()
 
     def _check_texts(self) -> None:
-        for name in _TEXTS:
+        for name in _fields_of("str"):
             utf8_size(name, getattr(self, name))
         if len(self.connection_name) > MAX_NAME:
             msg = f"connection_name must have at most {MAX_NAME} characters, not {len(self.connection_name)}"
@@ -166,7 +175,7 @@ class Settings:
         if not self.host:
             raise InvalidArgument("host must be the name or address of a node, like 'localhost', not ''")
         found: dict[str, object] = {name: check_host(name, getattr(self, name)) for name in _HOSTS}
-        for name in ("port", "http_port", "gossip_port"):
+        for name in _PORTS:
             found[name] = port = read_port(getattr(self, name))
             if port is None:
                 refuse(name, "a whole number from 1 to 65,535", getattr(self, name))
@@ -178,7 +187,7 @@ class Settings:
             object.__setattr__(self, name, value)
         if self.nodes and self.cluster_dns:
             raise InvalidArgument(f"cluster_dns: give either cluster_dns ({self.cluster_dns!r}) or nodes")
-        if self.is_cluster and (self.host, self.port) != (_HOST, _PORT):
+        if self.is_cluster and (self.host, self.port) != (Settings.host, Settings.port):
             where = join_address(self.host, self.port)
             raise InvalidArgument(f"host: give one node ({where}) or a cluster (nodes or cluster_dns), not both")
         endpoint_map = self.endpoint_map
@@ -253,7 +262,7 @@ class Settings:
         for other in _OTHER_VARIABLES:
             given.pop(other, None)
         url = given.pop("url", "") or "eventstore://"
-        found = _parse(url) | parse_variables(given, _PREFIX, _OPTIONS | _PLACES)
+        found = _parse(url) | parse_variables(given, _PREFIX, _VARIABLES)
         return cls(**(_load_ca_file(found) | overrides))
 
 
@@ -262,49 +271,19 @@ def seeds_of(settings: Settings) -> tuple[Seed, ...]:
     return cast("tuple[Seed, ...]", settings.nodes)
 
 
-_HOST, _PORT = Settings.host, Settings.port
-_MODES = {
-    "write": "write",
-    "read": "read",
-    "any": "any",
-    # By the node that they prefer.
-    "master": "write",
-    "leader": "write",
-    "slave": "read",
-    "follower": "read",
-}
+@cache
+def _fields_of(annotation: str) -> list[str]:
+    return [field.name for field in fields(Settings) if field.type == annotation]
+
+
+_MODES = MODE_OF_ROLE | {"write": "write", "read": "read", "any": "any"}
 _HOSTS = ("host", "http_host", "cluster_dns", "tls_server_name")
-_TEXTS = (*_HOSTS, "username", "password", "token", "connection_name")
-_SECONDS = {
-    "connect_timeout": 0.001,
-    "gossip_timeout": 0.001,
-    "identify_timeout": 0.001,
-    "opening_timeout": 0.001,
-    "heartbeat_interval": 0.001,
-    "heartbeat_timeout": 0.001,
-    "attempt_timeout": 0.001,
-    "operation_timeout": 0.001,
-    "reconnect_delay": 0.0,
-    "max_reconnect_delay": 0.0,
-    "close_timeout": 0.0,
-}
-"""All times, with their minimum."""
-_INTEGERS: dict[str, tuple[int, int | None]] = {
-    "max_in_flight": (1, None),
-    "max_queued_bytes": (1, None),
-    "buffer_events": (1, None),
-    "buffer_bytes": (1, None),
-    "live_buffer_events": (1, None),
-    "live_buffer_bytes": (1, None),
-    "first_attempts": (0, None),
-    "max_attempts": (0, None),
+_PORTS = ("port", "http_port", "gossip_port")
+_LIMITS: dict[str, tuple[int, float]] = {
     "protocol_version": (NARROW_VERSION, WIDE_VERSION),
     "max_frame_size": (1024, MAX_FRAME),
     "page_size": (1, MAX_READ),
 }
-"""All whole numbers but ports, with their limits."""
-_MAY_BE_NONE = ("first_attempts", "max_attempts")
-
 _LONG_TIMES = ("opening_timeout", "attempt_timeout", "operation_timeout", "max_reconnect_delay")
 """Times that may well be minutes."""
 
@@ -315,9 +294,9 @@ _OTHER_VARIABLES = ("debug", "new_password", "target_password", "users")
 
 def _parse(url: str) -> dict[str, Any]:
     utf8_size("url", url)
-    if is_grpc_url(url):
+    if GRPC_SCHEME.match(url):
         return parse_grpc_url(url)
-    return parse_connection_string(url) if is_connection_string(url) else parse_url(url, _OPTIONS)
+    return parse_connection_string(url) if FIRST_KEY.match(url) else parse_url(url, _OPTIONS)
 
 
 def _load_ca_file(found: dict[str, Any]) -> dict[str, Any]:
@@ -336,35 +315,21 @@ def _load_ca_file(found: dict[str, Any]) -> dict[str, Any]:
     return found | {"tls": context} | ({"gossip_tls": context} if found.get("gossip_tls") else {})
 
 
-def _integer_or_none(text: str) -> int | None:
-    return None if text.lower() == "none" else int(text)
-
-
-_PARSERS: dict[str, Callable[[str], object]] = {
+_PARSERS: dict[str, Parser] = {
     "str": str,
     "Mode": str,
     "float": float,
     "int": int,
-    "int | None": _integer_or_none,
+    "int | None": lambda text: None if text.lower() == "none" else int(text),
     "bool": read_flag,
     "bool | ssl.SSLContext | None": read_flag,
+    "Sequence[Seed | Endpoint | str]": read_seeds,
 }
-_PLACES: dict[str, Callable[[str], object]] = {
-    "host": str,
-    "port": int,
-    "username": str,
-    "password": str,
-    "token": str,
-    "nodes": read_seeds,
-    "cluster_dns": str,
-    "gossip_port": int,
-}
+_VARIABLES = {field.name: _PARSERS[str(field.type)] for field in fields(Settings) if field.name != "endpoint_map"}
+_VARIABLES["tls_ca_file"] = str
+_NOT_OPTIONS = ("host", "port", "username", "password", "token", "nodes", "cluster_dns", "gossip_port")
 """Settings that a URL has before the `?`, or not at all."""
-_NOT_OPTIONS = {*_PLACES, "endpoint_map"}
-_OPTIONS: dict[str, Callable[[str], object]] = {
-    "tls_ca_file": str,
-    **{f.name: _PARSERS[str(f.type)] for f in fields(Settings) if f.name not in _NOT_OPTIONS},
-}
+_OPTIONS = {name: parse for name, parse in _VARIABLES.items() if name not in _NOT_OPTIONS}
 
 
 def _check_tls(name: str, value: object) -> None:
@@ -373,11 +338,3 @@ def _check_tls(name: str, value: object) -> None:
     if isinstance(value, ssl.SSLContext) and value.protocol is ssl.PROTOCOL_TLS_SERVER:
         msg = f"{name}: this SSLContext is for servers; ssl.create_default_context() makes one for clients"
         raise InvalidArgument(msg)
-
-
-def _check_integer(name: str, value: object, least: int, most: int | None) -> None:
-    if value is None and name in _MAY_BE_NONE:
-        return
-    if isinstance(value, bool) or not isinstance(value, int) or value < least or (most is not None and value > most):
-        limits = f"from {least:,} up" if most is None else f"from {least:,} to {most:,}"
-        refuse(name, f"a whole number {limits}", value)

@@ -6,44 +6,30 @@ No error of this module shows a URL, because it may contain a password.
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from difflib import get_close_matches
-from typing import Any, Literal, NamedTuple, NoReturn
-from urllib.parse import parse_qsl, unquote, urlsplit
+from typing import Any, TypeAlias
+from urllib.parse import SplitResult, parse_qsl, unquote, urlsplit
 
 from trio_extreme.errors import InvalidArgument
 from trio_extreme.model.nodes import Seed, read_nodes, show
 
+Parser: TypeAlias = Callable[[str], Any]
+"""Converts the text of an option. Raises `ValueError` or `KeyError` if it is invalid."""
 
-class _Scheme(NamedTuple):
-    #: The kind of address: one node, several seeds, or a DNS name for all nodes.
-    names: Literal["node", "seeds", "dns"]
-    tls: bool = False
-
-
-SCHEMES = {
-    "eventstore": _Scheme("node"),
-    "eventstores": _Scheme("node", tls=True),
-    "eventstore+seeds": _Scheme("seeds"),
-    "eventstores+seeds": _Scheme("seeds", tls=True),
-    "eventstore+dns": _Scheme("dns"),
-    "eventstores+dns": _Scheme("dns", tls=True),
-    "tcp": _Scheme("node"),
-    "discover": _Scheme("dns"),
-}
+_ONE_NODE = ("eventstore", "eventstores", "tcp")
+_SEEDS = ("eventstore+seeds", "eventstores+seeds")
+_DNS = ("eventstore+dns", "eventstores+dns", "discover")
 
 # Each seed may have its own scheme, so there can be another // among them.
-_AUTHORITY = re.compile(r"([A-Za-z+]*)://([^?#]*)(.*)", re.DOTALL)
+_SEEDS_URL = re.compile(r"(eventstores?\+seeds://)([^?#]*)(.*)", re.DOTALL | re.IGNORECASE)
 _KEY = re.compile("[a-z_]{1,40}")
 
 _WEB = "it means the web interface, on port 2113; write eventstore://host:1113 for TCP, or esdb://host:2113 for gRPC"
-_HINTS = {
-    "http": _WEB,
-    "https": _WEB,
-}
+_EXAMPLE = "eventstore://admin:changeit@localhost:1113"
 
 
-def parse_url(url: str, options: Mapping[str, Callable[[str], object]]) -> dict[str, Any]:
+def parse_url(url: str, options: Mapping[str, Parser]) -> dict[str, Any]:
     """Return the settings in a URL as keyword arguments. `options` are the keys after the `?`, with their parsers.
 
     A URL without a scheme, such as `localhost:1113`, is that of one node. Raises `InvalidArgument` for anything else
@@ -51,69 +37,63 @@ def parse_url(url: str, options: Mapping[str, Callable[[str], object]]) -> dict[
     """
     url = url.strip()
     if not url:
-        raise InvalidArgument("url: it is empty; write one like eventstore://admin:changeit@localhost:1113")
-    if "://" not in url:
-        url = f"eventstore://{url}"
-    url, seeds = _take_seeds(url)
+        raise InvalidArgument(f"url: it is empty; write one like {_EXAMPLE}")
+    seeds = ""
+    if match := _SEEDS_URL.match(url):
+        user, at, seeds = match[2].rpartition("@")
+        check_user(user)
+        # `urlsplit` cannot parse a list of hosts.
+        url = f"{match[1]}{user}{at}seeds{match[3]}"
+    parts, port = _split(url if "://" in url else f"eventstore://{url}")
+    host = unquote(parts.hostname or "") or None
+    found: dict[str, Any]
+    if parts.scheme in _SEEDS:
+        found = {"nodes": read_seeds(seeds)}
+    elif parts.scheme in _ONE_NODE:
+        found = {"host": host, "port": port}
+    elif host:
+        found = {"cluster_dns": host, "gossip_port": port}
+    else:
+        raise InvalidArgument("url: the name of the cluster is missing, as in eventstore+dns://es.example.com:2113")
+    found = {name: value for name, value in found.items() if value is not None}
+    if parts.scheme.startswith("eventstores"):
+        found["tls"] = True
+    if parts.username is not None:
+        found |= {"username": unquote(parts.username), "password": unquote(parts.password or "")}
+    for key, text in parse_qsl(parts.query, keep_blank_values=True):
+        if key not in options:
+            # It may be the rest of a password that contains a '?'.
+            shown = repr(key) if _KEY.fullmatch(key) else "(not shown)"
+            raise InvalidArgument(f"url: unknown option {shown}; {suggest(key, options)}")
+        found[key] = convert(f"url: {key}", text, options[key])
+    return found
+
+
+def _split(url: str) -> tuple[SplitResult, int | None]:
+    """Return the parts of a URL and its port. The errors of `urlsplit` are hidden, because they show the URL."""
     try:
         parts = urlsplit(url)
     except ValueError:
         msg = "url: the address is invalid: write an IPv6 address in [ ], and escape other special characters with %"
         raise InvalidArgument(msg) from None
-    scheme = SCHEMES.get(parts.scheme)
-    if scheme is None:
-        _refuse_scheme(parts.scheme)
+    if parts.scheme not in (*_ONE_NODE, *_SEEDS, *_DNS):
+        hint = _WEB if parts.scheme in ("http", "https") else f"use eventstore:// (or tcp://), like {_EXAMPLE}"
+        raise InvalidArgument(f"url: the scheme {parts.scheme + '://'!r} does not fit a TCP connection: {hint}")
     # An unescaped ? in a password turns the rest of it, up to the @ before the host, into options.
     if parts.path.strip("/") or "#" in url or "@" in parts.query:
         msg = "url: only host, port and ?options are understood; in a password write # ? / @ as %23 %3F %2F %40"
         raise InvalidArgument(msg)
     try:
-        port = parts.port
+        return parts, parts.port
     except ValueError:
         msg = (
             "url: the part after the host's ':' must be a port from 1 to 65535; write an IPv6 address in [ ], and "
             "several nodes like eventstore+seeds://h1:2113,h2:2113"
         )
         raise InvalidArgument(msg) from None
-    found = _read_address(scheme, unquote(parts.hostname or ""), port, seeds)
-    if scheme.tls:
-        found["tls"] = True
-    if parts.username is not None:
-        found |= {"username": unquote(parts.username), "password": unquote(parts.password or "")}
-    return found | _read_options(parts.query, options)
 
 
-def _read_address(scheme: _Scheme, host: str, port: int | None, seeds: str) -> dict[str, Any]:
-    """Return the settings that say where to connect."""
-    if scheme.names == "seeds":
-        return {"nodes": read_seeds(seeds)}
-    if scheme.names == "dns" and not host:
-        raise InvalidArgument("url: the name of the cluster is missing, as in eventstore+dns://es.example.com:2113")
-    host_key, port_key = ("host", "port") if scheme.names == "node" else ("cluster_dns", "gossip_port")
-    return ({host_key: host} if host else {}) | ({} if port is None else {port_key: port})
-
-
-def _refuse_scheme(scheme: str) -> NoReturn:
-    hint = _HINTS.get(scheme, "use eventstore:// (or tcp://), like eventstore://admin:changeit@localhost:1113")
-    raise InvalidArgument(f"url: the scheme {scheme + '://'!r} does not fit a TCP connection: {hint}")
-
-
-def _read_options(query: str, options: Mapping[str, Callable[[str], object]]) -> dict[str, Any]:
-    found = {}
-    for key, text in parse_qsl(query, keep_blank_values=True):
-        if key not in options:
-            # It may be the rest of a password that contains a '?'.
-            shown = repr(key) if _KEY.fullmatch(key) else "(not shown)"
-            near = get_close_matches(key, options, n=1)
-            hint = f"did you mean {near[0]!r}?" if near else f"known are {', '.join(sorted(options))}"
-            raise InvalidArgument(f"url: unknown option {shown}; {hint}")
-        found[key] = _convert(f"url: {key}", text, options[key])
-    return found
-
-
-def parse_variables(
-    given: Mapping[str, str], prefix: str, options: Mapping[str, Callable[[str], object]]
-) -> dict[str, Any]:
+def parse_variables(given: Mapping[str, str], prefix: str, options: Mapping[str, Parser]) -> dict[str, Any]:
     """Return the settings in environment variables, whose names are `prefix` and a setting in capitals."""
     found = {}
     for key, text in given.items():
@@ -122,7 +102,7 @@ def parse_variables(
             near = get_close_matches(key, options, n=1)
             hint = f"did you mean {prefix}{near[0].upper()}?" if near else "docs/settings.md lists the settings"
             raise InvalidArgument(f"environment: {name} is unknown; {hint}")
-        found[key] = _convert(f"environment: {name}", text, options[key])
+        found[key] = convert(f"environment: {name}", text, options[key])
     return found
 
 
@@ -139,10 +119,11 @@ def read_seeds(text: str) -> tuple[Seed, ...]:
 
 
 def read_flag(text: str) -> bool:
-    """Return True for `true` and False for `false`, in any case. Raises `ValueError` for any other text."""
-    if text.lower() not in ("true", "false"):
-        raise ValueError(text)
-    return text.lower() == "true"
+    return {"true": True, "false": False}[text.lower()]
+
+
+def read_milliseconds(text: str) -> float:
+    return int(text) / 1000
 
 
 def check_user(user: str) -> None:
@@ -152,24 +133,21 @@ def check_user(user: str) -> None:
         raise InvalidArgument(msg)
 
 
-def _take_seeds(url: str) -> tuple[str, str]:
-    """Replace the list of seeds, which `urlsplit` cannot parse, by one name. Return the URL and the list."""
-    match = _AUTHORITY.match(url)
-    scheme = match and SCHEMES.get(match[1].lower())
-    if not match or not scheme or scheme.names != "seeds":
-        return url, ""
-    user, at, seeds = match[2].rpartition("@")
-    check_user(user)
-    return f"{match[1]}://{user}{at}seeds{match[3]}", seeds
+_WANTED: dict[Parser, str] = {float: "a number", read_flag: "true or false"}
 
 
-_WANTED: dict[Callable[[str], object], str] = {float: "a number", read_flag: "true or false"}
-
-
-def _convert(name: str, text: str, parse: Callable[[str], object]) -> object:
+def convert(name: str, text: str, parse: Parser, wanted: str = "") -> Any:
+    """Parse the text of an option. `wanted` describes valid ones in the error."""
     try:
         return parse(text)
     except InvalidArgument:
         raise
-    except ValueError:
-        raise InvalidArgument(f"{name} must be {_WANTED.get(parse, 'a whole number')}, not {show(text)}") from None
+    except (ValueError, KeyError):
+        wanted = wanted or _WANTED.get(parse, "a whole number")
+        raise InvalidArgument(f"{name} must be {wanted}, not {show(text)}") from None
+
+
+def suggest(key: str, known: Collection[str]) -> str:
+    """Return the hint for an unknown option: the nearest known one, or all of them."""
+    near = get_close_matches(key, known, n=1)
+    return f"did you mean {near[0]!r}?" if near else f"known are {', '.join(sorted(known))}"

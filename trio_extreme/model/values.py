@@ -7,7 +7,7 @@ import warnings
 from dataclasses import dataclass
 from enum import Enum, IntEnum
 from math import inf
-from typing import Final, Literal, TypeAlias
+from typing import Final, Literal, TypeAlias, TypeGuard
 
 from trio_extreme.errors import InvalidArgument, refuse
 
@@ -105,8 +105,21 @@ def utf8_size(argument: str, value: str) -> int:
         raise InvalidArgument(f"{argument}: half of a surrogate pair in it cannot be encoded as UTF-8") from None
 
 
+def is_integer(value: object, least: int, most: float = inf) -> TypeGuard[int]:
+    """Return whether this is a whole number within the limits. True and False are not."""
+    return isinstance(value, int) and not isinstance(value, bool) and least <= value <= most
+
+
+def check_integer(argument: str, value: object, least: int, most: float = inf, *, wanted: str = "") -> int:
+    """Accept a whole number within the limits. `wanted` describes it in the error, instead of the limits."""
+    if not is_integer(value, least, most):
+        limits = f"from {least:,} up" if most == inf else f"from {least:,} to {most:,}"
+        refuse(argument, wanted or f"a whole number {limits}", value)
+    return value
+
+
 _NO_LIMIT = 10_000_000
-"""Seconds from which on a time means "no limit", and not milliseconds."""
+"""A time of at least this many seconds means "no limit", and was not meant as milliseconds."""
 
 
 def check_seconds(name: str, value: object, least: float, most: float = inf, *, usual: float, remedy: str = "") -> None:

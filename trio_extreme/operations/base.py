@@ -52,7 +52,7 @@ class Operation(ABC, Generic[T]):
     """One request, answered by a `T`."""
 
     command: int
-    #: The message to send, unless `payload` does without one.
+    #: The message to send, unless a subclass overrides `payload`.
     request: Message
     #: The command of the answer that `read` understands.
     answer: int
@@ -81,7 +81,7 @@ class Operation(ABC, Generic[T]):
         return self.request.SerializeToString()
 
     def nudge(self) -> bytes | None:
-        """Encode the same request without its effect, if such a one makes servers answer a retry."""
+        """Encode the same request without its effect, if sending that makes servers answer a retry."""
         return None
 
     @abstractmethod
@@ -147,7 +147,6 @@ class Feature(NamedTuple):
     since: str
 
     def missing(self) -> Unsupported:
-        """The error for a server that lacks it."""
         return Unsupported(self.name, self.since)
 
 

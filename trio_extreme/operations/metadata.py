@@ -2,23 +2,19 @@
 
 from __future__ import annotations
 
-from abc import abstractmethod
 from typing import TypeVar
 
-from trio_extreme.errors import InvalidArgument, StreamDeleted
-from trio_extreme.model.events import JSON_CONTENT, MAX_EVENT_SIZE, NewEvent, Record
+from trio_extreme.errors import EventNotFound, InvalidArgument, StreamDeleted, StreamNotFound
+from trio_extreme.model.events import MAX_EVENT_SIZE, Event, NewEvent
 from trio_extreme.model.metadata import METADATA_TYPE, SETTINGS, DefaultAcl, StreamMetadata, metastream
 from trio_extreme.model.values import NO_STREAM, WriteResult
-from trio_extreme.operations.base import Operation, right_denied, server_error, unknown_result
-from trio_extreme.operations.reading import LAST
+from trio_extreme.operations.base import Operation
+from trio_extreme.operations.reading import LAST, ReadEvent
 from trio_extreme.operations.resending import Resend
 from trio_extreme.operations.writing import Append
-from trio_extreme.wire import schema
-from trio_extreme.wire.commands import Command, parse
+from trio_extreme.wire.commands import Command
 
 D = TypeVar("D")
-
-_Result = schema.ReadEventCompleted.ReadEventResult
 
 
 class _ReadDocument(Operation[D]):
@@ -29,29 +25,16 @@ class _ReadDocument(Operation[D]):
 
     def __init__(self, stream: str, holder: str, *, require_master: bool) -> None:
         self._stream = stream
-        self._holder = holder
-        self.request = schema.ReadEvent(
-            event_stream_id=holder, event_number=LAST, resolve_link_tos=False, require_master=require_master
-        )
+        self._read = ReadEvent(holder, LAST, resolve_links=False, require_master=require_master)
+        self.request = self._read.request
 
-    @abstractmethod
-    def document(self, record: Record | None) -> D:
-        """Return the document in an event, or an empty one if there is no event."""
-
-    def read(self, payload: bytes) -> D:
-        """Return the document. A success without an event means that there is none."""
-        done = parse(schema.ReadEventCompleted, payload)
-        if done.result == _Result.Success:
-            return self.document(done.event.event if done.event.event.event_type else None)
-        if done.result in (_Result.NotFound, _Result.NoStream):
-            return self.document(None)
-        if done.result == _Result.StreamDeleted:
-            raise StreamDeleted(self._stream)
-        if done.result == _Result.AccessDenied:
-            raise right_denied(self._holder, "$r")
-        if done.result == _Result.Error:
-            raise server_error(done.error)
-        raise unknown_result("a read was answered", done.result)
+    def _last_event(self, payload: bytes) -> Event | None:
+        try:
+            return self._read.read(payload)
+        except (EventNotFound, StreamNotFound):
+            return None
+        except StreamDeleted:
+            raise StreamDeleted(self._stream) from None
 
 
 class ReadMetadata(_ReadDocument[StreamMetadata]):
@@ -60,12 +43,11 @@ class ReadMetadata(_ReadDocument[StreamMetadata]):
     def __init__(self, stream: str, *, require_master: bool) -> None:
         super().__init__(stream, metastream(stream), require_master=require_master)
 
-    def document(self, record: Record | None) -> StreamMetadata:
-        """Return the metadata."""
-        if record is None:
+    def read(self, payload: bytes) -> StreamMetadata:
+        event = self._last_event(payload)
+        if event is None:
             return StreamMetadata()
-        is_json = record.data_content_type == JSON_CONTENT
-        return StreamMetadata.parse(record.data, is_json=is_json, version=record.event_number)
+        return StreamMetadata.parse(event.data, is_json=event.is_json, version=event.number)
 
 
 class ReadDefaultAcl(_ReadDocument[DefaultAcl]):
@@ -74,9 +56,9 @@ class ReadDefaultAcl(_ReadDocument[DefaultAcl]):
     def __init__(self, *, require_master: bool) -> None:
         super().__init__(SETTINGS, SETTINGS, require_master=require_master)
 
-    def document(self, record: Record | None) -> DefaultAcl:
-        """Return the default rights."""
-        return DefaultAcl() if record is None else DefaultAcl.parse(record.data, version=record.event_number)
+    def read(self, payload: bytes) -> DefaultAcl:
+        event = self._last_event(payload)
+        return DefaultAcl() if event is None else DefaultAcl.parse(event.data, version=event.number)
 
 
 class SetMetadata(Append):
@@ -91,7 +73,6 @@ class SetMetadata(Append):
         self.resend = Resend.SAME_IDS if expected >= NO_STREAM else Resend.NEVER
 
     def read(self, payload: bytes) -> WriteResult:
-        """Return the number and position of the event."""
         try:
             return super().read(payload)
         except StreamDeleted:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from google.protobuf.message import Message
 
-from trio_extreme.errors import AccessDenied, InvalidArgument, refuse
+from trio_extreme.errors import InvalidArgument, refuse
 from trio_extreme.model.values import ScavengeResult, ScavengeStatus
 from trio_extreme.operations.base import Operation, access_denied, server_error, unknown_result
 from trio_extreme.operations.resending import Resend
@@ -40,7 +40,6 @@ class Identify(Operation[bool]):
         self.request = schema.IdentifyClient(version=PROTOCOL_VERSION, connection_name=name)
 
     def read(self, payload: bytes) -> bool:  # noqa: ARG002 - it is empty
-        """Return True: the server knows the command."""
         return True
 
     def refused(self, command: int, payload: bytes) -> bool:
@@ -50,6 +49,7 @@ class Identify(Operation[bool]):
         return super().refused(command, payload)
 
 
+_SCAVENGE = "scavenge; members of $admins and $ops may"
 _Finished = schema.ScavengeDatabaseCompleted.ScavengeResult
 _Started = schema.ScavengeDatabaseResponse.ScavengeResult
 
@@ -72,7 +72,7 @@ class Scavenge(Operation[ScavengeResult]):
         done = decode_payload(self.answer, payload)
         if isinstance(done, schema.ScavengeDatabaseResponse):
             if done.result == _Started.Unauthorized:
-                raise _scavenge_denied()
+                raise access_denied(_SCAVENGE)
             if done.result in (_Started.InProgress, _Started.Started):
                 status = ScavengeStatus.STARTED if done.result == _Started.Started else ScavengeStatus.IN_PROGRESS
                 return ScavengeResult(status, scavenge_id=done.scavengeId or None)
@@ -80,7 +80,7 @@ class Scavenge(Operation[ScavengeResult]):
             assert isinstance(done, schema.ScavengeDatabaseCompleted)
             # These servers have no result for a missing right.
             if done.result == _Finished.Failed and done.error.lower().startswith("access denied"):
-                raise _scavenge_denied()
+                raise access_denied(_SCAVENGE)
             if done.result == _Finished.Failed:
                 raise server_error(done.error)
             if done.result == _Finished.InProgress:
@@ -91,31 +91,21 @@ class Scavenge(Operation[ScavengeResult]):
         raise unknown_result("a scavenge was answered", done.result)
 
 
-def _scavenge_denied() -> AccessDenied:
-    return access_denied("scavenge; members of $admins and $ops may")
-
-
+_GROUPS = (
+    Command.CREATE_PERSISTENT_SUBSCRIPTION,
+    Command.UPDATE_PERSISTENT_SUBSCRIPTION,
+    Command.DELETE_PERSISTENT_SUBSCRIPTION,
+)
 _WRITES = (
     Command.WRITE_EVENTS,
     Command.TRANSACTION_START,
     Command.TRANSACTION_WRITE,
     Command.TRANSACTION_COMMIT,
     Command.DELETE_STREAM,
-    Command.CREATE_PERSISTENT_SUBSCRIPTION,
-    Command.UPDATE_PERSISTENT_SUBSCRIPTION,
-    Command.DELETE_PERSISTENT_SUBSCRIPTION,
+    *_GROUPS,
     Command.SCAVENGE_DATABASE,
 )
-_GROUPS = (
-    Command.CREATE_PERSISTENT_SUBSCRIPTION,
-    Command.UPDATE_PERSISTENT_SUBSCRIPTION,
-    Command.DELETE_PERSISTENT_SUBSCRIPTION,
-)
-_ANSWERS: dict[int, int] = {
-    **{command: command + 1 for command in (*READS, *_WRITES)},
-    # The protocol skips 0xBD (docs/protocol.md, pitfall 35).
-    Command.FILTERED_READ_ALL_EVENTS_BACKWARD: Command.FILTERED_READ_ALL_EVENTS_BACKWARD_COMPLETED,
-}
+_ANSWERS: dict[int, int] = {command: Command[f"{command.name}_COMPLETED"] for command in (*READS, *_WRITES)}
 _REFUSALS: dict[int, int] = {
     Command.FILTERED_READ_ALL_EVENTS_FORWARD: Command.READ_ALL_EVENTS_FORWARD_COMPLETED,
     Command.FILTERED_READ_ALL_EVENTS_BACKWARD: Command.READ_ALL_EVENTS_BACKWARD_COMPLETED,
@@ -146,7 +136,6 @@ class Raw(Operation["Message"]):
         schema.fill_required(self.request)
 
     def read(self, payload: bytes) -> Message:
-        """Decode the reply message."""
         return decode_payload(self.answer, payload)
 
     def refused(self, command: int, payload: bytes) -> Message:

@@ -48,7 +48,6 @@ class Append(Operation[WriteResult]):
 
     @property
     def event_ids(self) -> Sequence[UUID]:
-        """The ids of the events to write."""
         return [event.id for event in self._events]
 
     def found(self, first: int, last: int) -> WriteResult:
@@ -56,7 +55,6 @@ class Append(Operation[WriteResult]):
         return WriteResult(first, last, None)
 
     def payload(self) -> bytes:
-        """Encode a WriteEvents."""
         message = schema.WriteEvents()
         message.event_stream_id = self._stream
         message.expected_version = self._expected
@@ -65,12 +63,11 @@ class Append(Operation[WriteResult]):
         return message.SerializeToString()
 
     def nudge(self) -> bytes | None:
-        """Encode an append of nothing."""
+        """Encode an append without events."""
         empty = Append(self._stream, (), self._expected, require_master=self._require_master)
         return empty.payload() if self._events else None
 
     def read(self, payload: bytes) -> WriteResult:
-        """Return the numbers and the position of the events."""
         done = parse(schema.WriteEventsCompleted, payload)
         if done.result != _SUCCESS:
             actual: int | None = done.current_version
@@ -147,7 +144,6 @@ class StartTransaction(Operation[int]):
         )
 
     def read(self, payload: bytes) -> int:
-        """Return the id."""
         done = parse(schema.TransactionStartCompleted, payload)
         if done.result in _TIMEOUTS:
             msg = f"the servers did not agree in time on a transaction on stream {self._origin.stream!r}"
@@ -172,11 +168,9 @@ class WriteTransaction(Operation[None]):
 
     @property
     def event_ids(self) -> Sequence[UUID]:
-        """The ids of the events to add."""
         return [event.id for event in self._events]
 
     def payload(self) -> bytes:
-        """Encode a TransactionWrite."""
         message = schema.TransactionWrite(transaction_id=self._transaction, require_master=self._require_master)
         _add_events(message, self._events)
         return message.SerializeToString()
@@ -213,7 +207,6 @@ class CommitTransaction(Operation[WriteResult]):
 
     @property
     def event_ids(self) -> Sequence[UUID]:
-        """The ids of the events that were added here."""
         return self._event_ids
 
     def found(self, first: int, last: int) -> WriteResult:

@@ -99,55 +99,17 @@ HARMLESS = READS | {
 """Requests that do not change stored data."""
 
 
+def _message_name(command: Command) -> str:
+    """Messages are named like their commands, but without the direction: READ_ALL_EVENTS_FORWARD has ReadAllEvents."""
+    return "".join(word.title() for word in command.name.split("_") if word not in ("FORWARD", "BACKWARD"))
+
+
 MESSAGES: dict[int, type[Message]] = {
-    Command.WRITE_EVENTS: schema.WriteEvents,
-    Command.WRITE_EVENTS_COMPLETED: schema.WriteEventsCompleted,
-    Command.TRANSACTION_START: schema.TransactionStart,
-    Command.TRANSACTION_START_COMPLETED: schema.TransactionStartCompleted,
-    Command.TRANSACTION_WRITE: schema.TransactionWrite,
-    Command.TRANSACTION_WRITE_COMPLETED: schema.TransactionWriteCompleted,
-    Command.TRANSACTION_COMMIT: schema.TransactionCommit,
-    Command.TRANSACTION_COMMIT_COMPLETED: schema.TransactionCommitCompleted,
-    Command.DELETE_STREAM: schema.DeleteStream,
-    Command.DELETE_STREAM_COMPLETED: schema.DeleteStreamCompleted,
-    Command.READ_EVENT: schema.ReadEvent,
-    Command.READ_EVENT_COMPLETED: schema.ReadEventCompleted,
-    Command.READ_STREAM_EVENTS_FORWARD: schema.ReadStreamEvents,
-    Command.READ_STREAM_EVENTS_FORWARD_COMPLETED: schema.ReadStreamEventsCompleted,
-    Command.READ_STREAM_EVENTS_BACKWARD: schema.ReadStreamEvents,
-    Command.READ_STREAM_EVENTS_BACKWARD_COMPLETED: schema.ReadStreamEventsCompleted,
-    Command.READ_ALL_EVENTS_FORWARD: schema.ReadAllEvents,
-    Command.READ_ALL_EVENTS_FORWARD_COMPLETED: schema.ReadAllEventsCompleted,
-    Command.READ_ALL_EVENTS_BACKWARD: schema.ReadAllEvents,
-    Command.READ_ALL_EVENTS_BACKWARD_COMPLETED: schema.ReadAllEventsCompleted,
-    Command.FILTERED_READ_ALL_EVENTS_FORWARD: schema.FilteredReadAllEvents,
-    Command.FILTERED_READ_ALL_EVENTS_FORWARD_COMPLETED: schema.FilteredReadAllEventsCompleted,
-    Command.FILTERED_READ_ALL_EVENTS_BACKWARD: schema.FilteredReadAllEvents,
-    Command.FILTERED_READ_ALL_EVENTS_BACKWARD_COMPLETED: schema.FilteredReadAllEventsCompleted,
-    Command.SUBSCRIBE_TO_STREAM: schema.SubscribeToStream,
-    Command.SUBSCRIPTION_CONFIRMATION: schema.SubscriptionConfirmation,
-    Command.STREAM_EVENT_APPEARED: schema.StreamEventAppeared,
-    Command.UNSUBSCRIBE_FROM_STREAM: schema.UnsubscribeFromStream,
-    Command.SUBSCRIPTION_DROPPED: schema.SubscriptionDropped,
-    Command.CONNECT_TO_PERSISTENT_SUBSCRIPTION: schema.ConnectToPersistentSubscription,
-    Command.PERSISTENT_SUBSCRIPTION_CONFIRMATION: schema.PersistentSubscriptionConfirmation,
-    Command.PERSISTENT_SUBSCRIPTION_STREAM_EVENT_APPEARED: schema.PersistentSubscriptionStreamEventAppeared,
-    Command.CREATE_PERSISTENT_SUBSCRIPTION: schema.CreatePersistentSubscription,
-    Command.CREATE_PERSISTENT_SUBSCRIPTION_COMPLETED: schema.CreatePersistentSubscriptionCompleted,
-    Command.DELETE_PERSISTENT_SUBSCRIPTION: schema.DeletePersistentSubscription,
-    Command.DELETE_PERSISTENT_SUBSCRIPTION_COMPLETED: schema.DeletePersistentSubscriptionCompleted,
-    Command.PERSISTENT_SUBSCRIPTION_ACK_EVENTS: schema.PersistentSubscriptionAckEvents,
-    Command.PERSISTENT_SUBSCRIPTION_NAK_EVENTS: schema.PersistentSubscriptionNakEvents,
-    Command.UPDATE_PERSISTENT_SUBSCRIPTION: schema.UpdatePersistentSubscription,
-    Command.UPDATE_PERSISTENT_SUBSCRIPTION_COMPLETED: schema.UpdatePersistentSubscriptionCompleted,
-    Command.SCAVENGE_DATABASE: schema.ScavengeDatabase,
-    Command.SCAVENGE_DATABASE_COMPLETED: schema.ScavengeDatabaseCompleted,
-    Command.FILTERED_SUBSCRIBE_TO_STREAM: schema.FilteredSubscribeToStream,
-    Command.CHECKPOINT_REACHED: schema.CheckpointReached,
-    Command.NOT_HANDLED: schema.NotHandled,
-    Command.IDENTIFY_CLIENT: schema.IdentifyClient,
+    command: message for command in Command if (message := getattr(schema, _message_name(command), None))
 }
 """The message of each command. Commands that are missing here carry text, opaque bytes or nothing."""
+# Its message has no fields.
+del MESSAGES[Command.CLIENT_IDENTIFIED]
 
 
 def command_name(command: int) -> str:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Callable
-from typing import NoReturn, TypeAlias
+from typing import TypeAlias
 
 from trio_extreme.errors import FrameTooLarge, InvalidArgument, ProtocolError
 from trio_extreme.model.values import Credentials, check_credentials
@@ -53,7 +53,6 @@ def encode_head(command: int, correlation: bytes, payload_size: int, credentials
 
 
 def encode_frame(command: int, correlation: bytes, payload: bytes = b"", credentials: bytes = b"") -> bytes:
-    """Encode a whole frame."""
     return encode_head(command, correlation, len(payload), credentials) + payload
 
 
@@ -67,24 +66,17 @@ class FrameBuffer:
     with the command `SKIPPED` takes its place. By default this raises `ProtocolError`.
     """
 
-    __slots__ = ("_error", "_have", "_limit", "_need", "_on_oversize", "_parts", "_skip")
+    __slots__ = ("_error", "_limit", "_need", "_on_oversize", "_parts", "_skip", "buffered")
 
     def __init__(self, limit: int = MAX_FRAME_SIZE, on_oversize: Callable[[bytes, int], None] | None = None) -> None:
         self._limit = limit
-        self._on_oversize = on_oversize or self._refuse_oversize
+        self._on_oversize = on_oversize
         self._parts: list[bytes | bytearray] = []
-        self._have = 0
+        #: The number of bytes kept of an incomplete frame, and how many it takes to look at them again.
+        self.buffered = 0
         self._need = 0
         self._skip = 0
         self._error: ProtocolError | None = None
-
-    def __repr__(self) -> str:
-        return f"<FrameBuffer: {self._have} bytes kept, {self._skip} to skip>"
-
-    @property
-    def buffered(self) -> int:
-        """The number of bytes kept of an incomplete frame."""
-        return self._have
 
     def feed(self, chunk: bytes | bytearray) -> list[Frame]:
         """Return the frames that this chunk completes, in order. See `feed_batches`."""
@@ -106,11 +98,11 @@ class FrameBuffer:
             chunk = chunk[dropped:]
         if self._parts:
             self._keep(chunk)
-            if self._have < self._need:
+            if self.buffered < self._need:
                 return []
             chunk = b"".join(self._parts)
             self._parts.clear()
-            self._have = 0
+            self.buffered = 0
         batches: list[FrameBatch] = []
         try:
             self._cut(batches, bytes(chunk))
@@ -138,6 +130,9 @@ class FrameBuffer:
             end = start + LENGTH_SIZE + length
             if not HEADER_SIZE <= length <= limit:
                 _check_length(length)
+                if self._on_oversize is None:
+                    msg = f"the peer sent a frame of {length:,} bytes; the limit is {limit:,} (max_frame_size)"
+                    raise ProtocolError(msg)
                 correlation = this_header[2:]
                 self._on_oversize(correlation, length)
                 batches.append((SKIPPED, 0, correlation, [_SKIPPED_BODY.pack(length, limit)]))
@@ -162,7 +157,7 @@ class FrameBuffer:
             self._keep(data[start:])
 
     def _keep(self, chunk: bytes | bytearray) -> None:
-        self._have += len(chunk)
+        self.buffered += len(chunk)
         if len(chunk) >= _SMALL_CHUNK:
             # TLS streams return a bytearray, which its owner may change.
             self._parts.append(bytes(chunk))
@@ -170,9 +165,6 @@ class FrameBuffer:
             self._parts[-1] += chunk
         else:
             self._parts.append(bytearray(chunk))
-
-    def _refuse_oversize(self, _correlation: bytes, length: int) -> NoReturn:
-        raise ProtocolError(f"the peer sent a frame of {length:,} bytes; the limit is {self._limit:,} (max_frame_size)")
 
 
 def _check_length(length: int) -> None:
@@ -195,12 +187,8 @@ def encode_credentials(credentials: Credentials) -> bytes:
     check_credentials(credentials)
     if credentials.token:
         return struct.pack("<h", -len(credentials.token)) + credentials.token.encode("ascii")
-    return _encode_name(credentials.login) + _encode_name(credentials.password)
-
-
-def _encode_name(value: str) -> bytes:
-    data = value.encode()
-    return bytes([len(data)]) + data
+    login, password = credentials.login.encode(), credentials.password.encode()
+    return bytes([len(login)]) + login + bytes([len(password)]) + password
 
 
 def decode_credentials(body: bytes, *, tokens: bool = False) -> tuple[Credentials, bytes]:

@@ -8,17 +8,14 @@ from __future__ import annotations
 
 import warnings
 from enum import IntEnum
-from typing import TYPE_CHECKING
 
+from google.protobuf.descriptor import Descriptor, EnumDescriptor
 from google.protobuf.descriptor_pool import DescriptorPool
 from google.protobuf.internal import api_implementation
+from google.protobuf.message import Message
 from google.protobuf.message_factory import GetMessageClass
 
 from trio_extreme.wire.descriptor import DESCRIPTOR, REQUIRED
-
-if TYPE_CHECKING:
-    from google.protobuf.descriptor import Descriptor, EnumDescriptor
-    from google.protobuf.message import Message
 
 _PACKAGE = "trio_extreme.wire"
 
