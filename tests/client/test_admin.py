@@ -1,12 +1,15 @@
 """`open_admin` with embedded nodes of every version: changes made over HTTP take effect over TCP."""
 
+import ssl
 from functools import partial
 from itertools import count
+from unittest.mock import AsyncMock
 
 import pytest
 import trio
 import trio.lowlevel
 import trio.testing
+import trustme
 
 from tests.sessions.steps import cancelled_at
 from tests.support.helpers import new_events
@@ -25,6 +28,7 @@ from trio_extreme import (
     ProjectionNotFound,
     ProjectionsNotRunning,
     ReadOnly,
+    Settings,
     Unsupported,
     UserDetails,
     UserExists,
@@ -33,6 +37,7 @@ from trio_extreme import (
     open_connection,
 )
 from trio_extreme.embedded import VERSIONS, open_cluster, open_node
+from trio_extreme.net.http import Response, serve
 
 JANE = UserDetails("jane", "Jane Doe", ("staff",), disabled=False)
 EVERYBODY = ["admin", "jane", "ops"]
@@ -170,6 +175,22 @@ async def test_the_web_interface_may_have_a_host_of_its_own(node):
         await admin.users()
         assert repr(admin) == "<Admin of [::1]:2114>"
     assert asked == [("::1", 2114)]
+
+
+@pytest.mark.parametrize("address", [{"grpc": True}, {"nodes": "https://localhost", "gossip_tls": False}])
+async def test_https_negotiates_http_1(address, nursery):
+    """The scheme of a seed takes precedence over `gossip_tls`, and gRPC concerns only `open_connection`."""
+    authority = trustme.CA()
+    client_tls, server_tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    authority.configure_trust(client_tls)
+    authority.issue_cert("localhost").configure_cert(server_tls)
+    server_tls.set_alpn_protocols(["h2", "http/1.1"])
+    ours, theirs = trio.testing.memory_stream_pair()
+    server = trio.SSLStream(theirs, server_tls, server_side=True, https_compatible=True)
+    nursery.start_soon(serve, server, AsyncMock(return_value=Response(200, (), b"[]")))
+    async with open_admin(Settings(tls=client_tls, **address), connect=AsyncMock(return_value=ours)) as admin:
+        assert await admin.groups() == []
+    assert server.selected_alpn_protocol() == "http/1.1"
 
 
 async def test_read_only_changes_nothing(node):

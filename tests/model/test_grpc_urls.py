@@ -13,6 +13,7 @@ from trio_extreme.model.nodes import Seed
     [
         ("esdb://localhost:2113?tls=false", Settings(grpc=True, port=2113, http_port=2113)),
         ("kurrentdb://h", Settings(grpc=True, host="h", port=2113, tls=True)),
+        (" esdb://h?tls=false\n", Settings(grpc=True, host="h", port=2113)),
         ("ESDB://h:1?TLS=false", Settings(grpc=True, host="h", port=1, http_port=1)),
         (
             "esdb://jane:s%3Fsame@h?tls=false",

@@ -294,6 +294,7 @@ _OTHER_VARIABLES = ("debug", "new_password", "target_password", "users")
 
 def _parse(url: str) -> dict[str, Any]:
     utf8_size("url", url)
+    url = url.strip()
     if GRPC_SCHEME.match(url):
         return parse_grpc_url(url)
     return parse_connection_string(url) if FIRST_KEY.match(url) else parse_url(url, _OPTIONS)

@@ -35,7 +35,6 @@ def parse_url(url: str, options: Mapping[str, Parser]) -> dict[str, Any]:
     A URL without a scheme, such as `localhost:1113`, is that of one node. Raises `InvalidArgument` for anything else
     that cannot be understood, with the nearest known name if there is one.
     """
-    url = url.strip()
     if not url:
         raise InvalidArgument(f"url: it is empty; write one like {_EXAMPLE}")
     seeds = ""
