@@ -53,7 +53,7 @@ async def test_it_begins_with_the_present_state_and_ends_after_closed(nursery):
 
 
 async def test_who_watches_after_the_end_is_told_so():
-    watching = connected(CLOSED).watch()
+    watching = connected(CLOSED, LOST).watch()
     assert [change async for change in watching] == [CLOSED]
     assert [change async for change in watching] == []
     with pytest.raises(StopAsyncIteration):
@@ -81,7 +81,9 @@ async def test_two_tasks_at_one_iterator_share_what_comes(nursery):
         changes.note(Reconnecting(attempt, 0, REASON))
         await settle()
     assert sorted(change.attempt for watcher in watchers for change in watcher.seen) == list(range(10))
-    nursery.cancel_scope.cancel()
+    changes.note(CLOSED)
+    await settle()
+    assert all(watcher.ended for watcher in watchers)
 
 
 async def test_who_is_far_behind_misses_the_oldest():

@@ -1,14 +1,13 @@
 """Failed attempts to connect: their errors, their delays and the memory that they keep."""
 
-import gc
 import socket
-import weakref
+from contextlib import suppress
 from random import Random
 
 import pytest
 
 from tests.support.peer import ANONYMOUS, Network
-from trio_extreme import ConnectFailed, ConnectionLost, ProtocolError
+from trio_extreme import ConnectFailed, ConnectionLost, open_connection
 from trio_extreme.engine.connecting import KEPT_ATTEMPTS, Backoff, ConnectAttempts, open_stream
 
 pytestmark = pytest.mark.usefixtures("autojump_clock")
@@ -75,74 +74,22 @@ def test_the_first_delay_is_bounded_too():
 # --- attempts
 
 
-def attempts(limit=None, settings=HERE, seed=7):
-    return ConnectAttempts(settings, Random(seed), limit)
-
-
-def give_up(failed, error):
-    """The error after the last attempt."""
-    with pytest.raises(ConnectFailed) as info:
-        failed.failed(error)
-    return info.value
-
-
-def test_a_loss_keeps_nothing_alive():
-    kept = []
-    error = fail_with_something_large(kept, fail_with_something_large(kept))
-    attempts().lost(error)
-    gc.collect()
-    assert [reference() for reference in kept] == [None] * 2
-    assert str(error.__cause__) == "no frame"
-
-
-def test_of_endless_attempts_the_newest_are_kept():
+async def test_connect_failed_keeps_only_the_newest_errors():
     count = 3 * KEPT_ATTEMPTS
-    failed = attempts(count)
-    for number in range(1, count):
-        failed.failed(ConnectionLost(str(number)))
-    error = give_up(failed, ConnectionLost(str(count)))
-    assert [str(attempt) for attempt in error.attempts] == [str(number) for number in range(201, 301)]
-    assert f"in {count} attempts" in str(error)
+    network = Network(*(OSError(number) for number in range(count)))
+    with pytest.raises(ConnectFailed, match=f"in {count} attempts") as info:
+        await open_connection(HERE.replace(first_attempts=count), connect=network.connect).__aenter__()
+    assert [attempt.__cause__.args[0] for attempt in info.value.attempts] == list(range(200, 300))
 
 
-class Large:
-    """A stand-in for the buffers of a session."""
-
-
-def fail_with_something_large(kept, cause=None):
-    """An error whose traceback has a frame that holds it."""
-
-    def read():
-        large = Large()
-        kept.append(weakref.ref(large))
-        raise ProtocolError("no frame" if cause is None else "another protocol") from cause
-
-    with pytest.raises(ProtocolError) as info:
-        read()
-    return info.value
-
-
-def test_a_group_of_errors_keeps_nothing_alive():
-    """Trio raises a group if all addresses of a host refuse, and each of its errors refers to a socket."""
-    kept = []
-    group = OSError("all attempts failed")
-    group.__cause__ = ExceptionGroup("attempts", [fail_with_something_large(kept) for _ in range(2)])
-    failed = attempts(2)
-    failed.failed(fail_with_something_large(kept, group))
-    gc.collect()
-    assert [reference() is None for reference in kept] == [True] * 3
-
-
-def test_what_was_raised_while_another_was_handled_keeps_nothing_either():
-    def fail():
-        try:
-            int("x")
-        except ValueError:
-            raise ConnectionLost("handled")  # noqa: B904 - it is the context that matters here
-
-    failed = attempts()
-    with pytest.raises(ConnectionLost) as info:
-        fail()
-    failed.failed(info.value)
-    assert info.value.__context__ is not None
-    assert info.value.__context__.__traceback__ is None
+@pytest.mark.parametrize("report", [ConnectAttempts.lost, ConnectAttempts.failed])
+async def test_reported_errors_lose_all_their_tracebacks(report):
+    """Trio raises a group if all addresses of a host refuse, and each of its tracebacks refers to a socket."""
+    errors = error, cause, *grouped = [ConnectionLost("gone") for _ in range(4)]
+    for each in errors:
+        with suppress(ConnectionLost):
+            raise each
+    error.__cause__, cause.__context__ = cause, ExceptionGroup("attempts", grouped)
+    report(ConnectAttempts(HERE, Random(7), is_first=False), error, None)
+    assert [each.__traceback__ for each in errors] == [None] * 4
+    assert error.__cause__ is cause

@@ -302,7 +302,3 @@ async def test_a_port_that_accepts_and_resets(nursery):
     async with open_connection(Settings(first_attempts=None), connect=connect) as conn:
         assert 30 <= trio.current_time() < 36
         assert await conn.ping() == 0
-
-
-def test_its_repr():
-    assert repr(Discovery(DNS, trio.open_tcp_stream, Random(1))) == "<Discovery of the cluster es.example:2114>"

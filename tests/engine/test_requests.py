@@ -18,7 +18,6 @@ from trio_extreme import (
     ProtocolError,
     open_connection,
 )
-from trio_extreme.engine.engine import Engine
 from trio_extreme.engine.pending import RETRY_DELAY
 from trio_extreme.operations.reading import ReadEvent
 from trio_extreme.wire.commands import Command
@@ -187,9 +186,24 @@ async def test_who_waits_to_be_asked_again_goes_over_the_next_session(nursery):
             assert (await call.value()).number == number
 
 
-def test_they_show_themselves():
-    engine = Engine(ANONYMOUS, Peer().connect)
-    assert repr(engine.requests) == "<RequestManager: 0 requests>"
+@pytest.mark.parametrize("turns", range(1, 6))
+async def test_retry_that_gets_room_as_a_session_begins_is_sent_once(turns, nursery):
+    for _ in range(10):
+        peer, second = Peer(), Peer(mute=[Command.PING])
+        async with open_over(peer, second, settings=AT_ONCE.replace(max_in_flight=1)) as conn:
+            retried = Call(nursery, conn.append, "s", new_events(1))
+            not_handled_by(peer, await peer.receive(), NotHandled.NotReady)
+            blocking = Call(nursery, conn.read_event, "s", 0)
+            await trio.sleep(1)
+            peer.hang_up()
+            second.send(Command.PONG, (await second.receive(Command.PING)).correlation)
+            for _ in range(turns):
+                await trio.lowlevel.checkpoint()
+            blocking.scope.cancel()
+            await settle()
+            assert second.commands().count(Command.WRITE_EVENTS) == 1
+            assert conn.statistics().queued_bytes == 0
+            retried.scope.cancel()
 
 
 # --- reading ahead

@@ -13,7 +13,7 @@ from tests.support.peer import ANONYMOUS, Peer, encode
 from trio_extreme.engine.mailbox import Mailbox
 from trio_extreme.engine.outbox import BATCH_SIZE, MAX_URGENT
 from trio_extreme.engine.pending import PendingRequest, PendingSubscription, RequestLimiter, State
-from trio_extreme.engine.session import LAST_WORDS, Session
+from trio_extreme.engine.session import LAST_READ, Session
 from trio_extreme.errors import ConnectionLost, ProtocolError
 from trio_extreme.model.notices import Counters
 from trio_extreme.operations.resending import Resend
@@ -32,7 +32,7 @@ class Opened(Session):
     def __init__(self, peer, settings, chance):
         self.counters = Counters()
         self.limiter = RequestLimiter()
-        super().__init__(peer.stream, settings, self.counters, random_bytes=chance.randbytes)
+        super().__init__(peer.stream, settings, self.counters, chance)
 
     def start(self, size=23):
         operation = Sized(size)
@@ -72,7 +72,7 @@ def quiet():
 
 
 async def ended(session):
-    await session.ended()
+    await session.ended.wait()
     assert session.cause is not None
     return session.cause
 
@@ -292,7 +292,6 @@ async def test_answers_to_a_flood_of_heartbeats_are_bounded():
 async def test_it_ends_once():
     peer = quiet()
     async with opened(peer) as session:
-        assert repr(session) == "<Session: open, 0 requests>"
         first = ProtocolError("first")
         session.end(first)
         session.end(ConnectionLost("second"))
@@ -309,7 +308,7 @@ async def test_last_words_are_heard_where_sending_fails_first(error):
         request = await peer.receive()
         peer.break_sending(error)
         session.start()
-        await trio.sleep(LAST_WORDS / 2)
+        await trio.sleep(LAST_READ / 2)
         peer.send(Command.PONG, request.correlation)
         peer.send(Command.BAD_REQUEST, NO_CORRELATION, b"  going\xff\n\x1b down ")
         cause = await ended(session)

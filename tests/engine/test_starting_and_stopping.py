@@ -4,7 +4,8 @@ import pytest
 import trio
 
 from tests.support.following import ignore
-from tests.support.peer import ADMIN, ANONYMOUS, Network, Peer, open_to
+from tests.support.lost import AT_ONCE, open_over
+from tests.support.peer import ADMIN, ANONYMOUS, Network, Peer, answering, open_to
 from trio_extreme import (
     ConnectFailed,
     GroupExists,
@@ -52,6 +53,15 @@ async def test_a_server_that_does_not_know_its_users_yet(ignored):
     peer.handlers[Command.PING] = after(ignored + 0.4, accept, after(ignored, refuse, ignore))
     async with open_to(peer, ADMIN):
         assert trio.current_time() < ignored + 0.4 + 1
+
+
+async def test_earlier_failures_do_not_use_up_the_retries_of_refused_credentials():
+    starting, peer = Peer(), Peer()
+    starting.handlers[Command.PING] = lambda _: starting.hang_up()
+    refuse = answering(Command.NOT_AUTHENTICATED)(peer)
+    peer.handlers[Command.PING] = after(AT_ONCE.connect_timeout + 0.4, peer.handlers[Command.PING], refuse)
+    async with open_over(starting, None, peer) as conn:
+        await conn.ping()
 
 
 # --- groups

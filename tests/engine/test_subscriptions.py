@@ -20,7 +20,6 @@ from tests.support.engine_subscriptions import (
 from tests.support.helpers import assert_nothing_left
 from tests.support.lost import AT_ONCE, answer_all, asked, lose, not_handled_by, open_over, settle
 from tests.support.peer import ANONYMOUS, Call, Peer, encode, open_to
-from trio_extreme.engine.engine import Engine
 from trio_extreme.engine.pending import RETRY_DELAY
 from trio_extreme.wire.commands import Command
 
@@ -40,10 +39,6 @@ async def test_it_takes_no_place_in_the_limiter(lasting):
 
 
 # --- no session comes any more
-
-
-def test_they_show_themselves():
-    assert repr(Engine(ANONYMOUS, Peer().connect).subscriptions) == "<SubscriptionManager: 0 lasting>"
 
 
 # --- reopening

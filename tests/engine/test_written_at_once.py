@@ -2,6 +2,7 @@
 
 import socket
 from contextlib import asynccontextmanager
+from random import Random
 
 import trio
 import trio.testing
@@ -25,7 +26,9 @@ class Connected:
         ours.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 10_000)
         self.theirs.settimeout(0)
         self.counters = Counters()
-        self.session = Session(trio.SocketStream(trio.socket.from_stdlib_socket(ours)), ANONYMOUS, self.counters)
+        self.session = Session(
+            trio.SocketStream(trio.socket.from_stdlib_socket(ours)), ANONYMOUS, self.counters, Random()
+        )
         self._limiter = RequestLimiter()
 
     def start(self, size):
@@ -86,5 +89,5 @@ async def test_the_session_ends_if_the_socket_is_broken():
     async with connected() as connection:
         connection.theirs.close()
         connection.start(30)
-        await connection.session.ended()
+        await connection.session.ended.wait()
         assert isinstance(connection.session.cause, ConnectionLost)

@@ -339,6 +339,7 @@ async def test_expect_100_continue():
         (b"GET / HTTP/1.1\r\nHost: h\r\nTransfer-Encoding: gzip\r\n\r\n", b"501"),
         (b"GET / HTTP/1.1\r\nHost: h\r\nX: " + b"x" * 200_000, b"431"),
         (b"PUT / HTTP/1.1\r\nHost: h\r\nContent-Length: 1001\r\n\r\n" + bytes(1001), b"413"),
+        (b"HEAD / HTTP/1.1\r\nHost: h\r\nContent-Length: 1001\r\n\r\n", b"413"),
         # A request that will be refused gets no 100 Continue.
         (b"PUT / HTTP/1.1\r\nHost: h\r\nExpect: 100-continue\r\nContent-Length: 1001\r\n\r\n", b"413"),
         (

@@ -8,16 +8,7 @@ import pytest
 from hypothesis import given, strategies as st
 
 from trio_extreme.errors import ProtocolError, StreamNotFound
-from trio_extreme.operations.append_lookup import (
-    ABSENT,
-    MAX_BYTES,
-    MAX_EVENTS,
-    OLD_EVENTS,
-    UNSURE,
-    AppendLookup,
-    Finding,
-    Verdict,
-)
+from trio_extreme.operations.append_lookup import MAX_BYTES, MAX_EVENTS, OLD_EVENTS, AppendLookup
 from trio_extreme.wire import schema
 
 Result = schema.ReadStreamEventsCompleted.ReadStreamResult
@@ -26,6 +17,7 @@ NOW = 1_600_000_000.0
 """When the call began, in seconds since 1970."""
 
 OLD = NOW - 301
+ABSENT, UNSURE = "absent", "unsure"
 
 
 def an_id(number):
@@ -99,11 +91,11 @@ def looked(server, *ids, count=4096):
     """Return the verdict on one append."""
     look = AppendLookup("s", [ids], NOW)
     server.search(look, count)
-    return look.finding(ids)
+    return verdict(look, ids)
 
 
-def there(first, last):
-    return Finding(Verdict.THERE, first, last)
+def verdict(look, ids, floor=0):
+    return look.numbers_of(ids) or (ABSENT if look.is_absent(ids, floor) else UNSURE)
 
 
 # --- there
@@ -111,23 +103,23 @@ def there(first, last):
 
 @pytest.mark.parametrize("created", [NOW - 10_000, NOW + 10_000])
 def test_what_is_there_is_there_whatever_its_age(created):
-    assert looked(Server([*others(2), Stored(A, created)]), A) == there(2, 2)
+    assert looked(Server([*others(2), Stored(A, created)]), A) == (2, 2)
 
 
 @pytest.mark.parametrize("count", [1, 100])
 def test_of_an_event_that_is_there_twice_the_later_counts(count):
-    assert looked(Server([Stored(A), *others(3), Stored(A), *others(1)]), A, count=count) == there(4, 4)
+    assert looked(Server([Stored(A), *others(3), Stored(A), *others(1)]), A, count=count) == (4, 4)
 
 
 def test_once_all_are_found_nothing_more_is_read():
     server = Server([*others(10), Stored(A), *others(1)])
-    assert looked(server, A, count=2) == there(10, 10)
+    assert looked(server, A, count=2) == (10, 10)
     assert len(server.asked) == 1
 
 
 def test_found_although_something_else_is_gone():
     assert looked(Server([*others(5), Stored(A), *others(5)], gone=[8]), A, count=2) == UNSURE
-    assert looked(Server([*others(5), Stored(A), *others(5)], gone=[0, 1, 2, 3]), A, count=2) == there(5, 5)
+    assert looked(Server([*others(5), Stored(A), *others(5)], gone=[0, 1, 2, 3]), A, count=2) == (5, 5)
 
 
 # --- surely not there
@@ -158,7 +150,7 @@ def test_down_to_a_few_large_ones_that_are_older():
 def test_a_transaction_that_was_written_before_the_call_and_committed_after_it(long, count):
     """Its events are as old as they were when they were written, and lie above ours."""
     server = Server([*others(20, OLD), Stored(A), Stored(B), *others(long, OLD), *others(3)])
-    assert looked(server, A, B, count=count) == there(20, 21)
+    assert looked(server, A, B, count=count) == (20, 21)
 
 
 @pytest.mark.parametrize("count", [1, 2, 100])
@@ -166,15 +158,15 @@ def test_down_to_the_first_number_where_it_can_be(count):
     server = Server(others(10), gone=range(7))
     look = AppendLookup("s", [[A, B]], NOW)
     server.search(look, count)
-    assert look.finding([A], 7) == ABSENT
-    assert look.finding([B], 6) == look.finding([B]) == UNSURE
+    assert verdict(look, [A], 7) == ABSENT
+    assert verdict(look, [B], 6) == verdict(look, [B]) == UNSURE
 
 
 def test_not_beyond_the_first_number_where_it_can_be():
     look = AppendLookup("s", [[A]], NOW, floor=MAX_EVENTS)
     server = Server(others(MAX_EVENTS + 9))
     server.search(look, 5)
-    assert look.finding([A], MAX_EVENTS) == ABSENT
+    assert verdict(look, [A], MAX_EVENTS) == ABSENT
     assert len(server.asked) == 2
 
 
@@ -193,8 +185,8 @@ def test_what_cannot_be_read():
     assert not look.done
     look.give_up()
     assert look.done
-    assert look.finding([A]) == there(5, 5)
-    assert look.finding([B]) == UNSURE
+    assert verdict(look, [A]) == (5, 5)
+    assert verdict(look, [B]) == UNSURE
 
 
 def test_an_event_whose_age_nobody_tells():
@@ -207,7 +199,7 @@ def test_an_event_of_no_calendar():
     with pytest.raises(ProtocolError):
         look.take(Server([Stored(D, 300_000_000_000)]).answer(look))
     look.give_up()
-    assert look.finding([A]) == UNSURE
+    assert verdict(look, [A]) == UNSURE
 
 
 @pytest.mark.parametrize(
@@ -234,8 +226,8 @@ def test_so_many_bytes_and_no_more():
 def test_what_was_found_before_the_bounds_counts():
     look = AppendLookup("s", [[A, B, C]], NOW)
     Server([Stored(A), *others(MAX_EVENTS), Stored(B), Stored(C)]).search(look, 1000)
-    assert look.finding([B, C]) == there(MAX_EVENTS + 1, MAX_EVENTS + 2)
-    assert look.finding([A]) == UNSURE
+    assert verdict(look, [B, C]) == (MAX_EVENTS + 1, MAX_EVENTS + 2)
+    assert verdict(look, [A]) == UNSURE
 
 
 # --- how it is asked
@@ -244,19 +236,19 @@ def test_what_was_found_before_the_bounds_counts():
 def test_an_append_of_nothing_is_not_looked_for():
     look = AppendLookup("s", [], NOW)
     assert look.done
-    assert look.finding([]) == UNSURE
+    assert verdict(look, []) == UNSURE
 
 
 def test_of_nothing_beside_others_nothing_is_known():
     look = AppendLookup("s", [[A], []], NOW)
     Server([*others(2), Stored(A)]).search(look)
-    assert look.finding([]) == UNSURE
+    assert verdict(look, []) == UNSURE
 
 
 @pytest.mark.parametrize("count", [1, 2, 100])
 def test_an_append_that_has_one_event_several_times(count):
     server = Server([*others(2), Stored(A), Stored(B), Stored(A), *others(1)])
-    assert looked(server, A, B, A, count=count) == there(2, 4)
+    assert looked(server, A, B, A, count=count) == (2, 4)
     assert looked(server, A, A, count=count) == UNSURE
 
 
@@ -318,10 +310,9 @@ def test_what_is_said_is_true(history, count):
         look.not_found(StreamNotFound("s", -1))
     for ids in history.appends:
         written = [history.written(event_id) for event_id in ids]
-        finding = look.finding(ids)
-        if finding.verdict is Verdict.THERE:
-            assert [event.id for event in history.events[finding.first : finding.last + 1]] == ids
-        elif finding.verdict is Verdict.ABSENT:
+        if numbers := look.numbers_of(ids):
+            assert [event.id for event in history.events[numbers[0] : numbers[1] + 1]] == ids
+        elif look.is_absent(ids):
             assert not any(written)
         elif not history.gone:
             # Only an append of which a part was written leaves a doubt.

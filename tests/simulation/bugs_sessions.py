@@ -1,5 +1,6 @@
 """Planted bugs of sessions: the order of sending, and leaks after a connection."""
 
+from types import SimpleNamespace
 from typing import Any
 from unittest.mock import patch
 
@@ -31,7 +32,7 @@ def heartbeats_behind_requests():
     """Urgent frames wait among the requests."""
 
     def put_last(self, frame):
-        self._put.send_nowait(_Disguised(frame))  # type: ignore[arg-type]
+        self.put(SimpleNamespace(send=lambda now, timeout: frame, payload=b"", size=len(frame)))
 
     with patch.object(Outbox, "put_urgent", put_last):
         yield
@@ -54,7 +55,7 @@ def place_behind_the_door_lost():
     abandon = PendingRequest.abandon
 
     def keep_inside(self):
-        self._limiter.in_flight += self.state is State.SENT
+        self.limiter.in_flight += self.state is State.SENT
         abandon(self)
 
     with patch.object(PendingRequest, "abandon", keep_inside):
@@ -99,19 +100,3 @@ def last_come_first_sent():
 
     with patch.object(requests, "_serial", lambda request: -serial(request)):
         yield
-
-
-class _Disguised:
-    """A frame that looks like a request to the writer."""
-
-    def __init__(self, frame):
-        self.payload = frame
-        self.size = len(frame)
-
-    def send(self, expires):
-        """It is always to be sent."""
-        return True
-
-    def head(self):
-        """It has its own."""
-        return b""

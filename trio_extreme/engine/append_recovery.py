@@ -1,7 +1,7 @@
 """Appends that may have been executed: their streams are searched for their events before anything is sent again.
 
 One search serves all appends to a stream that wait for one with the same credentials. Younger appends to the stream
-wait behind it, so that they stay in order. A search is a task of the session. The next session starts all of them
+wait for it too, so that they stay in order. A search is a task of the session. The next session starts all of them
 again.
 """
 
@@ -14,7 +14,6 @@ import trio
 from trio_extreme.engine.pending import RETRY_DELAY, PendingRequest, State
 from trio_extreme.engine.session import CurrentSession
 from trio_extreme.errors import (
-    ConnectionLost,
     FrameTooLarge,
     NotMaster,
     ProtocolError,
@@ -23,7 +22,7 @@ from trio_extreme.errors import (
 )
 from trio_extreme.operations.append_lookup import MAX_EVENTS, AppendLookup
 from trio_extreme.operations.base import RetryLater
-from trio_extreme.operations.reading import PageSizer, ReadStream, StreamPage
+from trio_extreme.operations.reading import PageSizer
 
 MAX_SEARCHES = 16
 """Streams that are searched at the same time. Servers disconnect clients that request more pages than they can read."""
@@ -40,21 +39,16 @@ class Search:
 
 
 class AppendRecovery:
-    """The searches of the present session."""
+    """The searches of one session."""
 
     def __init__(self, current: CurrentSession, attempt_timeout: float) -> None:
         self._current = current
         self._attempt_timeout = attempt_timeout
         # By stream, then by the credentials to read it with.
         self.searches: dict[str, dict[bytes, Search]] = {}
-        # Appends that wait behind a search, by stream.
-        self._behind: dict[str, dict[PendingRequest[Any], None]] = {}
+        # Appends that wait for the end of a search, by stream.
+        self._held_back: dict[str, dict[PendingRequest[Any], None]] = {}
         self._limit = trio.Semaphore(MAX_SEARCHES)
-
-    def clear(self) -> None:
-        """Forget everything: the session has ended, and all requests are placed again for the next one."""
-        self.searches.clear()
-        self._behind.clear()
 
     def add(self, request: PendingRequest[Any]) -> None:
         """Search the stream of an append whose state is UNCERTAIN. Without a session the next one does it."""
@@ -74,7 +68,7 @@ class AppendRecovery:
         stream = request.operation.lookup_stream
         if stream not in self.searches:
             return False
-        self._behind.setdefault(stream, {})[request] = None
+        self._held_back.setdefault(stream, {})[request] = None
         return True
 
     def forget(self, request: PendingRequest[Any]) -> None:
@@ -83,7 +77,7 @@ class AppendRecovery:
         searches = self.searches.get(stream or "")
         if stream is None or searches is None:
             return
-        self._behind.get(stream, {}).pop(request, None)
+        self._held_back.get(stream, {}).pop(request, None)
         search = searches.get(request.credentials)
         if search is None or request not in search.requests:
             return
@@ -93,7 +87,7 @@ class AppendRecovery:
             del searches[request.credentials]
         if not searches:
             del self.searches[stream]
-            for waiting in self._behind.pop(stream, ()):
+            for waiting in self._held_back.pop(stream, ()):
                 if waiting.state is State.WAITING:
                     self._current.send(waiting)
 
@@ -103,67 +97,44 @@ class AppendRecovery:
             while requests := tuple(search.requests):
                 lookup = AppendLookup(
                     search.stream,
-                    [_ids(request) for request in requests],
+                    [request.event_ids for request in requests],
                     min([request.began for request in requests]),
-                    min([_first_number(request) for request in requests]),
+                    min([request.lowest_number for request in requests]),
                 )
                 async with self._limit:
-                    completed = await self._read(lookup, search.credentials)
+                    await self._read(lookup, search.credentials)
                 waiting = [request for request in requests if request in search.requests]
                 # Retries are sent before the appends that wait for the search.
                 for request in waiting:
-                    if completed or not (self._current.is_left or request.can_repeat_lookup()):
-                        request.looked_up(lookup.finding(_ids(request), _first_number(request)), lookup.last_number)
+                    if lookup.done or not (self._current.is_left or request.can_repeat_lookup()):
+                        request.looked_up(lookup)
                         if request.state is State.WAITING:
                             self._current.send(request)
-                if not completed:
+                if not lookup.done:
                     return
                 for request in waiting:
                     self.forget(request)
 
-    async def _read(self, lookup: AppendLookup, credentials: bytes) -> bool:
-        """Read until everything is known that can be. False if the session ends before."""
+    async def _read(self, lookup: AppendLookup, credentials: bytes) -> None:  # noqa: ASYNC910 - the task must count a lost session before that cancels it
+        """Request pages until the lookup is done or the session ends."""
         sizer = PageSizer(MAX_EVENTS)
-        while not lookup.done:
-            count = sizer.count
+        while not lookup.done and (session := self._current.session):
             try:
-                page = await self._ask(lookup.operation(count), credentials)
-                lookup.take(page)
-                sizer.learn(len(page.events), page.size)
+                with trio.move_on_after(self._attempt_timeout):
+                    page = await session.ask(lookup.operation(sizer.count), credentials)
+                    lookup.take(page)
+                    sizer.learn(len(page.events), page.size)
+            except RetryLater:
+                await trio.sleep(RETRY_DELAY)
             except StreamNotFound as error:
                 lookup.not_found(error)
             except FrameTooLarge:
-                if not sizer.shrink(count):
+                if not sizer.shrink(sizer.count):
                     lookup.give_up()
             except TrioExtremeError as error:
                 if isinstance(error, ProtocolError):
                     self._current.give_up(error)
-                if self._current.session is None:
-                    return False  # noqa: ASYNC910 - asking waited
-                lookup.give_up()
-        return True  # noqa: ASYNC910 - an append of nothing needs no search
-
-    async def _ask(self, operation: ReadStream, credentials: bytes) -> StreamPage:
-        """Return a page. Asks until there is an answer; raises `ConnectionLost` if the session ends before."""
-        while (session := self._current.session) is not None:
-            try:
-                with trio.move_on_after(self._attempt_timeout):
-                    return await session.ask(operation, credentials)
-            except RetryLater:
-                await trio.sleep(RETRY_DELAY)
-            except NotMaster as refusal:
-                if not self._current.follow_master(refusal):
-                    raise
-        msg = "the session has ended"
-        raise ConnectionLost(msg)  # noqa: ASYNC910 - the task has to note it before the session cancels it
-
-
-def _ids(request: PendingRequest[Any]) -> list[bytes]:
-    return [event_id.bytes_le for event_id in request.operation.event_ids]
-
-
-def _first_number(request: PendingRequest[Any]) -> int:
-    """Return the lowest number that its events can have: after the expected version, if the server refused it."""
-    # Appends with a number are only searched for after a refusal.
-    expected = None if request.refusal is None else request.refusal.expected
-    return 0 if expected is None else max(expected + 1, 0)
+                elif isinstance(error, NotMaster):
+                    self._current.follow_master(error)
+                if self._current.session is not None:
+                    lookup.give_up()

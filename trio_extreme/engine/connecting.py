@@ -17,7 +17,6 @@ from trio_extreme.operations.gossip import EXTERNAL_TCP
 
 logger = logging.getLogger("trio_extreme.connection")
 
-_OFF = f" ({EXTERNAL_TCP})"
 
 KEPT_ATTEMPTS = 100
 """How many errors are kept for `ConnectFailed` if there is no limit to the attempts."""
@@ -51,29 +50,24 @@ async def open_stream(
             why = f"no connection within {seconds:g} s (connect_timeout): a firewall, or a wrong address"
         raise ConnectionLost(why) from error
     except socket.gaierror as error:
-        why = f"the name {host!r} cannot be looked up ({error.strerror}): check the host"
-        raise ConnectionLost(why) from error
+        raise ConnectionLost(f"the name {host!r} cannot be looked up ({error.strerror}): check the host") from error
     except InvalidArgument as error:
         if not settings.is_cluster:
             raise
         # The address came from the cluster, not from the settings, and the next one may be better.
-        why = f"the cluster names a node with an impossible address: {error}"
-        raise ConnectionLost(why) from error
+        raise ConnectionLost(f"the cluster names a node with an impossible address: {error}") from error
     except OSError as error:
-        why = f"nothing accepts connections there ({system_words(error)}): is the server up"
-        why += f", and its TCP port on?{_OFF}" if is_first and not settings.grpc else "?"
+        why = f"nothing accepts connections there ({os_error_text(error)}): is the server up"
+        why += f", and its TCP port on? ({EXTERNAL_TCP})" if is_first and not settings.grpc else "?"
         raise ConnectionLost(why) from error
 
 
-def system_words(error: OSError) -> str:
+def os_error_text(error: OSError) -> str:
     """Return the system's text for a failed connection."""
     inner = error.__cause__
     if isinstance(inner, BaseExceptionGroup):
         inner = inner.exceptions[0]
     return str(inner or error)
-
-
-_SMALLEST_BOUND = 0.001
 
 
 class Backoff:
@@ -89,7 +83,7 @@ class Backoff:
         most = self._settings.max_reconnect_delay
         delay = self._rng.uniform(0, min(most, self._bound))
         # With reconnect_delay=0 only the first attempt comes at once.
-        self._bound = min(most, max(_SMALLEST_BOUND, self._bound * 2))
+        self._bound = min(most, max(0.001, self._bound * 2))
         return delay
 
     def reset(self) -> None:
@@ -98,51 +92,50 @@ class Backoff:
 
 
 class ConnectAttempts:
-    """The attempts to open a connection: at most `limit` of them (None: no limit), and none after `deadline`."""
+    """The attempts to open one session. The first session has its own limit: a number, or else a `deadline`."""
 
-    def __init__(self, settings: Settings, rng: Random, limit: int | None, deadline: float = inf) -> None:
-        self._where = settings.address
-        self._limit = limit
-        self.deadline = deadline
-        self._began = trio.current_time() if deadline < inf else 0.0
+    def __init__(self, settings: Settings, rng: Random, *, is_first: bool) -> None:
+        self._settings = settings
+        self._limit = settings.first_attempts if is_first else settings.max_attempts
+        self.deadline = inf
+        if is_first and self._limit == 0:
+            self._limit, self.deadline = None, trio.current_time() + settings.opening_timeout
         self._backoff = Backoff(settings, rng)
         self._errors: deque[TrioExtremeError] = deque(maxlen=KEPT_ATTEMPTS)
         #: The number of failed attempts.
         self.count = 0
 
-    def lost(self, error: TrioExtremeError, address: Address | None = None) -> float:
+    def lost(self, error: TrioExtremeError, address: Address | None) -> float:
         """Log the loss of a connection, and return the seconds to wait before the first attempt."""
-        strip(error)
+        drop_tracebacks(error)
         delay = self._backoff.next()
-        logger.warning("%s (%s); connecting again in %.2f s", error, address or self._where, delay)
+        logger.warning("%s (%s); connecting again in %.2f s", error, address, delay)
         return delay
 
-    def failed(self, error: TrioExtremeError, address: Address | None = None) -> float:
-        """Log a failed attempt, at this `address` of several, and return the seconds to wait before the next.
-
-        Raises `ConnectFailed` after the last.
-        """
+    def failed(self, error: TrioExtremeError, address: Address | None) -> float:
+        """Log a failed attempt, and return the seconds until the next. Raises `ConnectFailed` after the last."""
         self.count += 1
         self._errors.append(error)
-        strip(error)
-        where = self._where if address is None else str(address)
+        drop_tracebacks(error)
+        target = self._settings.address
+        where = str(address or target)
         delay = self._backoff.next()
-        late = self.deadline < inf and trio.current_time() + delay >= self.deadline
+        late = trio.current_time() + delay >= self.deadline
         if late or (self._limit is not None and self.count >= self._limit):
             logger.warning("attempt %d to connect to %s failed: %s; it was the last", self.count, where, error)
-            node = "" if where == self._where else f" ({where})"
-            within = f" within {self.deadline - self._began:g} s (opening_timeout)" if late else ""
-            msg = f"could not connect to {self._where} in {self.count} attempts{within}; the last{node}: {error}"
+            node = "" if where == target else f" ({where})"
+            within = f" within {self._settings.opening_timeout:g} s (opening_timeout)" if late else ""
+            msg = f"could not connect to {target} in {self.count} attempts{within}; the last{node}: {error}"
             raise ConnectFailed(msg, self._errors) from error
         logger.warning("attempt %d to connect to %s failed: %s; next in %.2f s", self.count, where, error, delay)
         return delay
 
 
-def strip(error: BaseException | None) -> None:
+def drop_tracebacks(error: BaseException | None) -> None:
     """Remove the tracebacks of an error, because their frames keep the session, its buffer and its socket alive."""
     while error is not None:
         error.__traceback__ = None
         if isinstance(error, BaseExceptionGroup):
             for inner in error.exceptions:
-                strip(inner)
+                drop_tracebacks(inner)
         error = error.__cause__ or error.__context__

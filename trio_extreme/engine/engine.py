@@ -60,19 +60,17 @@ logger = logging.getLogger("trio_extreme.connection")
 PING_INTERVAL = 0.5
 """Seconds between the pings with which a session begins. The first answer counts."""
 
-REFUSAL_PATIENCE = 1.25
-"""Seconds until it is believed that the server does not accept the credentials."""
+REFUSAL_GRACE = 1.25
+"""Seconds for which refused credentials are retried."""
 
 _TEMPORARY = (ConnectionLost, ProtocolError, OperationTimedOut, BadRequest, FrameTooLarge, NotReady)
-"""Errors that another attempt may not meet, before a server has accepted us for the first time. Later, any may pass."""
+"""The errors that are retried while the first session is opened. For later sessions, all are."""
 
 
 class Observed(Protocol):
     """A subscription, as the statistics see it."""
 
-    def statistics(self) -> SubscriptionStatistics:
-        """Return the current statistics."""
-        ...
+    def statistics(self) -> SubscriptionStatistics: ...
 
 
 class Engine:
@@ -105,12 +103,7 @@ class Engine:
         # When a server refused the credentials for the first time since one accepted them.
         self._refused_at = inf
         self._scope = trio.CancelScope()
-        # Ends the first attempts in time.
-        self._opening = trio.CancelScope()
         self._observed: dict[Observed, None] = {}
-
-    def __repr__(self) -> str:
-        return f"<Engine for {self.settings.address}: {self.requests!r}, {self.current!r}>"
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Connect, and reconnect when a session ends. Started when a server has accepted us for the first time.
@@ -121,87 +114,67 @@ class Engine:
         with self._scope:
             async with open_plain_nursery() as nursery:
                 nursery.start_soon(self.requests.sweep)
-                await self._keep_connected(task_status)
+                try:
+                    await self._keep_connected(task_status)
+                except ConnectFailed as error:
+                    if not self.current.sessions:
+                        raise
+                    self._end(error)
 
-    async def _keep_connected(self, task_status: trio.TaskStatus[None]) -> None:
-        attempts = self._first_attempts()
+    async def _keep_connected(self, task_status: trio.TaskStatus[None]) -> None:  # noqa: ASYNC910 - each attempt waits
+        attempts = ConnectAttempts(self.settings, self._rng, is_first=True)
         while self.requests.ended is None:
             try:
-                reason = await self._attempt(attempts.deadline, task_status)
+                reason = await self._serve_session(attempts.deadline, task_status)
             except (RetryLater, TrioExtremeError) as error:
                 reason = error.error if isinstance(error, RetryLater) else error
-                delay = self._failed(attempts, reason)
+                if not self.current.sessions and not isinstance(reason, _TEMPORARY) and self._nodes.is_final():
+                    raise
+                self._nodes.failed()
+                delay = attempts.failed(reason, self._nodes.address)
             else:
-                attempts = ConnectAttempts(self.settings, self._rng, self.settings.max_attempts)
-                redirect = self._nodes.redirect
-                if redirect is not None:
-                    if self.requests.ended is None:
-                        self.changes.note(Redirected(redirect.endpoint))
+                attempts = ConnectAttempts(self.settings, self._rng, is_first=False)
+                if redirect := self._nodes.redirect:
+                    self.changes.note(Redirected(redirect.master.advertised if redirect.master else None))
                     await trio.sleep(redirect.delay)
                     continue
                 self._nodes.lost()
                 delay = attempts.lost(reason, self._nodes.address)
                 self.changes.note(Lost(reason))
-            if self.requests.ended is None:
-                self.changes.note(Reconnecting(attempts.count + 1, delay, reason))
-                await trio.sleep(delay)
-        await trio.sleep_forever()
+            self.changes.note(Reconnecting(attempts.count + 1, delay, reason))
+            await trio.sleep(delay)
 
-    async def _attempt(self, deadline: float, task_status: trio.TaskStatus[None]) -> TrioExtremeError:
-        """Serve a session that must be open by the deadline."""
-        with trio.CancelScope(deadline=deadline) as self._opening:
-            return await self._serve_session(task_status)
+    async def _serve_session(self, deadline: float, task_status: trio.TaskStatus[None]) -> TrioExtremeError:
+        """Serve a session, and return why it ended. Raises the reason if it cannot be opened by the deadline."""
+        with trio.CancelScope(deadline=deadline) as opening:
+            address = await self._nodes.next()
+            stream = await open_stream(self.settings, self._connect, address, is_first=not self.current.sessions)
+            if self._translate is not None:
+                stream = await self._translate(stream, address)
+            session = Session(stream, self.settings, self._counters, self._rng)
+            async with open_plain_nursery() as nursery:
+                nursery.start_soon(session.run)
+                await self._handshake(session)
+                opening.deadline = inf
+                self.current.connect(session, nursery)
+                # Subscriptions first, then the requests that have waited. New ones come after them.
+                self.subscriptions.connected()
+                self.requests.connected()
+                self._nodes.connected()
+                self.changes.note(Connected(address.host, address.port))
+                if self.current.sessions == 1:
+                    task_status.started()
+                    # If `nursery.start` was cancelled at this very moment, `close` will never be called.
+                    await trio.lowlevel.checkpoint_if_cancelled()
+                    # From here on only `close` stops the engine, so that its last frames survive a cancellation.
+                    self._scope.shield = True
+                await session.ended.wait()
+                nursery.cancel_scope.cancel()
+            self.current.disconnect()
+            return session.cause or ConnectionLost("the connection is lost")
         raise ConnectionLost("there was neither a connection nor a refusal before the time was over")
 
-    def _first_attempts(self) -> ConnectAttempts:
-        settings = self.settings
-        if settings.first_attempts == 0:
-            return ConnectAttempts(settings, self._rng, None, trio.current_time() + settings.opening_timeout)
-        return ConnectAttempts(settings, self._rng, settings.first_attempts)
-
-    def _failed(self, attempts: ConnectAttempts, error: TrioExtremeError) -> float:
-        """Return the seconds until the next attempt. If there is none, raise the error, or end the connection."""
-        is_first = self.current.sessions == 0
-        if is_first and not isinstance(error, _TEMPORARY) and self._nodes.is_final():
-            raise error
-        self._nodes.failed()
-        try:
-            return attempts.failed(error, self._nodes.address)
-        except ConnectFailed as failed:
-            if is_first:
-                raise
-            self._end(failed)
-            return 0.0
-
-    async def _serve_session(self, task_status: trio.TaskStatus[None]) -> TrioExtremeError:
-        """Open a session and serve it; return the reason why it has ended. Raises the reason if it cannot be opened."""
-        address = await self._nodes.next()
-        stream = await open_stream(self.settings, self._connect, address, is_first=not self.current.sessions)
-        if self._translate is not None:
-            stream = await self._translate(stream, address)
-        session = Session(stream, self.settings, self._counters, random_bytes=self._rng.randbytes)
-        async with open_plain_nursery() as nursery:
-            nursery.start_soon(session.run)
-            await self._introduce(session)
-            self._opening.deadline = inf
-            self.current.connect(session, nursery)
-            # Subscriptions first, then the requests that have waited. New ones come after them.
-            self.subscriptions.connected()
-            self.requests.connected()
-            self._nodes.connected()
-            self.changes.note(Connected(address.host, address.port))
-            if self.current.sessions == 1:
-                task_status.started()
-                # If `nursery.start` was cancelled at this very moment, `close` will never be called.
-                await trio.lowlevel.checkpoint_if_cancelled()
-                # From here on only `close` stops the service, so that it can send its last frames after a cancellation.
-                self._scope.shield = True
-            await session.ended()
-            nursery.cancel_scope.cancel()
-        self.current.disconnect()
-        return session.cause or ConnectionLost("the connection is lost")
-
-    async def _introduce(self, session: Session) -> None:
+    async def _handshake(self, session: Session) -> None:
         """Identify, then prove the default credentials with a ping: Authenticate has side effects (pitfall 13)."""
         if self.settings.protocol_version != NARROW_VERSION:
             # It also says that we read 64-bit numbers. Otherwise servers cut them to 32 bits (docs/protocol.md, 1.3).
@@ -211,7 +184,7 @@ class Engine:
                     logger.info("the server is older than 3.9.4: it does not know IdentifyClient")
         try:
             with trio.fail_after(self.settings.attempt_timeout):
-                await self._prove_credentials(session)
+                await self._check_credentials(session)
         except trio.TooSlowError as error:
             msg = "the peer accepts connections and answers nothing: is it the TCP port (1113), not HTTP's (2113)?"
             raise OperationTimedOut(msg) from error
@@ -225,7 +198,7 @@ class Engine:
             msg = f"{error}; or it knows no {TOKENS.name}: servers have them since {TOKENS.since}"
             raise type(error)(msg) from error
 
-    async def _prove_credentials(self, session: Session) -> None:
+    async def _check_credentials(self, session: Session) -> None:
         """Ping with the default credentials until the server accepts them. Raises `NotAuthenticated` if it never does.
 
         A server that has just started ignores requests with credentials until it can check them, and then refuses them
@@ -241,8 +214,10 @@ class Engine:
             if error is None:
                 self._refused_at = inf
                 return
+            if not isinstance(error, NotAuthenticated):
+                raise error
             self._refused_at = min(self._refused_at, trio.current_time())
-            if not isinstance(error, NotAuthenticated) or trio.current_time() >= self._refused_at + REFUSAL_PATIENCE:
+            if trio.current_time() >= self._refused_at + REFUSAL_GRACE:
                 raise error
             await trio.sleep(RETRY_DELAY)
 
@@ -258,21 +233,19 @@ class Engine:
         """Fail pending requests, send the last frames within `close_timeout`, and end."""
         self._end(ConnectionClosed("the connection's block was left"))
         seconds = self.settings.close_timeout * (1 / 3 if hurry else 1)
-        session = self.current.alive
-        if session is not None:
+        if session := self.current.alive:
             with trio.move_on_after(seconds, shield=True):
-                await session.flushed()
+                await session.outbox.flushed()
         self._scope.cancel()
 
     def _end(self, error: TrioExtremeError) -> None:
         """There will be no session any more: every call and iterator raises this error from here on."""
-        if self.requests.ended is None:
-            self.changes.note(Closed(error))
+        self.changes.note(Closed(error))
         self.requests.end(error)
         self.subscriptions.end(error)
-        session = self.current.alive
-        for request in session.requests if session is not None else ():
-            request.fail(error)
+        if session := self.current.alive:
+            for request in tuple(session.requests.values()):
+                request.fail(error)
 
     # --- for the objects that users hold
 
@@ -281,16 +254,14 @@ class Engine:
         return Backoff(self.settings, self._rng)
 
     def join(self, subscription: Observed) -> None:
-        """A subscription's block was entered."""
+        """Include a subscription in the statistics, until `part`."""
         self._observed[subscription] = None
 
     def part(self, subscription: Observed) -> None:
-        """A subscription's block was left."""
         self._observed.pop(subscription, None)
 
     @property
     def statistics(self) -> Statistics:
-        """The connection's figures at this moment."""
         counters, limiter = self._counters, self.requests.limiter
         return Statistics(
             bytes_sent=counters.bytes_sent,

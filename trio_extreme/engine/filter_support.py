@@ -29,23 +29,20 @@ class FilterSupport:
         self._requests = requests
         self._current = current
         self._asking = trio.Lock()
-        self._answer = ServerTraits(filters=False, skips_events=False)
+        self._traits = ServerTraits(filters=False, skips_events=False)
         # The number of the session that gave the answer.
         self._session = 0
         self._logged = False
 
-    def __repr__(self) -> str:
-        return f"<FilterSupport: {self.known}>"
-
     @property
     def known(self) -> bool | None:
         """True if the server supports filters; None if it was not asked in this session."""
-        return self._answer.filters if self._session == self._current.sessions else None
+        return self._traits.filters if self._session == self._current.sessions else None
 
     @property
     def skips_events(self) -> bool | None:
         """True if `$all` must be read with a filter that matches everything; None if unknown in this session."""
-        return self._answer.skips_events if self._session == self._current.sessions else None
+        return self._traits.skips_events if self._session == self._current.sessions else None
 
     async def find_out(self, credentials: Credentials | None, deadline: float) -> bool:
         """Return whether the server supports filters, as `find_traits` does."""
@@ -64,31 +61,25 @@ class FilterSupport:
         if scope.cancelled_caught:
             raise self._requests.out_of_time()
         try:
-            if self.known is None:
-                self._learn(await self._ask(credentials, deadline))
-            return self._answer
+            deaths = 0
+            while self.known is None:
+                try:
+                    probe = CheckFilterSupport()
+                    self._traits = await self._requests.call(probe, credentials, deadline=deadline, is_page=True)
+                    self._session = self._current.sessions
+                except Interrupted as lost:
+                    deaths += lost.died
+                    if deaths >= MAX_DEATHS:
+                        raise ConnectionLost(str(lost)) from lost.__cause__
+            return self._traits
         finally:
             self._asking.release()
 
-    async def _ask(self, credentials: Credentials | None, deadline: float) -> ServerTraits:
-        deaths = 0
-        while True:
-            try:
-                return await self._requests.call(CheckFilterSupport(), credentials, deadline=deadline, is_page=True)
-            except Interrupted as lost:
-                deaths += lost.died
-                if deaths >= MAX_DEATHS:
-                    raise ConnectionLost(str(lost)) from lost.__cause__
-
     def lacks_it(self) -> None:
         """Note that the server did not know a filtered request, which was meant for an earlier, newer server."""
-        self._learn(ServerTraits(filters=False, skips_events=False))
-        self._log_missing()
-
-    def _learn(self, answer: ServerTraits) -> None:
-        """Keep an answer. It has just come, so it is from the present session."""
-        self._answer = answer
+        self._traits = ServerTraits(filters=False, skips_events=False)
         self._session = self._current.sessions
+        self._log_missing()
 
     def _log_missing(self) -> None:
         if not self._logged:

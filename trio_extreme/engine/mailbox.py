@@ -20,19 +20,15 @@ class Inbox(Protocol):
 
     def opened(self, batch: FrameBatch, /, *, again: bool) -> None:
         """The server has confirmed the subscription; `again` after an interruption."""
-        ...
 
     def put(self, batch: FrameBatch, /) -> None:
         """Frames have arrived, all of one command."""
-        ...
 
     def interrupted(self) -> None:
         """The subscription has ended, and will be opened again."""
-        ...
 
     def end(self, error: TrioExtremeError) -> None:
         """The subscription has ended for good."""
-        ...
 
 
 class Mailbox:
@@ -97,16 +93,12 @@ class Mailbox:
         except trio.EndOfChannel:
             assert self._error is not None
             raise self._error.with_traceback(None) from self._error.__cause__
-        events = self._took(batches[0])
+        bodies = list(batches[0][3])
         with suppress(trio.WouldBlock, trio.EndOfChannel):
-            while events < MAX_TAKE:
+            while len(bodies) < MAX_TAKE:
                 batches.append(self._receive.receive_nowait())
-                events += self._took(batches[-1])
-        self._ends_in_mark = False
-        return batches
-
-    def _took(self, batch: FrameBatch) -> int:
-        bodies = batch[3]
+                bodies += batches[-1][3]
         self.events -= len(bodies)
         self.bytes -= sum(map(len, bodies))
-        return len(bodies)
+        self._ends_in_mark = False
+        return batches

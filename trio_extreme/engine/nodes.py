@@ -9,12 +9,13 @@ import logging
 import socket
 from collections.abc import Collection
 from contextlib import suppress
+from http import HTTPStatus
 from random import Random
 from typing import NamedTuple
 
 import trio
 
-from trio_extreme.engine.connecting import Backoff, only_node, system_words
+from trio_extreme.engine.connecting import Backoff, only_node, os_error_text
 from trio_extreme.errors import (
     CertificateRefused,
     ConnectionLost,
@@ -31,10 +32,10 @@ from trio_extreme.operations.gossip import TARGET, Member, choose, explain_no_ch
 
 logger = logging.getLogger("trio_extreme.connection")
 
-CONVINCING = 2
+MAX_REFUSALS = 2
 """How many nodes have to refuse us before we believe that the whole cluster does."""
 
-LONGEST_REDIRECT = 0.5
+MAX_REDIRECT_DELAY = 0.5
 """Seconds to wait at most before the next of several redirects, so that a new master is found soon."""
 
 _ALL_ADDRESSES = ("0.0.0.0", "::")  # noqa: S104 - to refuse them
@@ -55,7 +56,7 @@ class NodeAddress(NamedTuple):
 class Redirect(NamedTuple):
     """Why a session is left: another node is the master, or the master is unknown (None)."""
 
-    endpoint: Endpoint | None
+    master: NodeAddress | None
     #: Seconds to wait before connecting there.
     delay: float
 
@@ -69,7 +70,6 @@ class NodeSelector:
         #: The address of the present attempt or session; None during discovery.
         self.address: Address | None = None
         self._chosen: NodeAddress | None = None
-        self._named_master: NodeAddress | None = None
         #: Why the present session is being left.
         self.redirect: Redirect | None = None
         self._backoff = Backoff(settings, rng)
@@ -79,9 +79,6 @@ class NodeSelector:
         self._failed: set[Endpoint] = set()
         # Nodes that have refused our credentials, or whose certificates were refused.
         self._refusing: set[Address] = set()
-
-    def __repr__(self) -> str:
-        return f"<NodeSelector: {self.address or 'looking for a node'}>"
 
     @property
     def follows(self) -> bool:
@@ -93,22 +90,19 @@ class NodeSelector:
 
         The delay grows, for nodes that name each other, or that do not know the master yet.
         """
-        told = refusal.secure_endpoint if self._settings.tls else refusal.endpoint
-        address = None
-        if told is not None:
+        master = None
+        if advertised := refusal.secure_endpoint if self._settings.tls else refusal.endpoint:
             with suppress(ConnectionLost):
-                address = reach(self._settings, told)
-        if told is None or address is None or address == self.address:
-            told = self._named_master = None
-        else:
-            self._named_master = NodeAddress(address, is_master=True, advertised=told)
-        is_first = told is not None and not self._is_redirected
-        self.redirect = Redirect(told, 0.0 if is_first else min(self._backoff.next(), LONGEST_REDIRECT))
+                master = _locate(self._settings, advertised, is_master=True)
+        if master and master.address == self.address:
+            master = None
+        is_first = master is not None and not self._is_redirected
+        self.redirect = Redirect(master, 0.0 if is_first else min(self._backoff.next(), MAX_REDIRECT_DELAY))
         self._is_redirected = True
 
     async def next(self) -> Address:
         """Return where to connect now. Raises `ConnectionLost` if no seed names a suitable node."""
-        named, self._named_master = self._named_master, None
+        named = self.redirect.master if self.redirect else None
         self.address = self._chosen = self.redirect = None
         if not self._settings.is_cluster:
             self.address = only_node(self._settings)
@@ -118,12 +112,10 @@ class NodeSelector:
         return self.address  # noqa: ASYNC910 - the caller connects next
 
     def failed(self) -> None:
-        """The attempt has failed."""
         if self._chosen is not None:
             self._failed.add(self._chosen.advertised)
 
     def connected(self) -> None:
-        """The node has accepted us."""
         self._failed.clear()
 
     def lost(self) -> None:
@@ -136,7 +128,7 @@ class NodeSelector:
         if self._chosen is None or self._chosen.is_master:
             return True
         self._refusing.add(self._chosen.address)
-        return len(self._refusing) >= CONVINCING
+        return len(self._refusing) >= MAX_REFUSALS
 
 
 class SeedAddress(NamedTuple):
@@ -156,9 +148,6 @@ class Discovery:
         self._connect = connect
         self._rng = rng
 
-    def __repr__(self) -> str:
-        return f"<Discovery of {self._settings.address}>"
-
     async def find(self, avoid: Collection[Endpoint] = ()) -> NodeAddress:
         """Return the node to connect to now; one of `avoid` only if there is no other.
 
@@ -173,37 +162,35 @@ class Discovery:
                 for state in unknown_states(members):
                     logger.warning("a node of the cluster is in the unknown state %r: it is chosen last", state)
                 member = choose(members, self._settings.mode, self._rng, tls=tls, avoid=avoid)
-                told = None if member is None else member.endpoint(tls=tls)
-                if member is None or told is None:
+                if member is None or (advertised := member.endpoint(tls=tls)) is None:
                     raise ConnectionLost(explain_no_choice(members, tls=tls))
-                return NodeAddress(reach(self._settings, told), member.is_master, told)
+                return _locate(self._settings, advertised, is_master=member.is_master)
             except InvalidArgument:
                 raise
             except TrioExtremeError as error:
                 reasons[seed] = error
         all_refused = len(reasons) > 1 and all(isinstance(error, CertificateRefused) for error in reasons.values())
-        words = "; ".join(f"{asked.seed}: {error}" for asked, error in reasons.items()) or "there are none"
-        msg = f"none of the cluster's {len(reasons)} seeds names a node to connect to: {words}"
+        details = "; ".join(f"{each.seed}: {error}" for each, error in reasons.items()) or "there are none"
+        msg = f"none of the cluster's {len(reasons)} seeds names a node to connect to: {details}"
         raise (CertificateRefused if all_refused else ConnectionLost)(msg) from next(iter(reasons.values()), None)
 
     async def seeds(self) -> list[SeedAddress]:
         """Return the seeds in random order."""
         settings = self._settings
+        seeds: Collection[Seed]
         if settings.cluster_dns:
-            hosts = await self._look_up(settings.cluster_dns)
-            asked = [self._asked(Seed(host, settings.gossip_port), settings.cluster_dns) for host in hosts]
+            seeds = [Seed(host, settings.gossip_port) for host in await self._resolve(settings.cluster_dns)]
         else:
-            asked = [self._asked(seed, seed.host) for seed in seeds_of(settings)]
-        self._rng.shuffle(asked)
-        return asked  # noqa: ASYNC910 - the caller asks them next
+            seeds = seeds_of(settings)
+        addresses = []
+        for seed in seeds:
+            tls = settings.web_tls if seed.tls is None else seed.tls and (settings.web_tls or settings.tls or True)
+            name = settings.tls_server_name or settings.cluster_dns or seed.host
+            addresses.append(SeedAddress(seed._replace(tls=bool(tls)), name, tls))
+        self._rng.shuffle(addresses)
+        return addresses  # noqa: ASYNC910 - the caller asks them next
 
-    def _asked(self, seed: Seed, name: str) -> SeedAddress:
-        tls = self._settings.web_tls
-        if seed.tls is not None:
-            tls = seed.tls and (tls or self._settings.tls or True)
-        return SeedAddress(seed._replace(tls=bool(tls)), self._settings.tls_server_name or name, tls)
-
-    async def _look_up(self, name: str) -> list[str]:
+    async def _resolve(self, name: str) -> list[str]:
         """Return all addresses of a name, IPv4 and IPv6, sorted so that only our own `Random` decides the order."""
         seconds = self._settings.connect_timeout
         try:
@@ -219,9 +206,9 @@ class Discovery:
             raise InvalidArgument(f"cluster_dns: {name!r} cannot be the name of a cluster: {error}") from error
         return sorted({str(address[0]) for *_, address in found})
 
-    async def ask(self, asked: SeedAddress) -> list[Member]:
+    async def ask(self, address: SeedAddress) -> list[Member]:
         """Return the gossip of one seed. Raises the reason if there is none within `gossip_timeout`."""
-        seed, name, tls = asked
+        seed, name, tls = address
         seconds = self._settings.gossip_timeout
         try:
             with trio.fail_after(seconds):
@@ -240,19 +227,17 @@ class Discovery:
             )
             raise ConnectionLost(msg) from error
         except OSError as error:
-            raise ConnectionLost(f"nothing accepts connections there ({system_words(error)})") from error
-        if response.status != 200:  # noqa: PLR2004 - OK
-            raise ProtocolError(f"it answers {response.status} to /gossip{_GOSSIP_REFUSALS.get(response.status, '')}")
+            raise ConnectionLost(f"nothing accepts connections there ({os_error_text(error)})") from error
+        if response.status != HTTPStatus.OK:
+            msg = f"it answers {response.status} to /gossip"
+            if response.status == HTTPStatus.UNAUTHORIZED:
+                msg += ": it is not open to everybody (OverrideAnonymousEndpointAccessForGossip)"
+            raise ProtocolError(msg)
         return read_gossip(response.body, for_grpc=self._settings.grpc)
 
 
-_GOSSIP_REFUSALS = {
-    401: ": it is not open to everybody (OverrideAnonymousEndpointAccessForGossip)",
-}
-
-
-def reach(settings: Settings, advertised: Endpoint) -> Address:
-    """Return where to connect to a node that says this of itself. Raises `ConnectionLost` if that is no address."""
+def _locate(settings: Settings, advertised: Endpoint, *, is_master: bool) -> NodeAddress:
+    """Map a node's advertised endpoint to its address. Raises `ConnectionLost` for a wildcard address."""
     host, port = map_endpoint(settings.endpoint_map, *advertised)
     if host in _ALL_ADDRESSES:
         # Connecting there would reach this machine, and perhaps a node for development.
@@ -260,4 +245,4 @@ def reach(settings: Settings, advertised: Endpoint) -> Address:
             f"the node says that it is at {host}, which means all its addresses: let it advertise one of them "
             "(AdvertiseHostToClientAs, up to 5.0 ExtIpAdvertiseAs), or give an endpoint_map"
         )
-    return Address(host, port, settings.tls_server_name or advertised[0])
+    return NodeAddress(Address(host, port, settings.tls_server_name or advertised[0]), is_master, advertised)

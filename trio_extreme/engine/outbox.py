@@ -6,7 +6,6 @@ has gone is not sent.
 
 from __future__ import annotations
 
-from collections import deque
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from math import inf
@@ -27,9 +26,8 @@ class Outbox:
 
     def __init__(self, attempt_timeout: float) -> None:
         self._put, self._requests = trio.open_memory_channel["PendingRequest[Any] | None"](inf)
-        #: Queue a request.
         self.put: Callable[[PendingRequest[Any]], None] = self._put.send_nowait
-        self._urgent: deque[bytes] = deque()
+        self._urgent: list[bytes] = []
         self._joined: list[Callable[[], Iterable[bytes]]] = []
         self._rest = b""
         #: True while the writer waits, and has nothing to send but requests that were put since.
@@ -80,17 +78,13 @@ class Outbox:
         parts = [self._rest]
         self._rest = b""
         frames = size = 0
+        if self._joined or self._urgent:
+            # Acks before urgent frames: an unsubscribe must not overtake them.
+            urgent = [frame for make in self._joined for frame in make()] + self._urgent
+            self._joined, self._urgent = [], []
+            parts += urgent
+            frames, size = len(urgent), sum(map(len, urgent))
         while True:
-            if self._joined:
-                # Acks before urgent frames: an unsubscribe must not overtake them.
-                made = [frame for make in self._joined for frame in make()]
-                self._joined.clear()
-                self._urgent.extendleft(reversed(made))
-            if self._urgent:
-                frames += len(self._urgent)
-                size += sum(map(len, self._urgent))
-                parts += self._urgent
-                self._urgent.clear()
             # A request that was handed over just when the session ended waits for the next one.
             if request is not None and (head := request.send(now, self._attempt_timeout)):
                 parts += (head, request.payload)

@@ -2,13 +2,9 @@
 
 from __future__ import annotations
 
-import os
 from collections import OrderedDict
-from collections.abc import Callable
 from copy import copy
 from enum import Enum
-from functools import partial
-from itertools import count
 from math import inf
 from typing import Any, Generic, TypeVar
 
@@ -22,7 +18,7 @@ from trio_extreme.errors import (
     TrioExtremeError,
     WrongExpectedVersion,
 )
-from trio_extreme.operations.append_lookup import Finding, Verdict
+from trio_extreme.operations.append_lookup import AppendLookup
 from trio_extreme.operations.base import Operation
 from trio_extreme.operations.resending import Resend
 from trio_extreme.operations.subscribing import Confirmation, Subscribe, is_unsubscribed
@@ -48,16 +44,6 @@ RETRY_DELAY = 0.25
 _DROPPED = int(Command.SUBSCRIPTION_DROPPED)
 _NOT_HANDLED = int(Command.NOT_HANDLED)
 _PREFIX_SIZE = LENGTH_SIZE + HEADER_SIZE
-
-
-def correlation_ids(random_bytes: Callable[[int], bytes] = os.urandom) -> Callable[[], bytes]:
-    """Return a source of correlation ids: eight random bytes and a counter, which costs a tenth of a UUID.
-
-    An id only has to be sixteen bytes, not all zero, and unique on its connection.
-    """
-    # Built from C functions alone, because every request needs one.
-    numbers = map(partial(int.to_bytes, length=8, byteorder="little"), count(1))
-    return map(random_bytes(8).__add__, numbers).__next__
 
 
 class Interrupted(ConnectionLost):
@@ -119,32 +105,6 @@ class PendingRequest(Generic[T]):
     Each attempt has a new correlation id, so a late answer to an earlier one is ignored. The caller waits for `event`.
     """
 
-    __slots__ = (
-        "_ignored",
-        "_limiter",
-        "_lost_lookups",
-        "answer",
-        "began",
-        "correlation",
-        "credentials",
-        "deadline",
-        "doubtful",
-        "error",
-        "event",
-        "expires",
-        "found",
-        "is_page",
-        "losses",
-        "operation",
-        "patience",
-        "payload",
-        "refusal",
-        "serial",
-        "size",
-        "state",
-        "was_swallowed",
-    )
-
     max_losses: float = MAX_LOSSES
 
     def __init__(
@@ -166,18 +126,18 @@ class PendingRequest(Generic[T]):
         self.deadline = deadline
         #: When this attempt ends: earlier than `deadline` once it was sent.
         self.expires = deadline
-        #: Seconds from sending it until it counts as ignored; None stands for `attempt_timeout`.
-        self.patience = operation.ignored_after
+        #: Seconds that an attempt waits for its answer; None stands for the setting.
+        self.attempt_timeout = operation.ignored_after
         #: When the call began, in seconds since 1970, if its events may have to be searched for. Trio's clock would not
         #: do, because it stands still while the machine sleeps.
         self.began = began
         #: A page is not sent again by itself: the reader asks for a smaller one.
         self.is_page = is_page
-        self._limiter = limiter
+        self.limiter = limiter
         #: Set once there is an outcome: `answer` (a command and a payload), `error`, or the value `found` by a search.
         self.event = trio.Event()
         self.state = NEW
-        #: Its place in the order in which requests were first to be sent; 0 before that.
+        #: Orders requests by their first attempt; 0 before that.
         self.serial = 0
         self.correlation = NO_CORRELATION
         self.answer: tuple[int, bytes] | None = None
@@ -185,7 +145,7 @@ class PendingRequest(Generic[T]):
         self.found: T | None = None
         #: An earlier attempt may have changed something, so an error does not mean that nothing happened.
         self.doubtful = False
-        # An earlier attempt was ignored. So an answer to a later one is the truth, but no answer at all is not enough.
+        # An earlier attempt seemed ignored. An answer to a later one is reliable; without one the outcome is unknown.
         self._ignored = False
         #: An attempt was probably swallowed by an election.
         self.was_swallowed = False
@@ -195,20 +155,15 @@ class PendingRequest(Generic[T]):
         self.losses = 0
         self._lost_lookups = 0
 
-    @property
-    def is_alone(self) -> bool:
-        """True if this is the connection's only request in flight."""
-        return self._limiter.in_flight == 1
-
     def _move(self, state: State) -> None:
         before, self.state = self.state, state
-        limiter = self._limiter
+        limiter = self.limiter
         limiter.in_flight += (state in _IN_FLIGHT) - (before in _IN_FLIGHT)
         limiter.queued_bytes += ((state in _UNSENT) - (before in _UNSENT)) * self.size
         if limiter.waiting and state not in _UNSENT:
             limiter.release()
 
-    # --- on its way
+    # --- sending
 
     def wait(self, state: State = WAITING) -> None:
         """Start an attempt, the first or another one: wait to be sent, or for room, or for a search of its stream.
@@ -218,8 +173,8 @@ class PendingRequest(Generic[T]):
         if self.state is NEW and state is WAITING:
             # As `_move` does, in fewer steps.
             self.state = state
-            self._limiter.in_flight += 1
-            self._limiter.queued_bytes += self.size
+            self.limiter.in_flight += 1
+            self.limiter.queued_bytes += self.size
             return
         self.expires = self.deadline
         if self.event.is_set():
@@ -232,21 +187,20 @@ class PendingRequest(Generic[T]):
         self.correlation = correlation
         self.state = QUEUED
 
-    def send(self, now: float, attempt_timeout: float) -> bytes:
-        """It is sent `now`: return all of its frame that comes before the payload; nothing if it is not to be sent."""
+    def send(self, now: float, timeout: float) -> bytes:
+        """Mark it as sent, and return its frame up to the payload. Returns nothing if it must not be sent any more."""
         if self.state is not QUEUED:
             return b""
         self.state = SENT
-        limiter = self._limiter
+        limiter = self.limiter
         limiter.queued_bytes -= self.size
         if limiter.waiting:
             limiter.release()
         if self.operation.prompt:
-            patience = self.patience
-            if patience is None or patience > attempt_timeout:
-                patience = attempt_timeout
-            if now + patience < self.deadline:
-                self.expires = now + patience
+            if self.attempt_timeout is not None and self.attempt_timeout < timeout:
+                timeout = self.attempt_timeout
+            if now + timeout < self.deadline:
+                self.expires = now + timeout
         return encode_head(self.operation.command, self.correlation, len(self.payload), self.credentials)
 
     def set_deadline(self, deadline: float) -> None:
@@ -266,7 +220,7 @@ class PendingRequest(Generic[T]):
             # The session survived this request.
             self.losses = 0
             self.state = DONE
-            limiter = self._limiter
+            limiter = self.limiter
             limiter.in_flight -= 1
             if limiter.waiting:
                 limiter.release()
@@ -274,24 +228,17 @@ class PendingRequest(Generic[T]):
 
     def fail(self, error: TrioExtremeError) -> None:
         """Wake the caller with an error, unless there is an outcome already."""
-        state = self.state
-        if state is DONE:
+        if self.state is DONE:
             return
         self.error = error
-        self.doubtful |= state is SENT and self.operation.resend is not Resend.AGAIN
+        self.doubtful |= self.state is SENT and self.operation.resend is not Resend.AGAIN
         self.abandon()
-        self.event.set()
-
-    def resolve(self, value: T) -> None:
-        """Wake the caller with a value that no answer brought."""
-        self.found = value
-        self._move(DONE)
         self.event.set()
 
     def abandon(self) -> None:
         """Give the request up: it is not sent, and frees its room in the limiter."""
         if self.state is NEW:
-            self._limiter.forget(self)
+            self.limiter.forget(self)
         elif self.state is QUEUED:
             # The writer may hold the request for long, but its bytes do not count any more.
             self.payload = b""
@@ -318,9 +265,9 @@ class PendingRequest(Generic[T]):
 
     def expire(self, cause: TrioExtremeError) -> None:
         """The answer is overdue, but the session lives."""
-        if self.operation.ignored_after is None and self.patience is not None:
+        if self.operation.ignored_after is None and self.attempt_timeout is not None:
             # The server may only be slow.
-            self.patience *= 2
+            self.attempt_timeout *= 2
         self.retry(cause)
 
     def ignore(self) -> None:
@@ -358,41 +305,54 @@ class PendingRequest(Generic[T]):
         self.doubtful |= self.operation.resend is not Resend.AGAIN
         self.refusal = refusal
 
+    # --- searching its stream
+
+    @property
+    def event_ids(self) -> list[bytes]:
+        return [event_id.bytes_le for event_id in self.operation.event_ids]
+
+    @property
+    def lowest_number(self) -> int:
+        """The lowest number that its events can have. Appends with a number are only searched for after a refusal."""
+        expected = None if self.refusal is None else self.refusal.expected
+        return 0 if expected is None else max(expected + 1, 0)
+
     def can_repeat_lookup(self) -> bool:
         """Count a search that ended with its session, and return whether the next session may repeat it."""
         self._lost_lookups += 1
         return self._lost_lookups < MAX_LOSSES
 
-    def looked_up(self, finding: Finding, last_number: int) -> None:
-        """Its stream, which ends at `last_number`, was searched: wait to be sent again if the events are not there."""
+    def looked_up(self, lookup: AppendLookup) -> None:
+        """Apply the result of a search: wait to be sent again if the events are not there."""
         refusal = self.refusal
         if self.state is not UNCERTAIN:
-            # It is out of time, and its caller has not looked yet.
+            # It has timed out, and its caller has not run yet.
             return
-        if finding.verdict is Verdict.THERE:
-            self.resolve(self.operation.found(finding.first, finding.last))
-        elif finding.verdict is Verdict.UNSURE:
+        if numbers := lookup.numbers_of(self.event_ids):
+            self.found = self.operation.found(*numbers)
+            self._move(DONE)
+            self.event.set()
+        elif not lookup.is_absent(self.event_ids, self.lowest_number):
             self.fail(refusal or ConnectionLost("no answer came, and the stream does not tell either"))
         elif refusal is None:
             self.wait()
         else:
             # No attempt was executed. If the stream has passed the expected version, none ever will be, and the refusal
-            # is the truth. If it has not, an earlier attempt may still lie in the server. So it may if no number
-            # protects it: after a soft delete, NO_STREAM is true again.
+            # stands. Otherwise an attempt that is still queued in the server may succeed. That also holds without an
+            # expected number: after a soft delete, NO_STREAM is true again.
             assert refusal.expected is not None
-            self.doubtful = self.operation.resend is not Resend.SAME_IDS or refusal.expected >= last_number
+            self.doubtful = self.operation.resend is not Resend.SAME_IDS or refusal.expected >= lookup.last_number
             self.fail(refusal)
 
 
-class Question(PendingRequest[T]):
+class SessionRequest(PendingRequest[T]):
     """A request of the engine's own, which is meant for one session and fails with it."""
 
     def __init__(self, operation: Operation[T], credentials: bytes) -> None:
-        # It passes no limiter, and counts for none.
+        # It does not count against the connection's limits.
         super().__init__(operation, credentials, inf, RequestLimiter())
 
     def lose(self, cause: TrioExtremeError) -> None:
-        """Fail, because the question was meant for the session that ended."""
         self.fail(cause)
 
 
@@ -419,7 +379,6 @@ class PendingSubscription(PendingRequest[Confirmation]):
         super().__init__(operation, credentials, deadline, limiter)
         self.mailbox = mailbox
         self.lasting = lasting
-        self.stream = operation.stream
         #: Set when it has ended and is to be opened again.
         self.interrupted = trio.Event()
         #: It has been open and was interrupted: there may be a gap before the next event.
@@ -428,19 +387,22 @@ class PendingSubscription(PendingRequest[Confirmation]):
         self.drops = 0
 
     def wait(self, state: State = WAITING) -> None:
-        """Start an attempt to open it."""
         super().wait(state)
         if self.interrupted.is_set():
             self.interrupted = trio.Event()
-        # Events may have come before the confirmation that did not.
+        # The last attempt may have received events without a confirmation.
         self.mailbox.interrupted()
 
     def deliver(self, batch: FrameBatch) -> None:
         """Take a confirmation, a refusal, or pushed events. All of them can arrive in one chunk."""
-        command = batch[0]
+        command, flags, correlation, bodies = batch
         if self.state is OPEN:
-            if command == _DROPPED:
-                self._drop(batch)
+            if command == _DROPPED and self.lasting and is_unsubscribed(bodies[0]):
+                self.drops += 1
+                self._interrupt(DONE)
+            elif command == _DROPPED:
+                self._move(DONE)
+                self.mailbox.put((command, flags, correlation, bodies[:1]))
             elif command == _NOT_HANDLED and self.lasting:
                 # A server that stops answers acks so, and may end the subscription after several of these answers.
                 if not self.interrupted.is_set():
@@ -454,7 +416,7 @@ class PendingSubscription(PendingRequest[Confirmation]):
         elif command == self.operation.pushes:
             self.mailbox.put(batch)
         elif command == self.operation.answer:
-            self.answer = command, batch[3][0]
+            self.answer = command, bodies[0]
             self.losses = 0
             self._move(OPEN)
             self.event.set()
@@ -462,18 +424,8 @@ class PendingSubscription(PendingRequest[Confirmation]):
         else:
             super().deliver(batch)
 
-    def _drop(self, batch: FrameBatch) -> None:
-        """The server has ended it. If only because the server stops, a lasting one is opened again."""
-        command, flags, correlation, bodies = batch
-        if self.lasting and is_unsubscribed(bodies[0]):
-            self.drops += 1
-            self._interrupt(DONE)
-        else:
-            self._move(DONE)
-            self.mailbox.put((command, flags, correlation, bodies[:1]))
-
     def _interrupt(self, state: State) -> None:
-        """It is to be opened again. If it is still OPEN for the server, that is told first to end it."""
+        """Have it opened again. If it stays OPEN, the server gets an unsubscribe first."""
         self._move(state)
         self.was_open = True
         self.mailbox.interrupted()
@@ -508,8 +460,8 @@ class RequestLimiter:
         self._max_queued_bytes = max_queued_bytes
         self.in_flight = 0
         self.queued_bytes = 0
-        #: Requests that wait for room, each with what wakes its caller. An OrderedDict finds its first item at once,
-        #: even after many were deleted before it.
+        #: Requests that wait for room, each with the event that wakes its caller. An OrderedDict finds its first item
+        #: at once, even after many were deleted before it.
         self.waiting: OrderedDict[PendingRequest[Any], trio.Event] = OrderedDict()
 
     def acquire_nowait(self, request: PendingRequest[Any]) -> bool:
@@ -533,7 +485,7 @@ class RequestLimiter:
             raise request.failure()
 
     def forget(self, request: PendingRequest[Any]) -> None:
-        """A request does not wait for room any more."""
+        """Remove a request from the queue."""
         turn = self.waiting.pop(request, None)
         if turn is not None:
             turn.set()
@@ -541,7 +493,7 @@ class RequestLimiter:
             self.release()
 
     def release(self) -> None:
-        """Admit those that wait, as far as there is room."""
+        """Admit waiting requests while there is room."""
         while self.waiting:
             request, turn = next(iter(self.waiting.items()))
             if not self._has_room(request):

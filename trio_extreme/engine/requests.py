@@ -54,10 +54,10 @@ _REPEATABLE_WRITES = (Resend.SAME_IDS, Resend.AS_ONCE, Resend.LOOK_UP)
 ELECTION = 10.0
 """Seconds after a connection to a cluster in which its nodes may still be electing a master, and swallow writes."""
 
-FIRST_PATIENCE = 1.0
+ELECTION_TIMEOUT = 1.0
 """Seconds until a write is sent again in that time. Each further attempt waits twice as long."""
 
-GRAIN = 0.02
+SWEEP_RESOLUTION = 0.02
 """Seconds by which a deadline may be late. To wake up for each of many would cost more than everything else."""
 
 
@@ -80,10 +80,7 @@ class RequestManager:
         self._recovery = AppendRecovery(current, settings.attempt_timeout)
         # The sweeper's next wake-up time, and the scope that can wake it earlier.
         self._wake = inf
-        self._nap = trio.CancelScope()
-
-    def __repr__(self) -> str:
-        return f"<RequestManager: {len(self._requests)} requests>"
+        self._sleep_scope = trio.CancelScope()
 
     @property
     def sessions(self) -> int:
@@ -115,9 +112,8 @@ class RequestManager:
         encoded = self.credentials if credentials is None else encode_credentials(credentials)
         request = PendingRequest(operation, encoded, until, self.limiter, began=began, is_page=is_page)
         if until < self._wake:
-            # Only a deadline that was carried over is so near. To move the scope's for every request would be
-            # expensive.
-            self._wake = self._nap.deadline = until
+            # Only a deadline from an earlier call is so near. Moving the scope's for every request would be expensive.
+            self._wake = self._sleep_scope.deadline = until
         try:
             await self.enter(request)
             return await self.answer(request)
@@ -133,7 +129,7 @@ class RequestManager:
         if self._current.session is None or not self.limiter.acquire_nowait(request):
             return None
         self._requests[request] = None
-        self._place(request)
+        self._dispatch(request)
         return request
 
     async def finish(self, request: PendingRequest[T], deadline: float) -> T:
@@ -160,7 +156,7 @@ class RequestManager:
         self._requests[request] = None
         if not self.limiter.acquire_nowait(request):
             await self.limiter.acquire(request)
-        self._place(request)
+        self._dispatch(request)
 
     def abandon(self, request: PendingRequest[Any]) -> None:
         """Drop a request after its caller has stopped waiting."""
@@ -179,7 +175,7 @@ class RequestManager:
         self._current.forget(request)
         self._requests[request] = None
         request.wait()
-        self._place(request)
+        self._dispatch(request)
 
     def deadline(self) -> float:
         """When a call that begins at this moment is out of time."""
@@ -195,37 +191,34 @@ class RequestManager:
             msg = "nothing was sent: the connection is for reading, subscribing and ping alone (read_only=True)"
             raise ReadOnly(msg)
 
-    def _place(self, request: PendingRequest[Any]) -> None:
-        """Send a request that has room, or let it wait for a session, or for a search of its stream."""
+    def _dispatch(self, request: PendingRequest[Any]) -> None:
+        """Send a request that has room, or search its stream. It may have to wait for a session or another search."""
         if not request.serial:
             self._serial += 1
             request.serial = self._serial
-        if self._electing_until and request.operation.resend in _REPEATABLE_WRITES and request.patience is None:
-            request.patience = min(FIRST_PATIENCE, self.settings.attempt_timeout)
         if self.ended is not None:
             request.fail(self.ended)
-        elif not self._recovery.searches or not self._recovery.holds_back(request):
-            self._current.send(request)
+        elif request.state is UNCERTAIN:
+            self._recovery.add(request)
+        # A new session may have sent a retry already, between its admission and the turn of its own task.
+        elif request.state is WAITING:
+            if self._electing_until and request.operation.resend in _REPEATABLE_WRITES:
+                request.attempt_timeout = request.attempt_timeout or ELECTION_TIMEOUT
+            if not self._recovery.searches or not self._recovery.holds_back(request):
+                self._current.send(request)
 
     # --- sessions
 
     def connected(self) -> None:
         """There is a session: send waiting requests in their order, and search for uncertain appends."""
-        self._recovery.clear()
+        self._recovery = AppendRecovery(self._current, self.settings.attempt_timeout)
         if self.settings.is_cluster:
             # A connection to a replica outlives the master, so an election can begin at any time.
             self._electing_until = trio.current_time() + ELECTION if self.settings.mode == "write" else inf
         for request in sorted(self._requests, key=_serial):
             # A request without a serial has just been admitted, and its own task sends it.
             if request.serial:
-                self._resume(request)
-
-    def _resume(self, request: PendingRequest[Any]) -> None:
-        """Go on with a request whose last attempt got no answer, or that was never sent."""
-        if request.state is WAITING:
-            self._place(request)
-        elif request.state is UNCERTAIN:
-            self._recovery.add(request)
+                self._dispatch(request)
 
     def end(self, error: TrioExtremeError) -> None:
         """There will be no session any more: every request fails with this error."""
@@ -251,9 +244,8 @@ class RequestManager:
             except ServerError as refusal:
                 if isinstance(refusal, NotMaster) and self._current.follow_master(refusal, request.correlation):
                     # It was not executed, so the master can always be asked.
-                    self._current.forget(request)
                     request.wait()
-                    self._place(request)
+                    self._dispatch(request)
                 elif request.doubtful:
                     return await self._explain_refusal(request, refusal)  # noqa: ASYNC120 - a cancelled caller wants no outcome
                 else:
@@ -274,7 +266,8 @@ class RequestManager:
             if not isinstance(error, WrongExpectedVersion) or request.operation.lookup_stream is None:
                 raise request.failure(error) from error
             request.doubt(error)
-        self._search(request)
+        request.wait(UNCERTAIN)
+        self._dispatch(request)
         return await self.answer(request)
 
     async def _retry_later(self, request: PendingRequest[Any], later: RetryLater) -> None:
@@ -285,26 +278,13 @@ class RequestManager:
             raise request.failure(later.error)
         await trio.sleep_until(wake)
         if later.executed and request.operation.resend is Resend.LOOK_UP:
-            self._search(request)
+            request.wait(UNCERTAIN)
         else:
-            self._check_open(request)
-            self._current.forget(request)
             # Its room was free as soon as there was an answer, and others may have taken it.
             request.wait(NEW)
             if not self.limiter.acquire_nowait(request):
                 await self.limiter.acquire(request)
-            self._place(request)
-
-    def _search(self, request: PendingRequest[Any]) -> None:
-        """Search a stream for the events of an append that may have been executed."""
-        self._check_open(request)
-        self._current.forget(request)
-        request.wait(UNCERTAIN)
-        self._recovery.add(request)
-
-    def _check_open(self, request: PendingRequest[Any]) -> None:
-        if self.ended is not None:
-            raise request.failure(self.ended)
+        self._dispatch(request)
 
     # --- deadlines
 
@@ -329,13 +309,13 @@ class RequestManager:
                     due = request.deadline
                 if now < due < wake:
                     wake = due
-            self._wake = max(wake, now + GRAIN)
-            with trio.CancelScope(deadline=self._wake) as self._nap:
+            self._wake = max(wake, now + SWEEP_RESOLUTION)
+            with trio.CancelScope(deadline=self._wake) as self._sleep_scope:
                 await trio.sleep_forever()
 
     def _expire(self, request: PendingRequest[Any], now: float) -> None:
         if request.state in (OPEN, DONE):
-            # Its caller has not looked yet.
+            # Its caller has not run yet.
             return
         if now >= request.deadline:
             request.fail(self.out_of_time())
@@ -350,7 +330,7 @@ class RequestManager:
             request.was_swallowed = self.settings.is_cluster and session is not None
             seconds = self.settings.attempt_timeout
             request.expire(OperationTimedOut(f"no answer within {seconds:g} s (attempt_timeout){operation.if_ignored}"))
-            self._resume(request)
+            self._dispatch(request)
 
     def out_of_time(self) -> OperationTimedOut:
         """Return the error of a call whose deadline has passed."""

@@ -11,28 +11,18 @@ Rule 3: errors that are to be expected are not raised here: the session ends, an
 
 from __future__ import annotations
 
-import os
 from collections.abc import Awaitable, Callable, Iterable
+from functools import partial
+from itertools import count
 from math import inf
-from operator import attrgetter
+from random import Random
 from typing import Any, TypeVar, TypeVarTuple
 
 import trio
 
 from trio_extreme.engine.nodes import NodeSelector
 from trio_extreme.engine.outbox import BATCH_SIZE, Outbox
-from trio_extreme.engine.pending import (
-    DONE,
-    OPEN,
-    QUEUED,
-    SENT,
-    Moved,
-    PendingRequest,
-    PendingSubscription,
-    Question,
-    correlation_ids,
-    fresh,
-)
+from trio_extreme.engine.pending import DONE, Moved, PendingRequest, PendingSubscription, SessionRequest, State, fresh
 from trio_extreme.errors import ConnectionLost, NotMaster, ProtocolError, TrioExtremeError
 from trio_extreme.model.notices import Counters
 from trio_extreme.model.settings import Settings
@@ -45,13 +35,12 @@ from trio_extreme.wire.framing import NO_CORRELATION, FrameBatch, FrameBuffer, e
 T = TypeVar("T")
 Ts = TypeVarTuple("Ts")
 
-TICKS = 4
-"""How often the watch looks within a heartbeat interval."""
+CHECKS_PER_INTERVAL = 4
 
 STALL = 0.5
 """Seconds by which the watch has to be late before an error says that the program blocked."""
 
-LAST_WORDS = 0.2
+LAST_READ = 0.2
 """Seconds to read what the peer sent before it closed, when writing has failed already."""
 
 LAST_ANSWERS = 1.0
@@ -61,67 +50,52 @@ _SIGN_OF_LIFE = 1024
 """Bytes of an unfinished frame that count as a sign of life. Answers to heartbeats alone bring fewer."""
 
 _POLL = 0.005
-"""Seconds between two looks whether everything was answered."""
+"""Seconds between two checks whether everything was answered."""
 
-_TELLING = 5
+_SIGNATURE_SIZE = 5
 """How many of a peer's first bytes show which protocol it speaks."""
 
 _TLS_ALERT, _TLS_HANDSHAKE = b"\x15\x03", b"\x16\x03"
-
-_serial = attrgetter("serial")
 
 
 class Session:
     """The tasks of one connection, and the requests that wait on it. `run` returns when the connection has ended."""
 
-    def __init__(
-        self,
-        stream: trio.abc.Stream,
-        settings: Settings,
-        counters: Counters,
-        *,
-        random_bytes: Callable[[int], bytes] = os.urandom,
-    ) -> None:
+    def __init__(self, stream: trio.abc.Stream, settings: Settings, counters: Counters, rng: Random) -> None:
         self._stream = stream
         self._write_at_once = write_at_once(stream)
         self._settings = settings
         self._counters = counters
-        self._outbox = Outbox(settings.attempt_timeout)
+        self.outbox = Outbox(settings.attempt_timeout)
         self._buffer = FrameBuffer(settings.max_frame_size, self._check_oversize)
-        self._requests: dict[bytes, PendingRequest[Any]] = {}
-        self._next_correlation = correlation_ids(random_bytes)
-        # All ids of this session begin with it.
-        self._prefix = self._next_correlation()[:8]
+        self.requests: dict[bytes, PendingRequest[Any]] = {}
+        # An id only has to be sixteen bytes, not all zero, and unique on its connection. A random prefix and a counter,
+        # joined by C functions alone, cost a tenth of a UUID.
+        self._prefix = rng.randbytes(8)
+        numbers = map(partial(int.to_bytes, length=8, byteorder="little"), count(1))
+        self._next_correlation = map(self._prefix.__add__, numbers).__next__
         self._scope = trio.CancelScope()
         self._last_received = trio.current_time()
         # Bytes of an unfinished frame since the last sign of life.
         self._partial_bytes = 0
-        # When the watch wants to look next; how long the program last kept it from doing so, and until when.
-        self._look_at = inf
+        # When the watch wants to wake next; how long the program last kept it from doing so, and until when.
+        self._wake_at = inf
         self._stalled = 0.0
         self._stalled_until = -inf
         self._first_bytes = b""
-        self._ended = trio.Event()
+        self.ended = trio.Event()
         self.cause: TrioExtremeError | None = None
         #: The reason that the server gave for closing the connection.
         self.server_message = ""
-
-    def __repr__(self) -> str:
-        state = "open" if self.cause is None else f"ended: {self.cause}"
-        return f"<Session: {state}, {len(self._requests)} requests>"
-
-    @property
-    def requests(self) -> tuple[PendingRequest[Any], ...]:
-        """All requests and subscriptions that are registered."""
-        return tuple(self._requests.values())
 
     def submit(self, request: PendingRequest[Any]) -> None:
         """Register a request under a new id and send it. The session must not have ended."""
         correlation = self._next_correlation()
         request.queue(correlation)
-        self._requests[correlation] = request
-        if self._write_at_once is None or not self._outbox.is_idle or not request.is_alone or request.size > BATCH_SIZE:
-            self._outbox.put(request)
+        self.requests[correlation] = request
+        is_alone = request.limiter.in_flight == 1
+        if self._write_at_once is None or not self.outbox.is_idle or not is_alone or request.size > BATCH_SIZE:
+            self.outbox.put(request)
             return
         frame = request.send(trio.current_time(), self._settings.attempt_timeout) + request.payload
         try:
@@ -132,12 +106,12 @@ class Session:
         self._counters.bytes_sent += written
         self._counters.frames_sent += 1
         if written < len(frame):
-            self._outbox.put_rest(frame[written:])
+            self.outbox.put_rest(frame[written:])
 
     def repeat(self, request: PendingRequest[Any]) -> None:
         """Send a request again under the same id. If the server was only slow, the first answer counts."""
         request.queue(request.correlation)
-        self._outbox.put(request)
+        self.outbox.put(request)
 
     def nudge(self, request: PendingRequest[Any]) -> None:
         """Write something else after an append that got no answer.
@@ -149,67 +123,58 @@ class Session:
         payload = operation.nudge()
         if payload is not None:
             frame = encode_head(operation.command, self._next_correlation(), len(payload), request.credentials)
-            self._outbox.put_urgent(frame + payload)
+            self.outbox.put_urgent(frame + payload)
 
     def forget(self, request: PendingRequest[Any]) -> None:
         """Ignore the answer to this request. If the server holds a subscription for it, unsubscribe."""
-        known = self._requests.pop(request.correlation, None)
-        is_held = isinstance(known, PendingSubscription) and known.state in (SENT, OPEN)
-        if is_held and self.cause is None:
+        known = self.requests.pop(request.correlation, None)
+        if isinstance(known, PendingSubscription) and known.state in (State.SENT, State.OPEN):
             # Without credentials, which are not checked here: servers up to 5.0 cannot read an empty password before an
             # empty payload, and close the connection (docs/protocol.md, 1.2).
-            self._outbox.put_urgent(encode_frame(Command.UNSUBSCRIBE_FROM_STREAM, request.correlation))
+            self.outbox.put_urgent(encode_frame(Command.UNSUBSCRIBE_FROM_STREAM, request.correlation))
 
     async def ask(self, operation: Operation[T], credentials: bytes) -> T:
-        """Return the answer to a question of the engine's own. Raises its error, also if the session ends."""
+        """Return the answer to a request of the engine's own. Raises its error, also if the session ends."""
         if self.cause is not None:
             raise fresh(self.cause)
-        question = Question(operation, credentials)
-        self.submit(question)
+        request = SessionRequest(operation, credentials)
+        self.submit(request)
         try:
-            await question.event.wait()
-            if question.answer is None:
-                raise question.failure()
-            return operation.decide(*question.answer)
+            await request.event.wait()
+            if request.answer is None:
+                raise request.failure()
+            return operation.decide(*request.answer)
         finally:
-            self.forget(question)
-            question.abandon()
+            self.forget(request)
+            request.abandon()
 
     def send_joined(self, make: Callable[[], Iterable[bytes]]) -> None:
         """Send frames before all that is queued. They are made when the writer comes to them."""
-        self._outbox.put_joined(make)
-
-    async def flushed(self) -> None:
-        """Wait until all that is queued was given to the socket, or the session ends."""
-        await self._outbox.flushed()
+        self.outbox.put_joined(make)
 
     def end(self, cause: TrioExtremeError) -> None:
-        """End the session. The first cause stays, and each request learns of it at once, in order."""
+        """End the session. The first cause stays, and each request learns of it at once."""
         if self.cause is None:
             self.cause = cause
             self._scope.cancel()
-            self._ended.set()
-            self._outbox.close()
-            # A request that was sent again, because its answer was overdue, stands after younger ones.
-            requests = sorted(self._requests.values(), key=_serial)
-            self._requests.clear()
-            for request in requests:
+            self.ended.set()
+            self.outbox.close()
+            requests, self.requests = self.requests, {}
+            for request in requests.values():
                 request.lose(cause)
+
+    async def leave(self) -> None:
+        """End the session for a move to the master, once every request has its answer or `LAST_ANSWERS` is over."""
+        with trio.move_on_after(LAST_ANSWERS):
+            # Not an event, because the reader would have to check for each answer whether it is the last.
+            while any(each.state in (State.QUEUED, State.SENT) for each in self.requests.values()):  # noqa: ASYNC110
+                await trio.sleep(_POLL)
+        await trio.lowlevel.checkpoint()
+        self.end(Moved("the connection was moved to the master before there was an answer"))
 
     def owns(self, correlation: bytes) -> bool:
         """Return whether this session made the correlation id."""
         return correlation.startswith(self._prefix)
-
-    async def all_answered(self) -> None:
-        """Wait until every request has an outcome."""
-        # Not an event, because the reader would have to check for each answer whether it is the last.
-        while any(request.state in (QUEUED, SENT) for request in self._requests.values()):  # noqa: ASYNC110
-            await trio.sleep(_POLL)
-        await trio.lowlevel.checkpoint()
-
-    async def ended(self) -> None:
-        """Wait until the session has ended."""
-        await self._ended.wait()
 
     async def run(self) -> None:
         """Serve until the connection ends or this is cancelled. Closes the stream and leaves no task."""
@@ -228,21 +193,20 @@ class Session:
     # --- reading
 
     async def _read(self) -> None:  # noqa: ASYNC910 - it ends with the connection
-        receive = self._stream.receive_some
         try:
-            while chunk := await receive(READ_SIZE):
+            while chunk := await self._stream.receive_some(READ_SIZE):
                 self._received(bytes(chunk))
             self.end(self._lost("the server closed it"))
         except ProtocolError as error:
-            guess = ProtocolError(f"{error}{self._hint()}")
+            guess = ProtocolError(f"{error}{self._protocol_hint()}")
             guess.__cause__ = error
             self.end(guess)
         except (trio.BrokenResourceError, trio.ClosedResourceError, OSError) as error:
             self.end(self._lost(f"it broke ({_reason(error)})", error))
 
     def _received(self, chunk: bytes) -> None:
-        if len(self._first_bytes) < _TELLING:
-            self._first_bytes += chunk[:_TELLING]
+        if len(self._first_bytes) < _SIGNATURE_SIZE:
+            self._first_bytes += chunk[:_SIGNATURE_SIZE]
         self._counters.bytes_received += len(chunk)
         batches = self._buffer.feed_batches(chunk)
         # Any byte is a sign of life, but not for ever. If a length arrives damaged, everything that follows is taken
@@ -253,29 +217,24 @@ class Session:
             self._last_received = trio.current_time()
         if batches or self._partial_bytes >= _SIGN_OF_LIFE:
             self._partial_bytes = 0
-        self._dispatch(batches)
-        self._buffer.check()
-
-    def _dispatch(self, batches: list[FrameBatch]) -> None:
-        """Hand each batch to the request that waits for its id."""
-        counters, requests = self._counters, self._requests
         for batch in batches:
-            counters.frames_received += len(batch[3])
-            request = requests.get(batch[2])
+            self._counters.frames_received += len(batch[3])
+            request = self.requests.get(batch[2])
             if request is None:
                 self._handle_unsolicited(batch)
             else:
                 request.deliver(batch)
                 if request.state is DONE:
-                    requests.pop(batch[2], None)
+                    self.requests.pop(batch[2], None)
+        self._buffer.check()
 
     def _handle_unsolicited(self, batch: FrameBatch) -> None:
         command, _, correlation, bodies = batch
         if command == Command.HEARTBEAT_REQUEST:
             for _ in bodies:
                 # A peer that keeps asking and never reads the answers must not fill our memory with them.
-                if not self._outbox.crowded:
-                    self._outbox.put_urgent(encode_frame(Command.HEARTBEAT_RESPONSE, correlation))
+                if not self.outbox.crowded:
+                    self.outbox.put_urgent(encode_frame(Command.HEARTBEAT_RESPONSE, correlation))
         elif command == Command.BAD_REQUEST and correlation == NO_CORRELATION:
             self.server_message = decode_text(bodies[0])
             self.end(self._lost(f"the server says: {self.server_message}"))
@@ -293,16 +252,15 @@ class Session:
     # --- writing
 
     async def _write(self) -> None:
-        counters = self._counters
         try:
             while True:
-                data, frames = await self._outbox.take()
+                data, frames = await self.outbox.take()
                 await self._stream.send_all(data)
-                counters.bytes_sent += len(data)
-                counters.frames_sent += frames
+                self._counters.bytes_sent += len(data)
+                self._counters.frames_sent += frames
         except (trio.BrokenResourceError, trio.ClosedResourceError, OSError) as error:
             # The reader may learn a better reason from what the peer sent before it closed.
-            await trio.sleep(LAST_WORDS)
+            await trio.sleep(LAST_READ)
             self.end(self._lost(f"it broke while sending ({_reason(error)})", error))
 
     # --- heartbeats
@@ -316,8 +274,8 @@ class Session:
         interval, timeout = self._settings.heartbeat_interval, self._settings.heartbeat_timeout
         heard, silence, limit = self._last_received, 0.0, interval
         while True:
-            seconds = max(0.0, min(limit - silence, interval / TICKS))
-            await self._sleep(seconds)
+            seconds = max(0.0, min(limit - silence, interval / CHECKS_PER_INTERVAL))
+            await self._sleep_noting_stalls(seconds)
             silence += seconds
             if self._last_received != heard:
                 heard, limit = self._last_received, interval
@@ -329,16 +287,15 @@ class Session:
                     sign = f"was silent for {interval + timeout:g} s and did not answer a heartbeat"
                 self.end(self._lost(f"the server {sign}"))
             elif silence >= limit:
-                self._outbox.put_urgent(encode_frame(Command.HEARTBEAT_REQUEST, self._next_correlation()))
+                self.outbox.put_urgent(encode_frame(Command.HEARTBEAT_REQUEST, self._next_correlation()))
                 limit = silence + timeout
 
-    async def _sleep(self, seconds: float) -> None:
-        """Sleep, and note whether the program was blocked meanwhile."""
-        self._look_at = trio.current_time() + seconds
-        await trio.sleep_until(self._look_at)
+    async def _sleep_noting_stalls(self, seconds: float) -> None:
+        self._wake_at = trio.current_time() + seconds
+        await trio.sleep_until(self._wake_at)
         now = trio.current_time()
-        if now - self._look_at >= STALL:
-            self._stalled, self._stalled_until = now - self._look_at, now
+        if now - self._wake_at >= STALL:
+            self._stalled, self._stalled_until = now - self._wake_at, now
             # The peer's latest bytes are still in the socket, so let the reader run first. Two checkpoints, because
             # the order of tasks within a turn is random.
             await trio.lowlevel.checkpoint()
@@ -350,17 +307,17 @@ class Session:
         # Servers take a blocked program for a dead one. The watch may not have run yet after it.
         now = trio.current_time()
         recent = now - self._stalled_until < self._settings.heartbeat_interval + self._settings.heartbeat_timeout
-        seconds = max(now - self._look_at, self._stalled if recent else 0.0)
+        seconds = max(now - self._wake_at, self._stalled if recent else 0.0)
         if seconds >= STALL:
             why += (
                 f"; this program blocked all tasks for {seconds:.1f} s, and servers disconnect silent clients: "
                 "await something in long work, or move it to a thread"
             )
-        error = ConnectionLost(f"the connection is lost: {why}{self._hint()}")
+        error = ConnectionLost(f"the connection is lost: {why}{self._protocol_hint()}")
         error.__cause__ = cause
         return error
 
-    def _hint(self) -> str:
+    def _protocol_hint(self) -> str:
         """Guess the peer's protocol from its first bytes."""
         if self._first_bytes.startswith(b"HTTP/"):
             return (
@@ -387,9 +344,6 @@ class CurrentSession:
         self.is_left = False
         #: The number of sessions so far.
         self.sessions = 0
-
-    def __repr__(self) -> str:
-        return f"<CurrentSession: session {self.sessions}{'' if self.session else ', ended'}>"
 
     def connect(self, session: Session, nursery: trio.Nursery) -> None:
         """Use this session. Its tasks run in this nursery."""
@@ -430,7 +384,6 @@ class CurrentSession:
                 session.nudge(request)
 
     def forget(self, request: PendingRequest[Any]) -> None:
-        """Ignore the answer to this request."""
         if self._session is not None:
             self._session.forget(request)
 
@@ -448,21 +401,16 @@ class CurrentSession:
         """Leave for the master after this refusal; return whether the connection follows masters at all.
 
         Nothing is left if an earlier session sent the request, which has this id. Requests that are under way still get
-        their answers for `LAST_ANSWERS` seconds. What has none by then is sent again as after a lost connection.
+        their answers for `LAST_ANSWERS` seconds. The others are sent again as after a lost connection.
         """
         session = self.session
         if self._nodes.follows and session is not None and (correlation is None or session.owns(correlation)):
             self._nodes.leave_for_master(refusal)
-            self.begin(self._leave, session)
+            self.begin(session.leave)
             self.is_left = True
         return self._nodes.follows
 
-    async def _leave(self, session: Session) -> None:
-        with trio.move_on_after(LAST_ANSWERS):
-            await session.all_answered()
-        session.end(Moved("the connection was moved to the master before there was an answer"))
-
 
 def _reason(error: BaseException) -> str:
-    """The system's own words, which trio keeps as the cause."""
+    """Return the system's error text, which Trio keeps as the cause."""
     return str(error.__cause__ or error) or type(error).__name__

@@ -34,9 +34,6 @@ class SubscriptionManager:
         # Each with the scope of the task that keeps it open in the present session.
         self._lasting: dict[PendingSubscription, trio.CancelScope] = {}
 
-    def __repr__(self) -> str:
-        return f"<SubscriptionManager: {len(self._lasting)} lasting>"
-
     async def open(
         self,
         operation: Subscribe,
@@ -51,14 +48,9 @@ class SubscriptionManager:
         A lasting subscription is opened again by each later session. The mailbox of another ends with `Interrupted`.
         """
         requests = self._requests
-        request = PendingSubscription(
-            operation,
-            requests.encode(credentials),
-            requests.deadline() if deadline is None else deadline,
-            requests.limiter,
-            mailbox,
-            lasting=lasting,
-        )
+        deadline = requests.deadline() if deadline is None else deadline
+        encoded = requests.encode(credentials)
+        request = PendingSubscription(operation, encoded, deadline, requests.limiter, mailbox, lasting=lasting)
         try:
             await requests.enter(request)
             confirmation = await requests.answer(request)
@@ -67,6 +59,7 @@ class SubscriptionManager:
             raise
         requests.release(request)
         if lasting:
+            request.set_deadline(inf)
             self._lasting[request] = trio.CancelScope()
             if self._current.session is not None:
                 self._current.begin(self._keep_open, request, self._lasting[request])
@@ -79,7 +72,7 @@ class SubscriptionManager:
             return
         for request in self._lasting:
             self._lasting[request] = trio.CancelScope()
-            self._open_again(request)
+            self._requests.adopt(request)
             self._current.begin(self._keep_open, request, self._lasting[request])
 
     def end(self, error: TrioExtremeError) -> None:
@@ -93,24 +86,20 @@ class SubscriptionManager:
             keeper.cancel()
         self._requests.abandon(request)
 
-    def _open_again(self, request: PendingSubscription) -> None:
-        request.set_deadline(inf)
-        self._requests.adopt(request)
-
     async def _keep_open(self, request: PendingSubscription, scope: trio.CancelScope) -> None:
         """Open a lasting subscription again each time the server ends it, until the session ends.
 
         The server may refuse it for a while, for instance because it still counts the lost connection of a consumer.
         """
-        patience = self._requests.deadline()
+        deadline = self._requests.deadline()
         with scope:
             while True:
                 try:
                     confirmation = await self._requests.answer(request)
                     if confirmation.is_of_deleted:
-                        raise StreamDeleted(request.stream)
+                        raise StreamDeleted(request.operation.stream)
                 except TrioExtremeError as error:
-                    if not isinstance(error, request.operation.temporary_refusals) or trio.current_time() >= patience:
+                    if not isinstance(error, request.operation.temporary_refusals) or trio.current_time() >= deadline:
                         self._close(request)
                         request.mailbox.end(error)
                         return  # noqa: ASYNC910 - the failed call was a checkpoint
@@ -120,7 +109,7 @@ class SubscriptionManager:
                     await request.interrupted.wait()
                     # If the server keeps ending it at once, it must not be kept busy with that.
                     await trio.sleep(min(MAX_DELAY, RETRY_DELAY * 2 ** min(request.drops - 1, 10)))
-                    patience = self._requests.deadline()
+                    deadline = self._requests.deadline()
                 if self._current.session is None:
                     return
-                self._open_again(request)
+                self._requests.adopt(request)

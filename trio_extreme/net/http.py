@@ -35,10 +35,10 @@ _LINGER = 1.0
 connection, and the client might never see the refusal."""
 _SHOWN = 200
 """How many characters of a peer's text an error shows."""
-_BROKEN_RULES = (h11.RemoteProtocolError, ValueError)
+_INVALID_HTTP = (h11.RemoteProtocolError, ValueError)
 """The errors of h11 for invalid bytes. Before 0.15 it raises ValueError for a length with thousands of digits."""
 _REDIRECTION = range(300, 400)
-_STATUSES = frozenset(map(int, HTTPStatus))
+_PHRASES = {int(status): status.phrase for status in HTTPStatus}
 _NO_BODY = (HTTPStatus.NO_CONTENT, HTTPStatus.NOT_MODIFIED)
 
 
@@ -94,40 +94,34 @@ async def exchange(stream: trio.abc.Stream, host: str, request: Request, *, max_
     or too large. A redirect raises `Redirected`: following it could send credentials to another server. If cancelled,
     the server may still have carried out the request.
     """
-    http = _HttpStream(h11.Connection(h11.CLIENT, MAX_HEAD), stream)
+    http = _HttpStream(h11.CLIENT, stream, max_body)
+    # There is one request for each stream, so the server need not keep it open.
+    headers = [("host", host), ("connection", "close"), *request.headers]
+    if request.body or request.method not in ("GET", "HEAD"):
+        headers.append(("content-length", str(len(request.body))))
+    try:
+        start = h11.Request(method=request.method, target=request.target, headers=headers)
+    except (h11.LocalProtocolError, UnicodeEncodeError):
+        # The text of h11 would show the header, which may be a password.
+        msg = f"request: method, path, host or a header of {request!r} has a character that HTTP does not allow"
+        raise InvalidArgument(msg) from None
     # A server that refuses a request may close the connection while we send. Its response can still be read.
-    await http.send(_encode_request(http.connection, host, request))
+    await http.send(start, h11.Data(data=request.body), h11.EndOfMessage())
     try:
         head = await http.next_event()
         while isinstance(head, h11.InformationalResponse):
             head = await http.next_event()
         assert isinstance(head, h11.Response)
-        _check_length(_headers(head), max_body)
-        response = Response(head.status_code, _headers(head), await http.receive_body(max_body))
-    except _BROKEN_RULES as error:
+        response = Response(head.status_code, *await http.receive_content(head))
+    except _INVALID_HTTP as error:
         if http.ended:
-            where = "in the middle of its" if http.heard else "without an"
+            where = "in the middle of its" if http.has_received else "without an"
             raise ConnectionLost(f"the peer closed the connection {where} HTTP answer") from error
         raise ProtocolError(f"the peer does not answer in HTTP: {_short(str(error))}") from error
     location = response.header("location")
     if response.status in _REDIRECTION and location is not None:
         raise Redirected(response.status, location)
     return response
-
-
-def _encode_request(connection: h11.Connection, host: str, request: Request) -> bytes:
-    # There is one request for each stream, so the server need not keep it open.
-    headers = [("host", host), ("connection", "close"), *request.headers]
-    if request.body or request.method not in ("GET", "HEAD"):
-        headers.append(("content-length", str(len(request.body))))
-    try:
-        head = connection.send(h11.Request(method=request.method, target=request.target, headers=headers))
-    except (h11.LocalProtocolError, UnicodeEncodeError):
-        # The text of h11 would show the header, which may be a password.
-        msg = f"request: method, path, host or a header of {request!r} has a character that HTTP does not allow"
-        raise InvalidArgument(msg) from None
-    body = connection.send(h11.Data(data=request.body)) if request.body else b""
-    return b"".join(part or b"" for part in (head, body, connection.send(h11.EndOfMessage())))
 
 
 class Redirected(ServerError):
@@ -148,72 +142,52 @@ async def serve(
 
     Then, or if cancelled, close the stream. Only errors of `handler` are raised.
     """
+    http = _HttpStream(h11.SERVER, stream, max_body)
     try:
-        http = _HttpStream(h11.Connection(h11.SERVER, MAX_HEAD), stream)
-        while await _serve_one(http, handler, max_body, patience):
+        while request := await _receive_request(http, patience):
+            # CONNECT asks a proxy for a tunnel.
+            response = await handler(request) if request.method != "CONNECT" else Response(HTTPStatus.NOT_IMPLEMENTED)
+            with trio.move_on_after(patience) as sending:
+                await _respond(http, request.method, response)
+            if sending.cancelled_caught or set(http.connection.states.values()) != {h11.DONE}:
+                break
             http.connection.start_next_cycle()
     finally:
         await trio.aclose_forcefully(stream)
 
 
-async def _serve_one(http: _HttpStream, handler: Handler, max_body: int, patience: float) -> bool:
-    """Answer one request. Return whether another may follow on this stream."""
-    request = None
+async def _receive_request(http: _HttpStream, seconds: float) -> Request | None:
+    """Return the next request, or None if the client is gone or too slow. An invalid request is refused."""
+    method = ""
     try:
-        with trio.move_on_after(patience):
-            request = await _receive_request(http, max_body)
+        with trio.fail_after(seconds):
+            head = await http.next_event()
+            if not isinstance(head, h11.Request):
+                return None
+            method = head.method.decode("latin-1")
+            return Request(method, head.target.decode("latin-1"), *await http.receive_content(head))
+    except (ConnectionLost, trio.TooSlowError):
+        return None  # noqa: ASYNC910 - receiving waits
     except ProtocolError:
-        await _refuse(http, HTTPStatus.REQUEST_ENTITY_TOO_LARGE)
-    except _BROKEN_RULES as error:
-        await _refuse(http, getattr(error, "error_status_hint", HTTPStatus.BAD_REQUEST))
-    except ConnectionLost:
-        pass
-    if request is None:
-        return False  # noqa: ASYNC910 - receiving waits
-    # CONNECT asks a proxy for a tunnel.
-    response = await handler(request) if request.method != "CONNECT" else Response(HTTPStatus.NOT_IMPLEMENTED)
-    data = _encode_response(http.connection, response, with_body=request.method != "HEAD")
-    with trio.move_on_after(patience) as sending:
-        await http.send(data)
-    done = (http.connection.our_state, http.connection.their_state) == (h11.DONE, h11.DONE)
-    return done and not sending.cancelled_caught
-
-
-async def _receive_request(http: _HttpStream, max_body: int) -> Request | None:
-    """Return the next request, or None if the client closed the stream."""
-    head = await http.next_event()
-    if isinstance(head, h11.ConnectionClosed):
-        return None
-    assert isinstance(head, h11.Request)
-    headers = _headers(head)
-    _check_length(headers, max_body)
-    if http.connection.they_are_waiting_for_100_continue:
-        go_on = http.connection.send(h11.InformationalResponse(status_code=100, headers=[]))
-        await http.send(go_on or b"")
-    body = await http.receive_body(max_body)
-    return Request(head.method.decode("latin-1"), head.target.decode("latin-1"), headers, body)
-
-
-def _encode_response(connection: h11.Connection, response: Response, *, with_body: bool = True) -> bytes:
-    headers = list(response.headers)
-    if response.status not in _NO_BODY:
-        headers.append(("content-length", str(len(response.body))))
-    reason = HTTPStatus(response.status).phrase if response.status in _STATUSES else ""
-    head = h11.Response(status_code=response.status, headers=headers, reason=reason.encode())
-    events = (head, h11.Data(data=response.body if with_body else b""), h11.EndOfMessage())
-    return b"".join(connection.send(event) or b"" for event in events)
-
-
-async def _refuse(http: _HttpStream, status: int) -> None:  # noqa: ASYNC910 - sending waits
-    """Refuse an invalid request, and give the refusal time to arrive."""
-    text = f"{HTTPStatus(status).phrase}\n".encode()
-    response = Response(status, (("content-type", "text/plain"), ("connection", "close")), text)
+        status = HTTPStatus.REQUEST_ENTITY_TOO_LARGE
+    except _INVALID_HTTP as error:
+        status = HTTPStatus(getattr(error, "error_status_hint", HTTPStatus.BAD_REQUEST))
+    refusal = Response(status, (("content-type", "text/plain"), ("connection", "close")), f"{status.phrase}\n".encode())
     with trio.move_on_after(_LINGER), suppress(trio.BrokenResourceError):
-        await http.stream.send_all(_encode_response(http.connection, response))
+        await _respond(http, method, refusal)
         if isinstance(http.stream, trio.abc.HalfCloseableStream):
             await http.stream.send_eof()
         while await http.stream.receive_some(_READ_SIZE):
             pass
+    return None  # noqa: ASYNC910 - sending waits
+
+
+async def _respond(http: _HttpStream, method: str, response: Response) -> None:
+    headers = list(response.headers)
+    if response.status not in _NO_BODY:
+        headers.append(("content-length", str(len(response.body))))
+    head = h11.Response(status_code=response.status, headers=headers, reason=_PHRASES.get(response.status, ""))
+    await http.send(head, h11.Data(data=b"" if method == "HEAD" else response.body), h11.EndOfMessage())
 
 
 # --- both sides
@@ -222,59 +196,52 @@ async def _refuse(http: _HttpStream, status: int) -> None:  # noqa: ASYNC910 - s
 class _HttpStream:
     """A stream with the h11 connection that parses its bytes."""
 
-    def __init__(self, connection: h11.Connection, stream: trio.abc.Stream) -> None:
-        self.connection = connection
+    def __init__(self, role: type[h11.CLIENT | h11.SERVER], stream: trio.abc.Stream, max_body: int) -> None:
+        self.connection = h11.Connection(role, MAX_HEAD)
+        self._max_body = max_body
         self.stream = stream
-        #: Whether the peer has sent anything, and whether it has closed.
-        self.heard = self.ended = False
+        #: True once the peer has sent anything, and once it has closed.
+        self.has_received = self.ended = False
 
-    async def send(self, data: bytes) -> None:  # noqa: ASYNC910 - sending waits
+    async def send(self, *events: h11.Event) -> None:  # noqa: ASYNC910 - sending waits
         """Send to a peer that may have closed the stream, which only matters when we receive."""
         with suppress(trio.BrokenResourceError):
-            await self.stream.send_all(data)
+            await self.stream.send_all(b"".join(self.connection.send(event) or b"" for event in events))
 
     async def next_event(self) -> h11.Event:
         """Return the next event from the peer. Raises `h11.RemoteProtocolError` for invalid bytes."""
         while (event := self.connection.next_event()) is h11.NEED_DATA:
-            await self._receive()
+            try:
+                data = await self.stream.receive_some(_READ_SIZE)
+            except trio.BrokenResourceError as error:
+                # A body without a length ends when the peer closes the stream, but this one is cut off.
+                raise ConnectionLost(f"the connection broke ({error.__cause__ or error})") from error
+            self.has_received = self.has_received or bool(data)
+            self.ended = not data
+            self.connection.receive_data(bytes(data))
         # h11.PAUSED only comes after a message, when nobody asks for an event.
         assert isinstance(event, h11.Event)
         return event  # noqa: ASYNC910 - several may come in one piece
 
-    async def _receive(self) -> None:
-        try:
-            data = await self.stream.receive_some(_READ_SIZE)
-        except trio.BrokenResourceError as error:
-            # A body without a length ends when the peer closes the stream, but this one is cut off.
-            raise ConnectionLost(f"the connection broke ({error.__cause__ or error})") from error
-        self.heard = self.heard or bool(data)
-        self.ended = not data
-        self.connection.receive_data(bytes(data))
-
-    async def receive_body(self, most: int) -> bytes:
-        """Receive the body of a message whose head was received."""
+    async def receive_content(self, head: h11.Request | h11.Response) -> tuple[Headers, bytes]:
+        """Return the headers and the body of a message. Raises `ProtocolError` if the body is too large."""
+        headers = tuple((name.decode("latin-1"), value.decode("latin-1")) for name, value in head.headers)
+        # h11 accepts only digits.
+        self._check_size(int(_find(headers, "content-length") or 0))
+        if self.connection.they_are_waiting_for_100_continue:
+            await self.send(h11.InformationalResponse(status_code=100, headers=[]))
         # A list would need too much memory if the peer sends single bytes.
         body = bytearray()
-        while not isinstance(event := await self.next_event(), h11.EndOfMessage):
-            assert isinstance(event, h11.Data)
+        while isinstance(event := await self.next_event(), h11.Data):
             body += event.data
-            _check_size(len(body), most)
-        return bytes(body)
+            self._check_size(len(body))
+        return headers, bytes(body)
 
-
-def _headers(head: h11.Request | h11.Response) -> Headers:
-    return tuple((name.decode("latin-1"), value.decode("latin-1")) for name, value in head.headers)
-
-
-def _check_length(headers: Headers, most: int) -> None:
-    """Refuse a body that is too large by its content-length, before it is read."""
-    # h11 accepts only digits.
-    _check_size(int(_find(headers, "content-length") or 0), most)
-
-
-def _check_size(size: int, most: int) -> None:
-    if size > most:
-        raise ProtocolError(f"the peer sends an HTTP body of {size:,} bytes or more; the limit is {most:,}")
+    def _check_size(self, size: int) -> None:
+        if size > self._max_body:
+            raise ProtocolError(
+                f"the peer sends an HTTP body of {size:,} bytes or more; the limit is {self._max_body:,}"
+            )
 
 
 def _short(text: str) -> str:

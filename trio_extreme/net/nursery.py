@@ -28,7 +28,8 @@ def _raise_single(group: BaseExceptionGroup[BaseException]) -> NoReturn:
         # Ctrl-C is more important than the errors it caused. It is a new object, because the traceback is the group's.
         if isinstance(error, KeyboardInterrupt | SystemExit):
             raise type(error)(*error.args) from group
-    real = [error for error in group.exceptions if _is_real(error)]
+    # Cancellations do not count, nor do groups of them from a user's nursery.
+    real = [error for error in group.exceptions if group.derive([error]).split(trio.Cancelled)[1]]
     if len(real) > 1:
         raise group
     error = real[0] if real else group.exceptions[0]
@@ -39,10 +40,3 @@ def _raise_single(group: BaseExceptionGroup[BaseException]) -> NoReturn:
         # The implicit context would print the group again. Without `del` the frame and the error keep each other alive.
         error.__context__ = context
         del error, context, real, group
-
-
-def _is_real(error: BaseException) -> bool:
-    """True if an error is not just a cancellation, or a group of cancellations from a user's nursery."""
-    if isinstance(error, BaseExceptionGroup):
-        return error.split(trio.Cancelled)[1] is not None
-    return not isinstance(error, trio.Cancelled)

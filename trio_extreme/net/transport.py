@@ -16,6 +16,7 @@ from typing import NamedTuple, TypeAlias
 import trio
 
 from trio_extreme.errors import CertificateRefused, ConnectionLost, InvalidArgument
+from trio_extreme.model.nodes import join_address
 
 Connect: TypeAlias = Callable[[str, int], Awaitable[trio.abc.Stream]]
 """A function that opens a stream to a host and port."""
@@ -29,7 +30,7 @@ class Address(NamedTuple):
     name: str
 
     def __str__(self) -> str:
-        return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
+        return join_address(self.host, self.port)
 
 
 Tls: TypeAlias = bool | ssl.SSLContext
@@ -74,25 +75,20 @@ async def start_tls(stream: trio.abc.Stream, tls: Tls, name: str, *, http2: bool
     whether they are complete.
     """
     try:
-        return await _shake_hands(stream, tls, name, "h2" if http2 else "http/1.1")
-    except BaseException:
-        with trio.CancelScope(shield=True):
-            await trio.aclose_forcefully(stream)
-        raise
-
-
-async def _shake_hands(stream: trio.abc.Stream, tls: Tls, name: str, protocol: str) -> trio.abc.Stream:
-    context = tls if isinstance(tls, ssl.SSLContext) else default_context()
-    # A new connection takes the list that its context has at this moment.
-    context.set_alpn_protocols([protocol])
-    try:
+        context = tls if isinstance(tls, ssl.SSLContext) else default_context()
+        # A new connection takes the list that its context has at this moment.
+        context.set_alpn_protocols(["h2" if http2 else "http/1.1"])
         secure = trio.SSLStream(stream, context, server_hostname=name, https_compatible=True)
         await secure.do_handshake()
-    except trio.BrokenResourceError as error:
-        raise _handshake_failure(error.__cause__, name) from error
-    except ValueError as error:
-        msg = f"tls_server_name must be a name that a certificate can have, not {name!r}: {error}"
-        raise InvalidArgument(msg) from error
+    except BaseException as error:
+        with trio.CancelScope(shield=True):
+            await trio.aclose_forcefully(stream)
+        if isinstance(error, trio.BrokenResourceError):
+            raise _handshake_failure(error.__cause__, name) from error
+        if isinstance(error, ValueError):
+            msg = f"tls_server_name must be a name that a certificate can have, not {name!r}: {error}"
+            raise InvalidArgument(msg) from error
+        raise
     return secure
 
 
@@ -109,9 +105,16 @@ _OTHER_NAME = (62, 64)
 
 def _handshake_failure(cause: BaseException | None, name: str) -> CertificateRefused | ConnectionLost:
     if isinstance(cause, ssl.SSLCertVerificationError):
-        return CertificateRefused(
-            f"the server's certificate is refused ({cause.verify_message}): {_advice(cause, name)}"
-        )
+        if cause.verify_code in _OTHER_NAME:
+            advice = f"it is not for {name!r}; connect to a name in the certificate, or set tls_server_name to one"
+        elif cause.verify_code in _OUT_OF_DATE:
+            advice = "the server needs a new one, unless the clock of this machine is wrong"
+        else:
+            advice = (
+                "no trusted authority has signed it; name the authority's file with tls_ca_file= in a URL, or with "
+                "tls=ssl.create_default_context(cafile=…)"
+            )
+        return CertificateRefused(f"the server's certificate is refused ({cause.verify_message}): {advice}")
     if isinstance(cause, ssl.SSLError) and cause.reason == "WRONG_VERSION_NUMBER":
         return ConnectionLost(
             "the server does not speak TLS on this port: connect without TLS (tls=None, or ?tls=false in a URL), "
@@ -120,15 +123,4 @@ def _handshake_failure(cause: BaseException | None, name: str) -> CertificateRef
     why = cause.reason if isinstance(cause, ssl.SSLError) and cause.reason else "it closed the connection"
     return ConnectionLost(
         f"the TLS handshake failed ({why}): is this a port with TLS, and does it speak TLS 1.2 or later?"
-    )
-
-
-def _advice(error: ssl.SSLCertVerificationError, name: str) -> str:
-    if error.verify_code in _OTHER_NAME:
-        return f"it is not for {name!r}; connect to a name in the certificate, or set tls_server_name to one"
-    if error.verify_code in _OUT_OF_DATE:
-        return "the server needs a new one, unless the clock of this machine is wrong"
-    return (
-        "no trusted authority has signed it; name the authority's file with tls_ca_file= in a URL, or with "
-        "tls=ssl.create_default_context(cafile=…)"
     )

@@ -12,9 +12,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable, Sequence
-from enum import Enum
 from math import inf
-from typing import NamedTuple
 
 from trio_extreme.errors import StreamNotFound
 from trio_extreme.model.values import MAX_READ
@@ -32,30 +30,12 @@ OLD_BYTES = 4 * 1024 * 1024
 """How many older events in a row prove that the newer ones are missing. Slow transactions rarely have more."""
 
 
-class Verdict(Enum):
-    """The result of searching a stream for the events of an append."""
-
-    THERE = "there"
-    ABSENT = "absent"
-    UNSURE = "unsure"
-
-
-class Finding(NamedTuple):
-    """The verdict on one append, with the numbers of its first and last event if they are there."""
-
-    verdict: Verdict
-    first: int = -1
-    last: int = -1
-
-
-UNSURE = Finding(Verdict.UNSURE)
-ABSENT = Finding(Verdict.ABSENT)
-
-
 class AppendLookup:
     """Reads a stream once for all appends to it that wait for the result.
 
-    Send `operation` and pass its page to `take` until `done`. Then `finding` returns the verdict on each append.
+    Send `operation` and pass its page to `take` until `done`. An append that is then neither found nor absent
+    stays uncertain.
+
     `appends` has the event ids of each append. `oldest` is the time when the first of them began, in seconds since
     1970. `floor` is the lowest number that the events can have.
     """
@@ -93,9 +73,9 @@ class AppendLookup:
         self._bytes += page.size
         if self._expected is None:
             self._expected = self.last_number = page.last_number
-        whole = True
+        gapless = True
         for event in page.events:
-            whole = whole and event.number == self._expected
+            gapless = gapless and event.number == self._expected
             self._expected = event.number - 1
             # Without a creation time it is zero, and the event may be new.
             if 0 < event.created.timestamp() < self._old_before:
@@ -103,16 +83,16 @@ class AppendLookup:
                 self._old_bytes += len(event.data) + len(event.metadata)
             else:
                 self._old_events = self._old_bytes = 0
-            if whole:
+            if gapless:
                 self._lowest = event.number
             if self._missing[event.id_bytes]:
                 self._missing[event.id_bytes] -= 1
                 self._found[event.number] = event.id_bytes
         self._next = page.next
         old_enough = self._old_events >= (1 if page.is_end else OLD_EVENTS) or self._old_bytes >= OLD_BYTES
-        self._complete = whole and (self._lowest <= self._floor or old_enough)
+        self._complete = gapless and (self._lowest <= self._floor or old_enough)
         exhausted = page.is_end or self._events >= MAX_EVENTS or self._bytes >= MAX_BYTES
-        self.done = self._complete or not whole or not self._missing.total() or exhausted
+        self.done = self._complete or not gapless or not self._missing.total() or exhausted
 
     def not_found(self, error: StreamNotFound) -> None:
         """Note that there is no stream. If it was soft-deleted, the events may have been deleted with it."""
@@ -123,13 +103,13 @@ class AppendLookup:
         """Note that the stream cannot be read, so that events that were not found stay uncertain."""
         self.done = True
 
-    def finding(self, ids: Sequence[bytes], floor: int = 0) -> Finding:
-        """Return the verdict on the append of events with these ids, whose numbers are at least `floor`."""
-        if not ids:
-            return UNSURE
-        if set(ids).isdisjoint(self._found.values()):
-            return ABSENT if self._complete or self._lowest <= floor else UNSURE
+    def numbers_of(self, ids: Sequence[bytes]) -> tuple[int, int] | None:
+        """Return the first and last event number of an append, if all its events were found in a row."""
         for first, event_id in self._found.items():
-            if event_id == ids[0] and all(self._found.get(first + index) == each for index, each in enumerate(ids)):
-                return Finding(Verdict.THERE, first, first + len(ids) - 1)
-        return UNSURE
+            if event_id in ids[:1] and all(self._found.get(number) == each for number, each in enumerate(ids, first)):
+                return first, first + len(ids) - 1
+        return None
+
+    def is_absent(self, ids: Sequence[bytes], floor: int = 0) -> bool:
+        """True if it is certain that none of these events, whose numbers would be at least `floor`, was written."""
+        return bool(ids) and set(ids).isdisjoint(self._found.values()) and (self._complete or self._lowest <= floor)

@@ -15,8 +15,8 @@ from trio_extreme.errors import ProtocolError
 from trio_extreme.model.nodes import Endpoint, is_host, is_port
 
 TARGET = "/gossip?format=json"
+EXTERNAL_TCP = "EnableExternalTcp, off by default since 20.6"
 
-MASTERS = frozenset(("Master", "Leader"))
 
 _WRITE = {
     "Leader": 1,
@@ -37,12 +37,10 @@ RANKS = {"write": _WRITE, "read": _READ, "any": dict.fromkeys(_WRITE, 1)}
 _UNKNOWN = 8
 """The rank of states that are missing in the tables."""
 
-NEVER = frozenset(
-    (
-        *("Manager", "ShuttingDown", "Shutdown", "Initializing", "Unknown", "DiscoverLeader", "ResigningLeader"),
-        *("ReadOnlyLeaderless", "PreReadOnlyReplica"),
-    )
-)
+NEVER = {
+    *("Manager", "ShuttingDown", "Shutdown", "Initializing", "Unknown", "DiscoverLeader", "ResigningLeader"),
+    *("ReadOnlyLeaderless", "PreReadOnlyReplica"),
+}
 """States of nodes that accept no requests, or do not know the master."""
 
 _MAX_SHOWN = 40
@@ -61,7 +59,7 @@ class Member(NamedTuple):
     @property
     def is_master(self) -> bool:
         """True if the node is the master and alive. Gossip keeps the last state of dead nodes."""
-        return self.is_alive and self.state in MASTERS
+        return self.is_alive and self.state in ("Master", "Leader")
 
     def endpoint(self, *, tls: bool) -> Endpoint | None:
         """Return the endpoint for TCP, with TLS or without."""
@@ -116,11 +114,9 @@ def choose(
     """
 
     def rank(member: Member) -> tuple[bool, int]:
-        return member.endpoint(tls=tls) in avoid, RANKS[mode].get(member.state, _UNKNOWN)
+        return mode != "write" and member.endpoint(tls=tls) in avoid, RANKS[mode].get(member.state, _UNKNOWN)
 
     usable = [member for member in members if is_usable(member) and member.endpoint(tls=tls)]
-    if mode == "write":
-        avoid = ()
     best = min(map(rank, usable), default=None)
     return rng.choice([member for member in usable if rank(member) == best]) if usable else None
 
@@ -137,7 +133,7 @@ def explain_no_choice(members: Sequence[Member], *, tls: bool) -> str:
     usable = [member for member in members if is_usable(member)]
     if usable and tls:
         return f"none of the {len(usable)} usable nodes has a secure TCP port; they may have one without TLS (tls=None)"
-    if usable and any(member.secure for member in usable):
+    if any(member.secure for member in usable):
         return "the nodes only have TCP ports with TLS: set tls=True"
     if usable:
         return (
@@ -145,6 +141,3 @@ def explain_no_choice(members: Sequence[Member], *, tls: bool) -> str:
         )
     states = Counter(member.state if member.is_alive else f"dead {member.state}" for member in members)
     return f"no node is usable: {', '.join(f'{count} {state}' for state, count in sorted(states.items()))}"
-
-
-EXTERNAL_TCP = "EnableExternalTcp, off by default since 20.6"
