@@ -123,7 +123,7 @@ async def test_the_kit_finds(fault, complaint, autojump_clock):
 async def test_the_kit_finds_what_is_shared_or_forgotten():
     with pytest.raises(AssertionError, match="overwrite each other"):
         await check_checkpoints(Shared, lasting=False)
-    with pytest.raises(AssertionError, match="a new store has the checkpoint None"):
+    with pytest.raises(AssertionError, match="a new store has lost it"):
         await check_checkpoints(MemoryCheckpoints)
 
 
@@ -435,15 +435,21 @@ async def test_at_each_step_of_cancelling_both_are_there_or_neither(path):
     pytest.fail("it never ends")
 
 
-async def test_two_listeners_of_two_processes_do_not_both_count(path):
-    """As another process would do it: with the same name, and no claim that we could see."""
+async def test_two_processes_with_one_name_do_not_both_commit(path, monkeypatch):
+    # Neither store sees that the other holds the name, as in two processes.
+    monkeypatch.delattr(SqliteCheckpoints, "_identity")
     ours, theirs = in_sqlite(path), in_sqlite(path)
-    async with ours.hold("people"), theirs._opened("people") as session:
-        assert await ours.load("people") is await session.run_own(type(session._database).load) is None
+    async with ours.hold("people"), theirs.hold("people"):
         await ours.transact("people", "0@people", Count())
         with pytest.raises(CheckpointError, match=r"'people' in .* was changed by another listener with the same name"):
-            await session.transact("0@people", Count())
+            await theirs.transact("people", "0@people", Count())
         assert (await ours.load("people"), counted(path)) == ("0@people", 3)
+
+
+@pytest.mark.parametrize("make", [in_file, in_sqlite])
+async def test_a_checkpoint_can_be_replaced_without_loading_it(make, path):
+    for _ in range(2):
+        await hold(make(path))
 
 
 async def test_another_writer_is_waited_for_but_not_for_ever(path, autojump_clock):

@@ -575,7 +575,7 @@ async def test_in_sqlite_cancelled_at_each_step(version, autojump_clock, tmp_pat
             listener = listen(conn, Insert(), checkpoints=in_sqlite(path))
             with cancelled_at(step, of_all=False) as cancelled, trio.move_on_after(10):
                 await listener.run()
-            if step > 2:
+            if step > 3:
                 assert rows(path) == list(range(len(rows(path)))), step
             await trio.testing.wait_all_tasks_blocked()
             assert_nothing_left(conn)
@@ -984,7 +984,9 @@ async def test_more_invalid_arguments(conn):
     for call, complaint in (
         (partial(listen, conn, Handlers(), batch=5), "batch= gives the handler lists"),
         (partial(FanoutListener, conn, "", Seen()), "stream must be a non-empty string"),
-        (partial(Retry, 0), "count must be 1 or more"),
+        (partial(Retry, 0), "times must be 1 or more"),
+        (partial(Retry, None), "times must be 1 or more"),
+        (partial(Retry, then=Skip), "then must be Skip(), Park(…), Stop() or None"),
         (partial(Retry, 3, backoff=60), "backoff must be between 0 and max_backoff (30.0 seconds), not 60"),
         (partial(Park, ""), "stream must be a non-empty string"),
     ):

@@ -1,17 +1,11 @@
-"""Planted bugs of listeners: each would lose an event, or count it twice, where a process dies at the wrong moment."""
+"""Planted bugs of listeners: each would lose an event, or count it twice, if a process dies at the wrong moment."""
 
-from __future__ import annotations
-
-from collections.abc import Callable
-from contextlib import AbstractContextManager, contextmanager
 from unittest.mock import patch
 
-from trio_extreme.listeners.delivery import OneByOne
-from trio_extreme.listeners.progress import InFlightEvents
+from trio_extreme.listeners.delivery import ConcurrentDelivery, Delivery
 from trio_extreme.listeners.sqlite_checkpoints import SqliteCheckpoints
 
 
-@contextmanager
 def stored_before_it_was_handled():
     """The checkpoint moves first, and then the handler is called."""
 
@@ -23,24 +17,20 @@ def stored_before_it_was_handled():
                 return
             await self._let_others_run()
 
-    with patch.object(OneByOne, "deliver", deliver):
-        yield
+    return patch.object(Delivery, "deliver", deliver)
 
 
-@contextmanager
-def behind_the_furthest_that_is_done():
+def stored_past_unfinished_events():
     """With concurrency, the checkpoint is that of the event that finished last."""
 
-    def finish(self, event):
-        event.done = True
-        self._queue.remove(event)
-        return event.checkpoint, event.events
+    def advance(self):
+        entry = next(entry for entry in self._in_flight if entry.done)
+        self._in_flight.remove(entry)
+        return self._progress.advance(entry.checkpoint)
 
-    with patch.object(InFlightEvents, "finish", finish):
-        yield
+    return patch.object(ConcurrentDelivery, "_advance_checkpoint", advance)
 
 
-@contextmanager
 def committed_without_the_checkpoint():
     """The handler's changes are in a transaction, and the checkpoint is not."""
     transact = SqliteCheckpoints.transact
@@ -48,11 +38,10 @@ def committed_without_the_checkpoint():
     async def leave_out(self, name, checkpoint, work):
         return await transact(self, name, None, work)
 
-    with patch.object(SqliteCheckpoints, "transact", leave_out):
-        yield
+    return patch.object(SqliteCheckpoints, "transact", leave_out)
 
 
-LISTENING_BUGS: dict[str, Callable[[], AbstractContextManager[None]]] = {
+LISTENING_BUGS = {
     bug.__name__: bug
-    for bug in (stored_before_it_was_handled, behind_the_furthest_that_is_done, committed_without_the_checkpoint)
+    for bug in (stored_before_it_was_handled, stored_past_unfinished_events, committed_without_the_checkpoint)
 }

@@ -6,7 +6,7 @@ from opentelemetry.trace import SpanContext, TraceFlags
 
 from trio_extreme import NewEvent
 from trio_extreme.model.events import MAX_EVENT_SIZE
-from trio_extreme.telemetry.propagation import carrying, context_of
+from trio_extreme.telemetry.propagation import context_of, with_context
 from trio_extreme.testing import recorded
 
 CONTEXT = SpanContext(0xABC, 0xDEF, is_remote=False, trace_flags=TraceFlags(1))
@@ -28,7 +28,7 @@ def event(metadata, data=b"data"):
 )
 def test_it_is_added_to_json_and_the_rest_stays_as_it_was(before, after):
     given = event(before)
-    carried = carrying(given, CONTEXT)
+    carried = with_context(given, CONTEXT)
     assert carried.metadata == after
     assert (carried.type, carried.data, carried.id, carried.is_json) == (given.type, given.data, given.id, True)
     json.loads(carried.metadata)
@@ -44,17 +44,17 @@ def test_it_is_added_to_json_and_the_rest_stays_as_it_was(before, after):
 )
 def test_what_cannot_carry_it_stays_as_it_is(metadata):
     given = event(metadata)
-    assert carrying(given, CONTEXT) is given
+    assert with_context(given, CONTEXT) is given
 
 
 def test_what_has_no_room_stays_as_it_is():
     given = event(b"{}", bytes(MAX_EVENT_SIZE - 2 * len("PersonCreated") - 10))
-    assert carrying(given, CONTEXT) is given
+    assert with_context(given, CONTEXT) is given
 
 
 def test_without_a_trace_there_is_nothing_to_carry():
     given = event(b"{}")
-    assert carrying(given, SpanContext(0, 0, is_remote=False)) is given
+    assert with_context(given, SpanContext(0, 0, is_remote=False)) is given
 
 
 @pytest.mark.parametrize(

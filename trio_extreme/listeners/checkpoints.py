@@ -30,7 +30,7 @@ BEFORE_FIRST = -1
 """The checkpoint of a listener that has found its stream empty: it starts with the first event that is ever written."""
 
 _NUMBER = re.compile(r"-1|[0-9]{1,19}")
-_PATIENCE = 2.0
+_LOCK_TIMEOUT = 2.0
 """Seconds for which another program may keep the file open: on Windows nobody can replace it meanwhile."""
 _RETRY_DELAY = 0.02
 
@@ -159,7 +159,7 @@ class FileCheckpoints(Checkpoints):
         async with super().hold(name):
             async with self._lock:
                 if not self._holders:
-                    self._content = await self._access("read", _read, self._path)
+                    self._content = await self._access("read", self._read)
                 self._parse(self._content)
                 self._holders += 1
             try:
@@ -169,24 +169,24 @@ class FileCheckpoints(Checkpoints):
 
     async def load(self, name: str) -> str | None:
         """Return the text stored last under this name, or None. Raises `CheckpointError` if the file is damaged."""
-        return self._parse(await self._access("read", _read, self._path)).get(name)
+        return self._parse(await self._access("read", self._read)).get(name)
 
     async def store(self, name: str, checkpoint: str) -> None:
         """Replace the file. If this is cancelled, the old file or the new one remains."""
         async with self._lock:
             texts = {**self._parse(self._content), name: checkpoint}
             content = json.dumps(texts, ensure_ascii=False, indent=1).encode() + b"\n"
-            await self._access("written", _replace, self._path, self._content, content)
+            await self._access("written", self._replace, content)
             self._content = content
 
     async def _access(self, verb: str, access: Callable[[*Ts], T], *args: *Ts) -> T:
-        """Read or write the file, again if another program has it open for a moment."""
-        give_up_at = trio.current_time() + _PATIENCE
+        """Read or write the file. Retry if another program has it open for a moment."""
+        deadline = trio.current_time() + _LOCK_TIMEOUT
         while True:
             try:
                 return await self._run_sync(access, *args)
             except OSError as error:
-                if not isinstance(error, PermissionError) or trio.current_time() >= give_up_at:
+                if not isinstance(error, PermissionError) or trio.current_time() >= deadline:
                     msg = (
                         f"{self._path} cannot be {verb} ({error.strerror}): check its disk and permissions, or name "
                         "another file"
@@ -208,41 +208,38 @@ class FileCheckpoints(Checkpoints):
             )
         return texts
 
-
-def _read(path: Path) -> bytes | None:
-    try:
-        return path.read_bytes()
-    except FileNotFoundError:
-        return None
-
-
-def _replace(path: Path, before: bytes | None, after: bytes) -> None:
-    """Replace the content `before`. A symbolic link stays one, and the new file has the permissions of the old one."""
-    if _read(path) not in {before, after}:
-        raise CheckpointError(
-            f"{path} was changed by another program: only one FileCheckpoints at a time can use a file; name another "
-            "file"
-        )
-    target = path.resolve()
-    draft = target.with_name(target.name + ".new")
-    with draft.open("wb") as file:
-        if before is not None:
-            shutil.copymode(target, draft)
-        file.write(after)
-        file.flush()
-        os.fsync(file.fileno())
-    draft.replace(target)
-    if os.name == "posix":
-        # Without this the new name may not survive a power failure. Windows has nothing like it.
-        folder = os.open(target.parent, os.O_RDONLY)
+    def _read(self) -> bytes | None:
         try:
-            os.fsync(folder)
-        finally:
-            os.close(folder)
+            return self._path.read_bytes()
+        except FileNotFoundError:
+            return None
+
+    def _replace(self, content: bytes) -> None:
+        """Replace the file. A symbolic link stays one, and the new file has the permissions of the old one."""
+        if self._read() not in {self._content, content}:
+            raise CheckpointError(
+                f"{self._path} was changed by another program: only one FileCheckpoints at a time can use a file; "
+                "name another file"
+            )
+        target = self._path.resolve()
+        draft = target.with_name(target.name + ".new")
+        with draft.open("wb") as file:
+            if self._content is not None:
+                shutil.copymode(target, draft)
+            file.write(content)
+            file.flush()
+            os.fsync(file.fileno())
+        draft.replace(target)
+        if os.name == "posix":
+            # Without this the new name may not survive a power failure. Windows has nothing like it.
+            folder = os.open(target.parent, os.O_RDONLY)
+            try:
+                os.fsync(folder)
+            finally:
+                os.close(folder)
 
 
 def check_name(name: str) -> str:
-    """Return the name of a checkpoint. Raises `InvalidArgument` unless it is a non-empty string."""
     if not isinstance(name, str) or not name:
         raise InvalidArgument(f"name must be a non-empty string, not {name!r}")
     utf8_size("name", name)

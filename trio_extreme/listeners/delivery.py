@@ -2,29 +2,33 @@
 
 from __future__ import annotations
 
+import json
 import logging
-from abc import ABC, abstractmethod
 from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Hashable, Iterator, Sequence
 from contextlib import asynccontextmanager, contextmanager
+from dataclasses import dataclass
 from math import inf
-from typing import Any, TypeAlias
+from typing import Any
+from uuid import uuid5
 
 import trio
 
-from trio_extreme.errors import CheckpointError, InvalidArgument
-from trio_extreme.listeners.checkpoints import Checkpoints
-from trio_extreme.listeners.handlers import STOP, Handler, Handlers, OnError, Park, Retry, Stop, check_handler
-from trio_extreme.listeners.progress import InFlightEvent, InFlightEvents, Progress
-from trio_extreme.listeners.sqlite_checkpoints import SqliteCheckpoints
-from trio_extreme.model.events import Event
+from trio_extreme.errors import CheckpointError, InvalidArgument, NotReady, OperationTimedOut, OutcomeUnknown
+from trio_extreme.listeners.handlers import STOP, OnError, Park, Retry, Stop, is_count
+from trio_extreme.listeners.progress import Progress
+from trio_extreme.model.events import LINK_TYPE, Event, NewEvent
 from trio_extreme.model.values import Position
 from trio_extreme.net.nursery import open_plain_nursery
 from trio_extreme.reading.readers import ITEMS_PER_TURN, TURN
 
-Call: TypeAlias = Callable[[Any], Awaitable[object]]
-
 logger = logging.getLogger("trio_extreme.listeners")
+
+RETRY_DELAY = 1.0
+"""Seconds until a server that did not answer is asked again."""
+
+MAX_REASON = 1000
+"""How many characters of an error's text are kept in the metadata of a parked event."""
 
 MAX_CONCURRENCY = 10_000
 
@@ -52,10 +56,6 @@ class Brake:
         self.stopped = True
         self.pull()
 
-    def release(self) -> None:
-        """Continue, unless the listener ends."""
-        self.pulled = self.stopped
-
     @contextmanager
     def waiting(self, deadline: float = inf) -> Iterator[trio.CancelScope]:
         """Cancel the body of this block if the brake is, or was, pulled."""
@@ -69,53 +69,46 @@ class Brake:
                 self._scopes.discard(scope)
 
 
+@dataclass
 class HandlerRunner:
     """Calls a handler, and applies `on_error` if it fails."""
 
-    def __init__(
-        self,
-        call: Call,
-        on_error: OnError,
-        brake: Brake,
-        progress: Progress,
-        park: Callable[[str, Event, Exception], Awaitable[bool]],
-    ) -> None:
-        self.brake = brake
-        self.progress = progress
-        self.last_error: Exception | None = None
-        self._call = call
-        self._retry = on_error if isinstance(on_error, Retry) else None
-        self._then = on_error.then if isinstance(on_error, Retry) else on_error
-        self._park = park
+    call: Callable[[Any], Awaitable[object]]
+    on_error: OnError
+    brake: Brake
+    progress: Progress
+    append: Callable[[str, NewEvent], Awaitable[object]]
+    last_error: Exception | None = None
 
     async def handle(self, given: Any) -> bool:  # noqa: ASYNC910 - the delivery lets other tasks run
         """Call the handler. Return False if the event counts as not handled: then no later one may be handled."""
         retries = 0
         while True:
             try:
-                outcome = await self._call(given)
+                outcome = await self.call(given)
             except CheckpointError:
                 # The store failed, not the handler.
                 raise
             except Exception as error:  # noqa: BLE001 - it is raised again unless `on_error` says otherwise
                 self.last_error = error
-                if self._retry is None or retries >= self._retry.times:
+                if not isinstance(self.on_error, Retry) or retries >= self.on_error.times:
                     return await self._give_up(given, error)
             else:
                 if outcome is STOP:
                     self.brake.stop()
                 return outcome is not STOP  # noqa: ASYNC910 - as above
             with self.brake.waiting():
-                await trio.sleep(self._retry.delay(retries))
+                await trio.sleep(self.on_error.delay(retries))
             if self.brake.pulled:
                 return False
             retries += 1
 
     async def _give_up(self, given: Any, error: Exception) -> bool:
         """Apply `on_error` after the last retry."""
-        if self._then is None:
+        policy = self.on_error.then if isinstance(self.on_error, Retry) else self.on_error
+        if policy is None:
             raise error
-        if isinstance(self._then, Stop):
+        if isinstance(policy, Stop):
             self._log("ends at", given, error)
             self.brake.stop()
             await trio.lowlevel.checkpoint()
@@ -129,14 +122,30 @@ class HandlerRunner:
                     await self.progress.store()
             return True  # noqa: ASYNC910 - the list is not empty
         event = given[0] if isinstance(given, list) else given
-        if isinstance(self._then, Park):
-            if not await self._park(self._then.stream, event, error):
-                return False
-            self._log(f"parked in {self._then.stream!r}", event, error)
-        else:
-            await trio.lowlevel.checkpoint()
-            self._log("skipped", event, error)
+        if isinstance(policy, Park):
+            return await self._park(policy.stream, event, error)
+        await trio.lowlevel.checkpoint()
+        self._log("skipped", event, error)
         return True
+
+    async def _park(self, stream: str, event: Event, error: Exception) -> bool:
+        """Append a link to the event. Return False if the brake is pulled while the server cannot be reached."""
+        listener, target = self.progress.name, f"{event.number}@{event.stream}"
+        metadata = {"listener": listener, "error": type(error).__name__, "reason": str(error)[:MAX_REASON]}
+        # Each attempt has the same id, so the server writes the link once. Events of two streams may share their id.
+        id_ = uuid5(event.id, f"parked {listener} {target}")
+        link = NewEvent(LINK_TYPE, target.encode(), json.dumps(metadata).encode(), id=id_)
+        while True:
+            try:
+                await self.append(stream, link)
+            except (NotReady, OperationTimedOut, OutcomeUnknown):
+                with self.brake.waiting():
+                    await trio.sleep(RETRY_DELAY)
+            else:
+                self._log(f"parked in {stream!r}", event, error)
+                return True
+            if self.brake.pulled:
+                return False
 
     def _log(self, action: str, given: Any, error: Exception) -> None:
         # The error's text may quote the event's data, so it is not logged. It is in the listener's `status`.
@@ -145,10 +154,12 @@ class HandlerRunner:
         logger.error("listener %r %s %s, whose handler raised %s", self.progress.name, action, events, name)
 
 
-class Delivery(ABC):
-    """Gives events to the handler, and advances the checkpoint."""
+class Delivery:
+    """Gives events to the handler one by one, in order, and advances the checkpoint."""
 
     def __init__(self, runner: HandlerRunner) -> None:
+        #: The nursery of the tasks that call the handler, unless the listener's own task does.
+        self.workers: trio.Nursery | None = None
         self._runner = runner
         self._brake = runner.brake
         self._progress = runner.progress
@@ -156,41 +167,11 @@ class Delivery(ABC):
 
     @asynccontextmanager
     async def opened(self) -> AsyncIterator[None]:
-        """Run the tasks that deliver events, if there are any."""
+        """Run the workers, if there are any."""
         yield
 
-    @abstractmethod
-    async def deliver(self, events: Sequence[Event]) -> None:
-        """Handle these events. If the brake is pulled, the rest of them is dropped."""
-
-    async def finish(self) -> None:
-        """Wait until everything that was delivered is handled."""
-        await trio.lowlevel.checkpoint()
-
-    async def skip_to(self, position: Position) -> None:
-        """Advance the checkpoint to a position: there is nothing to handle before it."""
-        self._progress.advance(position, 0)
-        await self._progress.store()
-
-    @property
-    def tasks(self) -> set[trio.lowlevel.Task]:
-        """The tasks that handlers run in, apart from the listener's own."""
-        return set()
-
-    async def _let_others_run(self) -> None:
-        """Be a checkpoint. Other tasks run if this one has not waited for a while."""
-        if trio.current_time() > self._turn_ends:
-            await trio.lowlevel.checkpoint()
-            self._turn_ends = trio.current_time() + TURN
-        else:
-            await trio.lowlevel.checkpoint_if_cancelled()
-
-
-class OneByOne(Delivery):
-    """Handles one event after another, in order."""
-
     async def deliver(self, events: Sequence[Event]) -> None:  # noqa: ASYNC910 - there is at least one
-        """Handle these events."""
+        """Handle these events. If the brake is pulled, the rest of them is dropped."""
         handle, advance = self._runner.handle, self._progress.advance
         for start in range(0, len(events), ITEMS_PER_TURN):
             for event in events[start : start + ITEMS_PER_TURN]:
@@ -201,8 +182,25 @@ class OneByOne(Delivery):
                     await self._progress.store()
             await self._let_others_run()
 
+    async def finish(self) -> None:
+        """Wait until everything that was delivered is handled."""
+        await trio.lowlevel.checkpoint()
 
-class InBatches(Delivery):
+    async def skip_to(self, position: Position) -> None:
+        """Advance the checkpoint to a position: there is nothing to handle before it."""
+        self._progress.advance(position, 0)
+        await self._progress.store()
+
+    async def _let_others_run(self) -> None:
+        """Be a checkpoint. Other tasks run if this one has not waited for a while."""
+        if trio.current_time() > self._turn_ends:
+            await trio.lowlevel.checkpoint()
+            self._turn_ends = trio.current_time() + TURN
+        else:
+            await trio.lowlevel.checkpoint_if_cancelled()
+
+
+class BatchDelivery(Delivery):
     """Handles lists of up to `size` events that arrived together, in order."""
 
     def __init__(self, runner: HandlerRunner, size: int) -> None:
@@ -210,7 +208,6 @@ class InBatches(Delivery):
         self._size = size
 
     async def deliver(self, events: Sequence[Event]) -> None:  # noqa: ASYNC910 - there is at least one
-        """Handle these events."""
         for start in range(0, len(events), self._size):
             await self._let_others_run()
             batch = list(events[start : start + self._size])
@@ -220,57 +217,56 @@ class InBatches(Delivery):
                 await self._progress.store()
 
 
-class ByKey(Delivery):
+@dataclass(slots=True, eq=False)
+class _InFlight:
+    """An event that the checkpoint has not passed yet, or, without `event`, a position between events."""
+
+    checkpoint: int | Position
+    event: Event | None
+    done: bool = False
+
+
+class ConcurrentDelivery(Delivery):
     """Handles several events at a time in as many tasks. Events with the same key are handled in order.
 
     The stored checkpoint is the last one before which everything is handled, so a crash can repeat later events that
     were handled too.
     """
 
-    def __init__(self, runner: HandlerRunner, workers: int, key: Callable[[Any], Hashable] | None) -> None:
+    def __init__(self, runner: HandlerRunner, concurrency: int, key: Callable[[Any], Hashable] | None) -> None:
         super().__init__(runner)
-        self._workers = workers
+        self._concurrency = concurrency
         self._key = key
-        self._tasks: set[trio.lowlevel.Task] = set()
-        self._clear()
-
-    def _clear(self) -> None:
-        self._in_flight = InFlightEvents()
-        # For each key its events, the first of which is next or is being handled. A key is ready until a task takes it.
-        self._queues: dict[Hashable, deque[tuple[Event, InFlightEvent]]] = {}
-        self._ready: deque[Hashable] = deque()
-        self._busy = 0
         self._key_ready = trio.lowlevel.ParkingLot()
         self._event_done = trio.lowlevel.ParkingLot()
 
-    @property
-    def tasks(self) -> set[trio.lowlevel.Task]:
-        """The tasks that handlers run in."""
-        return self._tasks
-
     @asynccontextmanager
     async def opened(self) -> AsyncIterator[None]:
-        """Run the tasks."""
-        self._clear()
-        async with open_plain_nursery() as nursery:
-            for _ in range(self._workers):
-                nursery.start_soon(self._work)
+        self._in_flight: deque[_InFlight] = deque()
+        # For each key its events, the first of which is next or is being handled. A key is ready until a task takes it.
+        self._queues: dict[Hashable, deque[_InFlight]] = {}
+        self._ready: deque[Hashable] = deque()
+        self._busy = 0
+        async with open_plain_nursery() as self.workers:
+            for _ in range(self._concurrency):
+                self.workers.start_soon(self._work)
             yield
-            nursery.cancel_scope.cancel()
+            self.workers.cancel_scope.cancel()
 
     async def deliver(self, events: Sequence[Event]) -> None:
         """Queue these events for the tasks, waiting while the queue is full."""
         await self._let_others_run()
         for event in events:
-            while len(self._in_flight) >= self._workers * QUEUED_PER_WORKER and not self._brake.pulled:
+            while len(self._in_flight) >= self._concurrency * QUEUED_PER_WORKER and not self._brake.pulled:
                 await self._event_done.park()
             if self._brake.pulled:
                 return
-            entry = self._in_flight.enter(event.checkpoint)
+            entry = _InFlight(event.checkpoint, event)
+            self._in_flight.append(entry)
             # Without a key function each event has a key of its own.
             key = entry if self._key is None else self._key(event)
             queue = self._queues.setdefault(key, deque())
-            queue.append((event, entry))
+            queue.append(entry)
             if len(queue) == 1:
                 self._set_ready(key)
 
@@ -279,90 +275,64 @@ class ByKey(Delivery):
         self._key_ready.unpark()
 
     async def finish(self) -> None:
-        """Wait until no task has anything left to do."""
         await trio.lowlevel.checkpoint()
         while self._busy or (self._ready and not self._brake.stopped):
             await self._event_done.park()
 
     async def skip_to(self, position: Position) -> None:
         """Advance the checkpoint to a position, once the events before it are handled."""
-        if self._in_flight.finish(self._in_flight.enter(position, events=0)) is not None:
-            await super().skip_to(position)
-        else:
+        if self._in_flight:
+            self._in_flight.append(_InFlight(position, None, done=True))
             await trio.lowlevel.checkpoint_if_cancelled()
+        else:
+            await super().skip_to(position)
 
     async def _work(self) -> None:
-        self._tasks.add(trio.lowlevel.current_task())
-        try:
-            while True:
-                while not self._ready or self._brake.stopped:
-                    await self._key_ready.park()
-                key = self._ready.popleft()
-                self._busy += 1
-                await self._let_others_run()
-                await self._handle_next(key)
-                self._busy -= 1
-                self._event_done.unpark_all()
-        finally:
-            self._tasks.discard(trio.lowlevel.current_task())
+        while True:
+            while not self._ready or self._brake.stopped:
+                await self._key_ready.park()
+            key = self._ready.popleft()
+            queue = self._queues[key]
+            self._busy += 1
+            await self._let_others_run()
+            # If the event counts as not handled, its key never becomes ready again.
+            if await self._runner.handle(queue[0].event):
+                queue.popleft().done = True
+                if queue:
+                    self._set_ready(key)
+                else:
+                    del self._queues[key]
+                if self._advance_checkpoint():
+                    await self._progress.store()
+            self._busy -= 1
+            self._event_done.unpark_all()
 
-    async def _handle_next(self, key: Hashable) -> None:
-        """Handle the next event of a key. If it counts as not handled, no task handles events of this key any more."""
-        queue = self._queues[key]
-        event, entry = queue[0]
-        if not await self._runner.handle(event):
-            return  # noqa: ASYNC910 - the caller lets other tasks run
-        queue.popleft()
-        if queue:
-            self._set_ready(key)
-        else:
-            del self._queues[key]
-        checkpoint = self._in_flight.finish(entry)
-        if checkpoint is not None and self._progress.advance(*checkpoint):
-            await self._progress.store()
-        else:
-            await trio.lowlevel.checkpoint_if_cancelled()
+    def _advance_checkpoint(self) -> bool:
+        """Move the checkpoint up to the first unfinished event. Return whether it has to be stored."""
+        last, events = None, 0
+        while self._in_flight and self._in_flight[0].done:
+            last = self._in_flight.popleft()
+            events += last.event is not None
+        return last is not None and self._progress.advance(last.checkpoint, events)
 
 
-def delivery_of(
+def make_delivery(
     runner: HandlerRunner, batch: int | None, concurrency: int, key: Callable[[Any], Hashable] | None
 ) -> Delivery:
-    """Return the delivery that these options of a listener ask for."""
-    if concurrency > 1:
-        return ByKey(runner, concurrency, key)
-    return OneByOne(runner) if batch is None else InBatches(runner, batch)
+    """Return the delivery for these options. Raises `InvalidArgument` if they are wrong or exclude each other."""
+    if check_event_count("concurrency", concurrency) == 1:
+        if key is not None:
+            raise InvalidArgument("key= needs concurrency=: one event at a time is always handled in order")
+        return Delivery(runner) if batch is None else BatchDelivery(runner, check_event_count("batch", batch))
+    if concurrency > MAX_CONCURRENCY:
+        raise InvalidArgument(f"concurrency must be at most {MAX_CONCURRENCY:,}, not {concurrency:,}")
+    if batch is not None:
+        msg = f"batch={batch} handles events in order, and concurrency={concurrency} does not: choose one of them"
+        raise InvalidArgument(msg)
+    return ConcurrentDelivery(runner, concurrency, key)
 
 
-def check_options(
-    checkpoints: Checkpoints,
-    handle: Handler,
-    *,
-    batch: int | None,
-    concurrency: int,
-    key: Callable[[Any], Hashable] | None,
-    events: int,
-    seconds: float,
-) -> None:
-    """Raise `InvalidArgument` for options of a listener that are wrong, or exclude each other."""
-    for argument, value in (("batch", batch), ("concurrency", concurrency), ("checkpoint_events", events)):
-        if value is not None and (not isinstance(value, int) or isinstance(value, bool) or value < 1):
-            raise InvalidArgument(f"{argument} must be a number of events, 1 or more, not {value!r}")
-    if not seconds > 0:
-        raise InvalidArgument(f"checkpoint_seconds must be more than 0, not {seconds!r}")
-    check_handler(handle)
-    problem = None
-    if isinstance(checkpoints, SqliteCheckpoints) and (concurrency, events, seconds) != (1, 1, inf):
-        problem = (
-            "SqliteCheckpoints commits each event with its checkpoint, in order: leave out concurrency=, "
-            "checkpoint_events= and checkpoint_seconds=; batch= is faster"
-        )
-    elif concurrency > MAX_CONCURRENCY:
-        problem = f"concurrency must be at most {MAX_CONCURRENCY:,}, not {concurrency:,}"
-    elif concurrency > 1 and batch is not None:
-        problem = f"batch={batch} handles events in order, and concurrency={concurrency} does not: choose one of them"
-    elif concurrency == 1 and key is not None:
-        problem = "key= needs concurrency=: one event at a time is always handled in order"
-    elif batch is not None and isinstance(handle, Handlers):
-        problem = "batch= gives the handler lists, and Handlers takes single events: pass a coroutine function"
-    if problem is not None:
-        raise InvalidArgument(problem)
+def check_event_count(argument: str, value: int) -> int:
+    if not is_count(value):
+        raise InvalidArgument(f"{argument} must be a number of events, 1 or more, not {value!r}")
+    return value

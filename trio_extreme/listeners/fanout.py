@@ -5,19 +5,14 @@ from __future__ import annotations
 import logging
 from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack
+from functools import partial
 from typing import Any
 
 import trio
 
 from trio_extreme.client.connection import Connection
-from trio_extreme.errors import (
-    ConnectionLost,
-    DropReason,
-    NotMaster,
-    NotReady,
-    OperationTimedOut,
-    SubscriptionDropped,
-)
+from trio_extreme.errors import ConnectionLost, DropReason, NotMaster, NotReady, OperationTimedOut, SubscriptionDropped
+from trio_extreme.listeners.delivery import RETRY_DELAY
 from trio_extreme.listeners.handlers import STOP, check_handler
 from trio_extreme.model.notices import Notice, Reconnected
 from trio_extreme.model.values import ALL, Credentials
@@ -25,11 +20,6 @@ from trio_extreme.operations import validation
 from trio_extreme.reading.live import LiveSubscription
 
 logger = logging.getLogger("trio_extreme.listeners")
-
-RETRY_DELAY = 1.0
-"""Seconds until it subscribes again after the server could not answer."""
-
-_TRANSIENT = (ConnectionLost, NotMaster, NotReady, OperationTimedOut)
 
 
 class FanoutListener:
@@ -50,15 +40,15 @@ class FanoutListener:
         resolve_links: bool | None = None,
         credentials: Credentials | None = None,
     ) -> None:
-        self._conn = conn
         self._stream = stream if stream == ALL else validation.check_stream(stream)
         check_handler(handle)
         if gap is not None:
             check_handler(gap, "gap")
         self._handle = handle
         self._gap = gap
-        self._resolve_links = stream != ALL if resolve_links is None else resolve_links
-        self._credentials = credentials
+        subscribe = conn.subscribe_all_live if stream == ALL else partial(conn.subscribe_live, stream)
+        resolve_links = stream != ALL if resolve_links is None else resolve_links
+        self._subscribe = partial(subscribe, resolve_links=resolve_links, credentials=credentials)
         self._running = False
         self._handled = 0
 
@@ -99,7 +89,7 @@ class FanoutListener:
         while True:
             try:
                 return await stack.enter_async_context(self._subscribe())
-            except _TRANSIENT:
+            except (ConnectionLost, NotMaster, NotReady, OperationTimedOut):
                 await trio.sleep(RETRY_DELAY)
 
     async def _handle_all(self, events: LiveSubscription[Any]) -> bool:
@@ -125,8 +115,3 @@ class FanoutListener:
         await trio.lowlevel.checkpoint()
         if self._gap is not None:
             await self._gap()
-
-    def _subscribe(self) -> LiveSubscription[Any]:
-        if self._stream == ALL:
-            return self._conn.subscribe_all_live(resolve_links=self._resolve_links, credentials=self._credentials)
-        return self._conn.subscribe_live(self._stream, resolve_links=self._resolve_links, credentials=self._credentials)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from dis import get_instructions
@@ -10,20 +9,16 @@ from enum import Enum
 from inspect import isasyncgenfunction, iscoroutinefunction, isfunction, isgeneratorfunction, ismethod, signature
 from itertools import pairwise
 from typing import Any, Final, TypeAlias, TypeVar
-from uuid import uuid5
 
 from trio_extreme.errors import InvalidArgument
 from trio_extreme.listeners.sqlite_checkpoints import SqliteTransaction
-from trio_extreme.model.events import LINK_TYPE, Event, NewEvent
+from trio_extreme.model.events import Event
 from trio_extreme.operations import validation
 
 Handler: TypeAlias = Callable[[Any], Awaitable[object]] | Callable[[Any, SqliteTransaction], Awaitable[object]]
 """`handle(event)`, or `handle(event, db)` with `SqliteCheckpoints`. With `batch=` it gets a list of events."""
 
 H = TypeVar("H", bound=Callable[..., Awaitable[object]])
-
-MAX_REASON = 1000
-"""How many characters of an error's text are kept in the metadata of a parked event."""
 
 
 class Sign(Enum):
@@ -107,6 +102,10 @@ def check_handler(handler: Callable[..., object], argument: str = "handle") -> N
         raise InvalidArgument(f"{argument} must be a coroutine function; {handler!r} {problem}")
 
 
+def is_count(value: object) -> bool:
+    return isinstance(value, int) and not isinstance(value, bool) and value >= 1
+
+
 async def _ignore(*_: object) -> None:  # noqa: ASYNC910 - the listener lets other tasks run
     """Handle an event by doing nothing."""
 
@@ -148,7 +147,10 @@ class Retry:
     then: Skip | Stop | Park | None = None
 
     def __post_init__(self) -> None:
-        validation.check_count(self.times)
+        if not is_count(self.times):
+            raise InvalidArgument(f"times must be 1 or more, not {self.times!r}")
+        if not isinstance(self.then, Skip | Stop | Park | None):
+            raise InvalidArgument(f"then must be Skip(), Park(…), Stop() or None, not {self.then!r}")
         if not 0 <= self.backoff <= self.max_backoff:
             msg = f"backoff must be between 0 and max_backoff ({self.max_backoff!r} seconds), not {self.backoff!r}"
             raise InvalidArgument(msg)
@@ -159,20 +161,4 @@ class Retry:
 
 
 OnError: TypeAlias = Retry | Skip | Stop | Park | None
-"""What to do with an event whose handler raised an exception. None ends the listener with that exception."""
-
-
-def check_on_error(on_error: OnError) -> OnError:
-    """Return `on_error`. Raises `InvalidArgument` for an unknown value."""
-    if on_error is not None and not isinstance(on_error, Retry | Skip | Stop | Park):
-        raise InvalidArgument(f"on_error must be Retry(…), Skip(), Park(…), Stop() or None, not {on_error!r}")
-    return on_error
-
-
-def parked(event: Event, error: Exception, listener: str) -> NewEvent:
-    """Return the link that parks an event. It always has the same id, so that the server writes it once."""
-    metadata = {"listener": listener, "error": type(error).__name__, "reason": str(error)[:MAX_REASON]}
-    target = f"{event.number}@{event.stream}"
-    # The event's id alone is not enough: two events of different streams may have the same one.
-    id_ = uuid5(event.id, f"parked {listener} {target}")
-    return NewEvent(LINK_TYPE, target.encode(), json.dumps(metadata).encode(), id=id_)
+"""The policy for an event whose handler raised an exception. None ends the listener with that exception."""

@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Awaitable, Callable, Hashable, Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Awaitable, Callable, Hashable, Sequence
 from datetime import UTC, datetime
 from functools import partial
 from math import inf
@@ -19,27 +18,18 @@ from trio_extreme.errors import (
     InvalidArgument,
     NotReady,
     OperationTimedOut,
-    OutcomeUnknown,
     StreamNotFound,
     SubscriptionDropped,
 )
 from trio_extreme.listeners.checkpoints import BEFORE_FIRST, Checkpoints, check_name, to_text
-from trio_extreme.listeners.delivery import Brake, HandlerRunner, check_options, delivery_of
-from trio_extreme.listeners.handlers import (
-    STOP,
-    Handler,
-    OnError,
-    check_handler,
-    check_on_error,
-    check_parameters,
-    parked,
-)
+from trio_extreme.listeners.delivery import RETRY_DELAY, Brake, HandlerRunner, check_event_count, make_delivery
+from trio_extreme.listeners.handlers import STOP, Handler, Handlers, OnError, check_handler, check_parameters
 from trio_extreme.listeners.progress import ListenerState, ListenerStatus, Progress, Rate
 from trio_extreme.listeners.sqlite_checkpoints import SqliteCheckpoints, SqliteTransaction
 from trio_extreme.model.events import Event
 from trio_extreme.model.filters import Filter
 from trio_extreme.model.notices import CaughtUp, Checkpoint, FellBehind, Notice, Reconnected, StreamMissing
-from trio_extreme.model.values import ALL, ANY, END, START, Credentials, LogPlace, Position, StreamPlace, WriteResult
+from trio_extreme.model.values import ALL, END, START, Credentials, LogPlace, Position, StreamPlace, WriteResult
 from trio_extreme.reading.catch_up import CatchUpSubscription
 
 logger = logging.getLogger("trio_extreme.listeners")
@@ -47,15 +37,12 @@ logger = logging.getLogger("trio_extreme.listeners")
 _CLEANUP_TIME = 0.8
 """Seconds for storing the last checkpoint when a listener ends."""
 
-_RETRY_DELAY = 1.0
-"""Seconds until a server that did not answer is asked again."""
-
 _OFFLINE = (ConnectionLost, NotReady, OperationTimedOut)
 
 _LOG_START = Position(0, 0, inclusive=True)
 
 _SEARCH_DELAY = 0.25
-"""Seconds between two looks whether the server has any event left for a listener that waits for none."""
+"""Seconds after which `reached` asks the server whether any event is left to wait for."""
 
 
 class Listener:
@@ -76,8 +63,8 @@ class Listener:
       as not handled
     - `concurrency`, `key`: handle this many events at a time. Events with the same key stay in order; without `key`
       there is no order
-    - `checkpoint_events`, `checkpoint_seconds`: store the checkpoint every so many events, or so many seconds after the
-      first event that is not stored
+    - `checkpoint_events`, `checkpoint_seconds`: store the checkpoint after this many events, or this many seconds after
+      the first event that is not stored
     - `caught_up`: a coroutine function that is called whenever all stored events have been handled
     - `paused`: start paused
 
@@ -125,32 +112,38 @@ class Listener:
             "credentials": credentials,
         }
         # Raise errors about these arguments here, not in `run`.
-        self._subscribe(None, self._start)
+        self._subscribe(start=start)
         if not hasattr(checkpoints, "hold"):
             msg = f"checkpoints must be a store, such as FileCheckpoints('checkpoints.json'), not {checkpoints!r}"
             raise InvalidArgument(msg)
         self._name = check_name(stream if name is None else name)
-        check_options(
-            checkpoints,
-            handle,
-            batch=batch,
-            concurrency=concurrency,
-            key=key,
-            events=checkpoint_events,
-            seconds=checkpoint_seconds,
-        )
+        check_event_count("checkpoint_events", checkpoint_events)
+        if not checkpoint_seconds > 0:
+            raise InvalidArgument(f"checkpoint_seconds must be more than 0, not {checkpoint_seconds!r}")
+        if not isinstance(on_error, OnError):
+            raise InvalidArgument(f"on_error must be Retry(…), Skip(), Park(…), Stop() or None, not {on_error!r}")
+        check_handler(handle)
         if caught_up is not None:
             check_handler(caught_up, "caught_up")
-        self._progress = Progress(checkpoints, self._name, stream, checkpoint_events, checkpoint_seconds)
-        self._brake = Brake()
+        if batch is not None and isinstance(handle, Handlers):
+            msg = "batch= gives the handler lists, and Handlers takes single events: pass a coroutine function"
+            raise InvalidArgument(msg)
         call: Any = handle
         if isinstance(checkpoints, SqliteCheckpoints):
+            if (concurrency, checkpoint_events, checkpoint_seconds) != (1, 1, inf):
+                raise InvalidArgument(
+                    "SqliteCheckpoints commits each event with its checkpoint, in order: leave out concurrency=, "
+                    "checkpoint_events= and checkpoint_seconds=; batch= is faster"
+                )
             check_parameters(handle, "event", "db")
-            call = partial(self._handle_in_transaction, handle)
+            call = partial(self._transact, handle, store=True)
         else:
             check_parameters(handle, "event")
-        self._runner = HandlerRunner(call, check_on_error(on_error), self._brake, self._progress, self._park)
-        self._delivery = delivery_of(self._runner, batch, concurrency, key)
+        self._progress = Progress(checkpoints, self._name, stream, checkpoint_events, checkpoint_seconds)
+        self._brake = Brake()
+        append = partial(conn.append, credentials=credentials)
+        self._runner = HandlerRunner(call, on_error, self._brake, self._progress, append)
+        self._delivery = make_delivery(self._runner, batch, concurrency, key)
         self._state = ListenerState.STOPPED
         self._events: CatchUpSubscription[Any] | None = None
         self._last_received: Event | None = None
@@ -158,10 +151,10 @@ class Listener:
         self._received = 0
         self._rate = Rate()
         self._task: trio.lowlevel.Task | None = None
-        self._started = False
+        self._task_status: trio.TaskStatus[None] | None = None
         # Set while nothing is being handled and the checkpoint is stored.
-        self._at_rest = trio.Event()
-        self._at_rest.set()
+        self._idle = trio.Event()
+        self._idle.set()
         # Set when a pause or a patch may be over.
         self._changed = trio.Event()
         self._patch: trio.CancelScope | None = None
@@ -178,26 +171,24 @@ class Listener:
     @property
     def status(self) -> ListenerStatus:
         """Its state, its checkpoint, and how much is left."""
-        place, last = self._progress.last_handled, self._last_received
+        checkpoint, last = self._progress.last_handled, self._last_received
         waiting = None if self._events is None else self._events.statistics().lag
         end: int | Position | None = None
         lag = age = None
         if last is not None and self._stream != ALL:
             end = number = last.checkpoint + (waiting or 0)
-            lag = max(0, number - (place if isinstance(place, int) else BEFORE_FIRST))
+            lag = max(0, number - (checkpoint if isinstance(checkpoint, int) else BEFORE_FIRST))
         elif self._state is ListenerState.LIVE and waiting is not None:
-            # Positions are no event numbers. So the number of events is known only when all of them have been pushed.
+            # Positions do not count events, so the lag is known only when all of them have been pushed.
             lag = waiting + self._received - self._progress.handled
-            end = place if not lag else None
+            end = checkpoint if not lag else None
         if self._state is ListenerState.LIVE and not lag:
             age = 0.0
         elif last is not None:
             age = max(0.0, (datetime.now(UTC) - last.created).total_seconds())
         handled = self._progress.handled
         rate = self._rate.per_second(handled)
-        return ListenerStatus(self._state, place, end, lag, age, self._runner.last_error, handled, rate)
-
-    # --- running
+        return ListenerStatus(self._state, checkpoint, end, lag, age, self._runner.last_error, handled, rate)
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Handle events until it is cancelled, a handler returns STOP, or an error ends it.
@@ -205,7 +196,7 @@ class Listener:
         `await nursery.start(listener.run)` returns when the server has answered for the first time, or, if the listener
         starts paused, when its checkpoint is loaded. Raises what the handler raised, not wrapped in a group;
         `CheckpointError` for a checkpoint that cannot be used; and what iterating over a subscription raises. Being
-        offline is no error.
+        offline is not an error.
 
         The last checkpoint is stored however this ends. Cancelling interrupts the handler, and the next run starts with
         the same event. It can run any number of times, but only once at a time.
@@ -213,19 +204,18 @@ class Listener:
         if self._task is not None:
             raise trio.BusyResourceError(f"listener {self._name!r} runs already; run it once at a time")
         self._task = trio.lowlevel.current_task()
-        self._started = False
-        self._brake.stopped = False
-        self._progress.start()
-        self._at_rest = trio.Event()
+        self._task_status = task_status
+        self._brake.stopped = self._progress.ended = False
+        self._idle = trio.Event()
         try:
             async with self._checkpoints.hold(self._name):
                 await self._find_start()
-                await self._run_held(task_status)
+                await self._run_until_stopped()
         finally:
             self._task = None
             self._state = ListenerState.STOPPED
             self._progress.end()
-            self._at_rest.set()
+            self._idle.set()
 
     async def pause(self) -> int | Position | None:
         """Handle nothing more until `resume`. Return the checkpoint of the last event that was handled, or None.
@@ -236,7 +226,7 @@ class Listener:
         self._refuse_handler("pause()")
         self._paused = True
         self._brake.pull()
-        await self._at_rest.wait()
+        await self._idle.wait()
         return self._progress.last_handled
 
     def resume(self) -> None:
@@ -260,10 +250,18 @@ class Listener:
         if self._task is None or self._patch is not None:
             why = "does not run; start it first" if self._task is None else "is being patched; one at a time"
             raise trio.BusyResourceError(f"listener {self._name!r} {why}")
-        with self._patching() as scope:
-            await self._at_rest.wait()
-            if self._task is not None:
-                await self._replay(handle, first)
+        self._patch = scope = trio.CancelScope()
+        self._patch_done = trio.Event()
+        self._brake.pull()
+        try:
+            with scope:
+                await self._idle.wait()
+                if self._task is not None and self._progress.last_handled is not None:
+                    await self._replay(handle, first, self._progress.last_handled)
+        finally:
+            self._patch = None
+            self._patch_done.set()
+            self._changed.set()
         if scope.cancelled_caught or self._task is None:
             raise SubscriptionDropped(f"listener {self._name!r} ended before its patch was done", DropReason.LEFT)
         return self._progress.last_handled
@@ -284,9 +282,9 @@ class Listener:
         while waiting:
             with trio.move_on_after(_SEARCH_DELAY) as scope:
                 await self._progress.reached(checkpoint)
-            waiting = scope.cancelled_caught and not await self._has_passed(checkpoint)
+            waiting = scope.cancelled_caught and not await self._none_left(checkpoint)
 
-    async def _has_passed(self, checkpoint: int | Position) -> bool:
+    async def _none_left(self, checkpoint: int | Position) -> bool:
         """Return whether the server has no event for this listener between its own checkpoint and this one."""
         if self._state is not ListenerState.LIVE:
             return False  # noqa: ASYNC910 - the caller has just waited
@@ -294,13 +292,13 @@ class Listener:
         try:
             if isinstance(checkpoint, Position):
                 assert handled is None or isinstance(handled, Position)
-                return await self._log_has_none(handled or _LOG_START, checkpoint)
+                return await self._none_left_in_log(handled or _LOG_START, checkpoint)
             assert handled is None or isinstance(handled, int)
-            return await self._stream_has_none(BEFORE_FIRST if handled is None else handled, checkpoint)
+            return await self._none_left_in_stream(BEFORE_FIRST if handled is None else handled, checkpoint)
         except _OFFLINE:
             return False  # noqa: ASYNC910 - the failed call was a checkpoint
 
-    async def _stream_has_none(self, handled: int, number: int) -> bool:
+    async def _none_left_in_stream(self, handled: int, number: int) -> bool:
         reader = self._conn.read_stream(
             self._stream, start=handled + 1, count=1, resolve_links=False, credentials=self._credentials
         )
@@ -311,28 +309,27 @@ class Listener:
             return error.last_number is not None and error.last_number >= number  # noqa: ASYNC910 - the failed call was a checkpoint
         return reader.last_number >= number and (not numbers or numbers[0] > number)
 
-    async def _log_has_none(self, handled: Position, position: Position) -> bool:
+    async def _none_left_in_log(self, handled: Position, position: Position) -> bool:
         if position.inclusive:
-            is_there = await self._conn.head(credentials=self._credentials) >= position
+            exists = await self._conn.head(credentials=self._credentials) >= position
         else:
             before = Position(position.commit, position.prepare, inclusive=True)
-            is_there = await self._next_event(before, None) is not None
+            exists = await self._next_position(before, None) is not None
         # A replica that has the position has everything before it too.
-        event = await self._next_event(handled, self._filter) if is_there else None
-        return is_there and (event is None or event > position)
+        event = await self._next_position(handled, self._filter) if exists else None
+        return exists and (event is None or event > position)
 
-    async def _next_event(self, after: Position, filter: Filter | None) -> Position | None:
+    async def _next_position(self, after: Position, filter: Filter | None) -> Position | None:
         """Return the position of the first event after this one, or None if there is none yet."""
         async for event in self._conn.read_all(start=after, filter=filter, credentials=self._credentials):
             if event.position > after:
                 return event.position
         return None
 
-    # --- the task
-
     async def _find_start(self) -> None:
         """Load the checkpoint, or set the one that `start` asks for."""
-        if await self._progress.load():
+        await self._progress.load()
+        if self._progress.checkpoint is not None:
             return
         if self._start is END:
             # Stored at once: the next process would find another end.
@@ -350,49 +347,45 @@ class Listener:
                     return await self._conn.head(credentials=self._credentials)
                 last = await self._conn.last_number(self._stream, credentials=self._credentials)
             except _OFFLINE:
-                await trio.sleep(_RETRY_DELAY)
+                await trio.sleep(RETRY_DELAY)
             else:
                 return BEFORE_FIRST if last is None else last
 
-    async def _run_held(self, task_status: trio.TaskStatus[None]) -> None:
-        """Handle events, and pause in between when that is asked for."""
+    async def _run_until_stopped(self) -> None:
+        """Handle events, and wait in between while the listener is paused or patched."""
         try:
             while not self._brake.stopped:
-                await self._rest(task_status)
-                self._brake.release()
-                await self._follow(task_status)
+                await self._progress.store()
+                self._idle.set()
+                while self._paused or self._patch is not None:
+                    self._state = ListenerState.PATCHING if self._patch is not None else ListenerState.PAUSED
+                    self._report_started()
+                    self._changed = trio.Event()
+                    await self._changed.wait()
+                self._idle = trio.Event()
+                self._brake.pulled = False
+                await self._follow()
             await self._progress.store()
         finally:
             with trio.move_on_after(_CLEANUP_TIME, shield=True):  # noqa: ASYNC912 - storing is a cancel point
                 try:
                     await self._progress.store()
                 except Exception:
-                    # Another exception may be on its way, which says more.
+                    # Raising would hide the exception that ends the listener.
                     logger.exception("listener %r could not store its last checkpoint", self._name)
             self._task = None
-            self._at_rest.set()
+            self._idle.set()
             if self._patch is not None:
                 # It may use a transaction of the store, which is closed next.
                 self._patch.cancel()
                 with trio.CancelScope(shield=True):
                     await self._patch_done.wait()
 
-    async def _rest(self, task_status: trio.TaskStatus[None]) -> None:
-        """Store the checkpoint, and wait until there is no pause and no patch."""
-        await self._progress.store()
-        self._at_rest.set()
-        while self._paused or self._patch is not None:
-            self._state = ListenerState.PATCHING if self._patch is not None else ListenerState.PAUSED
-            self._report_started(task_status)
-            self._changed = trio.Event()
-            await self._changed.wait()
-        self._at_rest = trio.Event()
-
-    async def _follow(self, task_status: trio.TaskStatus[None]) -> None:
+    async def _follow(self) -> None:
         """Handle events until the brake is pulled."""
         self._state = ListenerState.CATCHING_UP
         self._received = self._progress.handled
-        async with self._delivery.opened(), self._subscribe(self._progress.checkpoint) as events:
+        async with self._delivery.opened(), self._subscribe(after=self._progress.checkpoint) as events:
             self._events = events
             try:
                 while not self._brake.pulled:
@@ -400,7 +393,7 @@ class Listener:
                     with self._brake.waiting(self._progress.deadline) as self._progress.waiting:
                         items = await events.next_list_with_notices()
                     if items:
-                        self._report_started(task_status)
+                        self._report_started()
                         await self._receive(items)
                     elif not self._brake.pulled:
                         # The checkpoint's deadline has passed.
@@ -409,10 +402,10 @@ class Listener:
             finally:
                 self._events = None
 
-    def _report_started(self, task_status: trio.TaskStatus[None]) -> None:
-        if not self._started:
-            self._started = True
-            task_status.started()
+    def _report_started(self) -> None:
+        if self._task_status is not None:
+            self._task_status.started()
+            self._task_status = None
 
     async def _receive(self, items: Sequence[Any]) -> None:
         """Deliver some events, or act on a notice."""
@@ -434,62 +427,32 @@ class Listener:
                 await self._caught_up()
         await trio.lowlevel.checkpoint_if_cancelled()
 
-    def _subscribe(
-        self, after: int | Position | None, start: StreamPlace | LogPlace = START
-    ) -> CatchUpSubscription[Any]:
-        if after is not None:
-            start = START
+    def _subscribe(self, *, after: Any = None, start: Any = START) -> CatchUpSubscription[Any]:
         if after == BEFORE_FIRST:
             after = None
-        # The connection checks that numbers and positions are where they belong.
+        # The connection checks that a stream gets event numbers, and the log positions.
         if self._stream == ALL:
-            return self._conn.subscribe_all(after=after, start=start, filter=self._filter, **self._options)  # type: ignore[arg-type]
+            return self._conn.subscribe_all(after=after, start=start, filter=self._filter, **self._options)
         if self._filter is not None:
             msg = f"filter= chooses events of the log, and {self._stream!r} is a stream: pass ALL as the stream"
             raise InvalidArgument(msg)
-        return self._conn.subscribe(self._stream, after=after, start=start, **self._options)  # type: ignore[arg-type]
+        return self._conn.subscribe(self._stream, after=after, start=start, **self._options)
 
-    # --- patches
-
-    @contextmanager
-    def _patching(self) -> Iterator[trio.CancelScope]:
-        self._patch_done = trio.Event()
-        with trio.CancelScope() as scope:
-            self._patch = scope
-            try:
-                self._brake.pull()
-                yield scope
-            finally:
-                self._patch = None
-                self._patch_done.set()
-                self._changed.set()
-
-    async def _replay(self, handle: Any, first: int | Position) -> None:
-        """Handle the events up to the current checkpoint again, as far as they still exist."""
-        last = self._progress.last_handled
-        if last is None:
-            return  # noqa: ASYNC910 - the caller has waited
-        call = partial(self._transact, handle, None) if isinstance(self._checkpoints, SqliteCheckpoints) else handle
-        start = START if first == 0 else first
-        async with self._subscribe(None, start) as events:
+    async def _replay(self, handle: Any, first: int | Position, last: int | Position) -> None:
+        """Handle these events again, as far as they still exist."""
+        if isinstance(self._checkpoints, SqliteCheckpoints):
+            handle = partial(self._transact, handle, store=False)
+        async with self._subscribe(start=START if first == 0 else first) as events:
             async for item in events.with_notices():
                 if isinstance(item, CaughtUp | StreamMissing):
                     break
                 if isinstance(item, Notice):
                     continue
-                if item.checkpoint > last or await call(item) is STOP or item.checkpoint == last:
+                if item.checkpoint > last or await handle(item) is STOP or item.checkpoint == last:
                     break
 
-    # --- handlers
-
-    async def _handle_in_transaction(self, handle: Any, given: Any) -> object:
-        checkpoint = (given[-1] if isinstance(given, list) else given).checkpoint
-        outcome = await self._transact(handle, to_text(checkpoint, self._stream), given)
-        if outcome is not STOP:
-            self._progress.note_stored(checkpoint)
-        return outcome
-
-    async def _transact(self, handle: Any, checkpoint: str | None, given: Any) -> object:
+    async def _transact(self, handle: Any, given: Any, *, store: bool) -> object:
+        """Call a handler in a transaction. With `store`, the checkpoint is committed in it too."""
         assert isinstance(self._checkpoints, SqliteCheckpoints)
         outcome: object = None
 
@@ -498,27 +461,15 @@ class Listener:
             outcome = await handle(given, db)
             return outcome is not STOP  # noqa: ASYNC910 - storing is a checkpoint
 
-        await self._checkpoints.transact(self._name, checkpoint, work)
+        checkpoint = (given[-1] if isinstance(given, list) else given).checkpoint
+        text = to_text(checkpoint, self._stream) if store else None
+        if await self._checkpoints.transact(self._name, text, work) and store:
+            self._progress.stored = checkpoint
         return outcome
-
-    async def _park(self, stream: str, event: Event, error: Exception) -> bool:
-        """Append a link to the event. Return False if the brake is pulled while the server cannot be reached."""
-        link = parked(event, error, self._name)
-        while True:
-            try:
-                await self._conn.append(stream, link, expected=ANY, credentials=self._credentials)
-            except (NotReady, OperationTimedOut, OutcomeUnknown):
-                # If it was written all the same, the server recognises the id of the next attempt.
-                with self._brake.waiting():
-                    await trio.sleep(_RETRY_DELAY)
-            else:
-                return True
-            if self._brake.pulled:
-                return False
 
     def _refuse_handler(self, call: str) -> None:
         task = trio.lowlevel.current_task()
-        if task is self._task or task in self._delivery.tasks:
+        if task is self._task or task.parent_nursery is self._delivery.workers:
             raise RuntimeError(
                 f"{call} waits until the handler has returned, so the handler cannot call it; return STOP, or call it "
                 "from another task"

@@ -62,9 +62,11 @@ class Progress:
         self.stream = stream
         #: Everything up to here counts as handled. None if nothing was ever stored.
         self.checkpoint: int | Position | None = None
+        self.stored: int | Position | None = None
+        self.ended = False
         #: The number of events that were handled since the listener was created.
         self.handled = 0
-        #: When the checkpoint has to be stored at the latest.
+        #: The time by which the checkpoint has to be stored.
         self.deadline = inf
         #: The scope in which the listener waits for events. It gets the deadline, whichever task sets that.
         self.waiting = trio.CancelScope()
@@ -72,31 +74,25 @@ class Progress:
         self._max_unstored = events
         self._seconds = seconds
         self._unstored = 0
-        self._stored: int | Position | None = None
         # Handlers that run concurrently store one after another.
         self._storing = False
         self._store_turns = trio.lowlevel.ParkingLot()
-        self._waiters: list[tuple[int | Position, trio.Event]] = []
-        self._ended = False
+        self._waiters: dict[trio.Event, int | Position] = {}
 
     @property
     def last_handled(self) -> int | Position | None:
         """The checkpoint of the last event that was handled, or None."""
         return None if self.checkpoint == BEFORE_FIRST else self.checkpoint
 
-    async def load(self) -> bool:
-        """Load the stored checkpoint. Return False if there is none."""
+    async def load(self) -> None:
         self._unstored = 0
         self._set_deadline(inf)
         text = await self._checkpoints.load(self.name)
-        if text is None:
-            self.checkpoint = self._stored = None
-            return False
-        self._stored = from_text(text, self.stream, f"checkpoint {self.name!r} of {self._checkpoints}")
-        self.start_after(self._stored)
-        return True
+        where = f"checkpoint {self.name!r} of {self._checkpoints}"
+        self.stored = None if text is None else from_text(text, self.stream, where)
+        self.start_after(self.stored)
 
-    def start_after(self, checkpoint: int | Position) -> None:
+    def start_after(self, checkpoint: int | Position | None) -> None:
         """Count everything up to here as handled, though not by this run."""
         self.checkpoint = checkpoint
         self._wake()
@@ -112,10 +108,6 @@ class Progress:
             self._wake()
         return self._unstored >= self._max_unstored or (self.deadline < inf and trio.current_time() >= self.deadline)
 
-    def note_stored(self, checkpoint: int | Position) -> None:
-        """Note that this checkpoint was stored in the handler's own transaction."""
-        self._stored = checkpoint
-
     async def store(self) -> None:
         """Store the checkpoint, unless it is stored already."""
         # Not a trio.Lock, which takes longer than storing in memory.
@@ -124,9 +116,9 @@ class Progress:
         self._storing = True
         try:
             checkpoint, unstored, started_at = self.checkpoint, self._unstored, trio.current_time()
-            if checkpoint is not None and checkpoint != self._stored:
+            if checkpoint is not None and checkpoint != self.stored:
                 await self._checkpoints.store(self.name, to_text(checkpoint, self.stream))
-                self._stored = checkpoint
+                self.stored = checkpoint
             else:
                 await trio.lowlevel.checkpoint()
             self._unstored -= unstored
@@ -142,27 +134,22 @@ class Progress:
 
     async def reached(self, checkpoint: int | Position) -> None:
         """Wait until everything up to here is handled. Raises `SubscriptionDropped` if the listener ends before."""
-        if self._is_before(checkpoint) and not self._ended:
-            waiter = (checkpoint, trio.Event())
-            self._waiters.append(waiter)
+        if self._is_before(checkpoint) and not self.ended:
+            waiter = trio.Event()
+            self._waiters[waiter] = checkpoint
             try:
-                await waiter[1].wait()
+                await waiter.wait()
             finally:
-                if waiter in self._waiters:
-                    self._waiters.remove(waiter)
+                del self._waiters[waiter]
         else:
             await trio.lowlevel.checkpoint()
         if self._is_before(checkpoint):
             msg = f"listener {self.name!r} ended before it had handled {checkpoint}"
             raise SubscriptionDropped(msg, DropReason.LEFT)
 
-    def start(self) -> None:
-        """The listener runs."""
-        self._ended = False
-
     def end(self) -> None:
         """Wake all waiting tasks, because the listener has ended."""
-        self._ended = True
+        self.ended = True
         self._wake()
 
     def _set_deadline(self, deadline: float) -> None:
@@ -170,56 +157,13 @@ class Progress:
             self.deadline = self.waiting.deadline = deadline
 
     def _wake(self) -> None:
-        for waiter in self._waiters[:]:
-            if self._ended or not self._is_before(waiter[0]):
-                self._waiters.remove(waiter)
-                waiter[1].set()
+        for waiter, checkpoint in self._waiters.items():
+            if self.ended or not self._is_before(checkpoint):
+                waiter.set()
 
     def _is_before(self, checkpoint: int | Position) -> bool:
         # Both are event numbers, or both are positions. Appending nothing to a new stream returns BEFORE_FIRST.
         return checkpoint != BEFORE_FIRST and (self.checkpoint is None or self.checkpoint < checkpoint)
-
-
-class InFlightEvent:
-    """An event that a handler has and has not finished."""
-
-    __slots__ = ("checkpoint", "done", "events")
-
-    def __init__(self, checkpoint: int | Position, events: int) -> None:
-        self.checkpoint = checkpoint
-        #: 1 for an event, or 0 for a position between events.
-        self.events = events
-        self.done = False
-
-
-class InFlightEvents:
-    """Events that are handled at the same time, in the order in which they arrived."""
-
-    def __init__(self) -> None:
-        self._queue: deque[InFlightEvent] = deque()
-
-    def __len__(self) -> int:
-        return len(self._queue)
-
-    def enter(self, checkpoint: int | Position, events: int = 1) -> InFlightEvent:
-        """Add an event that is about to be handled, or a position between events."""
-        event = InFlightEvent(checkpoint, events)
-        self._queue.append(event)
-        return event
-
-    def finish(self, event: InFlightEvent) -> tuple[int | Position, int] | None:
-        """Note that an event was handled.
-
-        Return the new checkpoint, up to which everything is handled, and how many events that adds; or None if an
-        earlier event is still being handled.
-        """
-        event.done = True
-        last: InFlightEvent | None = None
-        count = 0
-        while self._queue and self._queue[0].done:
-            last = self._queue.popleft()
-            count += last.events
-        return None if last is None else (last.checkpoint, count)
 
 
 class Rate:
@@ -240,7 +184,7 @@ class Rate:
     def per_second(self, handled: int) -> float:
         """Return the mean over the last ten seconds, given how many events have been handled in total."""
         now = trio.current_time()
-        since, before = next(
-            ((time, count) for time, count in self._samples if now - time <= _RATE_SECONDS), (now, handled)
-        )
-        return (handled - before) / (now - since) if now > since else 0.0
+        for since, before in self._samples:
+            if 0 < now - since <= _RATE_SECONDS:
+                return (handled - before) / (now - since)
+        return 0.0

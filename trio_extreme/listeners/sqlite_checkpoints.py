@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import sqlite3
 from collections.abc import AsyncIterator, Awaitable, Callable, Hashable, Iterable, Mapping, Sequence
-from contextlib import asynccontextmanager, closing
+from contextlib import asynccontextmanager, closing, nullcontext
 from pathlib import Path
 from typing import Any, TypeVar, TypeVarTuple
 
@@ -17,9 +17,7 @@ from trio_extreme.listeners.checkpoints import Checkpoints, RunSync, run_blockin
 T = TypeVar("T")
 Ts = TypeVarTuple("Ts")
 
-_TABLE = """
-CREATE TABLE IF NOT EXISTS trio_extreme_checkpoints (name TEXT PRIMARY KEY, checkpoint TEXT NOT NULL)
-"""
+_TABLE = "CREATE TABLE IF NOT EXISTS trio_extreme_checkpoints (name TEXT PRIMARY KEY, checkpoint TEXT NOT NULL)"
 _LOAD = "SELECT checkpoint FROM trio_extreme_checkpoints WHERE name = ?"
 _INSERT = "INSERT OR IGNORE INTO trio_extreme_checkpoints (checkpoint, name) VALUES (?, ?)"
 _UPDATE = "UPDATE trio_extreme_checkpoints SET checkpoint = ? WHERE name = ? AND checkpoint = ?"
@@ -30,53 +28,50 @@ _BEGIN = "BEGIN IMMEDIATE /* of the listener */"
 _COMMIT = "COMMIT /* of the listener */"
 _ROLLBACK = "ROLLBACK /* of the listener */"
 
-_TRANSACTION = 22
-"""SQLite's code for BEGIN, COMMIT and ROLLBACK when it asks whether a statement is allowed (SQLITE_TRANSACTION)."""
-
 _RETRY_DELAY = 0.02
-_PATIENCE = 60.0
+_LOCK_TIMEOUT = 60.0
 """Seconds for which another writer may keep the database locked."""
 _CLEANUP_TIME = 5.0
 """Seconds for a rollback, and for closing the file. Both normally take milliseconds."""
 
 
 class SqliteTransaction:
-    """What a handler gets to use the database: `handle(event, db)`. It is open until the handler returns.
+    """A handler's access to the database: `handle(event, db)`. It is open until the handler returns.
 
     Statements run one after another in a thread and raise the errors of `sqlite3`. Their changes are committed together
     with the checkpoint, or not at all. A handler cannot begin or end the transaction (`InvalidArgument`), but it can
     use savepoints. Cancelling a call waits for the statement that is running.
     """
 
-    __slots__ = ("_session",)
+    __slots__ = ("_database",)
 
-    def __init__(self, session: _Session) -> None:
-        self._session: _Session | None = session
+    def __init__(self, database: _Database) -> None:
+        self._database: _Database | None = database
 
     def __repr__(self) -> str:
-        return f"<SqliteTransaction, {'over' if self._session is None else 'open'}>"
+        return f"<SqliteTransaction, {'over' if self._database is None else 'open'}>"
 
     async def execute(self, sql: str, parameters: Sequence[Any] | Mapping[str, Any] = ()) -> int:
         """Run a statement. Return how many rows it changed, or -1 for a statement that changes no rows."""
-        return await self._open.run(_Database.execute, sql, parameters)
+        return await self._run(lambda cursor: cursor.execute(sql, parameters).rowcount)
 
     async def executemany(self, sql: str, rows: Iterable[Sequence[Any] | Mapping[str, Any]]) -> int:
         """Run a statement for each of these rows. Return how many rows it changed in total."""
-        return await self._open.run(_Database.executemany, sql, list(rows))
+        rows = list(rows)
+        return await self._run(lambda cursor: cursor.executemany(sql, rows).rowcount)
 
     async def fetchall(self, sql: str, parameters: Sequence[Any] | Mapping[str, Any] = ()) -> list[tuple[Any, ...]]:
         """Run a query and return its rows. It sees what the transaction has changed so far."""
-        return await self._open.run(_Database.fetchall, sql, parameters)
+        return await self._run(lambda cursor: cursor.execute(sql, parameters).fetchall())
 
-    @property
-    def _open(self) -> _Session:
-        if self._session is None:
+    async def _run(self, statement: Callable[[sqlite3.Cursor], T]) -> T:
+        if self._database is None:
             raise RuntimeError("this transaction is over: its handler has returned")
-        return self._session
+        return await self._database.run(self._database.execute, statement)
 
     def end(self) -> None:
         """Refuse all further statements: the handler has returned."""
-        self._session = None
+        self._database = None
 
 
 class SqliteCheckpoints(Checkpoints):
@@ -100,7 +95,7 @@ class SqliteCheckpoints(Checkpoints):
         self._path = Path(path).absolute()
         self._setup = setup
         self._run_sync = run_sync
-        self._sessions: dict[str, _Session] = {}
+        self._databases: dict[str, _Database] = {}
 
     def __repr__(self) -> str:
         return f"<SqliteCheckpoints {self._path}>"
@@ -112,19 +107,18 @@ class SqliteCheckpoints(Checkpoints):
     @asynccontextmanager
     async def hold(self, name: str) -> AsyncIterator[None]:
         """Reserve the name, and connect to the database. Raises `CheckpointError` if either is impossible."""
-        async with super().hold(name), self._opened(name) as session:
-            self._sessions[name] = session
+        async with super().hold(name), self._open(name) as database:
+            self._databases[name] = database
             try:
                 yield
             finally:
-                del self._sessions[name]
+                del self._databases[name]
 
     async def load(self, name: str) -> str | None:
         """Return the text stored last under this name, or None. Raises `CheckpointError` if the file is damaged."""
-        if name in self._sessions:
-            return await self._sessions[name].run_own(_Database.load)
-        async with self._opened(name) as session:
-            return await session.run_own(_Database.load)
+        held = self._databases.get(name)
+        async with self._open(name) if held is None else nullcontext(held) as database:
+            return await database.run_own(database.load)
 
     async def store(self, name: str, checkpoint: str) -> None:
         """Store this in a transaction of its own. If this is cancelled, the old or the new checkpoint remains."""
@@ -137,17 +131,28 @@ class SqliteCheckpoints(Checkpoints):
 
         The transaction is rolled back if `work` returns False, raises, or is cancelled.
         """
-        if name not in self._sessions:
+        if name not in self._databases:
             msg = f"only the holder of checkpoint {name!r} can store it: use async with checkpoints.hold({name!r})"
             raise RuntimeError(msg)
-        return await self._sessions[name].transact(checkpoint, work)
+        database = self._databases[name]
+        transaction = SqliteTransaction(database)
+        try:
+            done = await work(transaction)
+            if done:
+                await database.run_own(database.commit, checkpoint)
+        finally:
+            transaction.end()
+            if database.begun:
+                with trio.move_on_after(_CLEANUP_TIME, shield=True):
+                    await database.run_own(database.roll_back)
+        return done
 
     @asynccontextmanager
-    async def _opened(self, name: str) -> AsyncIterator[_Session]:
-        give_up_at = trio.current_time() + _PATIENCE
-        database = await _run_unlocked(self._run_sync, give_up_at, self._path, _Database, self._path, name, self._setup)
+    async def _open(self, name: str) -> AsyncIterator[_Database]:
+        database = _Database(self._path, name, self._run_sync)
+        await database.run_own(database.open, self._setup)
         try:
-            yield _Session(database, self._run_sync)
+            yield database
         finally:
             with trio.move_on_after(_CLEANUP_TIME, shield=True):
                 await self._run_sync(database.close)
@@ -158,168 +163,45 @@ async def _nothing(_: SqliteTransaction) -> bool:
     return True
 
 
-class _Session:
-    """One listener's connection to the database, and its transaction."""
+class _Database:
+    """One listener's connection. Its plain methods block: call them through `run` or `run_own`."""
 
-    def __init__(self, database: _Database, run_sync: RunSync) -> None:
-        self._database = database
+    def __init__(self, path: Path, name: str, run_sync: RunSync) -> None:
+        #: A transaction begins with its first statement.
+        self.begun = False
+        self._path = path
+        self._name = name
         self._run_sync = run_sync
         # A handler can have several tasks that use the transaction.
         self._lock = trio.Lock()
-
-    async def transact(self, checkpoint: str | None, work: Callable[[SqliteTransaction], Awaitable[bool]]) -> bool:
-        """Run one transaction, which begins with its first statement."""
-        transaction = SqliteTransaction(self)
-        done = False
-        try:
-            done = await work(transaction)
-            if done:
-                await self.run_own(_Database.commit, checkpoint)
-        finally:
-            transaction.end()
-            if self._database.begun:
-                with trio.move_on_after(_CLEANUP_TIME, shield=True):
-                    await self.run_own(_Database.roll_back)
-        return done
-
-    async def run(self, call: Callable[[_Database, *Ts], T], *args: *Ts) -> T:
-        """Run a statement of the handler."""
-        return await self._run_alone(self._database.run_for_handler, call, *args)
-
-    async def run_own(self, call: Callable[[_Database, *Ts], T], *args: *Ts) -> T:
-        """Run a statement of the listener itself."""
-        try:
-            return await self._run_alone(call, self._database, *args)
-        except sqlite3.Error as error:
-            raise _failure(self._database.path, error) from error
-
-    async def _run_alone(self, call: Callable[[*Ts], T], *args: *Ts) -> T:
-        give_up_at = trio.current_time() + _PATIENCE
-        async with self._lock:
-            return await _run_unlocked(self._run_sync, give_up_at, self._database.path, call, *args)
-
-
-async def _run_unlocked(run_sync: RunSync, give_up_at: float, path: Path, call: Callable[[*Ts], T], *args: *Ts) -> T:
-    """Run this in a thread, again and again while another connection has the database locked."""
-    while True:
-        try:
-            return await run_sync(call, *args)
-        except _Locked as locked:
-            if trio.current_time() >= give_up_at:
-                raise _failure(path, locked.error) from locked.error
-        # Waiting here, and not in SQLite, keeps no thread busy.
-        await trio.sleep(_RETRY_DELAY)
-
-
-class _Locked(Exception):
-    """Another connection is writing, so the transaction was not begun, or the file not opened."""
-
-    def __init__(self, error: sqlite3.Error) -> None:
-        super().__init__(error)
-        self.error = error
-
-
-class _Database:
-    """The blocking part: its methods are called in threads, one at a time."""
-
-    def __init__(self, path: Path, name: str, setup: str) -> None:
-        self.path = path
-        self.begun = False
-        self._name = name
-        # The checkpoint that we stored last. If there is another one, a second listener runs with the same name.
+        # The checkpoint that we saw last. If the file has another one, a second listener runs with the same name.
         self._known: str | None = None
-        self._is_handler = False
-        self._refused = False
-        self._db = _open(path, setup)
-        self._db.set_authorizer(self._authorize)
+        self._in_handler = False
 
-    def close(self) -> None:
-        """Close the file. An open transaction is rolled back."""
-        self._db.close()
+    async def run(self, method: Callable[[*Ts], T], *args: *Ts) -> T:
+        """Call a method in a thread. Retry while another connection's lock keeps the transaction from beginning."""
+        deadline = trio.current_time() + _LOCK_TIMEOUT
+        async with self._lock:
+            while True:
+                try:
+                    return await self._run_sync(method, *args)
+                except sqlite3.Error as error:
+                    if self.begun or _code(error) != sqlite3.SQLITE_BUSY:
+                        raise
+                    if trio.current_time() >= deadline:
+                        raise _failure(self._path, error) from error
+                # Waiting here, and not in SQLite, keeps no thread busy.
+                await trio.sleep(_RETRY_DELAY)
 
-    def load(self) -> str | None:
-        """Return the stored checkpoint, or None."""
-        row = self._db.execute(_LOAD, [self._name]).fetchone()
-        self._known = None if row is None else row[0]
-        return self._known
-
-    def run_for_handler(self, call: Callable[[_Database, *Ts], T], *args: *Ts) -> T:
-        """Run a statement of the handler inside the transaction."""
-        self._begin()
-        self._is_handler, self._refused = True, False
+    async def run_own(self, method: Callable[[*Ts], T], *args: *Ts) -> T:
+        """Like `run`, for statements that are not the handler's: their errors become `CheckpointError`."""
         try:
-            return call(self, *args)
-        except sqlite3.DatabaseError as error:
-            if self._refused:
-                msg = "sql: the listener begins and ends the transaction: return to commit it, raise to roll it back"
-                raise InvalidArgument(msg) from error
-            raise
-        finally:
-            self._is_handler = False
+            return await self.run(method, *args)
+        except sqlite3.Error as error:
+            raise _failure(self._path, error) from error
 
-    def execute(self, sql: str, parameters: Sequence[Any] | Mapping[str, Any]) -> int:
-        """Run a statement."""
-        with closing(self._db.execute(sql, parameters)) as cursor:
-            return cursor.rowcount
-
-    def executemany(self, sql: str, rows: list[Sequence[Any] | Mapping[str, Any]]) -> int:
-        """Run a statement for each of these rows."""
-        with closing(self._db.executemany(sql, rows)) as cursor:
-            return cursor.rowcount
-
-    def fetchall(self, sql: str, parameters: Sequence[Any] | Mapping[str, Any]) -> list[tuple[Any, ...]]:
-        """Run a query and return its rows."""
-        with closing(self._db.execute(sql, parameters)) as cursor:
-            return cursor.fetchall()
-
-    def commit(self, checkpoint: str | None) -> None:
-        """Commit the transaction, with this checkpoint unless it is None."""
-        if checkpoint is None and not self.begun:
-            return
-        self._begin()
-        if checkpoint is not None:
-            sql, known = (_INSERT, []) if self._known is None else (_UPDATE, [self._known])
-            if self._db.execute(sql, [checkpoint, self._name, *known]).rowcount != 1:
-                raise CheckpointError(
-                    f"checkpoint {self._name!r} in {self.path} was changed by another listener with the same name, "
-                    "perhaps in another process; stop one of them, or give each a name= of its own if their handlers "
-                    "differ"
-                )
-        self._db.execute(_COMMIT)
-        self.begun = False
-        if checkpoint is not None:
-            self._known = checkpoint
-
-    def roll_back(self) -> None:
-        """Undo the transaction."""
-        self.begun = False
-        if self._db.in_transaction:
-            self._db.execute(_ROLLBACK)
-
-    def _begin(self) -> None:
-        if self.begun:
-            if not self._db.in_transaction:
-                # `INSERT OR ROLLBACK` does that, and so does a full disk.
-                raise sqlite3.OperationalError(f"{self.path}: a statement of the handler rolled its transaction back")
-            return
-        try:
-            self._db.execute(_BEGIN)
-        except sqlite3.OperationalError as error:
-            if _is_locked(error):
-                raise _Locked(error) from None
-            raise
-        self.begun = True
-
-    def _authorize(self, action: int, *_: object) -> int:
-        if self._is_handler and action == _TRANSACTION:
-            self._refused = True
-            return sqlite3.SQLITE_DENY
-        return sqlite3.SQLITE_OK
-
-
-def _open(path: Path, setup: str) -> sqlite3.Connection:
-    try:
-        db = sqlite3.connect(path, timeout=0, isolation_level=None, check_same_thread=False)
+    def open(self, setup: str) -> None:
+        self._db = db = sqlite3.connect(self._path, timeout=0, isolation_level=None, check_same_thread=False)
         try:
             # After a power failure the log contains only whole transactions, so there is no need to wait for the disk.
             db.executescript(f"PRAGMA journal_mode = WAL; PRAGMA synchronous = NORMAL; {_TABLE}")
@@ -331,22 +213,77 @@ def _open(path: Path, setup: str) -> sqlite3.Connection:
                 raise InvalidArgument(f"setup: {error}") from error
             # `setup` may have changed it.
             db.execute("PRAGMA busy_timeout = 0")
+            db.set_authorizer(self._authorize)
+            self.load()
         except BaseException:
             db.close()
             raise
-    except sqlite3.Error as error:
-        if _is_locked(error):
-            raise _Locked(error) from None
-        raise _failure(path, error) from error
-    return db
+
+    def close(self) -> None:
+        self._db.close()
+
+    def load(self) -> str | None:
+        row = self._db.execute(_LOAD, [self._name]).fetchone()
+        self._known = None if row is None else row[0]
+        return self._known
+
+    def execute(self, statement: Callable[[sqlite3.Cursor], T]) -> T:
+        """Run a statement of the handler inside the transaction."""
+        self._begin()
+        self._in_handler = True
+        try:
+            with closing(self._db.cursor()) as cursor:
+                return statement(cursor)
+        except sqlite3.DatabaseError as error:
+            if _code(error) == sqlite3.SQLITE_AUTH:
+                msg = "sql: the listener begins and ends the transaction: return to commit it, raise to roll it back"
+                raise InvalidArgument(msg) from error
+            raise
+        finally:
+            self._in_handler = False
+
+    def commit(self, checkpoint: str | None) -> None:
+        """Commit the transaction, with this checkpoint unless it is None."""
+        if checkpoint is None and not self.begun:
+            return
+        self._begin()
+        if checkpoint is not None:
+            sql, known = (_INSERT, []) if self._known is None else (_UPDATE, [self._known])
+            if self._db.execute(sql, [checkpoint, self._name, *known]).rowcount != 1:
+                raise CheckpointError(
+                    f"checkpoint {self._name!r} in {self._path} was changed by another listener with the same name, "
+                    "perhaps in another process; stop one of them, or give each a name= of its own if their handlers "
+                    "differ"
+                )
+        self._db.execute(_COMMIT)
+        self.begun = False
+        if checkpoint is not None:
+            self._known = checkpoint
+
+    def roll_back(self) -> None:
+        self.begun = False
+        if self._db.in_transaction:
+            self._db.execute(_ROLLBACK)
+
+    def _begin(self) -> None:
+        if not self.begun:
+            self._db.execute(_BEGIN)
+            self.begun = True
+        elif not self._db.in_transaction:
+            # `INSERT OR ROLLBACK` does that, and so does a full disk.
+            raise sqlite3.OperationalError(f"{self._path}: a statement of the handler rolled its transaction back")
+
+    def _authorize(self, action: int, *_: object) -> int:
+        return sqlite3.SQLITE_DENY if self._in_handler and action == sqlite3.SQLITE_TRANSACTION else sqlite3.SQLITE_OK
 
 
-def _is_locked(error: sqlite3.Error) -> bool:
-    return getattr(error, "sqlite_errorcode", 0) & 0xFF == sqlite3.SQLITE_BUSY
+def _code(error: sqlite3.Error) -> int:
+    """Return SQLite's primary result code, or 0 for an error that Python raised."""
+    return getattr(error, "sqlite_errorcode", 0) & 0xFF
 
 
 def _failure(path: Path, error: sqlite3.Error) -> CheckpointError:
-    if getattr(error, "sqlite_errorcode", 0) & 0xFF in (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB):
+    if _code(error) in (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB):
         msg = f"{path} is damaged, or no SQLite database ({error}): restore a backup, or name another file"
     elif not path.parent.is_dir():
         msg = f"{path} cannot be used, because its folder does not exist: create {path.parent}"

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
+from collections.abc import Callable, Coroutine, Iterable, Sequence
 from functools import partial, wraps
 from inspect import signature
 from typing import Any, ParamSpec, TypeVar, cast
@@ -11,56 +11,31 @@ from uuid import uuid4
 from opentelemetry.trace import SpanKind, TracerProvider
 
 from trio_extreme.client.connection import Connection
-from trio_extreme.client.transaction import Transaction
 from trio_extreme.model.events import Event, NewEvent
 from trio_extreme.model.metadata import SETTINGS
 from trio_extreme.model.values import ALL, ANY, Credentials, WriteResult
 from trio_extreme.operations.validation import check_events
-from trio_extreme.reading.catch_up import CatchUpSubscription
-from trio_extreme.reading.filtered import FilteredLogReader, FilteredSubscription
-from trio_extreme.reading.live import LiveSubscription
-from trio_extreme.reading.persistent import PersistentSubscription
-from trio_extreme.reading.readers import LogReader, StreamReader
-from trio_extreme.telemetry.consuming import (
-    TracedCatchUp,
-    TracedFiltered,
-    TracedLive,
-    TracedPersistent,
-)
-from trio_extreme.telemetry.propagation import carrying
-from trio_extreme.telemetry.requesting import (
-    TracedFilteredLogReader,
-    TracedLogReader,
-    TracedStreamReader,
-    TracedTransaction,
-)
+from trio_extreme.telemetry.consuming import TRACED_SUBSCRIPTIONS
+from trio_extreme.telemetry.propagation import with_context
+from trio_extreme.telemetry.requesting import TRACED_REQUESTERS
 from trio_extreme.telemetry.spans import APPEND, READ, Spans, within
 
 P = ParamSpec("P")
 V = TypeVar("V")
 F = TypeVar("F", bound="Callable[..., Coroutine[Any, Any, Any]]")
 
-_TRACED: Mapping[Any, Any] = {
-    CatchUpSubscription: TracedCatchUp,
-    FilteredSubscription: TracedFiltered,
-    LiveSubscription: TracedLive,
-    PersistentSubscription: TracedPersistent,
-    StreamReader: TracedStreamReader,
-    LogReader: TracedLogReader,
-    FilteredLogReader: TracedFilteredLogReader,
-    Transaction: TracedTransaction,
-}
+_TRACED = TRACED_SUBSCRIPTIONS | TRACED_REQUESTERS
 
 
-def _traced(name: str, verb: F, stream: str | None = None) -> F:
+def _traced(name: str, method: F, stream: str | None = None) -> F:
     """Return the method wrapped in a span. `stream` is the span's stream if the method does not take one first."""
-    takes_stream = list(signature(verb).parameters)[1:2] == ["stream"]
+    takes_stream = list(signature(method).parameters)[1:2] == ["stream"]
 
-    @wraps(verb)
+    @wraps(method)
     async def traced(self: TracedConnection, *args: Any, **options: Any) -> Any:
-        about = (args[0] if args else options.get("stream")) if takes_stream else stream
-        with self.spans.request(name, about, options.get("credentials")):
-            return await verb(self, *args, **options)
+        span_stream = (args[0] if args else options.get("stream")) if takes_stream else stream
+        with self.spans.request(name, span_stream, options.get("credentials")):
+            return await method(self, *args, **options)
 
     return cast("F", traced)
 
@@ -78,11 +53,7 @@ class TracedConnection(Connection):
 
         @wraps(handle)
         async def traced(given: Event | Sequence[Event], *args: Any, **options: Any) -> Any:
-            if isinstance(given, Event):
-                span = self.spans.of_event(given, subscription_id)
-            else:
-                span = self.spans.of_batch(given, subscription_id)
-            with within(span):
+            with within(self.spans.start_handling(given, subscription_id)):
                 return await handle(given, *args, **options)
 
         return cast("F", traced)
@@ -99,12 +70,9 @@ class TracedConnection(Connection):
         """Append as `Connection` does, and add the span's context to the metadata of the events."""
         batch = check_events(events)
         with self.spans.request(APPEND, stream, credentials, SpanKind.PRODUCER) as span:
+            batch = [with_context(event, span.get_span_context()) for event in batch]
             return await super().append(
-                stream,
-                [carrying(event, span.get_span_context()) for event in batch],
-                expected=expected,
-                require_master=require_master,
-                credentials=credentials,
+                stream, batch, expected=expected, require_master=require_master, credentials=credentials
             )
 
     execute = _traced("execute", Connection.execute)

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from contextvars import Token
-from types import TracebackType
-from typing import Any, Generic, TypeVar
+from functools import partial
+from types import SimpleNamespace, TracebackType
+from typing import Any, TypeVar
 from uuid import uuid4
 
 import trio
@@ -14,6 +15,7 @@ from opentelemetry.context import Context
 from opentelemetry.trace import Span
 
 from trio_extreme.model.events import Event
+from trio_extreme.model.notices import Notice
 from trio_extreme.reading.catch_up import CatchUpSubscription
 from trio_extreme.reading.filtered import FilteredSubscription
 from trio_extreme.reading.live import LiveSubscription
@@ -23,90 +25,55 @@ from trio_extreme.reading.subscription import Subscription
 from trio_extreme.telemetry.spans import Spans, note_error
 
 E = TypeVar("E", bound=Event)
-
-
-class Handling:
-    """The open spans of a subscription, at most one for each task that iterates.
-
-    A span is the task's current span until it ends, so the handler's own spans are its children.
-    """
-
-    def __init__(self) -> None:
-        self._open: dict[trio.lowlevel.Task, tuple[Span, Token[Context]]] = {}
-
-    def begin(self, span: Span) -> None:
-        """Open this task's span."""
-        token = context.attach(trace.set_span_in_context(span))
-        self._open[trio.lowlevel.current_task()] = span, token
-
-    def end(self, error: BaseException | None = None) -> None:
-        """Close this task's span, if it has one."""
-        mine = self._open.pop(trio.lowlevel.current_task(), None)
-        if mine is None:
-            return
-        span, token = mine
-        # If the event was taken inside a span of the user's that has ended since, this is not the current span.
-        if trace.get_current_span() is span:
-            context.detach(token)
-        if isinstance(error, Exception):
-            note_error(span, error)
-        span.end()
-
-    def end_all(self, error: BaseException | None) -> None:
-        """Close the spans of all tasks, because the subscription's block ends."""
-        self.end(error)
-        for span, _ in self._open.values():
-            span.end()
-        self._open.clear()
+T = TypeVar("T", bound=Event | Sequence[Event] | Notice)
 
 
 class _Traced(Subscription[E]):
-    """Adds the spans to a kind of subscription."""
+    """Adds the spans to a kind of subscription.
+
+    Each task that iterates has at most one open span. It is the task's current one, so the user's are its children.
+    """
 
     def __init__(self, *args: Any, spans: Spans, **options: Any) -> None:
         super().__init__(*args, **options)
         self._spans = spans
-        self._id = self._subscription_id()
-        self._handling = Handling()
-
-    def _subscription_id(self) -> str:
-        return str(uuid4())
+        self._id = f"{self._stream}::{self._group}" if isinstance(self, PersistentSubscription) else str(uuid4())
+        self._open_spans: dict[trio.lowlevel.Task, tuple[Span, Token[Context]]] = {}
 
     async def __anext__(self) -> E:
-        self._handling.end()
-        event = await super().__anext__()  # type: ignore[safe-super]
-        # With `with_notices` it may be a notice.
-        if isinstance(event, Event):
-            self._handling.begin(self._spans.of_event(event, self._id))
-        return event
+        return await self._receive_in_span(super().__anext__)  # type: ignore[safe-super]
 
     def batches(self) -> Batches[E]:
-        """Yield the events in lists, as they arrive, with one span for each list."""
-        return Batches(_Lists(self))
-
-    async def next_traced_list(self) -> Sequence[E]:
-        """Return the next list of events, and open its span."""
-        self._handling.end()
-        events = await self.next_list()
-        self._handling.begin(self._spans.of_batch(events, self._id))
-        return events
+        source: Any = SimpleNamespace(next_list=partial(self._receive_in_span, self.next_list))
+        return Batches(source)
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
-        self._handling.end_all(error)
+        self._end_span(error)
+        for span, _ in self._open_spans.values():
+            span.end()
+        self._open_spans.clear()
         await super().__aexit__(kind, error, traceback)  # noqa: ASYNC102 - it waits for nothing
 
+    async def _receive_in_span(self, receive: Callable[[], Awaitable[T]]) -> T:
+        """End this task's span, receive the next item, and open a span for it unless it is a notice."""
+        self._end_span()
+        item = await receive()
+        if not isinstance(item, Notice):
+            span = self._spans.start_handling(item, self._id)
+            self._open_spans[trio.lowlevel.current_task()] = span, context.attach(trace.set_span_in_context(span))
+        return item
 
-class _Lists(Generic[E]):
-    """The source that `Batches` needs, with spans."""
-
-    def __init__(self, subscription: _Traced[E]) -> None:
-        self._subscription = subscription
-
-    async def next_list(self) -> Sequence[E]:
-        """Return the next list of events."""
-        return await self._subscription.next_traced_list()
+    def _end_span(self, error: BaseException | None = None) -> None:
+        if opened := self._open_spans.pop(trio.lowlevel.current_task(), None):
+            span, token = opened
+            # If the event was received inside a span of the user's that has ended since, this is not the current span.
+            if trace.get_current_span() is span:
+                context.detach(token)
+            if isinstance(error, Exception):
+                note_error(span, error)
+            span.end()
 
 
 class TracedCatchUp(_Traced[E], CatchUpSubscription[E]):
@@ -124,13 +91,13 @@ class TracedLive(_Traced[Any], LiveSubscription[Any]):
 class TracedPersistent(_Traced[Any], PersistentSubscription):
     """A persistent subscription with spans."""
 
-    def _subscription_id(self) -> str:
-        return f"{self._stream}::{self._group}"
-
     async def next_with_notices(self) -> Any:
-        """Return the next event or notice."""
-        self._handling.end()
-        item = await super().next_with_notices()
-        if isinstance(item, Event):
-            self._handling.begin(self._spans.of_event(item, self._id))
-        return item
+        return await self._receive_in_span(super().next_with_notices)
+
+
+TRACED_SUBSCRIPTIONS: dict[Any, Any] = {
+    CatchUpSubscription: TracedCatchUp,
+    FilteredSubscription: TracedFiltered,
+    LiveSubscription: TracedLive,
+    PersistentSubscription: TracedPersistent,
+}

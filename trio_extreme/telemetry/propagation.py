@@ -15,18 +15,18 @@ _MARK = f'"{TRACE_ID}"'.encode()
 _SAMPLED = TraceFlags(TraceFlags.SAMPLED)
 
 
-def carrying(event: NewEvent, context: SpanContext) -> NewEvent:
+def with_context(event: NewEvent, context: SpanContext) -> NewEvent:
     """Return the event with this context in its metadata.
 
     The event stays as it is if its metadata is not a JSON object, has a context already, or has no room for it.
     """
     metadata = event.metadata.strip() or b"{}"
-    known = _read(metadata)
-    if not context.is_valid or known is None or TRACE_ID in known:
+    fields = _parse_object(metadata)
+    if not context.is_valid or fields is None or TRACE_ID in fields:
         return event
     added = f'"{TRACE_ID}":"{context.trace_id:032x}","{SPAN_ID}":"{context.span_id:016x}"}}'.encode()
     # Add to the bytes, so that the existing metadata stays exactly as it was written.
-    extended = metadata[:-1] + (b"," if known else b"") + added
+    extended = metadata[:-1] + (b"," if fields else b"") + added
     try:
         return NewEvent(event.type, event.data, extended, id=event.id, is_json=event.is_json)
     except InvalidArgument:
@@ -38,20 +38,20 @@ def context_of(event: RecordedEvent) -> SpanContext | None:
     metadata = event.metadata
     if _MARK not in metadata:
         return None
-    known = _read(metadata) or {}
+    fields = _parse_object(metadata) or {}
     try:
-        trace_id, span_id = int(known[TRACE_ID], 16), int(known[SPAN_ID], 16)
+        trace_id, span_id = int(fields[TRACE_ID], 16), int(fields[SPAN_ID], 16)
     except (KeyError, TypeError, ValueError):
         return None
     context = SpanContext(trace_id, span_id, is_remote=True, trace_flags=_SAMPLED)
     return context if context.is_valid else None
 
 
-def _read(metadata: bytes) -> dict[str, Any] | None:
+def _parse_object(metadata: bytes) -> dict[str, Any] | None:
     if not metadata.lstrip().startswith(b"{"):
         return None
     try:
-        known = json.loads(metadata)
+        fields = json.loads(metadata)
     except (ValueError, RecursionError):
         return None
-    return known if isinstance(known, dict) else None
+    return fields if isinstance(fields, dict) else None

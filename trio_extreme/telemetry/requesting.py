@@ -13,7 +13,7 @@ from trio_extreme.model.values import ALL
 from trio_extreme.operations.validation import check_events
 from trio_extreme.reading.filtered import FilteredLogReader
 from trio_extreme.reading.readers import LogReader, Reader, StreamReader
-from trio_extreme.telemetry.propagation import carrying
+from trio_extreme.telemetry.propagation import with_context
 from trio_extreme.telemetry.spans import READ, Spans
 
 E = TypeVar("E", bound=Event)
@@ -52,10 +52,7 @@ class TracedTransaction(Transaction):
     def __init__(self, *args: Any, spans: Spans, **options: Any) -> None:
         super().__init__(*args, **options)
         self._spans = spans
-
-    @property
-    def _stream(self) -> str | None:
-        return None if self._origin is None else self._origin.stream
+        self._stream = None if self._origin is None else self._origin.stream
 
     async def __aenter__(self) -> Self:
         with self._spans.request("transactions.start", self._stream, self._credentials):
@@ -65,8 +62,16 @@ class TracedTransaction(Transaction):
         """Add one event or several, with the span's context in their metadata."""
         batch = check_events(events)
         with self._spans.request("transactions.write", self._stream, self._credentials, SpanKind.PRODUCER) as span:
-            await super().write([carrying(event, span.get_span_context()) for event in batch])
+            await super().write([with_context(event, span.get_span_context()) for event in batch])
 
     async def _commit(self, id: int) -> None:
         with self._spans.request("transactions.commit", self._stream, self._credentials):
             await super()._commit(id)
+
+
+TRACED_REQUESTERS: dict[Any, Any] = {
+    StreamReader: TracedStreamReader,
+    LogReader: TracedLogReader,
+    FilteredLogReader: TracedFilteredLogReader,
+    Transaction: TracedTransaction,
+}

@@ -36,38 +36,28 @@ class Spans:
         attributes = self._attributes(name, stream, credentials)
         return within(self._tracer.start_span(name, kind=kind, attributes=attributes))
 
-    def of_event(self, event: Event, subscription_id: str) -> Span:
-        """Start the span of an event that is about to be handled.
+    def start_handling(self, given: Event | Sequence[Event], subscription_id: str) -> Span:
+        """Start the span of an event, or of a batch, that is about to be handled.
 
-        Its parent is the span of the append if the event's metadata names it, with a link to the current span.
-        Otherwise the parent is the current span.
+        If an event's metadata names the span of its append, that is the parent, and the current span is linked.
+        Otherwise the parent is the current span. A batch links to the spans of its appends.
         """
-        attributes = self._attributes(SUBSCRIBE, event.stream, None)
-        # An invalid id is no reason to lose the event.
-        with suppress(ProtocolError):
-            attributes["db.kurrentdb.event.id"] = str(event.id)
-        attributes["db.kurrentdb.event.type"] = event.type
-        attributes["db.kurrentdb.subscription.id"] = subscription_id
-        appended = context_of(event)
-        if appended is None:
-            return self._tracer.start_span(SUBSCRIBE, kind=SpanKind.CONSUMER, attributes=attributes)
-        here = trace.get_current_span().get_span_context()
-        return self._tracer.start_span(
-            SUBSCRIBE,
-            trace.set_span_in_context(trace.NonRecordingSpan(appended)),
-            kind=SpanKind.CONSUMER,
-            attributes=attributes,
-            links=[Link(here)] if here.is_valid else [],
-        )
-
-    def of_batch(self, events: Sequence[Event], subscription_id: str) -> Span:
-        """Start the span of events that are handled together, with links to the spans of their appends."""
+        events = [given] if isinstance(given, Event) else given
         streams = {event.stream for event in events}
         attributes = self._attributes(SUBSCRIBE, streams.pop() if len(streams) == 1 else None, None)
         attributes["db.kurrentdb.subscription.id"] = subscription_id
-        appended = [context for event in events if (context := context_of(event)) is not None]
-        links = [Link(context) for context in {context.span_id: context for context in appended}.values()]
-        return self._tracer.start_span(SUBSCRIBE, kind=SpanKind.CONSUMER, attributes=attributes, links=links)
+        appends = {context.span_id: context for context in map(context_of, events) if context is not None}
+        parent, linked = None, list(appends.values())
+        if isinstance(given, Event):
+            attributes["db.kurrentdb.event.type"] = given.type
+            # An invalid id is no reason to lose the event.
+            with suppress(ProtocolError):
+                attributes["db.kurrentdb.event.id"] = str(given.id)
+            if appends:
+                parent = trace.set_span_in_context(trace.NonRecordingSpan(linked[0]))
+                linked = [trace.get_current_span().get_span_context()]
+        links = [Link(context) for context in linked if context.is_valid]
+        return self._tracer.start_span(SUBSCRIBE, parent, SpanKind.CONSUMER, attributes, links)
 
     def _attributes(
         self, operation: str, stream: str | None, credentials: Credentials | None

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 
 import trio
 
@@ -21,79 +22,57 @@ async def check_checkpoints(make: Callable[[], Checkpoints], *, lasting: bool = 
     that blocks should call `trio_extreme.checkpoints.run_blocking`, which needs no thread under a mock clock.
     """
     store = make()
-    await _check_names(store)
-    await _check_cancelling(store)
-    await _check_tasks(store)
-    await _check_holding(store)
-    if lasting:
-        await _check_lasting(make())
-
-
-async def _check_names(store: Checkpoints) -> None:  # noqa: ASYNC910 - there are some
     for name in _NAMES:
         assert await store.load(name) is None, f"{name!r} has a checkpoint, although none was stored"
         async with store.hold(name):
-            await _store(store, name, _OLD)
-            await _store(store, name, _NEW)
-            await _store(store, name, f"7@{name}")
+            for text in (_OLD, _NEW, f"7@{name}"):
+                await store.store(name, text)
+                await _expect(store, name, text)
     for name in _NAMES:
-        found = await store.load(name)
-        assert found == f"7@{name}", f"{name!r} has the checkpoint {found!r} and not '7@{name}', which was stored last"
+        await _expect(store, name, f"7@{name}")
+    await _check_cancellation(store)
+    await _check_concurrency(store)
+    if lasting:
+        store = make()
+        for name in _NAMES:
+            await _expect(store, name, f"7@{name}", ": a new store has lost it")
 
 
-async def _store(store: Checkpoints, name: str, text: str) -> None:
-    await store.store(name, text)
+async def _expect(store: Checkpoints, name: str, text: str, hint: str = "") -> None:
     found = await store.load(name)
-    assert found == text, f"{name!r} has the checkpoint {found!r} and not {text!r}, which was stored last"
+    assert found == text, f"{name!r} has the checkpoint {found!r} and not {text!r}, which was stored last{hint}"
 
 
-async def _check_cancelling(store: Checkpoints) -> None:
+async def _check_cancellation(store: Checkpoints) -> None:
     """Cancel `store` before it begins, then a little later each time."""
     async with store.hold("cancelled"):
-        await _store(store, "cancelled", _OLD)
+        await store.store("cancelled", _OLD)
         for step in range(8):
             with trio.move_on_after(step / 5_000):
                 await store.store("cancelled", _NEW)
             found = await store.load("cancelled")
-            assert found in (_OLD, _NEW), (
-                f"after a cancelled store() the checkpoint is {found!r}, neither the old nor the new one"
-            )
-            await _store(store, "cancelled", _OLD)
+            assert found in (_OLD, _NEW), f"a cancelled store() left {found!r}, neither the old nor the new checkpoint"
+            await store.store("cancelled", _OLD)
+            await _expect(store, "cancelled", _OLD)
 
 
-async def _check_tasks(store: Checkpoints) -> None:
-    """Store checkpoints of several listeners at the same time."""
+async def _check_concurrency(store: Checkpoints) -> None:
+    """Check that listeners with different names can run at the same time, and those with the same name cannot."""
+
+    async def count(name: str) -> None:
+        async with store.hold(name):
+            for number in range(5):
+                await store.store(name, f"{number}@{name}")
+
     async with trio.open_nursery() as nursery:
         for name in ("one", "two", "three"):
-            nursery.start_soon(_count, store, name)
+            nursery.start_soon(count, name)
     for name in ("one", "two", "three"):
-        found = await store.load(name)
-        assert found == f"4@{name}", (
-            f"{name!r} has the checkpoint {found!r}: names that are stored at once overwrite each other"
-        )
-
-
-async def _count(store: Checkpoints, name: str) -> None:
-    async with store.hold(name):
-        for number in range(5):
-            await store.store(name, f"{number}@{name}")
-
-
-async def _check_holding(store: Checkpoints) -> None:
+        await _expect(store, name, f"4@{name}", ": names that are stored at once overwrite each other")
     async with store.hold("held"):
-        try:
+        with suppress(CheckpointError):
             async with store.hold("held"):
                 msg = "hold() succeeded twice for one name: two listeners could run with the same checkpoint"
                 raise AssertionError(msg)
-        except CheckpointError:
-            pass
     async with store.hold("held"):
         pass
-
-
-async def _check_lasting(store: Checkpoints) -> None:  # noqa: ASYNC910 - there are some
-    for name in _NAMES:
-        found = await store.load(name)
-        assert found == f"7@{name}", (
-            f"a new store has the checkpoint {found!r} for {name!r} and not the stored '7@{name}'"
-        )

@@ -15,9 +15,8 @@ from trio_extreme.wire.schema import EventRecord, ResolvedEvent, ResolvedIndexed
 
 _YEAR_1 = datetime(1, 1, 1, tzinfo=UTC)
 _YEAR_1970 = datetime(1970, 1, 1, tzinfo=UTC)
-_MICROSECOND, _MILLISECOND = timedelta(microseconds=1), timedelta(milliseconds=1)
-_TICKS_A_MICROSECOND = 10
-_SAYS_UTC = 1 << 62
+_TICKS_PER_MICROSECOND = 10
+_UTC_FLAG = 1 << 62
 
 
 @overload
@@ -82,27 +81,23 @@ def recorded(
     if position is not None and retry_count is not None:
         msg = "position: give either position or retry_count, because the events of a group have no position"
         raise InvalidArgument(msg)
-    event = _record(_as_new(type, data, metadata, id), stream, number, created)
+    created = created or datetime.now(UTC)
+    if created.tzinfo is None:
+        raise InvalidArgument(f"created must have a time zone, as in datetime(…, tzinfo=UTC), not {created}")
+    body = data if isinstance(data, bytes) else NewEvent.json(type, data).data
+    extra = metadata if isinstance(metadata, bytes) else NewEvent.json(type, None, metadata).metadata
+    event = _record(NewEvent(type, body, extra, id=id, is_json=not isinstance(data, bytes)), stream, number, created)
     through = None if link is None else _record(NewEvent(LINK_TYPE, f"{number}@{stream}".encode()), *link, created)
     if position is not None:
-        place = {"commit_position": position.commit, "prepare_position": position.prepare}
-        return LogEvent(ResolvedEvent(event=event, link=through, **place))
+        offsets = {"commit_position": position.commit, "prepare_position": position.prepare}
+        return LogEvent(ResolvedEvent(event=event, link=through, **offsets))
     if retry_count is not None:
-        lease, named = GroupConnection(object(), b"", "", b"", 0), event if through is None else through
-        return PersistentEvent(lease, named.event_id, named.event_number, event, through, retry_count)
+        connection, acked = GroupConnection(object(), b"", "", b"", 0), event if through is None else through
+        return PersistentEvent(connection, acked.event_id, acked.event_number, event, through, retry_count)
     return Event(ResolvedIndexedEvent(event=event, link=through))
 
 
-def _as_new(type: str, data: object, metadata: object, id: UUID | None) -> NewEvent:
-    """Return the event as it would have been appended. Raises `InvalidArgument` if that is impossible."""
-    is_json = not isinstance(data, bytes)
-    body = data if isinstance(data, bytes) else NewEvent.json(type, data).data
-    extra = metadata if isinstance(metadata, bytes) else NewEvent.json(type, None, metadata).metadata
-    return NewEvent(type, body, extra, id=id, is_json=is_json)
-
-
-def _record(event: NewEvent, stream: str, number: int, created: datetime | None) -> EventRecord:
-    since = _when(created) - _YEAR_1
+def _record(event: NewEvent, stream: str, number: int, created: datetime) -> EventRecord:
     return EventRecord(
         event_stream_id=validation.check_stream(stream),
         event_number=validation.check_number(number),
@@ -112,14 +107,6 @@ def _record(event: NewEvent, stream: str, number: int, created: datetime | None)
         metadata_content_type=0,
         data=event.data,
         metadata=event.metadata,
-        created=since // _MICROSECOND * _TICKS_A_MICROSECOND | _SAYS_UTC,
-        created_epoch=(_YEAR_1 + since - _YEAR_1970) // _MILLISECOND,
+        created=(created - _YEAR_1) // timedelta(microseconds=1) * _TICKS_PER_MICROSECOND | _UTC_FLAG,
+        created_epoch=(created - _YEAR_1970) // timedelta(milliseconds=1),
     )
-
-
-def _when(created: datetime | None) -> datetime:
-    if created is None:
-        return datetime.now(UTC)
-    if created.tzinfo is None:
-        raise InvalidArgument(f"created must have a time zone, as in datetime(…, tzinfo=UTC), not {created}")
-    return created
