@@ -1,14 +1,11 @@
 """A scavenge in one go."""
 
-from trio_extreme.embedded.requests.scavenging import scavenge_in_steps
+from trio_extreme.embedded.requests.scavenging import Scavenge
 
 
 def scavenge(store):
     """Return how many bytes were removed."""
-    saved = 0
-    steps = scavenge_in_steps(store)
-    while True:
-        try:
-            saved += next(steps)
-        except StopIteration as last:
-            return saved + last.value
+    running = Scavenge(store)
+    while not running.step():
+        pass
+    return running.bytes_saved

@@ -125,7 +125,7 @@ def fail(*_):
 @pytest.mark.parametrize("command", [Command.READ_EVENT, Command.IDENTIFY_CLIENT, Command.AUTHENTICATE])
 def test_a_bug_is_a_bad_request_and_a_line_in_the_log(desk, monkeypatch, caplog, command):
     monkeypatch.setattr(desk.store, "last_number", fail)
-    monkeypatch.setattr("trio_extreme.embedded.service._identify", fail)
+    monkeypatch.setattr("trio_extreme.embedded.service._identify_client", fail)
     monkeypatch.setattr(desk.service, "_authenticate", fail)
     correlation = new_id()
     desk.caller.tell(pack(command, read_event("secret-stream", 0), ADMIN, correlation))

@@ -14,11 +14,10 @@ from trio_extreme.embedded.groups.requests import Groups
 from trio_extreme.embedded.projections.projections import Projections
 from trio_extreme.embedded.requests.accounts import StoredAccounts
 from trio_extreme.embedded.requests.acl import NO_TOKENS, Identity, User, authenticate
-from trio_extreme.embedded.requests.clients import Client, NeverAnswered, Refusal, Request, require
+from trio_extreme.embedded.requests.clients import COMPLETED, Client, NeverAnswered, Refusal, Request, require
 from trio_extreme.embedded.requests.reading import Reads
 from trio_extreme.embedded.requests.scavenging import Scavenging
 from trio_extreme.embedded.requests.subscriptions import Hub
-from trio_extreme.embedded.requests.transactions import Transactions
 from trio_extreme.embedded.requests.writing import INVALID, Writes
 from trio_extreme.embedded.storage.storage import StorageError
 from trio_extreme.embedded.storage.store import Store
@@ -32,20 +31,11 @@ logger = logging.getLogger("trio_extreme.embedded")
 
 _TRUSTED_WRITE = 0x02
 _KNOWN_VERSIONS = (0, 1)
-_UNANSWERED = frozenset(
-    (
-        Command.WRITE_EVENTS_COMPLETED,
-        Command.TRANSACTION_START_COMPLETED,
-        Command.TRANSACTION_WRITE_COMPLETED,
-        Command.TRANSACTION_COMMIT_COMPLETED,
-        Command.DELETE_STREAM_COMPLETED,
-        Command.NOT_HANDLED,
-    )
-)
+_TRANSACTIONS = (Command.TRANSACTION_START, Command.TRANSACTION_WRITE, Command.TRANSACTION_COMMIT)
+_WRITES = (Command.WRITE_EVENTS, Command.DELETE_STREAM, *_TRANSACTIONS)
+_UNANSWERED = {COMPLETED[command] for command in _WRITES} | {Command.NOT_HANDLED}
 """Nodes send these to each other when they forward requests. From a client they are ignored."""
-_NAMES: dict[int, str] = {
-    command: "".join(part.capitalize() for part in command.name.split("_")) for command in Command
-}
+_NAMES: dict[int, str] = {command: command.name.title().replace("_", "") for command in Command}
 _ABOUT_CONNECTIONS = frozenset((Command.HEARTBEAT_REQUEST, Command.PING, Command.IDENTIFY_CLIENT, Command.AUTHENTICATE))
 """The node answers these in every state."""
 
@@ -53,30 +43,16 @@ _ACKS = frozenset((Command.PERSISTENT_SUBSCRIPTION_ACK_EVENTS, Command.PERSISTEN
 _ACCEPTED_WHILE_STARTING = _ACKS | {Command.UNSUBSCRIBE_FROM_STREAM, Command.SCAVENGE_DATABASE}
 _Result, _CANCELED_TEXT = schema.OperationResult, "Request canceled by server"
 _CANCELLED = {
-    Command.WRITE_EVENTS: (
-        Command.WRITE_EVENTS_COMPLETED,
-        schema.WriteEventsCompleted(
-            result=_Result.CommitTimeout, message=_CANCELED_TEXT, first_event_number=INVALID, last_event_number=INVALID
-        ),
+    Command.WRITE_EVENTS: schema.WriteEventsCompleted(
+        result=_Result.CommitTimeout, message=_CANCELED_TEXT, first_event_number=INVALID, last_event_number=INVALID
     ),
-    Command.DELETE_STREAM: (
-        Command.DELETE_STREAM_COMPLETED,
-        schema.DeleteStreamCompleted(result=_Result.CommitTimeout, message=_CANCELED_TEXT),
-    ),
-    Command.TRANSACTION_START: (
-        Command.TRANSACTION_START_COMPLETED,
-        schema.TransactionStartCompleted(result=_Result.PrepareTimeout, message=_CANCELED_TEXT, transaction_id=-1),
+    Command.DELETE_STREAM: schema.DeleteStreamCompleted(result=_Result.CommitTimeout, message=_CANCELED_TEXT),
+    Command.TRANSACTION_START: schema.TransactionStartCompleted(
+        result=_Result.PrepareTimeout, message=_CANCELED_TEXT, transaction_id=-1
     ),
 }
 """The answers to a write that is in progress when the server stops."""
-_ABOUT_GROUPS = frozenset(
-    (
-        Command.CREATE_PERSISTENT_SUBSCRIPTION,
-        Command.UPDATE_PERSISTENT_SUBSCRIPTION,
-        Command.DELETE_PERSISTENT_SUBSCRIPTION,
-        Command.CONNECT_TO_PERSISTENT_SUBSCRIPTION,
-    )
-)
+_ABOUT_GROUPS = {command for command in Command if command.name.endswith("_PERSISTENT_SUBSCRIPTION")}
 
 
 @dataclass(frozen=True, slots=True)
@@ -103,12 +79,12 @@ class Service:
         #: Login names by bearer token.
         self.tokens = tokens
         self.scavenging = Scavenging(store)
-        reads, writes, transactions = Reads(store), Writes(store, self.hub), Transactions(store, self.hub)
+        reads, writes = Reads(store), Writes(store, self.hub)
         served: dict[int, Callable[[Request], None]] = {
             Command.WRITE_EVENTS: writes.append,
-            Command.TRANSACTION_START: transactions.start,
-            Command.TRANSACTION_WRITE: transactions.write,
-            Command.TRANSACTION_COMMIT: transactions.commit,
+            Command.TRANSACTION_START: writes.start_transaction,
+            Command.TRANSACTION_WRITE: writes.write_in_transaction,
+            Command.TRANSACTION_COMMIT: writes.commit_transaction,
             Command.DELETE_STREAM: writes.delete,
             Command.READ_EVENT: reads.event,
             Command.READ_STREAM_EVENTS_FORWARD: reads.stream,
@@ -156,7 +132,7 @@ class Service:
         self._handlers |= dict.fromkeys(_CANCELLED, _reply_not_ready)
         discarding = Client(self.store.version, lambda _: None, lambda: None)
         self._served[request.command](request._replace(client=discarding))
-        request.reply(*_CANCELLED[request.command])
+        request.complete(_CANCELLED[request.command])
 
     @property
     def state(self) -> State:
@@ -234,31 +210,26 @@ class Service:
         if command == Command.HEARTBEAT_REQUEST:
             client.reply(Command.HEARTBEAT_RESPONSE, correlation)
         elif command == Command.IDENTIFY_CLIENT:
-            _identify(client, correlation, payload)
+            _identify_client(client, correlation, payload)
         elif command == Command.AUTHENTICATE:
             self._authenticate(client, correlation, credentials)
-        elif command not in (Command.HEARTBEAT_RESPONSE, Command.BAD_REQUEST):
-            self._request(client, frame, credentials, payload)
-
-    def hang_up(self, client: Client, text: str) -> None:
-        """Send a BadRequest that belongs to no request, and close the connection."""
-        client.reply(Command.BAD_REQUEST, NO_CORRELATION, text.encode())
-        client.close()
-
-    def _request(self, client: Client, frame: Frame, credentials: Credentials | None, payload: bytes) -> None:
-        command, flags, correlation, _ = frame
-        if flags & _TRUSTED_WRITE:
-            client.reply(Command.BAD_REQUEST, correlation, b"Trusted writes aren't supported over clear socket.")
-            client.close()
+        elif command in (Command.HEARTBEAT_RESPONSE, Command.BAD_REQUEST):
             return
-        login = credentials or client.login
-        identity = client.identity
-        if login is not None and (credentials is not None or self.store.version.rechecks_logins):
-            identity = self.identify(login)
-        if login is not None and identity is None:
-            client.reply(Command.NOT_AUTHENTICATED, correlation, b"Not Authenticated")
+        elif flags & _TRUSTED_WRITE:
+            self.hang_up(client, "Trusted writes aren't supported over clear socket.", correlation)
         else:
-            self._dispatch(client, command, correlation, identity, payload)
+            login, identity = credentials or client.login, client.identity
+            if login is not None and (credentials is not None or self.store.version.rechecks_logins):
+                identity = self.identify(login)
+            if login is not None and identity is None:
+                client.reply(Command.NOT_AUTHENTICATED, correlation, b"Not Authenticated")
+            else:
+                self._dispatch(client, command, correlation, identity, payload)
+
+    def hang_up(self, client: Client, text: str, correlation: bytes = NO_CORRELATION) -> None:
+        """Send a BadRequest, and close the connection."""
+        client.reply(Command.BAD_REQUEST, correlation, text.encode())
+        client.close()
 
     def identify(self, credentials: Credentials) -> Identity | None:
         """Return the user with these credentials, or None. Raises `NeverAnswered` if the node is still starting."""
@@ -326,7 +297,7 @@ class Service:
         return credentials, payload
 
 
-def _identify(client: Client, correlation: bytes, payload: bytes) -> None:
+def _identify_client(client: Client, correlation: bytes, payload: bytes) -> None:
     """Handle IdentifyClient. Servers do not answer an invalid one."""
     try:
         message = parse(schema.IdentifyClient, payload)

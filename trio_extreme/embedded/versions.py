@@ -11,6 +11,7 @@ import re
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from enum import Enum
+from functools import cached_property
 from typing import Annotated
 
 from trio_extreme.errors import InvalidArgument
@@ -134,8 +135,6 @@ class ServerVersion:
 
     #: The event number of a tombstone, and `$tb` of a soft-deleted stream.
     tombstone: Annotated[int, "delete_soft"] = 2**31 - 1
-    #: The size of an event number in the log, in bytes. Positions depend on it.
-    number_size: Annotated[int, "transaction"] = 4
     #: The replies to appends, and to deletes, have `current_version`.
     says_current_version: Annotated[bool, "append"] = False
     says_current_version_of_deletes: Annotated[bool, "delete_soft"] = False
@@ -245,56 +244,23 @@ class ServerVersion:
     #: The page of a group has `parkedMessageCount`, and its positions as text too.
     tells_parked: Annotated[bool, "http_groups"] = False
 
-
-def _messages(users: int, ping: int, groups: int, projections: int, config: int) -> Mapping[str, tuple[int, str]]:
-    return {
-        "users": (users, ""),
-        "ping": (ping, ""),
-        "groups": (groups, ""),
-        "projections": (projections, ""),
-        "config": (config, ""),
-    }
+    @cached_property
+    def number_size(self) -> int:
+        """The size of an event number in the log, in bytes. Positions depend on it."""
+        return (self.tombstone.bit_length() + 1) // 8
 
 
-_WEB_3 = WebRules(messages=_messages(50, 175, 155, 285, 0))
-_WEB_4 = replace(_WEB_3, messages=_messages(50, 177, 157, 293, 308))
-_WEB_5 = replace(
-    _WEB_4,
-    challenge='BasicCustom realm="ES"',
-    page_challenge='BasicCustom realm="ES"',
-    sends_empty_content_type=False,
-    allows_short_users=True,
-    messages=_messages(124, 15, 179, 270, 285),
-)
-_WEB_20 = replace(
-    _WEB_5,
-    challenge='X-Basic realm="ESDB"',
-    challenges_everybody=False,
-    needs_length=False,
-    ignores_colons=True,
-    login_coding="ascii",
-    splits_decoded_paths=False,
-    bad_body=200,
-    gives_up=False,
-    messages=_messages(229, 105, 55, 288, 294),
-)
-_WEB_22 = replace(_WEB_20, writes_nulls=True, ignores_colons=False, messages=_messages(238, 113, 62, 297, 303))
-_WEB_23 = replace(
-    _WEB_22,
-    login_coding="utf-8",
-    messages={
-        "users": (259, "Other"),
-        "ping": (123, "Http"),
-        "groups": (67, "OtherClientMessage"),
-        "projections": (318, "Projections"),
-        "config": (324, "Projections"),
-    },
-)
+def _messages(*numbers: int, labels: tuple[str, ...] = ("",) * 5) -> Mapping[str, tuple[int, str]]:
+    kinds = ("users", "ping", "groups", "projections", "config")
+    return {kind: (number, label) for kind, number, label in zip(kinds, numbers, labels, strict=True)}
+
+
+_LABELS = ("Other", "Http", "OtherClientMessage", "Projections", "Projections")
 
 _V3 = ServerVersion(
     name="3.9.4",
     short="3.9.4",
-    web=_WEB_3,
+    web=WebRules(messages=_messages(50, 175, 155, 285, 0)),
     summary="32-bit event numbers",
     projections=("$streams", "$stream_by_category", "$by_category", "$by_event_type"),
 )
@@ -302,11 +268,10 @@ _V4 = replace(
     _V3,
     name="4.1.1",
     short="4.1.1",
-    web=_WEB_4,
+    web=replace(_V3.web, messages=_messages(50, 177, 157, 293, 308)),
     summary="64-bit event numbers; disconnects at 10 MiB unread",
     send_limit=10 * _MIB,
     tombstone=2**63 - 1,
-    number_size=8,
     says_current_version=True,
     pushes_first=True,
     stalls_after_empty_replay=False,
@@ -319,7 +284,14 @@ _V5 = replace(
     _V4,
     name="5.0.11",
     short="5.0",
-    web=_WEB_5,
+    web=replace(
+        _V4.web,
+        challenge='BasicCustom realm="ES"',
+        page_challenge='BasicCustom realm="ES"',
+        sends_empty_content_type=False,
+        allows_short_users=True,
+        messages=_messages(124, 15, 179, 270, 285),
+    ),
     summary="also sends heartbeats after its own silence",
     heartbeats_when_idle=True,
     counts_outstanding=True,
@@ -337,7 +309,18 @@ _V20 = replace(
     _V5,
     name="20.10.5",
     short="20.10",
-    web=_WEB_20,
+    web=replace(
+        _V5.web,
+        challenge='X-Basic realm="ESDB"',
+        challenges_everybody=False,
+        needs_length=False,
+        ignores_colons=True,
+        login_coding="ascii",
+        splits_decoded_paths=False,
+        bad_body=200,
+        gives_up=False,
+        messages=_messages(229, 105, 55, 288, 294),
+    ),
     summary="filters; bearer tokens; no access check on link targets",
     lacks=frozenset(),
     takes_tokens=True,
@@ -375,7 +358,7 @@ _V22 = replace(
     _V20,
     name="22.10.5",
     short="22.10",
-    web=_WEB_22,
+    web=replace(_V20.web, writes_nulls=True, ignores_colons=False, messages=_messages(238, 113, 62, 297, 303)),
     summary="leaves zeros out; cannot soft-delete a missing stream",
     refuses_early_logins=True,
     narrows_numbers=False,
@@ -396,7 +379,7 @@ _V23 = replace(
     _V22,
     name="23.10.7",
     short="23.10",
-    web=_WEB_23,
+    web=replace(_V22.web, login_coding="utf-8", messages=_messages(259, 123, 67, 318, 324, labels=_LABELS)),
     summary="no rights for anonymous users",
     skips_in_transactions=False,
     answers_scavenges=False,

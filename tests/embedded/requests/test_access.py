@@ -309,3 +309,20 @@ def test_what_a_link_leads_to_is_pushed_to_whom_may_not_read_it(version):
     desk.write("links", [link("1@guarded")])
     (pushed,) = caller.replies
     assert pushed.message.event.event.event_stream_id == "guarded"
+
+
+@pytest.mark.parametrize("stream", ["$$$$guarded", "$$$$$$guarded", "$$$$$all", pytest.param("$" * 20_001, id="long")])
+@pytest.mark.parametrize(
+    ("version", "readers", "writers"), [("4.1.1", [], []), ("20.10", ["jane", "admin"], ["admin"])]
+)
+def test_nested_metastreams_are_forbidden_or_count_as_system_streams(stream, version, readers, writers):
+    def desk():
+        opened = open_desk(version)
+        opened.write("$settings", [settings(systemStream={"$mr": "jane"})])
+        for owner in ("guarded", "$all"):
+            opened.write(f"$${owner}", [metadata(dict.fromkeys(RIGHTS, "$all"))])
+        return opened
+
+    assert who_may(Kind(FORWARD, "$mr", lambda: read_stream(stream)), desk) == readers
+    assert who_may(Kind(Command.WRITE_EVENTS, "$mw", lambda: append(stream, [])), desk) == writers
+    assert who_may(Kind(Command.DELETE_STREAM, "$d", lambda: delete(stream)), desk) == []

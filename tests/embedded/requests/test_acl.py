@@ -1,36 +1,8 @@
-from dataclasses import dataclass, field
-
 import pytest
 
-from trio_extreme.embedded.requests.acl import DEFAULT_USERS, User, authenticate, is_allowed, with_default_users
-from trio_extreme.embedded.storage.metadata import NO_ACL, NO_METADATA, Acl, Metadata, Right
+from trio_extreme.embedded.requests.acl import DEFAULT_USERS, User, authenticate, with_default_users
 from trio_extreme.errors import InvalidArgument
 from trio_extreme.model.values import Credentials
-
-
-@dataclass
-class FakeRules:
-    acls: dict[str, Acl] = field(default_factory=dict)
-    defaults: tuple[Acl, Acl] = (NO_ACL, NO_ACL)
-    allows_anonymous: bool = True
-    opens_nested_metastreams: bool = False
-
-    def metadata(self, stream):
-        return Metadata(acl=self.acls[stream]) if stream in self.acls else NO_METADATA
-
-    def settings(self):
-        return self.defaults
-
-
-def identity(name):
-    found = authenticate({**DEFAULT_USERS, "jane": User("changeit", ("staff",))}, Credentials(name, "changeit"))
-    assert found is not None
-    return found
-
-
-ADMIN, OPS, JANE = identity("admin"), identity("ops"), identity("jane")
-ANYONE = [None, ADMIN, OPS, JANE]
-READ, WRITE, DELETE = Right.READ, Right.WRITE, Right.DELETE
 
 
 def test_no_password_is_shown():
@@ -87,21 +59,3 @@ def test_an_invalid_account(users, text):
     with pytest.raises(InvalidArgument, match=f"^{text}") as info:
         with_default_users(users)
     assert "secret" not in str(info.value)
-
-
-@pytest.mark.parametrize("stream", ["$$$$people", "$$" * 3 + "people", "$$" * 2 + "$all"])
-def test_nobody_holds_the_metadata_of_a_metastream(stream):
-    """Old servers deny even admins. Later ones apply the default rights of system streams."""
-    acls = {name: dict.fromkeys(Right, ("$all",)) for name in ("people", "$all")}
-    defaults = (NO_ACL, {Right.READ_METADATA: ("jane",)})
-    early, late = (FakeRules(acls, defaults, opens_nested_metastreams=opens) for opens in (False, True))
-    assert not any(is_allowed(early, who, right, stream) for who in ANYONE for right in Right)
-    assert [is_allowed(late, who, READ, stream) for who in ANYONE] == [False, True, False, True]
-    assert [is_allowed(late, who, WRITE, stream) for who in ANYONE] == [False, True, False, False]
-    assert not is_allowed(late, ADMIN, DELETE, stream)
-
-
-def test_rights_do_not_depend_on_how_long_a_name_is():
-    late = FakeRules(opens_nested_metastreams=True)
-    assert [is_allowed(late, who, READ, "$" * 20_001) for who in ANYONE] == [False, True, False, False]
-    assert not is_allowed(FakeRules(), ADMIN, DELETE, "$" * 20_001)

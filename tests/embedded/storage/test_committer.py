@@ -194,7 +194,7 @@ async def test_a_client_that_writes_while_the_disk_is_slow_is_not_listened_to_fo
         nursery.start_soon(tell)
         for _ in range(40):
             await trio.sleep(1)
-            most = max(most, storage.gathered)
+            most = max(most, storage.pending_bytes)
     assert 4 * MIB < most < 6 * MIB
     # The node stopped reading, so it must not time the client out.
     assert (await commands(talk, 30)).count(Command.WRITE_EVENTS_COMPLETED) == 20

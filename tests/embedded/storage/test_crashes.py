@@ -10,8 +10,8 @@ import trio
 from tests.embedded.storage.disk import Disk
 from tests.embedded.talk import append, new_event, talk_to
 from trio_extreme.embedded import StorageError, open_node, run_inline
-from trio_extreme.embedded.storage.sqlite_file import StoreFile
 from trio_extreme.embedded.storage.sqlite_storage import SqliteStorage
+from trio_extreme.embedded.storage.sqlite_writer import Writer
 from trio_extreme.embedded.storage.store import Store
 from trio_extreme.embedded.versions import find_version
 from trio_extreme.wire.commands import Command
@@ -23,14 +23,13 @@ STREAMS = 5
 @pytest.fixture(autouse=True)
 def small_logs(monkeypatch):
     """SQLite copies the write-ahead log into the file every few appends, and not every 4 MB."""
-    connect = StoreFile.connect
+    initialize = Writer.__init__
 
-    def connect_with_small_log(self, *, writes):
-        db = connect(self, writes=writes)
+    def initialize_with_small_log(self, path, db):
+        initialize(self, path, db)
         db.execute("PRAGMA wal_autocheckpoint = 30")
-        return db
 
-    monkeypatch.setattr(StoreFile, "connect", connect_with_small_log)
+    monkeypatch.setattr(Writer, "__init__", initialize_with_small_log)
 
 
 async def ask(node, command, message):

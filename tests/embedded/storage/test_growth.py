@@ -33,7 +33,7 @@ def make_file(path, events, streams):
     for batch in range(events // BATCH):
         new = [schema.NewEvent(event_id=random.randbytes(16), event_type="a", data=bytes(200)) for _ in range(BATCH)]
         store.append(f"stream-{batch % streams}", ANY, new)
-        if storage.gathered > MIB:
+        if storage.pending_bytes > MIB:
             storage.commit(group := storage.take())
             storage.settle(group)
     storage.close()

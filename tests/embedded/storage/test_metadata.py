@@ -2,7 +2,6 @@ import pytest
 from hypothesis import given, strategies as st
 
 from trio_extreme.embedded.storage.metadata import (
-    NO_ACL,
     NO_METADATA,
     Metadata,
     Right,
@@ -22,7 +21,7 @@ DEEP = 200_000
 )
 def test_data_that_is_no_json_object_is_no_metadata(data):
     assert parse_metadata(data) == NO_METADATA
-    assert parse_settings(data) == (NO_ACL, NO_ACL)
+    assert parse_settings(data) == ({}, {})
     assert with_truncate_before(data, 1) is None
 
 
@@ -62,7 +61,7 @@ def test_null_is_a_wrong_type_too(key):
 
 def test_rights_nobody_knows_make_all_metadata_empty():
     assert parse_metadata(b'{"$maxCount":3,"$acl":{"$x":"a"}}') == NO_METADATA
-    assert parse_settings(b'{"$userStreamAcl":{"$r":"a"},"$systemStreamAcl":{"$x":"a"}}') == (NO_ACL, NO_ACL)
+    assert parse_settings(b'{"$userStreamAcl":{"$r":"a"},"$systemStreamAcl":{"$x":"a"}}') == ({}, {})
 
 
 def test_what_is_not_utf_8_is_replaced_and_a_byte_order_mark_skipped():

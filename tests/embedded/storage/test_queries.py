@@ -6,7 +6,6 @@ from contextlib import closing
 from tests.embedded.scavenging import scavenge
 from tests.embedded.talk import new_event, new_events
 from trio_extreme.embedded.storage.records import LogPosition
-from trio_extreme.embedded.storage.sqlite_file import StoreFile
 from trio_extreme.embedded.storage.sqlite_storage import SqliteStorage
 from trio_extreme.embedded.storage.store import Store
 from trio_extreme.embedded.versions import find_version
@@ -36,19 +35,12 @@ def use_everything(store):
     assert storage.forward(LogPosition(0, 0), 10)[::-1] == storage.backward(end, 10)
 
 
-def test_no_statement_scans_a_table(tmp_path, monkeypatch):
+def test_no_statement_scans_a_table(tmp_path):
     statements = set()
-    connect = StoreFile.connect
-
-    def connect_and_trace(self, *, writes):
-        db = connect(self, writes=writes)
-        db.set_trace_callback(statements.add)
-        return db
-
-    monkeypatch.setattr(StoreFile, "connect", connect_and_trace)
     with closing(SqliteStorage(tmp_path / "node.db", VERSION)) as storage:
+        for db in (storage._reader, storage._writer._db):
+            db.set_trace_callback(statements.add)
         use_everything(Store(VERSION, storage=storage))
-    monkeypatch.undo()
     plans = {}
     with closing(SqliteStorage(tmp_path / "node.db", VERSION)) as storage:
         for statement in statements:

@@ -92,7 +92,7 @@ def test_a_new_file_is_created_and_opened_again(tmp_path):
     (tmp_path / "node.db.new").write_bytes(b"half of it")
     for end in (0, 168):
         with closing(open_(path)) as storage:
-            assert repr(storage) == f"<SqliteStorage at {path}: {end} bytes>"
+            assert storage.end == end
             if not end:
                 write(storage, 168)
         assert sorted(contents(tmp_path)) == ["node.db"]

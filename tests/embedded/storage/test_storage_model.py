@@ -114,9 +114,10 @@ class Pair:
         if self.random.random() < 0.5:
             self.file.close()
         else:
-            durable = self.in_flight.number if self.in_flight and self.in_flight.is_committed else self.file.durable
-            self.file._close()
-            self._make_again(durable)
+            if self.in_flight and self.in_flight.is_committed:
+                self.file.settle(self.in_flight)
+            self.file._resources.close()
+            self._make_again(self.file.durable)
         self.in_flight = None
         self.file = SqliteStorage(self.path, VERSION)
         self.file.written = self.file.durable = len(self.history)
@@ -183,7 +184,7 @@ def live_through(path, seed):
             step(pair)
             pair.check()
     finally:
-        pair.file._close()
+        pair.file._resources.close()
 
 
 @pytest.mark.parametrize("seed", range(3))

@@ -3,7 +3,7 @@ from random import Random
 import pytest
 
 from tests.embedded.talk import Clock, new_event, new_events
-from trio_extreme.embedded.storage.metadata import NO_ACL, NO_METADATA, Metadata
+from trio_extreme.embedded.storage.metadata import NO_METADATA, Metadata
 from trio_extreme.embedded.storage.recent_ids import RecentIds
 from trio_extreme.embedded.storage.records import WIDE_TOMBSTONE
 from trio_extreme.embedded.storage.store import Refused, Store, Written
@@ -147,7 +147,7 @@ def test_an_empty_append_to_a_metastream_is_no_metadata(store):
     write(store, "$$people", [])
     write(store, "$settings", [])
     assert store.metadata("people") == NO_METADATA
-    assert store.settings() == (NO_ACL, NO_ACL)
+    assert store.settings() == ({}, {})
 
 
 def test_an_event_a_server_writes_has_an_id_of_the_given_chance():

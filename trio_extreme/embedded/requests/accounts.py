@@ -20,10 +20,9 @@ from trio_extreme.embedded.requests.acl import ADMINS, Account, User
 from trio_extreme.embedded.requests.subscriptions import Hub
 from trio_extreme.embedded.storage.cache import Cache
 from trio_extreme.embedded.storage.metadata import META, dump
-from trio_extreme.embedded.storage.records import JSON, METADATA_TYPE
+from trio_extreme.embedded.storage.records import METADATA_TYPE, WIDE_TOMBSTONE
 from trio_extreme.embedded.storage.store import Store, Written
 from trio_extreme.model.values import ANY
-from trio_extreme.wire import schema
 
 USER, USERS = "$user-", "$users"
 NOTICES = "$users-password-notifications"
@@ -55,24 +54,18 @@ class Stored:
     #: When this was written, in microseconds since 1970.
     changed: int = 0
     #: The verified password, cached because hashing takes longer than answering a request.
-    _known: list[str] = field(default_factory=list, init=False, repr=False, compare=False)
-
-    @property
-    def has_logged_in(self) -> bool:
-        """True once the password has been verified."""
-        return bool(self._known)
+    verified: list[str] = field(default_factory=list, init=False, repr=False, compare=False)
 
     def has_password(self, password: str) -> bool:
         """Check a password in constant time."""
-        if self._known and compare_digest(self._known[0].encode(), password.encode()):
+        if self.verified and compare_digest(self.verified[0].encode(), password.encode()):
             return True
         is_right = compare_digest(_digest(password, self.salt), self.hash)
         if is_right:
-            self._known[:] = [password]
+            self.verified[:] = [password]
         return is_right
 
     def to_json(self) -> bytes:
-        """Return the data of its event."""
         return _indented(
             {
                 "loginName": self.login,
@@ -93,20 +86,15 @@ def parse_account(login: str, data: bytes, changed: int) -> Stored | None:
     """Parse the data of an event. Return None if it is invalid: admins can write anything to these streams."""
     try:
         found: dict[str, Any] = json.loads(data)
-        full_name = _text(found.get("fullName") or "")
-        groups = tuple(map(_text, found.get("groups") or ()))
+        full_name = str(found.get("fullName") or "")
+        groups = tuple(map(str, found.get("groups") or ()))
+        # JSON allows lone surrogates, and UTF-8 does not.
+        "".join((full_name, *groups)).encode()
         salt, hash_ = (b64decode(found[name], validate=True) for name in ("salt", "hash"))
         is_disabled, names_groups = bool(found.get("disabled")), found.get("groups") is not None
         return Stored(login, full_name, groups, salt, hash_, is_disabled, names_groups, changed)
     except (ValueError, LookupError, TypeError, AttributeError, RecursionError):
         return None
-
-
-def _text(value: Any) -> str:
-    """Convert to text. Raises `ValueError` for a lone surrogate, which JSON allows and UTF-8 does not."""
-    text = str(value)
-    text.encode()
-    return text
 
 
 def _indented(document: dict[str, Any]) -> bytes:
@@ -118,73 +106,64 @@ def _digest(password: str, salt: bytes) -> bytes:
 
 
 class StoredAccounts:
-    """All accounts of a node. `given` are the users that it was opened with."""
+    """All accounts of a node. `initial` are the users that it was opened with."""
 
-    def __init__(self, store: Store, hub: Hub, given: Mapping[str, User]) -> None:
+    def __init__(self, store: Store, hub: Hub, initial: Mapping[str, User]) -> None:
         self._store = store
         self._hub = hub
-        self._given = given
+        self._initial = initial
         self._started = store.now()
-        # By login, with the number of the event that it was read from.
-        self._read: Cache[tuple[int, Stored | None]] = Cache(_CACHE_SIZE)
-        # Outdated accounts that still apply, because the user logged in before a change.
-        self._cached: dict[str, Account] = {}
         #: Calls a function after some seconds. Without it, changes are noticed at once.
         self.after: Callable[[float, Callable[[], None]], None] | None = None
+        self.restart()
 
     def restart(self) -> None:
         """Clear the caches, because a crash may have cut off the end of the log."""
-        self._read.clear()
-        self._cached.clear()
+        # By login, with the number of the event that it was read from.
+        self._parsed: Cache[tuple[int, Stored | None]] = Cache(_CACHE_SIZE)
+        # Accounts that still apply, because the user logged in before a change.
+        self._outdated: dict[str, Account] = {}
 
     def get(self, login: str, /) -> Account | None:
         """Return the account to check a login against. Shortly after a change, this is still the old one."""
-        if login in self._cached:
-            return self._cached[login]
+        if login in self._outdated:
+            return self._outdated[login]
         if self._store.last_number(USER + login) < 0:
-            return self._given.get(login)
+            return self._initial.get(login)
         stored = self.find(login)
         return None if stored is None or stored.is_disabled else stored
 
-    def _cache(self, login: str, seconds: float = _NOTICED_AFTER) -> None:
+    def _keep_valid(self, login: str, seconds: float = _NOTICED_AFTER) -> None:
         """Keep the current account valid for `seconds`, if its user has logged in."""
         known = self.get(login)
-        if self.after is not None and known is not None and (not isinstance(known, Stored) or known.has_logged_in):
-            self._cached[login] = known
+        if self.after is not None and known is not None and (not isinstance(known, Stored) or known.verified):
+            self._outdated[login] = known
             if seconds < inf:
-                self.after(seconds, partial(self._refresh, login))
+                self.after(seconds, partial(self._forget, login))
 
-    def _refresh(self, login: str) -> None:
-        self._cached.pop(login, None)
+    def _forget(self, login: str) -> None:
+        self._outdated.pop(login, None)
 
     def find(self, login: str) -> Stored | None:
         """Return an account, even a disabled one, or None."""
         number = self._store.last_number(USER + login)
-        if number < 0:
-            user = self._given.get(login)
-            return None if user is None else self._from_given(login, user)
-        if self._store.is_soft_deleted(USER + login):
+        if number < 0 and (user := self._initial.get(login)):
+            salt = bytes(_SALT_SIZE)
+            full_name = _NAMES.get(login, "").format(self._store.version.product)
+            return Stored(login, full_name, user.groups, salt, _digest(user.password, salt), changed=self._started)
+        if number in (-1, WIDE_TOMBSTONE) or self._store.is_soft_deleted(USER + login):
             return None
-        read = self._read.get(login)
-        if read is None or read[0] != number:
-            last = self._store.storage.last_event(USER + login)
-            # After a hard delete, the stream's last number is that of the tombstone.
-            read = (
-                number,
-                parse_account(login, last.event.data, last.written) if last and last.number == number else None,
-            )
-            self._read.put(login, read)
-        return read[1]
-
-    def _from_given(self, login: str, user: User) -> Stored:
-        salt = bytes(_SALT_SIZE)
-        full_name = _NAMES.get(login, "").format(self._store.version.product)
-        return Stored(login, full_name, user.groups, salt, _digest(user.password, salt), changed=self._started)
+        parsed_number, account = self._parsed.get(login) or (-1, None)
+        if parsed_number != number:
+            last = self._store.storage.event(USER + login, number)
+            account = None if last is None else parse_account(login, last.event.data, last.written)
+            self._parsed.put(login, (number, account))
+        return account
 
     def all(self) -> Sequence[Stored]:
         """Return all accounts, sorted by login."""
         events = self._store.records(USERS)
-        logins = {event.event.data.decode("utf-8", "replace") for event in events} | set(self._given)
+        logins = {event.event.data.decode("utf-8", "replace") for event in events} | set(self._initial)
         return [account for login in sorted(logins) if (account := self.find(login)) is not None]
 
     def create(self, login: str, full_name: str, groups: Sequence[str], password: str) -> bool:
@@ -199,19 +178,18 @@ class StoredAccounts:
         """Store changes to an account. With `logs_out`, announce that its cached password is invalid."""
         if logs_out:
             is_refreshed = self._store.version.refreshes_groups or "groups" not in changes
-            self._cache(account.login, _NOTICED_AFTER if is_refreshed else inf)
+            self._keep_valid(account.login, _NOTICED_AFTER if is_refreshed else inf)
             self._announce_change(account.login)
         self._ensure_stored(account)
         self._append(USER + account.login, UPDATED, replace(account, **changes).to_json())
 
     def set_password(self, account: Stored, password: str) -> None:
-        """Change the password of an account."""
         salt = self._store.new_id()
         self.update(account, salt=salt, hash=_digest(password, salt))
 
     def delete(self, account: Stored) -> None:
         """Delete an account. It can be created again."""
-        self._cache(account.login)
+        self._keep_valid(account.login)
         self._ensure_stored(account)
         deleted = self._store.delete(USER + account.login, ANY, hard=False)
         if isinstance(deleted, Written):
@@ -222,7 +200,7 @@ class StoredAccounts:
         """Write one of the initial users to the log, unless it is there already."""
         if self._store.last_number(USER + account.login) < 0:
             salt = self._store.new_id()
-            password = self._given[account.login].password
+            password = self._initial[account.login].password
             self._add(replace(account, salt=salt, hash=_digest(password, salt)))
 
     def _add(self, account: Stored) -> None:
@@ -236,10 +214,7 @@ class StoredAccounts:
         self._append(NOTICES, CHANGED, _indented({"loginName": login}))
 
     def _append(self, stream: str, type_: str, data: bytes, *, is_json: bool = True) -> None:
-        event = schema.NewEvent(
-            event_id=self._store.new_id(), event_type=type_, data_content_type=JSON if is_json else 0, data=data
-        )
-        written = self._store.append(stream, ANY, [event])
+        written = self._store.append(stream, ANY, [self._store.new_event(type_, data, is_json=is_json)])
         if not isinstance(written, Written):
             raise Unwritable(stream)
         self._hub.publish(written.records)

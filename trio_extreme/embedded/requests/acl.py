@@ -8,7 +8,8 @@ from hmac import compare_digest
 from types import MappingProxyType
 from typing import Protocol
 
-from trio_extreme.embedded.storage.metadata import META, Acl, Metadata, Right, split_metastream
+from trio_extreme.embedded.storage.metadata import META, Right, split_metastream
+from trio_extreme.embedded.storage.store import Store
 from trio_extreme.errors import InvalidArgument
 from trio_extreme.model.values import MAX_NAME_SIZE, Credentials, utf8_size
 
@@ -54,16 +55,14 @@ def with_default_users(users: Mapping[str, User]) -> dict[str, User]:
 
     `admin` and `ops` keep their groups unless others are given, so a new password does not lock the admin out.
     """
+    accounts = dict(DEFAULT_USERS)
     for login, user in users.items():
         if not isinstance(user, User):
             # Show only the type, because the value may be a password.
             raise InvalidArgument(f"users: the account of {login!r} is a {type(user).__name__}; give a User")
         Credentials(login, user.password)
-    kept = {login: DEFAULT_USERS[login].groups for login, user in users.items() if login in DEFAULT_USERS}
-    return {
-        **DEFAULT_USERS,
-        **{login: replace(user, groups=user.groups or kept.get(login, ())) for login, user in users.items()},
-    }
+        accounts[login] = replace(user, groups=user.groups or DEFAULT_USERS.get(login, user).groups)
+    return accounts
 
 
 NO_TOKENS: Mapping[str, str] = MappingProxyType({})
@@ -86,21 +85,15 @@ class Account(Protocol):
     """A user that can log in with a password."""
 
     @property
-    def groups(self) -> tuple[str, ...]:
-        """The user's groups."""
-        ...
+    def groups(self) -> tuple[str, ...]: ...
 
-    def has_password(self, password: str) -> bool:
-        """Check a password."""
-        ...
+    def has_password(self, password: str) -> bool: ...
 
 
 class Accounts(Protocol):
     """The accounts that can log in, for example a dict of `User`."""
 
-    def get(self, login: str, /) -> Account | None:
-        """Return the account with this login, or None."""
-        ...
+    def get(self, login: str, /) -> Account | None: ...
 
 
 def authenticate(users: Accounts, credentials: Credentials, tokens: Mapping[str, str] = NO_TOKENS) -> Identity | None:
@@ -114,41 +107,19 @@ def authenticate(users: Accounts, credentials: Credentials, tokens: Mapping[str,
     return Identity(login, frozenset((login, *user.groups)))
 
 
-class Rules(Protocol):
-    """The part of a store that access checks need."""
-
-    @property
-    def allows_anonymous(self) -> bool:
-        """True if anonymous users can have rights."""
-        ...
-
-    @property
-    def opens_nested_metastreams(self) -> bool:
-        """True if `$$$$x`, the metadata of a metastream, is accessible at all."""
-        ...
-
-    def metadata(self, stream: str) -> Metadata:
-        """Return the metadata of a stream."""
-        ...
-
-    def settings(self) -> tuple[Acl, Acl]:
-        """Return the default rights on user streams and on system streams."""
-        ...
-
-
 _ON_METASTREAM = {Right.READ: Right.READ_METADATA, Right.WRITE: Right.WRITE_METADATA}
 
 
-def is_allowed(rules: Rules, identity: Identity | None, right: Right, stream: str) -> bool:
+def is_allowed(store: Store, identity: Identity | None, right: Right, stream: str) -> bool:
     """Check a user's right on a stream. An `identity` of None is anonymous."""
     if identity is SYSTEM:
         return True
-    if identity is None and not rules.allows_anonymous:
+    if identity is None and not store.version.allows_anonymous:
         return False
     depth, stream = split_metastream(stream)
     if depth:
         # A metastream has no rights of its own; deleting one is refused even to admins.
-        if right not in _ON_METASTREAM or (depth > 1 and not rules.opens_nested_metastreams):
+        if right not in _ON_METASTREAM or (depth > 1 and not store.version.opens_nested_metastreams):
             return False
         right = _ON_METASTREAM[right]
         # The metadata of a metastream has the default rights of a system stream.
@@ -158,9 +129,7 @@ def is_allowed(rules: Rules, identity: Identity | None, right: Right, stream: st
     if identity is not None and ADMINS in identity.roles:
         return True
     is_system = stream.startswith("$")
-    roles = rules.metadata(stream).acl.get(right)
+    roles = store.metadata(stream).acl.get(right)
     if roles is None:
-        roles = rules.settings()[is_system].get(right)
-    if roles is None:
-        roles = (ADMINS,) if is_system else (EVERYONE,)
+        roles = store.settings()[is_system].get(right, (ADMINS,) if is_system else (EVERYONE,))
     return EVERYONE in roles or (identity is not None and not identity.roles.isdisjoint(roles))

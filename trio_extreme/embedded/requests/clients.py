@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
 from google.protobuf.message import Message
@@ -15,26 +16,25 @@ from trio_extreme.model.values import Credentials
 from trio_extreme.wire.commands import Command
 from trio_extreme.wire.framing import encode_frame
 
+COMPLETED = {Command[name]: reply for reply in Command if (name := reply.name.removesuffix("_COMPLETED")) != reply.name}
+"""The command that answers each request."""
 
+
+@dataclass(eq=False, slots=True)
 class Client:
     """The state of one connection. `send` queues a frame, and `close` hangs up after the queued frames."""
 
-    __slots__ = ("_version", "close", "identity", "login", "name", "send", "speaks", "subscriptions")
-
-    def __init__(self, version: ServerVersion, send: Callable[[bytes], None], close: Callable[[], None]) -> None:
-        self._version = version
-        self.send = send
-        self.close = close
-        #: The connection name from IdentifyClient.
-        self.name = ""
-        #: The protocol version from IdentifyClient, or 0 without one (docs/protocol.md, 1.3).
-        self.speaks = 0
-        #: The credentials of the last Authenticate, even if wrong. They apply to frames without their own.
-        self.login: Credentials | None = None
-        #: The result of that Authenticate.
-        self.identity: Identity | None = None
-        #: By the correlation id of the subscribe request.
-        self.subscriptions: dict[bytes, Any] = {}
+    version: ServerVersion
+    send: Callable[[bytes], None]
+    close: Callable[[], None]
+    #: The connection name and the protocol version from IdentifyClient (docs/protocol.md, 1.3).
+    name: str = ""
+    speaks: int = 0
+    #: The credentials of the last Authenticate, even if wrong, and its result. They apply to frames without their own.
+    login: Credentials | None = None
+    identity: Identity | None = None
+    #: By the correlation id of the subscribe request.
+    subscriptions: dict[bytes, Any] = field(default_factory=dict)
 
     def __repr__(self) -> str:
         return f"<Client {self.name!r}, version {self.speaks}>"
@@ -42,15 +42,14 @@ class Client:
     @property
     def form(self) -> Form:
         """The encoding of replies to this client."""
-        is_wide = self.speaks > 0 or not self._version.narrows_numbers
-        return Form(wide=is_wide, zeros=not self._version.omits_zeros)
+        is_wide = self.speaks > 0 or not self.version.narrows_numbers
+        return Form(wide=is_wide, zeros=not self.version.omits_zeros)
 
     def number(self, number: int) -> int:
         """Convert a stream's last number for this client: that of a tombstone may not fit into 32 bits."""
         return number if number != WIDE_TOMBSTONE or self.form.wide else NARROW_TOMBSTONE
 
     def reply(self, command: Command, correlation: bytes, payload: bytes = b"") -> None:
-        """Queue one frame."""
         self.send(encode_frame(command, correlation, payload))
 
 
@@ -64,8 +63,10 @@ class Request(NamedTuple):
     message: Any
 
     def reply(self, command: Command, message: Message) -> None:
-        """Queue the answer."""
         self.client.reply(command, self.correlation, encode(message, self.client.form))
+
+    def complete(self, message: Message) -> None:
+        self.client.reply(COMPLETED[self.command], self.correlation, encode(message, self.client.form))
 
 
 class Refusal(Exception):

@@ -6,8 +6,8 @@ number. Unlike the node, real servers leave the newest part of their log alone.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Sequence
-from typing import NamedTuple
+from collections.abc import Callable
+from functools import partial
 from uuid import UUID
 
 from trio_extreme.embedded.requests.acl import ADMINS, OPERATORS
@@ -17,8 +17,8 @@ from trio_extreme.embedded.storage.reading import first_visible, oldest_visible
 from trio_extreme.embedded.storage.records import WIDE_TOMBSTONE, LogPosition, Record
 from trio_extreme.embedded.storage.store import Store
 from trio_extreme.wire import schema
-from trio_extreme.wire.commands import Command
 
+_Report = schema.ScavengeDatabaseCompleted
 _Finished = schema.ScavengeDatabaseCompleted.ScavengeResult
 _Started = schema.ScavengeDatabaseResponse.ScavengeResult
 _PAGE = 1000
@@ -27,20 +27,53 @@ _PAUSE = 0.001
 """Seconds between two steps."""
 
 
+class Scavenge:
+    """One pass over the log, which removes all events hidden by `$tb`, `$maxCount`, `$maxAge` or a hard delete."""
+
+    def __init__(self, store: Store) -> None:
+        self._store = store
+        self._position, self._end = LogPosition(0, 0), store.log.end
+        self._hidden: list[Record] = []
+        self.started = store.now()
+        self.bytes_saved = 0
+
+    def step(self) -> bool:
+        """Examine the next page, and return True if it was the last."""
+        storage = self._store.storage
+        # In the order of the log, because events that were written together are next to each other in the file.
+        records = storage.forward(self._position, _PAGE, with_data=False) if self._position.commit < self._end else ()
+        limits = {stream: self._limits(stream) for stream in {record.stream for record in records}}
+        for record in records:
+            last, lowest, oldest = limits[record.stream]
+            if record.number != last and (record.number < lowest or record.written < oldest):
+                self._hidden.append(record)
+                self.bytes_saved += record.end - record.position
+        is_done = len(records) < _PAGE
+        if self._hidden and (is_done or len(self._hidden) >= storage.removes_at_once):
+            storage.remove(self._hidden)
+            self._hidden = []
+        if not is_done:
+            self._position = position_after(records[-1])
+        return is_done
+
+    def _limits(self, stream: str) -> tuple[int, int, int]:
+        """Return a stream's last event number, and the lowest number and the oldest date that are visible."""
+        last = self._store.storage.last_number(stream)
+        if self._store.last_number(stream) == WIDE_TOMBSTONE:
+            return last, WIDE_TOMBSTONE, 0
+        metadata = self._store.metadata(stream)
+        return last, first_visible(metadata, last), oldest_visible(self._store, metadata)
+
+
 class Scavenging:
     """Runs one scavenge at a time. Unless `run_in_steps` was called, it finishes at once."""
 
     def __init__(self, store: Store) -> None:
         self._store = store
-        self._after: Callable[[float, Callable[[], None]], None] | None = None
-        self._is_busy: Callable[[], bool] = lambda: False
-        self._steps: Generator[int, None, int] | None = None
+        self._running: Scavenge | None = None
         #: The id of the last scavenge that was started.
         self.id = ""
-        self._saved = 0
-        self._started = 0
-        # The request to answer when it has finished.
-        self._request: Request | None = None
+        self.run_in_steps(lambda _, call: call(), lambda: False)
 
     def run_in_steps(self, after: Callable[[float, Callable[[], None]], None], is_busy: Callable[[], bool]) -> None:
         """Schedule steps with `after`, so that the node answers in between. Nothing is removed while it `is_busy`."""
@@ -48,122 +81,51 @@ class Scavenging:
 
     def stop(self) -> None:
         """Abandon the running scavenge, like a killed server."""
-        self._steps = self._request = None
+        self._running = None
 
     @property
     def is_running(self) -> bool:
-        """True while a scavenge is running."""
-        return self._steps is not None
+        return self._running is not None
 
-    def begin(self) -> bool:
-        """Start a scavenge unless one is running, and return whether it was started."""
+    def begin(self, request: Request | None = None) -> bool:
+        """Start a scavenge, or return False if one is running. It answers `request` when it ends, or else has an id."""
         if self.is_running:
             return False
-        self.id = str(UUID(bytes=self._store.new_id()))
-        self._start(None)
+        if request is None:
+            self.id = str(UUID(bytes=self._store.new_id()))
+        self._running = Scavenge(self._store)
+        self._continue(self._running, request)
         return True
 
     def scavenge(self, request: Request) -> None:
         """Handle ScavengeDatabase. Servers up to 4.1 answer when they finish, later ones when they start."""
-        identity = request.identity
+        version, identity = self._store.version, request.identity
         is_allowed = identity is not None and not identity.roles.isdisjoint((ADMINS, OPERATORS))
-        if not is_allowed and not self._store.version.refuses_scavenges:
+        if not is_allowed and not version.refuses_scavenges:
             return
-        if self._store.version.reports_end_of_scavenge:
+        if version.reports_end_of_scavenge:
+            refusal = partial(_Report, total_time_ms=1, total_space_saved=0)
             if not is_allowed:
-                self._report(request, _Finished.Failed, "Access denied.")
-            elif self.is_running:
-                self._report(request, _Finished.InProgress, "Scavenge already in progress.")
-            else:
-                self._start(request)
+                request.complete(refusal(result=_Finished.Failed, error="Access denied."))
+            elif not self.begin(request):
+                request.complete(refusal(result=_Finished.InProgress, error="Scavenge already in progress."))
             return
         reply = schema.ScavengeDatabaseResponse(result=_Started.Unauthorized)
         if is_allowed:
             reply.result = _Started.Started if self.begin() else _Started.InProgress
             reply.scavengeId = self.id
-        if self._store.version.answers_scavenges:
-            request.reply(Command.SCAVENGE_DATABASE_COMPLETED, reply)
+        if version.answers_scavenges:
+            request.complete(reply)
 
-    def _report(self, request: Request, result: _Finished, error: str = "", milliseconds: int = 1) -> None:
-        reply = schema.ScavengeDatabaseCompleted(result=result, total_time_ms=milliseconds, total_space_saved=0)
-        if error:
-            reply.error = error
-        else:
-            reply.total_space_saved = self._saved
-        request.reply(Command.SCAVENGE_DATABASE_COMPLETED, reply)
-
-    def _start(self, request: Request | None) -> None:
-        self._steps, self._request = scavenge_in_steps(self._store), request
-        self._saved, self._started = 0, self._store.now()
-        self._continue(self._steps)
-
-    def _continue(self, steps: Generator[int, None, int]) -> None:
-        """Do the next step and arrange for the one after it, unless the scavenge was stopped."""
-        while steps is self._steps:
-            is_busy = self._after is not None and (self._store.storage.is_removing or self._is_busy())
-            try:
-                self._saved += 0 if is_busy else next(steps)
-            except StopIteration as finished:
-                self._saved += finished.value
-                request, self._request, self._steps = self._request, None, None
-                if request is not None:
-                    milliseconds = max((self._store.now() - self._started) // 1000, 1)
-                    self._report(request, _Finished.Success, milliseconds=milliseconds)
-                return
-            if self._after is not None:
-                self._after(_PAUSE, lambda: self._continue(steps))
-                return
-
-
-def scavenge_in_steps(store: Store) -> Generator[int, None, int]:
-    """Remove all events hidden by `$tb`, `$maxCount`, `$maxAge` or a hard delete, in short steps.
-
-    Yields the bytes freed by each step. Those of the last step are returned instead, so that no pause follows it.
-    """
-    storage = store.storage
-    position, end = LogPosition(0, 0), storage.end
-    hidden: list[Record] = []
-    saved = 0
-    # In the order of the log, because events that were written together are next to each other in the file.
-    while position.commit < end and (records := storage.outlines(position, _PAGE)):
-        found = _hidden(store, records)
-        hidden += found
-        if len(hidden) >= storage.removes_at_once:
-            storage.remove(hidden)
-            hidden = []
-        position = position_after(records[-1])
-        saved = sum(record.end - record.position for record in found)
-        if len(records) == _PAGE:
-            yield saved
-            saved = 0
-    if hidden:
-        storage.remove(hidden)
-    return saved
-
-
-class _Limits(NamedTuple):
-    """A stream keeps its `last` event, and all that are neither below `lowest` nor older than `oldest`."""
-
-    last: int
-    lowest: int
-    oldest: int
-
-
-def _hidden(store: Store, records: Sequence[Record]) -> list[Record]:
-    """Return the records that are deleted or expired."""
-    limits: dict[str, _Limits] = {}
-    hidden = []
-    for record in records:
-        stream, number = record.stream, record.number
-        limit = limits.get(stream)
-        if limit is None:
-            last = store.storage.last_number(stream)
-            if store.last_number(stream) == WIDE_TOMBSTONE:
-                limit = _Limits(last, WIDE_TOMBSTONE, 0)
-            else:
-                metadata = store.metadata(stream)
-                limit = _Limits(last, first_visible(metadata, last), oldest_visible(store, metadata))
-            limits[stream] = limit
-        if number != limit.last and (number < limit.lowest or record.written < limit.oldest):
-            hidden.append(record)
-    return hidden
+    def _continue(self, scavenge: Scavenge, request: Request | None) -> None:
+        """Do the next step and schedule the one after it, unless the scavenge was stopped."""
+        if scavenge is not self._running:
+            return
+        if self._store.storage.is_removing or self._is_busy() or not scavenge.step():
+            self._after(_PAUSE, partial(self._continue, scavenge, request))
+            return
+        self._running = None
+        if request is not None:
+            reply = _Report(result=_Finished.Success, total_space_saved=scavenge.bytes_saved)
+            reply.total_time_ms = max((self._store.now() - scavenge.started) // 1000, 1)
+            request.complete(reply)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
-from typing import NamedTuple
+from dataclasses import dataclass
 
 from trio_extreme.embedded.requests.acl import ALL_STREAM, is_allowed
 from trio_extreme.embedded.requests.clients import Client, Request
@@ -21,36 +21,21 @@ DropReason = schema.SubscriptionDropped.SubscriptionDropReason
 _EVERYTHING = ""
 """The name of the log in SubscribeToStream, where "$all" would be an ordinary stream."""
 _NEVER = -1
+_Predicate = Callable[[Record], bool]
 
 
-class Filtering:
-    """The filter of a subscription, and its checkpoints.
-
-    A checkpoint follows every `interval` events, matching or not. -1 means never, and other values below 1 always.
-    """
-
-    def __init__(self, chooses: Callable[[Record], bool], interval: int) -> None:
-        self.chooses = chooses
-        self._interval = interval
-        self._looked_at = 0
-
-    def is_checkpoint(self) -> bool:
-        """Count one event, and return True if a checkpoint is due after it."""
-        self._looked_at += 1
-        if self._interval == _NEVER or self._looked_at < self._interval:
-            return False
-        self._looked_at = 0
-        return True
-
-
-class Subscription(NamedTuple):
+@dataclass(eq=False, slots=True)
+class Subscription:
     """One confirmed subscription."""
 
     client: Client
     correlation: bytes
     stream: str
     resolves_links: bool
-    filtering: Filtering | None = None
+    matches: _Predicate | None
+    #: A checkpoint follows this many events, matching or not. -1 means never, and other values below 1 always.
+    interval: int
+    since_checkpoint: int = 0
 
 
 class Hub:
@@ -70,24 +55,28 @@ class Hub:
     def subscribe_filtered(self, request: Request) -> None:
         """Handle FilteredSubscribeToStream, for the log or one stream."""
         message: schema.FilteredSubscribeToStream = request.message
-        self.subscribe(request, Filtering(make_chooser(message.filter), message.checkpoint_interval))
+        self.subscribe(request, make_chooser(message.filter), message.checkpoint_interval)
 
-    def subscribe(self, request: Request, filtering: Filtering | None = None) -> None:
+    def subscribe(self, request: Request, matches: _Predicate | None = None, interval: int = _NEVER) -> None:
         """Handle SubscribeToStream. An id used twice gets events twice, and only the second can be unsubscribed."""
         message: schema.SubscribeToStream | schema.FilteredSubscribeToStream = request.message
-        stream = message.event_stream_id
+        client, stream = request.client, message.event_stream_id
         nameless = None if message.HasField("event_stream_id") else self._store.version.nameless_subscription
         if nameless is Nameless.IGNORED:
             return
         is_readable = is_allowed(self._store, request.identity, Right.READ, stream or ALL_STREAM)
         if nameless is Nameless.DENIED or not is_readable:
-            dropped = schema.SubscriptionDropped(reason=DropReason.AccessDenied)
-            request.reply(Command.SUBSCRIPTION_DROPPED, dropped)
+            request.reply(Command.SUBSCRIPTION_DROPPED, schema.SubscriptionDropped(reason=DropReason.AccessDenied))
             return
-        subscription = Subscription(request.client, request.correlation, stream, message.resolve_link_tos, filtering)
-        request.client.subscriptions[request.correlation] = subscription
+        subscription = Subscription(client, request.correlation, stream, message.resolve_link_tos, matches, interval)
+        client.subscriptions[request.correlation] = subscription
         self._by_stream.setdefault(stream, []).append(subscription)
-        request.reply(Command.SUBSCRIPTION_CONFIRMATION, self._confirmation(request.client, stream))
+        confirmation = schema.SubscriptionConfirmation(last_commit_position=self._store.log.last)
+        if stream.startswith(MEMORY) and self._store.version.has_memory_streams:
+            confirmation.last_commit_position = confirmation.last_event_number = -1
+        elif stream != _EVERYTHING:
+            confirmation.last_event_number = client.number(self._store.last_number(stream))
+        request.reply(Command.SUBSCRIPTION_CONFIRMATION, confirmation)
 
     def unsubscribe(self, request: Request) -> None:
         """Handle UnsubscribeFromStream. An unknown id gets no answer."""
@@ -100,8 +89,9 @@ class Hub:
         subscription = client.subscriptions.pop(correlation, None)
         if subscription is None:
             return False
-        subscriptions = self._by_stream[subscription.stream]
-        self._put(subscription.stream, [other for other in subscriptions if other is not subscription])
+        self._by_stream[subscription.stream].remove(subscription)
+        if not self._by_stream[subscription.stream]:
+            del self._by_stream[subscription.stream]
         return True
 
     def publish(self, records: Sequence[Record]) -> None:
@@ -110,9 +100,7 @@ class Hub:
             # Checked for each event, because a push can break a connection and remove its subscriptions.
             if not self._by_stream:
                 break
-            everywhere = self._by_stream.get(_EVERYTHING, ())
-            subscriptions = [*everywhere, *self._by_stream.get(record.stream, ())]
-            if subscriptions:
+            if subscriptions := [*self._by_stream.get(_EVERYTHING, ()), *self._by_stream.get(record.stream, ())]:
                 self._push(record, subscriptions)
         if self.on_write is not None:
             self.on_write(records)
@@ -129,33 +117,23 @@ class Hub:
         """Remove the subscriptions of a client that has disconnected."""
         client.subscriptions.clear()
         for stream, subscriptions in list(self._by_stream.items()):
-            left = [subscription for subscription in subscriptions if subscription.client is not client]
-            self._put(stream, left)
-
-    def _confirmation(self, client: Client, stream: str) -> schema.SubscriptionConfirmation:
-        if stream.startswith(MEMORY) and self._store.version.has_memory_streams:
-            return schema.SubscriptionConfirmation(last_commit_position=-1, last_event_number=-1)
-        confirmation = schema.SubscriptionConfirmation(last_commit_position=self._store.log.last)
-        if stream != _EVERYTHING:
-            confirmation.last_event_number = client.number(self._store.last_number(stream))
-        return confirmation
+            subscriptions[:] = [subscription for subscription in subscriptions if subscription.client is not client]
+            if not subscriptions:
+                del self._by_stream[stream]
 
     def _push(self, record: Record, subscriptions: Iterable[Subscription]) -> None:
         """Push one event, encoding it only once for subscribers that need the same bytes."""
         payloads: dict[tuple[Form, bool], bytes] = {}
-        for client, correlation, _, resolves, filtering in subscriptions:
-            if filtering is None or filtering.chooses(record):
+        for subscription in subscriptions:
+            client, correlation, resolves = subscription.client, subscription.correlation, subscription.resolves_links
+            if subscription.matches is None or subscription.matches(record):
                 key = client.form, resolves
                 if key not in payloads:
                     resolved = resolve(self._store, record) if resolves else Resolved(record)
                     payloads[key] = encode_field(1, encode_resolved(resolved, client.form))
                 client.reply(Command.STREAM_EVENT_APPEARED, correlation, payloads[key])
-            if filtering is not None and filtering.is_checkpoint():
+            subscription.since_checkpoint += 1
+            if subscription.interval != _NEVER and subscription.since_checkpoint >= subscription.interval:
+                subscription.since_checkpoint = 0
                 reached = schema.CheckpointReached(commit_position=record.commit, prepare_position=record.position)
                 client.reply(Command.CHECKPOINT_REACHED, correlation, encode(reached, client.form))
-
-    def _put(self, stream: str, subscriptions: list[Subscription]) -> None:
-        if subscriptions:
-            self._by_stream[stream] = subscriptions
-        else:
-            del self._by_stream[stream]

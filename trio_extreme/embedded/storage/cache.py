@@ -20,18 +20,13 @@ class Cache(Generic[_Value]):
         # A plain dict is slow here: to find its first entry, it goes through all deleted ones.
         self._values: OrderedDict[str, _Value] = OrderedDict()
 
-    def __repr__(self) -> str:
-        return f"<Cache of {len(self._values)}>"
-
     def get(self, name: str) -> _Value | None:
-        """Return a value, or None."""
         value = self._values.get(name)
         if value is not None:
             self._values.move_to_end(name)
         return value
 
     def put(self, name: str, value: _Value) -> None:
-        """Store a value, and replace the old one."""
         self.forget(name)
         self._values[name] = value
         self._size += _ENTRY_SIZE + len(name)
@@ -39,11 +34,5 @@ class Cache(Generic[_Value]):
             self.forget(next(iter(self._values)))
 
     def forget(self, name: str) -> None:
-        """Drop a value, if there is one."""
         if self._values.pop(name, None) is not None:
             self._size -= _ENTRY_SIZE + len(name)
-
-    def clear(self) -> None:
-        """Drop all values."""
-        self._values.clear()
-        self._size = 0

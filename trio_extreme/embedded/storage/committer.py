@@ -1,7 +1,7 @@
 """Committing what was written to the disk, and letting replies wait for it.
 
 Rule 1: a reply, a pushed event or a page may depend on a write. None of them leaves the node before that write is on
-the disk. So while `is_durable` is false, each connection holds its packages back (`Connection.queue`), except
+the disk. So while `is_durable` is false, each connection holds its frames back (`Connection.queue`), except
 heartbeats.
 Rule 2: there is one commit at a time. It includes everything that was written during the one before, so a hundred
 clients wait for the disk as often as one.
@@ -14,7 +14,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from functools import partial
 from pathlib import Path
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol, TypeAlias, TypeVar
 
 import trio
 
@@ -25,7 +25,7 @@ from trio_extreme.wire.commands import Command
 
 _Result = TypeVar("_Result")
 
-_MOST_GATHERED = 4 * 1024 * 1024
+_MAX_PENDING = 4 * 1024 * 1024
 """Bytes that may wait for a commit. Beyond that, clients that write have to wait."""
 _CLOSING_TIME = 5.0
 """Seconds for the last commit and for closing the file, if waiting for that can be cancelled at all."""
@@ -71,19 +71,7 @@ async def open_storage(
             await run_sync(storage.close)
 
 
-class MakeCommitter(Protocol):
-    """Returns the `Committer` of a node; the arguments are those of that class."""
-
-    def __call__(
-        self,
-        storage: Storage,
-        run_sync: RunSync,
-        go_on: Callable[[], Awaitable[None]],
-        on_commit: Callable[[], None],
-        /,
-    ) -> Committer:
-        """Return it."""
-        ...
+MakeCommitter: TypeAlias = Callable[[Storage, RunSync, Callable[[], Awaitable[None]], Callable[[], None]], "Committer"]
 
 
 class Committer:
@@ -92,7 +80,7 @@ class Committer:
     `on_commit` is called after each commit. `go_on` waits while a fault pauses the node's process.
     """
 
-    #: Commands of packages that depend on no write.
+    #: Commands of frames that depend on no write.
     exempt = SIGNS_OF_LIFE
 
     def __init__(
@@ -107,9 +95,6 @@ class Committer:
         self._waiting = trio.lowlevel.ParkingLot()
         if self._storage is not None:
             self._storage.on_change = self._idle.unpark_all
-
-    def __repr__(self) -> str:
-        return f"<{type(self).__name__}: {self.written - self.durable} changes to commit>"
 
     @property
     def is_needed(self) -> bool:
@@ -134,7 +119,7 @@ class Committer:
     @property
     def is_overloaded(self) -> bool:
         """True if so much waits for a commit that clients should stop writing."""
-        return self._storage is not None and self._storage.gathered > _MOST_GATHERED
+        return self._storage is not None and self._storage.pending_bytes > _MAX_PENDING
 
     async def run(self) -> None:
         """Commit changes until cancelled. Raises `StorageError` if the file fails, which ends the node."""

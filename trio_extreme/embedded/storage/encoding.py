@@ -28,7 +28,7 @@ class Form(NamedTuple):
 
 
 def encode(message: Message, form: Form) -> bytes:
-    """Return the message as the payload of a package."""
+    """Return the message as the payload of a frame."""
     payload = message.SerializePartialToString()
     return payload if form.zeros else leave_out_zeros(type(message), payload)
 

@@ -1,94 +1,76 @@
 """JSON as servers read it in metadata: they obey documents that other readers refuse.
 
-They take single quotes, keys without quotes, a comma after the last member, control characters in strings, hexadecimal
-numbers, and anything behind the object. They refuse comments.
+They accept single quotes, keys without quotes, a comma after the last member, control characters in strings,
+hexadecimal numbers, and anything after the object. They refuse comments.
 """
 
 from __future__ import annotations
 
 import json
 import re
+from collections.abc import Iterator
 from typing import Any
 
-_TOKEN = re.compile(
-    r"""\s*(?:(?P<sign>[{}\[\],:])|"(?P<double>(?:[^"\\]|\\.)*)"|'(?P<single>(?:[^'\\]|\\.)*)'|(?P<word>[^\s{}\[\],:"'/]+))""",
-    re.DOTALL,
-)
+_TOKEN = re.compile(r"""\s*([{}\[\],:]|"(?:[^"\\]|\\.)*"|'(?:[^'\\]|\\.)*'|[^\s{}\[\],:"'/]+)""", re.DOTALL)
+"""Punctuation, a string in either kind of quotes, or a bare word."""
 _ESCAPE = re.compile(r"\\(?:u([0-9a-fA-F]{4})|(.))", re.DOTALL)
 _ESCAPED = {"b": "\b", "f": "\f", "n": "\n", "r": "\r", "t": "\t"}
 _WORDS = {"true": True, "false": False, "null": None, "undefined": None}
 
 
-def parse_object(text: str) -> dict[str, Any]:
-    """Return the object with which a text begins. Raises `ValueError` if it begins with nothing that servers read."""
+def parse_object(data: bytes) -> dict[str, Any]:
+    """Return the object with which the data begins, or raise `ValueError`."""
+    # Servers skip a byte order mark, and replace invalid UTF-8.
+    text = data.decode("utf-8-sig", "replace")
     try:
         document = json.loads(text)
     except ValueError:
-        document = _Reader(text).read_value()
+        tokens = _tokenize(text)
+        document = _parse_value(next(tokens), tokens)
     if not isinstance(document, dict):
-        msg = f"an object was expected, not a {type(document).__name__}"
-        raise ValueError(msg)  # noqa: TRY004 - callers expect one kind of error for whatever cannot be read
+        raise ValueError("an object was expected")  # noqa: TRY004 - one kind of error for all invalid data
     return document
 
 
-class _Reader:
-    """Reads values one after another, as far as it is asked to."""
+def _tokenize(text: str) -> Iterator[str]:
+    offset = 0
+    while match := _TOKEN.match(text, offset):
+        yield match[1]
+        offset = match.end()
+    raise ValueError(f"a token was expected at character {offset}")
 
-    def __init__(self, text: str) -> None:
-        self._text = text
-        self._at = 0
 
-    def _next(self) -> tuple[str, str]:
-        """Return the kind and the content of the next token."""
-        match = _TOKEN.match(self._text, self._at)
-        if match is None or match.lastgroup is None:
-            raise ValueError(f"nothing that can be read at character {self._at}")
-        self._at = match.end()
-        return match.lastgroup, match[match.lastgroup]
+def _parse_value(first: str, tokens: Iterator[str]) -> Any:
+    """Parse the value that begins with the token `first`."""
+    if first == "{":
+        members = {}
+        for key in _elements(tokens, "}"):
+            if key in "{}[],:" or next(tokens) != ":":
+                raise ValueError("a key and a colon were expected")
+            name = _parse_value(key, tokens) if key[0] in "\"'" else key
+            members[name] = _parse_value(next(tokens), tokens)
+        return members
+    if first == "[":
+        return [_parse_value(item, tokens) for item in _elements(tokens, "]")]
+    if first[0] in "\"'":
+        return _ESCAPE.sub(_unescape, first[1:-1])
+    if first in _WORDS:
+        return _WORDS[first]
+    if re.fullmatch(r"-?0[xX][0-9a-fA-F]+", first):
+        return int(first, 16)
+    return int(first) if re.fullmatch(r"-?[0-9]+", first) else float(first)
 
-    def read_value(self) -> Any:
-        """Return the value that begins here."""
-        return self._value(*self._next())
 
-    def _value(self, kind: str, content: str) -> Any:
-        if kind in ("double", "single"):
-            return _ESCAPE.sub(_unescape, content)
-        if kind == "word":
-            return _WORDS[content] if content in _WORDS else _parse_number(content)
-        if content == "{":
-            return dict(self._members())
-        if content == "[":
-            return list(self._items())
-        raise ValueError(f"{content!r} where a value was expected")
-
-    def _members(self) -> Any:
-        while (token := self._next()) != ("sign", "}"):
-            kind, key = token
-            if kind == "sign" or self._next() != ("sign", ":"):
-                raise ValueError(f"no key and colon before character {self._at}")
-            yield key if kind == "word" else self._value(kind, key), self.read_value()
-            if self._ends("}"):
-                return
-
-    def _items(self) -> Any:
-        while (token := self._next()) != ("sign", "]"):
-            yield self._value(*token)
-            if self._ends("]"):
-                return
-
-    def _ends(self, sign: str) -> bool:
-        """Return whether the next token is this closing bracket. Otherwise it has to be a comma."""
-        token = self._next()
-        if token not in (("sign", ","), ("sign", sign)):
-            raise ValueError(f"no comma before character {self._at}")
-        return token == ("sign", sign)
+def _elements(tokens: Iterator[str], bracket: str) -> Iterator[str]:
+    """Yield the first token of each element up to the closing bracket. The caller consumes the rest of the element."""
+    while (token := next(tokens)) != bracket:
+        yield token
+        separator = next(tokens)
+        if separator == bracket:
+            return
+        if separator != ",":
+            raise ValueError("a comma was expected")
 
 
 def _unescape(match: re.Match[str]) -> str:
     return chr(int(match[1], 16)) if match[1] else _ESCAPED.get(match[2], match[2])
-
-
-def _parse_number(text: str) -> int | float:
-    if re.fullmatch(r"-?0[xX][0-9a-fA-F]+", text):
-        return int(text, 16)
-    return int(text) if re.fullmatch(r"-?[0-9]+", text) else float(text)

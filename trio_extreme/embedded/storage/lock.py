@@ -7,16 +7,19 @@ from __future__ import annotations
 
 import os
 import sys
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
+
+from trio_extreme.embedded.storage.storage import file_error
 
 if sys.platform == "win32":
     import msvcrt
 
     _FAR = 1 << 30
-    """The byte that is locked. It cannot be read, so it is not one of those that say who has the lock."""
+    """The byte that is locked. It cannot be read, so it lies far beyond the owner's process id."""
 
-    def _take(descriptor: int) -> None:
+    def _lock(descriptor: int) -> None:
         os.lseek(descriptor, _FAR, os.SEEK_SET)
         msvcrt.locking(descriptor, msvcrt.LK_NBLCK, 1)
         os.lseek(descriptor, 0, os.SEEK_SET)
@@ -24,75 +27,54 @@ if sys.platform == "win32":
 else:
     import fcntl
 
-    def _take(descriptor: int) -> None:
+    def _lock(descriptor: int) -> None:
         # `flock` locks for this descriptor. `lockf` would lock for the whole process, which may have two nodes.
         fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
 
 
-class Held(Exception):
-    """Another node has the lock. `process` is its process id, if it is known."""
-
-    def __init__(self, process: int | None) -> None:
-        super().__init__(process)
-        self.process = process
-
-
-class FileLock:
-    """A lock on the file at `path`, until `release`.
-
-    Raises `Held` if another node has it, and `OSError` if the file cannot be created or locked.
-    """
-
-    def __init__(self, path: Path) -> None:
-        self._path = path
-        self._descriptor = _open_locked(path)
-        os.truncate(self._descriptor, 0)
-        os.write(self._descriptor, b"%d\n" % os.getpid())
-
-    def __repr__(self) -> str:
-        return f"<FileLock {self._path}>"
-
-    def release(self) -> None:
-        """Release the lock and delete the file."""
+@contextmanager
+def locked(path: Path) -> Iterator[None]:
+    """Hold the lock of a node's file. Raises `StorageError` if another node has it, or it cannot be created."""
+    lock = Path(f"{path}.lock")
+    try:
+        descriptor = _acquire(path, lock)
+    except OSError as error:
+        problem = f"cannot be locked ({error.strerror}): name a file in a folder that can be written to"
+        raise file_error(path, problem) from None
+    try:
+        yield
+    finally:
+        # Windows cannot delete an open file. Elsewhere it is deleted first, so that no other node locks it in between.
         if sys.platform == "win32":
-            # Windows cannot delete a file that is open, here or elsewhere.
-            os.close(self._descriptor)
-            with suppress(OSError):
-                self._path.unlink()
-        else:
-            # Delete it before it is unlocked. No other node can lock this file in between.
-            with suppress(OSError):
-                self._path.unlink()
-            os.close(self._descriptor)
+            os.close(descriptor)
+        with suppress(OSError):
+            lock.unlink()
+        if sys.platform != "win32":
+            os.close(descriptor)
 
 
-def _open_locked(path: Path) -> int:
+def _acquire(path: Path, lock: Path) -> int:
     while True:
-        descriptor = os.open(path, os.O_RDWR | os.O_CREAT, 0o644)
-        try:
-            _take(descriptor)
+        with ExitStack() as on_failure:
+            descriptor = os.open(lock, os.O_RDWR | os.O_CREAT, 0o644)
+            on_failure.callback(os.close, descriptor)
+            try:
+                _lock(descriptor)
+            except (BlockingIOError, PermissionError):
+                owner = "another node"
+                with suppress(OSError, ValueError):
+                    owner += f", process {int(os.read(descriptor, 20))}"
+                raise file_error(path, f"is in use by {owner}: stop that node, or name another file") from None
             # The last owner may have deleted the file after we opened it. Then others lock a new file.
-            if _is_at(path, descriptor):
+            if is_same_file(lock, os.fstat(descriptor)):
+                os.truncate(descriptor, 0)
+                os.write(descriptor, b"%d\n" % os.getpid())
+                on_failure.pop_all()
                 return descriptor
-        except (BlockingIOError, PermissionError):
-            held = Held(_read_process(descriptor))
-            os.close(descriptor)
-            raise held from None
-        except BaseException:
-            os.close(descriptor)
-            raise
-        os.close(descriptor)
 
 
-def _is_at(path: Path, descriptor: int) -> bool:
+def is_same_file(path: Path, status: os.stat_result) -> bool:
     try:
-        return os.path.samestat(path.stat(), os.fstat(descriptor))
-    except FileNotFoundError:
+        return os.path.samestat(path.stat(), status)
+    except OSError:
         return False
-
-
-def _read_process(descriptor: int) -> int | None:
-    try:
-        return int(os.read(descriptor, 20))
-    except (OSError, ValueError):
-        return None

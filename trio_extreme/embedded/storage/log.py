@@ -14,14 +14,13 @@ EPOCH_SIZE = 168
 
 
 class LogReadError(TrioExtremeError):
-    """A page that cannot be read. The server replies with this text."""
+    """A read has failed. The server replies with this text."""
 
 
 class LogPage(NamedTuple):
-    """A page of the log: the events, where it begins, and where the next page begins."""
+    """A page of the log: the events, and where the next page begins."""
 
     records: Sequence[Record]
-    start: LogPosition
     next: LogPosition
 
 
@@ -39,21 +38,19 @@ class Log:
 
     @property
     def end(self) -> int:
-        """The position of the next record."""
         return self._storage.end
 
     @property
     def last(self) -> int:
-        """The position of the last record that was committed."""
         return self._storage.last
 
     def forward(self, start: LogPosition, count: int) -> LogPage:
         """Return the events from a position on, inclusive. After the end there are none, and that is no error."""
         if start.commit > self.end:
-            return LogPage([], start, start)
+            return LogPage([], start)
         self._check(start.commit)
         records = self._storage.forward(start, count)
-        return LogPage(records, start, position_after(records[-1]) if records else start)
+        return LogPage(records, position_after(records[-1]) if records else start)
 
     def backward(self, start: LogPosition, count: int) -> LogPage:
         """Return the events before a position, descending. An event is before it if it ends there or earlier."""
@@ -61,7 +58,7 @@ class Log:
             raise LogReadError(f"Requested position {start.commit} is greater than writer checkpoint {self.end}.")
         self._check(start.commit)
         records = self._storage.backward(start, count)
-        return LogPage(records, start, position_before(records[-1]) if records else start)
+        return LogPage(records, position_before(records[-1]) if records else start)
 
     def _check(self, position: int) -> None:
         """Refuse a position where no record begins, as servers do. The next one will begin at the end."""

@@ -26,8 +26,6 @@ class Right(Enum):
 Acl: TypeAlias = dict[Right, tuple[str, ...]]
 """The roles that have each right. If a right is missing, the defaults apply."""
 
-NO_ACL: Acl = {}
-
 
 @dataclass(frozen=True, slots=True)
 class Metadata:
@@ -50,7 +48,7 @@ _INT64 = 2**63 - 1
 _TIME_SPAN = 922_337_203_685
 """The longest time that a server can express, in seconds."""
 _UNREADABLE = (ValueError, RecursionError)
-"""The errors of the JSON library for bytes from a client. They may be nested as deep as a package is long."""
+"""The errors of the JSON library for bytes from a client. They may be nested as deep as a frame is long."""
 
 
 def split_metastream(stream: str) -> tuple[int, str]:
@@ -60,11 +58,12 @@ def split_metastream(stream: str) -> tuple[int, str]:
 
 
 def parse_metadata(data: bytes) -> Metadata:
-    """Parse the data of the last event of a metastream."""
+    """Parse the data of the last event of a metastream. One invalid value voids all of it."""
     try:
-        document = _parse_object(data)
+        document = parse_object(data)
         _parse_number(document, "$cacheControl", 1, _TIME_SPAN)
-        _require(isinstance(document.get("$tmp", False), bool), "$tmp is true or false")
+        if not isinstance(document.get("$tmp", False), bool):
+            return NO_METADATA
         return Metadata(
             _parse_number(document, "$maxCount", 1),
             _parse_number(document, "$maxAge", 1, _TIME_SPAN),
@@ -78,7 +77,7 @@ def parse_metadata(data: bytes) -> Metadata:
 def with_truncate_before(data: bytes, number: int) -> bytes | None:
     """Return the same metadata with another `$tb`, or None if it is no JSON object."""
     try:
-        return dump(_parse_object(data) | {"$tb": number})
+        return dump(parse_object(data) | {"$tb": number})
     except _UNREADABLE:
         return None
 
@@ -92,23 +91,18 @@ def dump(document: dict[str, Any]) -> bytes:
 def parse_settings(data: bytes) -> tuple[Acl, Acl]:
     """Return the rights on user streams and on system streams from the data of the last event of `$settings`."""
     try:
-        document = _parse_object(data)
+        document = parse_object(data)
         return _parse_acl(document.get("$userStreamAcl", {})), _parse_acl(document.get("$systemStreamAcl", {}))
     except _UNREADABLE:
-        return NO_ACL, NO_ACL
-
-
-def _parse_object(data: bytes) -> dict[str, Any]:
-    # Servers skip a byte order mark, and put a replacement for what is not UTF-8.
-    return parse_object(data.decode("utf-8-sig", "replace"))
+        return {}, {}
 
 
 def _parse_number(document: dict[str, Any], key: str, least: int, most: int = _INT64) -> int | None:
     if key not in document:
         return None
     value = document[key]
-    _require(isinstance(value, int) and not isinstance(value, bool), f"{key} is an integer")
-    _require(-most - 1 <= value <= most, f"{key} is beyond what a server can count")
+    if type(value) is not int or not -most - 1 <= value <= most:
+        raise ValueError(f"{key} must be an integer that a server can hold")
     return value if value >= least else None
 
 
@@ -116,16 +110,10 @@ def _parse_acl(document: object) -> Acl:
     """Return the rights. Servers accept neither null, here and above, nor any other key."""
     if not isinstance(document, dict):
         raise ValueError("an ACL is an object")  # noqa: TRY004 - one kind of error for data that is no metadata
-    return {Right(key): _parse_roles(value) for key, value in document.items()}
-
-
-def _parse_roles(value: object) -> tuple[str, ...]:
-    roles = [value] if isinstance(value, str) else value
-    if not isinstance(roles, list) or not all(isinstance(role, str) for role in roles):
-        raise ValueError("roles are a string or a list of strings")
-    return tuple(roles)
-
-
-def _require(condition: bool, text: str) -> None:  # noqa: FBT001 - as `assert` has it
-    if not condition:
-        raise ValueError(text)
+    acl = {}
+    for key, value in document.items():
+        roles = value if isinstance(value, list) else [value]
+        if not all(isinstance(role, str) for role in roles):
+            raise ValueError("roles are a string or a list of strings")
+        acl[Right(key)] = tuple(roles)
+    return acl

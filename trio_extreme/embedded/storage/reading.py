@@ -7,7 +7,7 @@ from bisect import bisect_left
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from trio_extreme.embedded.storage.metadata import META, Metadata
+from trio_extreme.embedded.storage.metadata import Metadata
 from trio_extreme.embedded.storage.records import LINK_TYPE, WIDE_TOMBSTONE, Record, Resolved
 from trio_extreme.embedded.storage.store import Store
 from trio_extreme.wire import schema
@@ -15,7 +15,7 @@ from trio_extreme.wire import schema
 EventResult = schema.ReadEventCompleted.ReadEventResult
 StreamResult = schema.ReadStreamEventsCompleted.ReadStreamResult
 MEMORY = "$mem-"
-"""What the names of streams in memory begin with."""
+"""The prefix of streams that servers keep in memory."""
 
 # Names of streams may contain an @, so only the first one separates (docs/protocol.md, 6, 51). Servers read the number
 # as .NET does: with a sign, zeros before it, and white space around it.
@@ -34,62 +34,51 @@ class StreamPage(NamedTuple):
 
 def read_event(store: Store, stream: str, number: int) -> Record | schema.ReadEventCompleted.ReadEventResult:
     """Return one event by its number (-1 for the last), or the reason why there is none."""
-    last = _last_readable(store, stream)
+    result, last = _look_up(store, stream)
+    if result is not StreamResult.Success:
+        return EventResult.NoStream if result is StreamResult.NoStream else EventResult.StreamDeleted
     metadata = store.metadata(stream)
-    if last == WIDE_TOMBSTONE:
-        return EventResult.StreamDeleted
-    if last < 0 or store.is_soft_deleted(stream):
-        return EventResult.NoStream
     if number == -1:
         number = last
     if not first_visible(metadata, last) <= number <= last:
         return EventResult.NotFound
-    record = store.storage.event(stream, number)
-    return record if record is not None and alive(store, metadata, [record]) else EventResult.NotFound
-
-
-def means_no_metadata(store: Store, stream: str) -> bool:
-    """Return whether a missing event is reported as Success without an event: "no metadata set".
-
-    That is meant for `$$x` if x exists. Some servers cut the first two characters off any name that begins with `$`.
-    """
-    prefix = "$" if store.version.has_loose_metastream_prefix else META
-    return stream.startswith(prefix) and store.last_number(stream[2:]) not in (-1, WIDE_TOMBSTONE)
+    found = _unexpired(store, metadata, stream, number, number)
+    return found[0] if found else EventResult.NotFound
 
 
 def read_forward(store: Store, stream: str, start: int, count: int) -> StreamPage:
     """Return a page from event `start` on, ascending. Fewer events than `count` do not mean the end: see `is_end`."""
-    last = _last_readable(store, stream)
-    absent = _absent(store, stream, last)
-    if absent is not None:
-        return absent
+    result, last = _look_up(store, stream)
+    if result is not StreamResult.Success:
+        return StreamPage(result, last=last)
     metadata = store.metadata(stream)
     stop = start + count - 1
     least = first_visible(metadata, last)
     if stop < least:
         # If everything on the page is truncated, `next` skips it. This is not the end of the stream.
         return StreamPage(StreamResult.Success, (), least, last, is_end=False)
-    found = alive(store, metadata, store.storage.events(stream, max(start, least), stop))
+    found = _unexpired(store, metadata, stream, max(start, least), stop)
     following = found[-1].number + 1 if found else min(stop, last) + 1
     if not found and metadata.max_age is not None and store.version.skips_expired:
-        following = _first_alive(store, stream, following, last)
+        # Events with lower numbers are older, so servers find the first unexpired one by binary search.
+        rest = range(following, last + 1)
+        following += bisect_left(rest, 1, key=lambda number: len(_unexpired(store, metadata, stream, number, number)))
         return StreamPage(StreamResult.Success, (), following, last, is_end=following > last)
     return StreamPage(StreamResult.Success, found, following, last, is_end=stop >= last)
 
 
 def read_backward(store: Store, stream: str, start: int, count: int) -> StreamPage:
     """Return a page from event `start` on, descending. -1 is the last event."""
-    last = _last_readable(store, stream)
-    absent = _absent(store, stream, last)
-    if absent is not None:
-        return absent
+    result, last = _look_up(store, stream)
+    if result is not StreamResult.Success:
+        return StreamPage(result, last=last)
     metadata = store.metadata(stream)
     stop = last if start < 0 else start
     least = first_visible(metadata, last)
     if stop < least:
         return StreamPage(StreamResult.Success, (), -1, last)
     begin = max(stop - count + 1, least)
-    found = alive(store, metadata, store.storage.events(stream, begin, stop))[::-1]
+    found = _unexpired(store, metadata, stream, begin, stop)[::-1]
     # Servers also take a gap at the far side of the page for the end, because everything below it has expired.
     is_gap = begin <= last and (not found or found[-1].number != begin)
     is_end = begin == least or is_gap
@@ -102,17 +91,13 @@ def resolve(store: Store, record: Record) -> Resolved:
     if target is None:
         is_dead = record.type == LINK_TYPE and not store.version.shows_unreadable_links
         return Resolved(record, is_followed=is_dead)
-    stream, number = target
-    found = read_event(store, stream, number)
+    found = read_event(store, *target)
     return Resolved(record, is_followed=True, target=found if isinstance(found, Record) else None)
 
 
 def link_target(record: Record) -> tuple[str, int] | None:
     """Return the stream and number that a link names, or None if this is no link or names nothing."""
-    if record.type != LINK_TYPE:
-        return None
-    match = _LINK.fullmatch(record.event.data)
-    if match is None:
+    if record.type != LINK_TYPE or not (match := _LINK.fullmatch(record.event.data)):
         return None
     try:
         number, stream = int(match[1]), match[2].decode()
@@ -122,18 +107,13 @@ def link_target(record: Record) -> tuple[str, int] | None:
     return (stream, number) if -1 <= number <= WIDE_TOMBSTONE else None
 
 
-def _last_readable(store: Store, stream: str) -> int:
-    """Return the last event number, or -1 for the name of a stream in memory: servers store its events unseen."""
-    is_hidden = store.version.has_memory_streams and stream.startswith(MEMORY)
-    return -1 if is_hidden else store.last_number(stream)
-
-
-def _absent(store: Store, stream: str, last: int) -> StreamPage | None:
+def _look_up(store: Store, stream: str) -> tuple[schema.ReadStreamEventsCompleted.ReadStreamResult, int]:
+    """Return the result of reading a stream, and its last event number."""
+    # Servers accept appends to the name of a stream in memory, but never read them.
+    last = -1 if store.version.has_memory_streams and stream.startswith(MEMORY) else store.last_number(stream)
     if last == WIDE_TOMBSTONE:
-        return StreamPage(StreamResult.StreamDeleted, last=last)
-    if last < 0 or store.is_soft_deleted(stream):
-        return StreamPage(StreamResult.NoStream, last=last)
-    return None
+        return StreamResult.StreamDeleted, last
+    return StreamResult.NoStream if last < 0 or store.is_soft_deleted(stream) else StreamResult.Success, last
 
 
 def first_visible(metadata: Metadata, last: int) -> int:
@@ -144,26 +124,14 @@ def first_visible(metadata: Metadata, last: int) -> int:
     return least
 
 
-def _first_alive(store: Store, stream: str, first: int, last: int) -> int:
-    """Return the lowest number from `first` to `last` that `$maxAge` leaves visible, or `last + 1`.
-
-    Events with lower numbers are older, so servers use a binary search.
-    """
-    metadata = store.metadata(stream)
-
-    def is_alive(number: int) -> bool:
-        return bool(alive(store, metadata, store.storage.events(stream, number, number)))
-
-    return first + bisect_left(range(first, last + 1), x=True, key=is_alive)
-
-
 def oldest_visible(store: Store, metadata: Metadata) -> int:
     """Return the time of the oldest event that `$maxAge` leaves, in microseconds since 1970."""
     return 0 if metadata.max_age is None else store.now() - metadata.max_age * 1_000_000
 
 
-def alive(store: Store, metadata: Metadata, records: Sequence[Record]) -> Sequence[Record]:
-    """Return the events that `$maxAge` leaves visible."""
+def _unexpired(store: Store, metadata: Metadata, stream: str, first: int, last: int) -> Sequence[Record]:
+    """Return the events from `first` to `last` that `$maxAge` leaves visible."""
+    records = store.storage.events(stream, first, last)
     if metadata.max_age is None:
         return records
     oldest = oldest_visible(store, metadata)

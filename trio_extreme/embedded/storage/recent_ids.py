@@ -13,11 +13,8 @@ class _Events(NamedTuple):
     stream: str
     first: int
     ids: Sequence[bytes]
-
-    @property
-    def size(self) -> int:
-        """The bytes that servers need to remember these events."""
-        return len(self.ids) * (28 + 2 * len(self.stream))
+    #: The bytes that servers need to remember these events.
+    size: int
 
 
 class RecentIds:
@@ -26,20 +23,15 @@ class RecentIds:
     Servers keep about 8 MiB of them, so they recognise a repetition only for a while. So does this class.
     """
 
-    LIMIT = 8 * 1024 * 1024
-
-    def __init__(self, limit: int = LIMIT) -> None:
+    def __init__(self, limit: int = 8 * 1024 * 1024) -> None:
         self._limit = limit
         self._size = 0
         self._by_age: deque[_Events] = deque()
         self._by_id: dict[bytes, _Events] = {}
 
-    def __repr__(self) -> str:
-        return f"<RecentIds: {len(self._by_id)} ids>"
-
     def add(self, stream: str, first: int, ids: Sequence[bytes]) -> None:
         """Remember events with numbers from `first` on, and forget the oldest ones beyond the limit."""
-        by_id, events = self._by_id, _Events(stream, first, ids)
+        by_id, events = self._by_id, _Events(stream, first, ids, len(ids) * (28 + 2 * len(stream)))
         for event_id in ids:
             by_id.setdefault(event_id, events)
         self._by_age.append(events)
@@ -52,7 +44,6 @@ class RecentIds:
                     del by_id[event_id]
 
     def has(self, id: bytes, stream: str) -> bool:
-        """Return whether an event of this stream is remembered."""
         events = self._by_id.get(id)
         return events is not None and events.stream == stream
 

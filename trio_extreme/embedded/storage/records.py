@@ -71,10 +71,7 @@ class Record(NamedTuple):
 
 
 class Resolved(NamedTuple):
-    """A record in a reply: the event itself, or a link with its target.
-
-    A link that leads nowhere has no target.
-    """
+    """A record in a reply: the event itself, or a link with its target. A dead link has no target."""
 
     record: Record
     is_followed: bool = False
@@ -82,24 +79,12 @@ class Resolved(NamedTuple):
 
 
 def make_record(position: int, size: int, event: schema.EventRecord, commit: tuple[int, int] | None = None) -> Record:
-    """Return the record of an event.
-
-    `commit` is the begin and end of the record that commits it, if that is another one.
-    """
-    end = position + size
-    begin, commit_end = commit or (position, end)
-    return Record(
-        event.event_stream_id,
-        event.event_number,
-        event.event_id,
-        event.event_type,
-        (event.created - TICKS_OF_1970) // 10,
-        position,
-        end,
-        begin,
-        commit_end,
-        encode_field(1, event.SerializeToString()),
-    )
+    """Return the record of an event. In a transaction, `commit` is the begin and end of the record that commits it."""
+    stream, number, end = event.event_stream_id, event.event_number, position + size
+    commit = commit or (position, end)
+    written = (event.created - TICKS_OF_1970) // 10
+    field = encode_field(1, event.SerializeToString())
+    return Record(stream, number, event.event_id, event.event_type, written, position, end, *commit, field)
 
 
 def make_event(stream: str, number: int, new: schema.NewEvent, created: int) -> schema.EventRecord:

@@ -9,13 +9,12 @@ from __future__ import annotations
 
 import os
 import sqlite3
-from contextlib import closing
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
 from pathlib import Path
 from struct import Struct
-from typing import NamedTuple
 
-from trio_extreme.embedded.storage.lock import FileLock, Held
-from trio_extreme.embedded.storage.storage import StorageError
+from trio_extreme.embedded.storage.storage import StorageError, file_error
 from trio_extreme.embedded.versions import ALL_VERSIONS, ServerVersion
 
 APPLICATION = 0x54724578
@@ -51,85 +50,33 @@ _BUSY_TIMEOUT = 5.0
 _CACHE_KIB = 16 * 1024
 
 
-class Heads(NamedTuple):
-    """The state of the log when a file is opened."""
+def prepare(path: Path, version: ServerVersion) -> None:
+    """Create a node's file, or check it without writing to it. The caller holds its lock."""
+    log = Path(f"{path}-wal")
+    has_log = _has_content(log)
+    if _has_content(path):
+        _check_header(path, has_log=has_log)
+        _check_tables(path, version, has_log=has_log)
+    elif has_log:
+        # SQLite would apply it to the new file.
+        advice = f"put the file back, or delete {log.name}"
+        raise file_error(path, f"is missing, but its write-ahead log {log.name} is there: {advice}")
+    else:
+        _create(path, version)
 
-    end: int
-    last: int
-    #: The highest `streams.id`.
-    streams: int
 
-
-class StoreFile:
-    """The locked file of one node. Raises `StorageError` if it cannot be used."""
-
-    def __init__(self, path: Path, version: ServerVersion) -> None:
-        #: Symbolic links are resolved, so that all of them share one lock.
-        self.path = path.resolve()
-        self._lock = _lock(self.path)
-        try:
-            if _is_new(self.path):
-                _create(self.path, version)
-            else:
-                _check(self.path, version)
-            self._identity = self.path.stat()
-        except BaseException:
-            self.release()
-            raise
-
-    def __repr__(self) -> str:
-        return f"<StoreFile {self.path}>"
-
-    def release(self) -> None:
-        """Unlock the file. Close all connections to it first."""
-        self._lock.release()
-
-    def connect(self, *, writes: bool) -> sqlite3.Connection:
-        """Return a connection that any thread may use, one at a time."""
-        try:
-            db = sqlite3.connect(_uri(self.path, "rw"), timeout=_BUSY_TIMEOUT, uri=True, check_same_thread=False)
-            db.isolation_level = None
-            try:
-                self._set_up(db, writes=writes)
-            except BaseException:
-                db.close()
-                raise
-        except sqlite3.Error as error:
-            raise failure(self.path, error) from error
-        return db
-
-    def _set_up(self, db: sqlite3.Connection, *, writes: bool) -> None:
+@contextmanager
+def connect(path: Path, mode: str = "rw") -> Iterator[sqlite3.Connection]:
+    """Open a connection that any thread may use, one at a time. The last to close empties the write-ahead log."""
+    uri = f"{path.as_uri()}?mode={mode}"
+    db = sqlite3.connect(uri, timeout=_BUSY_TIMEOUT, isolation_level=None, check_same_thread=False, uri=True)
+    with closing(db):
         db.execute(f"PRAGMA cache_size = -{_CACHE_KIB}")
-        if not writes:
-            db.execute("PRAGMA query_only = ON")
-            return
-        (mode,) = db.execute("PRAGMA journal_mode = WAL").fetchone()
-        if mode != "wal":
-            raise StorageError(f"{self.path} cannot have a write-ahead log: put it on a local disk", str(self.path))
-        # A commit survives a power cut. macOS needs `fullfsync` for that.
-        for pragma in ("synchronous = FULL", "fullfsync = ON", "checkpoint_fullfsync = ON"):
-            db.execute(f"PRAGMA {pragma}")
-
-    def check_in_place(self) -> None:
-        """Raise `StorageError` if the file was moved, deleted or replaced: what is written to it would be lost."""
-        try:
-            in_place = os.path.samestat(self.path.stat(), self._identity)
-        except OSError:
-            in_place = False
-        if not in_place:
-            msg = f"{self.path} was moved or deleted while the node was using it: put it back and start the node again"
-            raise StorageError(msg, str(self.path))
-
-
-def read_heads(db: sqlite3.Connection) -> Heads:
-    """Return where the log ends and how many streams there are."""
-    ((end, last),) = db.execute('SELECT "end", last FROM log')
-    ((streams,),) = db.execute("SELECT ifnull(max(id), 0) FROM streams")
-    return Heads(end, last, streams)
+        yield db
 
 
 def failure(path: Path, error: sqlite3.Error) -> StorageError:
-    """Return the error to raise for an SQLite error in a file that passed the checks."""
+    """Return the error to raise for an SQLite error."""
     code = getattr(error, "sqlite_errorcode", 0) & 0xFF
     if code in (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB):
         return _damaged(path, str(error))
@@ -141,7 +88,7 @@ def failure(path: Path, error: sqlite3.Error) -> StorageError:
 
 
 def _damaged(path: Path, why: str) -> StorageError:
-    return StorageError(f"{path} is damaged ({why}): {_restore_backup(path)}, or name another file", str(path))
+    return file_error(path, f"is damaged ({why}): {_restore_backup(path)}, or name another file")
 
 
 def _restore_backup(path: Path) -> str:
@@ -149,41 +96,12 @@ def _restore_backup(path: Path) -> str:
     return f"delete {path.name}-wal and {path.name}-shm if they exist and put a backup in its place"
 
 
-def _lock(path: Path) -> FileLock:
-    try:
-        return FileLock(_beside(path, ".lock"))
-    except Held as held:
-        who = "" if held.process is None else f", process {held.process}"
-        msg = f"{path} is in use by another node{who}: stop that node, or name another file"
-    except OSError as error:
-        msg = f"{path} cannot be locked ({error.strerror}): name a file in a folder that can be written to"
-    raise StorageError(msg, str(path)) from None
-
-
-def _is_new(path: Path) -> bool:
-    """Return whether the file has to be created. SQLite would apply a write-ahead log that is left to the new file."""
-    if _size(path):
-        return False
-    if _size(_beside(path, "-wal")):
-        log = f"{path.name}-wal"
-        msg = f"{path} is missing, but its write-ahead log {log} is there: put the file back, or delete {log}"
-        raise StorageError(msg, str(path))
-    return True
-
-
-def _beside(path: Path, ending: str) -> Path:
-    return path.with_name(path.name + ending)
-
-
-def _size(path: Path) -> int:
-    try:
-        return path.stat().st_size
-    except FileNotFoundError:
-        return 0
+def _has_content(path: Path) -> bool:
+    return path.exists() and path.stat().st_size > 0
 
 
 def _create(path: Path, version: ServerVersion) -> None:
-    draft = _beside(path, ".new")
+    draft = Path(f"{path}.new")
     try:
         draft.unlink(missing_ok=True)
         with closing(sqlite3.connect(draft)) as db:
@@ -202,30 +120,8 @@ def _create(path: Path, version: ServerVersion) -> None:
             finally:
                 os.close(folder)
     except (OSError, sqlite3.Error) as error:
-        msg = f"{path} cannot be created ({error}): check its disk and permissions, or name another file"
-        raise StorageError(msg, str(path)) from error
-
-
-def _check(path: Path, version: ServerVersion) -> None:
-    """Check a file without writing to it."""
-    has_log = _size(_beside(path, "-wal")) > 0
-    _check_header(path, has_log=has_log)
-    # After a crash, the file is complete only together with its write-ahead log. If there is none, `immutable` keeps
-    # SQLite from creating one.
-    mode = "ro" if has_log else "ro&immutable=1"
-    try:
-        with closing(sqlite3.connect(_uri(path, mode), timeout=_BUSY_TIMEOUT, uri=True)) as db:
-            _check_tables(path, db)
-            row = db.execute("SELECT version FROM log").fetchone()
-    except sqlite3.Error as error:
-        raise failure(path, error) from error
-    if row is None:
-        raise _damaged(path, "its log table is empty")
-    # Servers differ in the number that marks a soft-deleted stream.
-    stored = ALL_VERSIONS.get(row[0])
-    if stored is None or stored.tombstone != version.tombstone:
-        msg = f"{path} was written as Event Store {row[0]}: open it as that version, not as {version.short}"
-        raise StorageError(msg, str(path))
+        problem = f"cannot be created ({error}): check its disk and permissions, or name another file"
+        raise file_error(path, problem) from error
 
 
 def _check_header(path: Path, *, has_log: bool) -> None:
@@ -235,43 +131,43 @@ def _check_header(path: Path, *, has_log: bool) -> None:
             header = file.read(_HEADER.size)
             status = os.fstat(file.fileno())
     except OSError as error:
-        msg = f"{path} cannot be written to ({error.strerror}): check its permissions, or name another file"
-        raise StorageError(msg, str(path)) from None
+        problem = f"cannot be written to ({error.strerror}): check its permissions, or name another file"
+        raise file_error(path, problem) from None
     if len(header) < _HEADER.size or not header.startswith(_MAGIC):
         advice = f"name another file, or {_restore_backup(path)}"
-        raise StorageError(f"{path} is not the file of a node, or its beginning is damaged: {advice}", str(path))
+        raise file_error(path, f"is not the file of a node, or its beginning is damaged: {advice}")
     _, page_size, write_version, pages, format_, application = _HEADER.unpack(header)
     if application != APPLICATION:
-        raise StorageError(f"{path} is the database of another program: name another file", str(path))
+        raise file_error(path, "is the database of another program: name another file")
     if format_ > FORMAT:
-        msg = f"{path} has format {format_}, and this release knows {FORMAT}: open it with the release that wrote it"
-        raise StorageError(msg, str(path))
+        problem = f"has format {format_}, and this release knows {FORMAT}: open it with the release that wrote it"
+        raise file_error(path, problem)
     if status.st_nlink > 1:
         # Two nodes could open it under two names, each with its own lock and write-ahead log.
-        msg = f"{path} has {status.st_nlink} names (hard links), and a node's file must have one: open a copy of it"
-        raise StorageError(msg, str(path))
+        problem = f"has {status.st_nlink} names (hard links), and a node's file must have one: open a copy of it"
+        raise file_error(path, problem)
     if has_log and write_version < _WITH_LOG:
         old = f"{path.name}-wal and {path.name}-shm"
-        msg = f"{path} is a backup, and {old} belong to the file that was here before: delete these two"
-        raise StorageError(msg, str(path))
+        raise file_error(path, f"is a backup, and {old} belong to the file that was here before: delete these two")
     expected = pages * (page_size if page_size > 1 else 65_536)
     # The write-ahead log may hold the missing pages.
     if status.st_size < expected and not has_log:
         raise _damaged(path, f"it has {status.st_size:,} bytes instead of {expected:,}")
 
 
-def _check_tables(path: Path, db: sqlite3.Connection) -> None:
-    with closing(sqlite3.connect(":memory:")) as model:
+def _check_tables(path: Path, version: ServerVersion, *, has_log: bool) -> None:
+    # Indexes that SQLite creates by itself have no definition.
+    definitions = "SELECT name, sql FROM sqlite_master WHERE sql IS NOT NULL"
+    # After a crash, the file is complete only together with its write-ahead log. If there is none, `immutable` keeps
+    # SQLite from creating one.
+    with connect(path, "ro" if has_log else "ro&immutable=1") as db, closing(sqlite3.connect(":memory:")) as model:
         model.executescript(_SCHEMA)
-        missing = _tables(model) - _tables(db)
-    if missing:
-        raise _damaged(path, f"its {min(missing)[0]} is missing or has other columns")
-
-
-def _tables(db: sqlite3.Connection) -> set[tuple[str, str]]:
-    """Return names and definitions. Indexes that SQLite makes by itself have no definition."""
-    return set(db.execute("SELECT name, sql FROM sqlite_master WHERE sql IS NOT NULL"))
-
-
-def _uri(path: Path, mode: str) -> str:
-    return f"{path.as_uri()}?mode={mode}"
+        if missing := set(model.execute(definitions)) - set(db.execute(definitions)):
+            raise _damaged(path, f"its {min(missing)[0]} is missing or has other columns")
+        row = db.execute("SELECT version FROM log").fetchone()
+    if row is None:
+        raise _damaged(path, "its log table is empty")
+    # Servers differ in the number that marks a soft-deleted stream.
+    stored = ALL_VERSIONS.get(row[0])
+    if stored is None or stored.tombstone != version.tombstone:
+        raise file_error(path, f"was written as Event Store {row[0]}: open it as that version, not as {version.short}")

@@ -5,23 +5,23 @@ committed, perhaps in another thread; and the changes since then, which are in t
 have rows of the second layer, so rows from `_durable_end` on are ignored there.
 
 Memory does not grow with the file, except for SQLite's cache and ours, which are bounded. It grows with what was added
-and is not committed yet, so whoever adds has to stop when `gathered` is large.
+and is not committed yet, so callers have to stop adding when `pending_bytes` is large.
 """
 
 from __future__ import annotations
 
 import sqlite3
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import suppress
-from itertools import chain
+from contextlib import ExitStack
 from pathlib import Path
 from typing import Any, NamedTuple
 
 from trio_extreme.embedded.storage.cache import Cache
+from trio_extreme.embedded.storage.lock import locked
 from trio_extreme.embedded.storage.records import WIDE_TOMBSTONE, LogPosition, Record
-from trio_extreme.embedded.storage.sqlite_file import EVENTS, StoreFile, failure, read_heads
+from trio_extreme.embedded.storage.sqlite_file import EVENTS, connect, failure, prepare
 from trio_extreme.embedded.storage.sqlite_writer import PendingCommit, Writer
-from trio_extreme.embedded.storage.storage import Batch, Mark
+from trio_extreme.embedded.storage.storage import Batch, Mark, Storage
 from trio_extreme.embedded.versions import ServerVersion
 
 _CACHE_SIZE = 16 * 1024 * 1024
@@ -34,23 +34,12 @@ _FIND_HEAD = """
 SELECT id, ifnull((SELECT max(number) FROM events WHERE stream = +streams.id), -1) FROM streams WHERE name = ?
 """
 _STREAMS = "SELECT name FROM streams WHERE name BETWEEN ? AND ? ORDER BY name LIMIT ?"
-_EVENTS = f"""
-SELECT {_COLUMNS} FROM events WHERE stream = ? AND number BETWEEN ? AND ? AND commit_begin < ? ORDER BY number
-"""  # noqa: S608 - the columns are ours
-_LAST_EVENT = f"""
-SELECT {_COLUMNS} FROM events WHERE stream = ? AND number < {WIDE_TOMBSTONE} AND commit_begin < ?
-ORDER BY number DESC LIMIT 1
-"""  # noqa: S608 - the columns are ours
-_FORWARD = f"""
-SELECT name, {_COLUMNS} FROM events JOIN streams ON streams.id = stream
-WHERE (commit_begin, prepare_begin) >= (?, ?) AND commit_begin < ? ORDER BY commit_begin, prepare_begin LIMIT ?
-"""  # noqa: S608 - the columns are ours
-_OUTLINES = _FORWARD.replace("events.field", "x''")
-_BACKWARD = f"""
-SELECT name, {_COLUMNS} FROM events JOIN streams ON streams.id = stream
-WHERE commit_begin < ? AND (commit_end, prepare_end) <= (?, ?)
-ORDER BY commit_begin DESC, prepare_begin DESC LIMIT ?
-"""  # noqa: S608 - the columns are ours
+_OF_STREAM = f"SELECT {_COLUMNS} FROM events WHERE stream = ? AND commit_begin < ?"  # noqa: S608 - the columns are ours
+_EVENTS = f"{_OF_STREAM} AND number BETWEEN ? AND ? ORDER BY number"
+_LAST_EVENT = f"{_OF_STREAM} AND number < {WIDE_TOMBSTONE} ORDER BY number DESC LIMIT 1"
+_LOG = f"SELECT name, {_COLUMNS} FROM events JOIN streams ON streams.id = stream WHERE commit_begin < ?"  # noqa: S608 - as above
+_FORWARD = f"{_LOG} AND (commit_begin, prepare_begin) >= (?, ?) ORDER BY commit_begin, prepare_begin LIMIT ?"
+_BACKWARD = f"{_LOG} AND (commit_end, prepare_end) <= (?, ?) ORDER BY commit_begin DESC, prepare_begin DESC LIMIT ?"
 _BEGINS = """
 SELECT EXISTS (SELECT 1 FROM events WHERE commit_begin = ?) OR EXISTS (SELECT 1 FROM marks WHERE position = ?)
 """
@@ -66,8 +55,8 @@ class _Head(NamedTuple):
     number: int
 
 
-class SqliteStorage:
-    """See `Storage` and the module. Raises `StorageError` if the file fails.
+class SqliteStorage(Storage):
+    """The locked file of one node. Raises `StorageError` if the file fails.
 
     Opening, `commit` and `close` wait for the disk and may run in any thread. Nothing else may.
     """
@@ -78,75 +67,69 @@ class SqliteStorage:
         #: Called when there is something to commit.
         self.on_change: Callable[[], object] = lambda: None
         #: The number of changes, and of those that would survive a crash.
-        self.written = 0
-        self.durable = 0
-        self._file = StoreFile(path, version)
-        try:
-            self._writer = Writer(self._file)
-            self._open_reader()
-        except BaseException:
-            self._close()
-            raise
+        self.written = self.durable = 0
+        # Symbolic links are resolved, so that all of them share one lock.
+        self._path = path = path.resolve()
+        with ExitStack() as resources:
+            resources.enter_context(locked(path))
+            try:
+                prepare(path, version)
+                self._writer = Writer(path, resources.enter_context(connect(path)))
+                self._reader = resources.enter_context(connect(path))
+            except sqlite3.Error as error:
+                raise failure(path, error) from error
+            self._read("PRAGMA query_only = ON")
+            self._load()
+            self._resources = resources.pop_all()
 
-    def __repr__(self) -> str:
-        return f"<SqliteStorage at {self._file.path}: {self.end} bytes>"
-
-    def _open_reader(self) -> None:
-        self._reader = self._file.connect(writes=False)
+    def _load(self) -> None:
+        """Start from what is in the file."""
+        ((self.end, self.last),) = self._read('SELECT "end", last FROM log')
+        ((self._last_key,),) = self._read("SELECT ifnull(max(id), 0) FROM streams")
         self._heads: Cache[_Head] = Cache(_CACHE_SIZE)
-        self._in_flight: PendingCommit | None = None
-        self._next = PendingCommit()
-        try:
-            self.end, self.last, self._streams = read_heads(self._reader)
-        except sqlite3.Error as error:
-            raise failure(self._file.path, error) from error
-        self._durable_end = self.end
+        # The commit in flight, if there is one, and the next one.
+        self._layers = [PendingCommit(self.end, self.last)]
+        self.is_removing = False
+
+    @property
+    def _durable_end(self) -> int:
+        return self._layers[0].begin
 
     # Streams
 
     def last_number(self, stream: str) -> int:
-        """See `Storage`."""
         return self._head(stream).number
 
     def last_event(self, stream: str) -> Record | None:
-        """See `Storage`."""
-        for layer in reversed(self._layers()):
-            record = layer.tail.last_event(stream)
-            if record is not None:
+        for layer in reversed(self._layers):
+            if record := layer.last_event(stream):
                 return record
-        found = self._read_stream(_LAST_EVENT, stream, self._durable_end)
-        return found[0] if found else None
-
-    def event(self, stream: str, number: int) -> Record | None:
-        """See `Storage`."""
-        found = self.events(stream, number, number)
+        found = self._read_stream(_LAST_EVENT, stream)
         return found[0] if found else None
 
     def events(self, stream: str, first: int, last: int) -> Sequence[Record]:
-        """See `Storage`."""
-        found = self._read_stream(_EVENTS, stream, first, min(last, WIDE_TOMBSTONE - 1), self._durable_end)
-        for layer in self._layers():
-            found += layer.tail.events(stream, first, last)
+        found = self._read_stream(_EVENTS, stream, first, min(last, WIDE_TOMBSTONE - 1))
+        for layer in self._layers:
+            found += layer.events(stream, first, last)
         return found
 
     def streams(self, prefix: str) -> Iterator[str]:
-        """See `Storage`."""
         last = prefix
         while rows := self._read(_STREAMS, last, f"{prefix}\U0010ffff", _NAMES):
             yield from [name for (name,) in rows]
             last = f"{rows[-1][0]}\0"
-        yield from [name for layer in self._layers() for _, name in layer.new_streams if name.startswith(prefix)]
+        yield from [name for layer in self._layers for _, name in layer.new_streams if name.startswith(prefix)]
 
     def _read_stream(self, statement: str, stream: str, *values: int) -> list[Record]:
         key = self._head(stream).key
-        return [Record(stream, *row) for row in self._read(statement, key, *values)] if key else []
+        return [Record(stream, *row) for row in self._read(statement, key, self._durable_end, *values)] if key else []
 
     def _head(self, stream: str) -> _Head:
         head = self._heads.get(stream)
         if head is None:
-            for layer in reversed(self._layers()):
+            for layer in reversed(self._layers):
                 if stream in layer.stream_keys:
-                    head = _Head(layer.stream_keys[stream], layer.tail.last_number(stream))
+                    head = _Head(layer.stream_keys[stream], layer.last_number(stream))
                     break
             else:
                 rows = self._read(_FIND_HEAD, stream)
@@ -157,96 +140,74 @@ class SqliteStorage:
     # The log
 
     def begins(self, position: int) -> bool:
-        """See `Storage`."""
         if position < self._durable_end:
             return bool(self._read(_BEGINS, position, position)[0][0])
-        return any(layer.tail.begins(position) for layer in self._layers())
+        return any(layer.begins(position) for layer in self._layers)
 
-    def forward(self, position: LogPosition, count: int) -> Sequence[Record]:
-        """See `Storage`."""
-        return self._read_forward(_FORWARD, position, count)
-
-    def outlines(self, position: LogPosition, count: int) -> Sequence[Record]:
-        """See `Storage`."""
-        return self._read_forward(_OUTLINES, position, count)
-
-    def _read_forward(self, statement: str, position: LogPosition, count: int) -> Sequence[Record]:
-        found = [Record._make(row) for row in self._read(statement, *position, self._durable_end, max(count, 0))]
-        for layer in self._layers():
-            found += layer.tail.forward(position, count - len(found))
+    def forward(self, position: LogPosition, count: int, *, with_data: bool = True) -> Sequence[Record]:
+        statement = _FORWARD if with_data else _FORWARD.replace("events.field", "x''")
+        found = [Record._make(row) for row in self._read(statement, self._durable_end, *position, max(count, 0))]
+        for layer in self._layers:
+            found += layer.forward(position, count - len(found))
         return found
 
     def backward(self, position: LogPosition, count: int) -> Sequence[Record]:
-        """See `Storage`."""
         found: list[Record] = []
-        for layer in reversed(self._layers()):
-            found += layer.tail.backward(position, count - len(found))
+        for layer in reversed(self._layers):
+            found += layer.backward(position, count - len(found))
         before = min(position.commit, self._durable_end)
         rows = self._read(_BACKWARD, before, *position, max(count - len(found), 0))
         return found + [Record._make(row) for row in rows]
 
     def transaction(self, id: int) -> Sequence[Mark]:
-        """See `Storage`."""
         found = [Mark._make(row) for row in self._read(_TRANSACTION, id, self._durable_end)]
-        return [*found, *chain.from_iterable(layer.tail.transaction(id) for layer in self._layers())]
-
-    def _layers(self) -> Sequence[PendingCommit]:
-        """Return the changes that the file may not have yet, oldest first."""
-        return (self._next,) if self._in_flight is None else (self._in_flight, self._next)
+        return found + [mark for layer in self._layers for mark in layer.transaction(id)]
 
     def _read(self, statement: str, *values: Any) -> list[Any]:
         try:
             return self._reader.execute(statement, values).fetchall()
         except sqlite3.Error as error:
-            raise failure(self._file.path, error) from error
+            raise failure(self._path, error) from error
 
     # Changes
 
     def add(self, batch: Batch) -> None:
-        """See `Storage`."""
-        commit = self._next
+        commit = self._layers[-1]
         for stream, records in batch.streams.items():
             key = self._head(stream).key
             if not key:
-                self._streams = key = self._streams + 1
+                self._last_key = key = self._last_key + 1
                 commit.new_streams.append((key, stream))
             commit.stream_keys[stream] = key
             self._heads.put(stream, _Head(key, records[-1].number))
-        commit.tail.add(batch)
-        commit.marks += batch.marks
-        commit.size += batch.end - self.end
+        commit.add(batch)
+        commit.batches.append(batch)
         self.end, self.last = batch.end, batch.last
         self.written += 1
         self.on_change()
 
     def remove(self, records: Iterable[Record]) -> None:
-        """See `Storage`."""
         # It is not counted in `written`, because no reply has to wait for it.
-        self._next.removed += records
+        self._layers[-1].removed += records
+        self.is_removing = True
         self.on_change()
-
-    @property
-    def is_removing(self) -> bool:
-        """See `Storage`."""
-        return bool(self._next.removed)
 
     # Committing
 
     @property
-    def gathered(self) -> int:
+    def pending_bytes(self) -> int:
         """Bytes that wait for the next `take`."""
-        return self._next.size
+        return self.end - self._layers[-1].begin
 
     @property
     def has_changes(self) -> bool:
-        """True if there is anything to commit."""
         return self.written > self.durable or self.is_removing
 
     def take(self) -> PendingCommit:
         """Return all changes that wait. Pass them to `commit` and then to `settle`, before you call this again."""
-        commit = self._in_flight = self._next
-        commit.close(self.end, self.last, self.written)
-        self._next = PendingCommit()
+        commit = self._layers[-1]
+        self._layers.append(PendingCommit(self.end, self.last))
+        self.is_removing = False
         self._writer.insert(commit)
         return commit
 
@@ -259,35 +220,26 @@ class SqliteStorage:
     def settle(self, commit: PendingCommit) -> None:
         """Read the changes from the file from now on."""
         if commit.is_committed:
-            self._durable_end, self.durable = commit.end, commit.number
-        self._in_flight = None
+            self.durable += len(commit.batches)
+        del self._layers[:-1]
 
     def crash(self) -> None:
-        """See `Storage`. Changes that are being committed at this moment are kept."""
-        in_flight = self._in_flight
-        self._reader.close()
-        self._open_reader()
-        if in_flight is None or in_flight.claim():
-            self.written = self.durable
-        else:
-            self._in_flight = in_flight
-            self._durable_end = in_flight.begin
-            self.end, self.last, self.written = in_flight.end, in_flight.last, in_flight.number
-            self._streams = max(self._streams, *in_flight.stream_keys.values(), 0)
+        """Drop uncommitted changes, except those that are being committed at this moment."""
+        in_flight = self._layers[:-1]
+        self._load()
+        self.written = self.durable
+        for commit in in_flight:
+            if not commit.claim():
+                self.end, self.last = commit.end, commit.last
+                self.written += len(commit.batches)
+                self._layers = [commit, PendingCommit(self.end, self.last)]
+                self._last_key = max([self._last_key, *commit.stream_keys.values()])
 
     def close(self) -> None:
         """Commit all changes, unless a commit failed before, and close the file. No `commit` may be running."""
-        try:
+        with self._resources:
             if not self._writer.failed:
-                if self._in_flight is not None and not self._in_flight.is_committed:
-                    self.commit(self._in_flight)
+                for in_flight in self._layers[:-1]:
+                    self.commit(in_flight)
                 if self.has_changes:
                     self.commit(self.take())
-        finally:
-            self._close()
-
-    def _close(self) -> None:
-        for name in ("_reader", "_writer"):
-            with suppress(AttributeError):
-                getattr(self, name).close()
-        self._file.release()

@@ -10,69 +10,55 @@ import sqlite3
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from itertools import chain, repeat
+from pathlib import Path
 from threading import Lock
 from typing import Any
 
-from trio_extreme.embedded.storage.records import LogPosition, Record
-from trio_extreme.embedded.storage.sqlite_file import EVENTS, StoreFile, failure
-from trio_extreme.embedded.storage.storage import Mark, MemoryStorage, StorageError
+from trio_extreme.embedded.storage.lock import is_same_file
+from trio_extreme.embedded.storage.records import Record
+from trio_extreme.embedded.storage.sqlite_file import failure
+from trio_extreme.embedded.storage.storage import Batch, Mark, MemoryStorage, file_error
 
 _ROWS = 512
 """The most rows that one statement writes."""
-_EVERYTHING = 2**62
 
 
-class PendingCommit:
-    """Changes that are committed together: after a crash, the file has all of them or none."""
+class PendingCommit(MemoryStorage):
+    """Changes that are committed together, and can be read meanwhile. A crash keeps all of them or none."""
 
-    def __init__(self) -> None:
-        #: The new events and marks, for reads until they are in the file.
-        self.tail = MemoryStorage()
-        self.marks: list[Mark] = []
+    def __init__(self, end: int, last: int) -> None:
+        super().__init__()
+        #: The end of the log without these changes.
+        self.begin = end
+        self.end, self.last = end, last
+        self.batches: list[Batch] = []
         self.removed: list[Record] = []
         #: `streams.id` of the streams of the events, and those that the file does not have yet.
         self.stream_keys: dict[str, int] = {}
         self.new_streams: list[tuple[int, str]] = []
-        #: Bytes that the log grows by.
-        self.size = 0
-        #: The storage's `end`, `last` and `written` with these changes.
-        self.end = self.last = self.number = 0
         self.is_committed = False
         self._claim = Lock()
-
-    def __repr__(self) -> str:
-        return f"<PendingCommit of {self.size} bytes, up to {self.end}>"
-
-    def close(self, end: int, last: int, number: int) -> None:
-        """Add nothing more."""
-        self.end, self.last, self.number = end, last, number
 
     def claim(self) -> bool:
         """Return true for the first call. Its caller commits the changes, perhaps in another thread, or drops them."""
         return self._claim.acquire(blocking=False)
 
-    @property
-    def begin(self) -> int:
-        """The end of the log without these changes."""
-        return self.end - self.size
-
 
 class Writer:
     """The connection that writes. Any thread may use it, one at a time."""
 
-    def __init__(self, file: StoreFile) -> None:
-        self._file = file
-        self._db = file.connect(writes=True)
-        self._most_values = self._db.getlimit(sqlite3.SQLITE_LIMIT_VARIABLE_NUMBER)
+    def __init__(self, path: Path, db: sqlite3.Connection) -> None:
+        self._path = path
+        self._status = path.stat()
+        self._db = db
+        self._most_values = db.getlimit(sqlite3.SQLITE_LIMIT_VARIABLE_NUMBER)
         #: True if a write failed. Then nothing more can be committed, and closing rolls back what was inserted.
         self.failed = False
-
-    def __repr__(self) -> str:
-        return f"<Writer to {self._file.path}>"
-
-    def close(self) -> None:
-        """Close the connection. The last one to a file copies the write-ahead log into it."""
-        self._db.close()
+        if db.execute("PRAGMA journal_mode = WAL").fetchone() != ("wal",):
+            raise file_error(path, "cannot have a write-ahead log: put it on a local disk")
+        # A commit survives a power cut. macOS needs `fullfsync` for that.
+        for pragma in ("synchronous = FULL", "fullfsync = ON", "checkpoint_fullfsync = ON"):
+            db.execute(f"PRAGMA {pragma}")
 
     def insert(self, commit: PendingCommit) -> None:
         """Write the changes without committing them. Raises `StorageError`."""
@@ -82,18 +68,16 @@ class Writer:
                 self._db.execute("ROLLBACK")
             self._db.execute("BEGIN IMMEDIATE")
             keys = commit.stream_keys
-            records = commit.tail.forward(LogPosition(0, 0), _EVERYTHING)
-            self._insert("INSERT INTO streams VALUES", 2, commit.new_streams)
-            self._insert(
-                "INSERT INTO events VALUES", len(EVENTS), [(keys[record[0]], *record[1:]) for record in records]
+            events = [(keys[record[0]], *record[1:]) for batch in commit.batches for record in batch.records]
+            self._execute_many("INSERT INTO streams VALUES", commit.new_streams)
+            self._execute_many("INSERT INTO events VALUES", events)
+            self._execute_many("INSERT INTO marks VALUES", [mark for batch in commit.batches for mark in batch.marks])
+            self._execute_many(
+                "INSERT OR IGNORE INTO marks VALUES", [Mark(record.position) for record in commit.removed]
             )
-            self._insert("INSERT INTO marks VALUES", 3, commit.marks)
-            marks = [(record.position, 0, b"") for record in commit.removed]
-            self._insert("INSERT OR IGNORE INTO marks VALUES", 3, marks)
             # With a simpler statement, SQLite would look at every event in the file.
-            self._insert(
+            self._execute_many(
                 "DELETE FROM events WHERE rowid IN (SELECT events.rowid FROM (VALUES",
-                2,
                 [(record.commit, record.position) for record in commit.removed],
                 ") CROSS JOIN events ON (commit_begin, prepare_begin) = (column1, column2))",
             )
@@ -103,23 +87,26 @@ class Writer:
         """Commit what was inserted. Then it survives a power cut. Raises `StorageError`."""
         with self._noting_failure():
             self._db.execute("COMMIT")
-            self._file.check_in_place()
+        if not is_same_file(self._path, self._status):
+            # Anything written to it would be lost.
+            self.failed = True
+            problem = "was moved or deleted while the node was using it: put it back and start the node again"
+            raise file_error(self._path, problem)
 
     @contextmanager
     def _noting_failure(self) -> Iterator[None]:
         try:
             yield
-        except (sqlite3.Error, StorageError) as error:
+        except sqlite3.Error as error:
             self.failed = True
-            if isinstance(error, StorageError):
-                raise
-            raise failure(self._file.path, error) from error
+            raise failure(self._path, error) from error
 
-    def _insert(self, begin: str, width: int, rows: Sequence[Sequence[Any]], end: str = "") -> None:
+    def _execute_many(self, begin: str, rows: Sequence[Sequence[Any]], end: str = "") -> None:
         """Run one statement for many rows. Their number is a power of two, so that SQLite can cache the statements."""
-        row = f"({','.join(repeat('?', width))})"
         start = 0
         while start < len(rows):
+            width = len(rows[0])
+            row = f"({','.join(repeat('?', width))})"
             count = 1 << min(len(rows) - start, _ROWS, self._most_values // width).bit_length() - 1
             values = list(chain.from_iterable(rows[start : start + count]))
             self._db.execute(f"{begin} {','.join(repeat(row, count))}{end}", values)

@@ -19,10 +19,12 @@ Arguments are not checked, and nothing here waits.
 
 from __future__ import annotations
 
+from abc import ABC, abstractmethod
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from operator import attrgetter
-from typing import NamedTuple, Protocol
+from pathlib import Path
+from typing import NamedTuple
 
 from trio_extreme.embedded.storage.records import WIDE_TOMBSTONE, LogPosition, Record
 from trio_extreme.errors import TrioExtremeError
@@ -40,6 +42,10 @@ class StorageError(TrioExtremeError):
         self.path = path
 
 
+def file_error(path: Path, problem: str) -> StorageError:
+    return StorageError(f"{path} {problem}", str(path))
+
+
 class Mark(NamedTuple):
     """The position of a record that is no event. Parts of an explicit transaction also have its id and their data."""
 
@@ -48,88 +54,66 @@ class Mark(NamedTuple):
     data: bytes = b""
 
 
-class Storage(Protocol):
+class Storage(ABC):
     """Records by stream and by position. The module's docstring says what it guarantees."""
 
-    @property
-    def end(self) -> int:
-        """The position of the next record; 0 if nothing was ever added."""
-        ...
+    #: The position of the next record, and of the last one that was committed.
+    end = last = 0
+    #: The number of records to pass to `remove` at a time.
+    removes_at_once: int
+    #: True while removed records wait for the next commit. Then do not remove more.
+    is_removing = False
 
-    @property
-    def last(self) -> int:
-        """The position of the last record that was committed."""
-        ...
-
-    # Streams
-
+    @abstractmethod
     def last_number(self, stream: str) -> int:
         """Return the highest event number: -1 if there never was an event, WIDE_TOMBSTONE after a tombstone."""
-        ...
 
+    @abstractmethod
     def last_event(self, stream: str) -> Record | None:
         """Return the event with the highest number, except a tombstone."""
-        ...
 
-    def event(self, stream: str, number: int) -> Record | None:
-        """Return one event by its number."""
-        ...
-
+    @abstractmethod
     def events(self, stream: str, first: int, last: int) -> Sequence[Record]:
         """Return the events with numbers from `first` to `last`, both included, ascending."""
-        ...
 
+    def event(self, stream: str, number: int) -> Record | None:
+        found = self.events(stream, number, number)
+        return found[0] if found else None
+
+    @abstractmethod
     def streams(self, prefix: str) -> Iterator[str]:
         """Yield the names of the streams that begin with `prefix`. A stream created meanwhile may come twice or not."""
-        ...
 
-    # The log
-
+    @abstractmethod
     def begins(self, position: int) -> bool:
         """Return whether a record begins at this position. It need not be an event."""
-        ...
 
-    def forward(self, position: LogPosition, count: int) -> Sequence[Record]:
-        """Return the first `count` events at this position or later, ascending."""
-        ...
+    @abstractmethod
+    def forward(self, position: LogPosition, count: int, *, with_data: bool = True) -> Sequence[Record]:
+        """Return the first `count` events at this position or later. Unless `with_data`, `field` may be empty."""
 
-    def outlines(self, position: LogPosition, count: int) -> Sequence[Record]:
-        """As `forward`, but `field` may be empty: for those who do not need the data, which may be large."""
-        ...
-
+    @abstractmethod
     def backward(self, position: LogPosition, count: int) -> Sequence[Record]:
         """Return the last `count` events that end at this position or earlier, descending."""
-        ...
 
+    @abstractmethod
     def transaction(self, id: int) -> Sequence[Mark]:
         """Return the marks of a transaction, ascending."""
-        ...
 
-    # Changes
-
+    @abstractmethod
     def add(self, batch: Batch) -> None:
         """Add a batch at the end. It has to be created after the last one was added."""
-        ...
 
-    #: The number of records to give to `remove` at a time.
-    removes_at_once: int
-
-    @property
-    def is_removing(self) -> bool:
-        """True if the last records that were given to `remove` still wait for the disk. Then do not remove more."""
-        ...
-
+    @abstractmethod
     def remove(self, records: Iterable[Record]) -> None:
         """Remove events, tombstones included, and leave a mark for each.
 
         They may be visible until that is on the disk. Do not remove the last event of a stream, unless a tombstone
         follows it: its number is the stream's last one.
         """
-        ...
 
-    def crash(self) -> None:
+    def crash(self) -> None:  # noqa: B027 - only a storage on a disk overrides it
         """Lose what a killed process would lose. In memory, that is nothing."""
-        ...
 
 
 class Batch:
@@ -169,79 +153,57 @@ class Batch:
 
 _number = attrgetter("number")
 _commit = attrgetter("commit")
-_place: Callable[[Record], tuple[int, int]] = attrgetter("commit", "position")
-_end_place: Callable[[Record], tuple[int, int]] = attrgetter("commit_end", "end")
+_position: Callable[[Record], tuple[int, int]] = attrgetter("commit", "position")
+_end_position: Callable[[Record], tuple[int, int]] = attrgetter("commit_end", "end")
 
 
-class MemoryStorage:
+class MemoryStorage(Storage):
     """A storage that ends with its process."""
 
     # Each call copies the whole log.
     removes_at_once = 50_000
-    is_removing = False
 
     def __init__(self) -> None:
-        self.end = 0
-        self.last = 0
         # A tombstone is the last event in its stream's list.
         self._streams: dict[str, list[Record]] = {}
         self._log: list[Record] = []
         self._marks: set[int] = set()
         self._transactions: dict[int, list[Mark]] = {}
 
-    def __repr__(self) -> str:
-        return f"<MemoryStorage of {len(self._log)} events>"
-
     def last_number(self, stream: str) -> int:
-        """See `Storage`."""
         records = self._streams.get(stream)
         return records[-1].number if records else -1
 
     def last_event(self, stream: str) -> Record | None:
-        """See `Storage`."""
         for record in reversed(self._streams.get(stream, ())):
             if record.number != WIDE_TOMBSTONE:
                 return record
         return None
 
-    def event(self, stream: str, number: int) -> Record | None:
-        """See `Storage`."""
-        found = self.events(stream, number, number)
-        return found[0] if found else None
-
     def events(self, stream: str, first: int, last: int) -> Sequence[Record]:
-        """See `Storage`."""
         records = self._streams.get(stream, ())
         begin = bisect_left(records, first, key=_number)
         return records[begin : bisect_right(records, min(last, WIDE_TOMBSTONE - 1), begin, key=_number)]
 
     def streams(self, prefix: str) -> Iterator[str]:
-        """See `Storage`."""
         return iter([stream for stream in self._streams if stream.startswith(prefix)])
 
     def begins(self, position: int) -> bool:
-        """See `Storage`."""
         index = bisect_left(self._log, position, key=_commit)
         return position in self._marks or (index < len(self._log) and self._log[index].commit == position)
 
-    def forward(self, position: LogPosition, count: int) -> Sequence[Record]:
-        """See `Storage`."""
-        index = bisect_left(self._log, tuple(position), key=_place)
+    def forward(self, position: LogPosition, count: int, *, with_data: bool = True) -> Sequence[Record]:  # noqa: ARG002 - data in memory costs nothing
+        index = bisect_left(self._log, tuple(position), key=_position)
         return self._log[index : index + max(count, 0)]
 
-    outlines = forward
-
     def backward(self, position: LogPosition, count: int) -> Sequence[Record]:
-        """See `Storage`."""
-        index = bisect_right(self._log, tuple(position), key=_end_place)
+        index = bisect_right(self._log, tuple(position), key=_end_position)
         return self._log[max(index - max(count, 0), 0) : index][::-1]
 
     def transaction(self, id: int) -> Sequence[Mark]:
-        """See `Storage`."""
         return self._transactions.get(id, ())
 
     def add(self, batch: Batch) -> None:
-        """See `Storage`."""
         self._log += batch.records
         for stream, records in batch.streams.items():
             self._streams.setdefault(stream, []).extend(records)
@@ -252,13 +214,8 @@ class MemoryStorage:
         self.end, self.last = batch.end, batch.last
 
     def remove(self, records: Iterable[Record]) -> None:
-        """See `Storage`."""
-        removed = {_place(record): record for record in records}
+        removed = {_position(record): record for record in records}
         self._marks.update(record.position for record in removed.values())
-        self._log = [record for record in self._log if _place(record) not in removed]
+        self._log = [record for record in self._log if _position(record) not in removed]
         for stream in {record.stream for record in removed.values()}:
-            left = [record for record in self._streams[stream] if _place(record) not in removed]
-            self._streams[stream] = left
-
-    def crash(self) -> None:
-        """See `Storage`."""
+            self._streams[stream] = [record for record in self._streams[stream] if _position(record) not in removed]

@@ -10,14 +10,13 @@ import time
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from random import Random
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
 from trio_extreme.embedded.storage.cache import Cache
 from trio_extreme.embedded.storage.log import EPOCH_SIZE, Log
 from trio_extreme.embedded.storage.metadata import (
     META,
     METASTREAM,
-    NO_ACL,
     NO_METADATA,
     Acl,
     Metadata,
@@ -82,17 +81,6 @@ class OwnEvent(NamedTuple):
     is_json: bool = False
 
 
-@dataclass(frozen=True, slots=True)
-class _Fresh:
-    """New events may be written after `current`. `recreates`: they bring a soft-deleted stream back."""
-
-    current: int
-    recreates: bool = False
-
-
-_Decision: TypeAlias = _Fresh | Written | Refused
-
-
 class Store:
     """Everything that one node stores.
 
@@ -113,6 +101,12 @@ class Store:
         self.log = Log(self.storage)
         self._now = now
         self._random = random or Random()  # noqa: S311 - ids, not secrets
+        self.restart(crashed=False)
+
+    def restart(self, *, crashed: bool) -> None:
+        """Forget recent event ids and caches, like a server. If it `crashed`, uncommitted writes are lost too."""
+        if crashed:
+            self.storage.crash()
         self._recent = RecentIds()
         # Parsed metadata of streams, and of `$settings`.
         self._metadata: Cache[Metadata] = Cache(_CACHE_SIZE)
@@ -120,17 +114,22 @@ class Store:
         # The first records of transactions.
         self._begun: Cache[schema.TransactionStart] = Cache(_CACHE_SIZE)
 
-    def __repr__(self) -> str:
-        return f"<Store {self.version.name}: {self.log.end} bytes>"
-
     def now(self) -> int:
         """Return microseconds since 1970."""
         return round(self._now() * 1_000_000)
 
+    def new_id(self) -> bytes:
+        return self._random.randbytes(16)
+
+    def new_event(self, type: str, data: bytes, metadata: bytes = b"", *, is_json: bool = True) -> schema.NewEvent:
+        return schema.NewEvent(
+            event_id=self.new_id(), event_type=type, data_content_type=int(is_json), data=data, metadata=metadata
+        )
+
     # Reading
 
     def records(self, stream: str) -> Sequence[Record]:
-        """Return all events of a stream, for tests. Requests read a few at a time."""
+        """Return all events of a stream, including hidden ones."""
         return self.storage.events(stream, 0, WIDE_TOMBSTONE)
 
     def last_number(self, stream: str) -> int:
@@ -142,80 +141,64 @@ class Store:
         return self.storage.last_number(stream)
 
     def metadata(self, stream: str) -> Metadata:
-        """Return the parts of a stream's metadata that the server obeys."""
         metadata = self._metadata.get(stream)
         if metadata is None:
-            metadata = self._read_metadata(stream)
+            metadata = NO_METADATA
+            if stream.startswith(META):
+                metadata = METASTREAM
+            elif (last := self.storage.last_event(META + stream)) and (event := last.event).data_content_type == JSON:
+                metadata = parse_metadata(event.data)
             self._metadata.put(stream, metadata)
         return metadata
-
-    def _read_metadata(self, stream: str) -> Metadata:
-        if stream.startswith(META):
-            return METASTREAM
-        last = self.storage.last_event(META + stream)
-        if last is None:
-            return NO_METADATA
-        event = last.event
-        return parse_metadata(event.data) if event.data_content_type == JSON else NO_METADATA
 
     def settings(self) -> tuple[Acl, Acl]:
         """Return the default rights on user streams and on system streams that `$settings` defines."""
         if self._settings is None:
             is_gone = self.last_number(SETTINGS_STREAM) == WIDE_TOMBSTONE
             last = None if is_gone else self.storage.last_event(SETTINGS_STREAM)
-            self._settings = (NO_ACL, NO_ACL) if last is None else parse_settings(last.event.data)
+            self._settings = ({}, {}) if last is None else parse_settings(last.event.data)
         return self._settings
-
-    @property
-    def allows_anonymous(self) -> bool:
-        """True if anonymous clients can have any rights."""
-        return self.version.allows_anonymous
-
-    @property
-    def opens_nested_metastreams(self) -> bool:
-        """True if anybody may read and write the metadata of a metastream."""
-        return self.version.opens_nested_metastreams
 
     def is_soft_deleted(self, stream: str) -> bool:
         """Return whether `$tb` hides the whole stream, future events included."""
         return self.metadata(stream).truncate_before == self.version.tombstone
 
-    def _ever_was(self, stream: str) -> bool:
+    def _has_existed(self, stream: str) -> bool:
         """Return whether the stream has events or metadata."""
         return self.last_number(stream) >= 0 or self.last_number(META + stream) >= 0
 
     # Writing
 
     def append(self, stream: str, expected: int, events: Sequence[schema.NewEvent]) -> Written | Refused:
-        """Write all events or none. If they were written before, as `expected` tells, do not write them again."""
-        decision = self._decide(stream, expected, [event.event_id for event in events])
-        if not isinstance(decision, _Fresh):
-            return decision
+        """Write all events or none. A repeated append is idempotent, as far as `expected` allows."""
+        current = self.last_number(stream)
+        if outcome := self._check(stream, current, expected, [event.event_id for event in events]):
+            return outcome
         batch = Batch(self.storage)
         if events:
-            batch.write(*self._make_records(batch, stream, decision.current + 1, events))
+            self._write(batch, stream, current + 1, events)
         else:
             batch.mark(self._empty_size(stream))
-        return self._conclude(batch, stream, decision, len(events))
+        return self._finish_append(batch, stream, current + 1, len(events))
 
     def delete(self, stream: str, expected: int, *, hard: bool) -> Written | Refused:
         """Delete a stream: soft with a metadata event, or with `hard` for ever, with a tombstone.
 
         Some servers refuse a soft delete of a stream that never existed.
         """
-        decision = self._decide(stream, expected, [self.new_id()])
-        if not isinstance(decision, _Fresh):
-            return decision
-        if not (hard or self.version.deletes_what_never_was or self._ever_was(stream)):
-            return self._wrong(decision.current)
+        current = self.last_number(stream)
+        if outcome := self._check(stream, current, expected, [self.new_id()]):
+            return outcome
+        if not (hard or self.version.deletes_what_never_was or self._has_existed(stream)):
+            return Refused(schema.OperationResult.WrongExpectedVersion, current)
         batch = Batch(self.storage)
         if hard:
-            new = schema.NewEvent(event_id=self.new_id(), event_type=DELETED_TYPE)
-            record = self._write(batch, stream, WIDE_TOMBSTONE, new)
+            self._write(batch, stream, WIDE_TOMBSTONE, [self.new_event(DELETED_TYPE, b"", is_json=False)])
         else:
             # This replaces all other metadata: rights and limits are gone too.
-            record = self._write_metadata(batch, stream, dump({"$tb": self.version.tombstone}))
+            self._write_metadata(batch, stream, dump({"$tb": self.version.tombstone}))
         self._add(batch)
+        (record,) = batch.records
         return Written(record.number, record.number, record.position, batch.records)
 
     def emit(self, events: Sequence[OwnEvent]) -> Sequence[Record]:
@@ -224,19 +207,10 @@ class Store:
         Events for hard-deleted streams are left out.
         """
         batch = Batch(self.storage)
-        numbers: dict[str, int] = {}
         for stream, type_, data, metadata, is_json in events:
-            last = numbers[stream] if stream in numbers else self.last_number(stream)
-            numbers[stream] = min(last + 1, WIDE_TOMBSTONE)
+            last = batch.streams[stream][-1].number if stream in batch.streams else self.last_number(stream)
             if last != WIDE_TOMBSTONE:
-                new = schema.NewEvent(
-                    event_id=self.new_id(),
-                    event_type=type_,
-                    data_content_type=JSON if is_json else 0,
-                    data=data,
-                    metadata=metadata,
-                )
-                self._write(batch, stream, last + 1, new)
+                self._write(batch, stream, last + 1, [self.new_event(type_, data, metadata, is_json=is_json)])
         if batch.records:
             self._add(batch)
         return batch.records
@@ -258,7 +232,7 @@ class Store:
         return begun
 
     def write(self, transaction: int, stream: str, events: Sequence[schema.NewEvent]) -> None:
-        """Add events to a transaction. They get their place in the log and their date, but nobody sees them yet."""
+        """Add events to a transaction. They get their position and date, but stay invisible."""
         batch = Batch(self.storage)
         for new in events:
             event = make_event(stream, 0, new, self.now())
@@ -270,23 +244,23 @@ class Store:
         stream = begun.event_stream_id
         marks = self.storage.transaction(transaction)[1:]
         events = [schema.EventRecord.FromString(mark.data) for mark in marks]
-        decision = self._decide(stream, begun.expected_version, [event.event_id for event in events])
+        current = self.last_number(stream)
         batch = Batch(self.storage)
         # Servers write this record before they check whether the transaction may be committed.
         batch.mark(self._empty_size(stream), commits=False)
-        if not isinstance(decision, _Fresh):
+        if outcome := self._check(stream, current, begun.expected_version, [event.event_id for event in events]):
             self._add(batch)
-            return decision
+            return outcome
         begin = batch.mark(COMMIT_OVERHEAD + self.version.number_size)
         for event, mark in zip(events, marks, strict=True):
-            event.event_number = decision.current + 1 + len(batch.records)
+            event.event_number = current + 1 + len(batch.records)
             batch.write(make_record(mark.position, self._size(event), event, (begin, batch.end)))
-        return self._conclude(batch, stream, decision, len(events))
+        return self._finish_append(batch, stream, current + 1, len(events))
 
-    def _conclude(self, batch: Batch, stream: str, decision: _Fresh, count: int) -> Written:
+    def _finish_append(self, batch: Batch, stream: str, first: int, count: int) -> Written:
         """Add the batch, with the metadata that makes a soft-deleted stream visible again."""
-        first, position = decision.current + 1, batch.last
-        if decision.recreates:
+        position = batch.last
+        if self.is_soft_deleted(stream):
             self._recreate(batch, stream, first)
         owner = stream.removeprefix(META)
         if owner != stream and self.is_soft_deleted(owner):
@@ -303,84 +277,43 @@ class Store:
         self.log.epochs.append(position)
         return position
 
-    def follow(self, batch: Batch) -> None:
-        """Take note of a batch that another node wrote. Only the node that writes remembers event ids."""
-        self._forget(batch)
-
-    def restart(self, *, crashed: bool) -> None:
-        """Forget what a server forgets when it restarts, such as recent event ids.
-
-        If it `crashed`, everything that was not on the disk is lost too.
-        """
-        if crashed:
-            self.storage.crash()
-        self._recent = RecentIds()
-        self._metadata.clear()
-        self._settings = None
-        self._begun.clear()
-
     def _add(self, batch: Batch) -> None:
         self.storage.add(batch)
         for stream, records in batch.streams.items():
             self._recent.add(stream, records[0].number, [record.id for record in records])
-        self._forget(batch)
+        self.follow(batch)
 
-    def _forget(self, batch: Batch) -> None:
-        """Drop cached metadata that the batch replaces."""
+    def follow(self, batch: Batch) -> None:
+        """Drop cached metadata that a batch replaces. Replicas call only this, so they remember no event ids."""
         for stream in batch.streams:
             if stream.startswith(META):
                 self._metadata.forget(stream.removeprefix(META))
             elif stream == SETTINGS_STREAM:
                 self._settings = None
 
-    def _decide(self, stream: str, expected: int, ids: Sequence[bytes]) -> _Decision:
-        """Decide about an append (docs/protocol.md, 3.1): write it, report it as written before, or refuse it."""
-        current = self.last_number(stream)
+    def _check(self, stream: str, current: int, expected: int, ids: list[bytes]) -> Written | Refused | None:
+        """Return None if these events may follow `current`, the earlier result if they are a repeat, or a refusal."""
         if current == WIDE_TOMBSTONE or (expected == STREAM_EXISTS and self.is_soft_deleted(stream)):
             return Refused(schema.OperationResult.StreamDeleted)
-        if expected == STREAM_EXISTS and not self._ever_was(stream):
-            return self._wrong(current)
-        if expected in (ANY, STREAM_EXISTS):
-            return self._decide_any(stream, current, ids)
-        if expected < current:
-            return self._decide_earlier(stream, current, expected, ids)
-        if expected > current:
-            return self._wrong(current)
-        return _Fresh(current, self.is_soft_deleted(stream))
+        is_accepted = expected == current
+        if expected == ANY or (expected == STREAM_EXISTS and self._has_existed(stream)):
+            first = self._recent.find(ids[0], stream) if ids else None
+            if first is None:
+                return None
+            last = self._recent.find(ids[-1], stream)
+            if last is not None and all(self._recent.has(event_id, stream) for event_id in ids):
+                return Written(first, last, -1)
+        elif ids and NO_STREAM <= expected < current:
+            # A number in the past is right only if exactly these events followed it.
+            following = [record.id for record in self.storage.events(stream, expected + 1, expected + len(ids))]
+            if following == ids:
+                return Written(expected + 1, expected + len(ids), -1)
+            is_accepted = expected == NO_STREAM and following[:1] != ids[:1] and self.is_soft_deleted(stream)
+        return None if is_accepted else Refused(schema.OperationResult.WrongExpectedVersion, current)
 
-    def _decide_any(self, stream: str, current: int, ids: Sequence[bytes]) -> _Decision:
-        first = self._recent.find(ids[0], stream) if ids else None
-        if first is None:
-            return _Fresh(current, self.is_soft_deleted(stream))
-        last = self._recent.find(ids[-1], stream)
-        if last is None or not all(self._recent.has(event_id, stream) for event_id in ids):
-            return self._wrong(current)
-        return Written(first, last, -1)
-
-    def _decide_earlier(self, stream: str, current: int, expected: int, ids: Sequence[bytes]) -> _Decision:
-        """Decide about an expected version in the past: right only if exactly these events followed it."""
-        following = self.storage.events(stream, expected + 1, expected + len(ids))
-        if ids and [record.id for record in following] == list(ids):
-            return Written(expected + 1, expected + len(ids), -1)
-        is_new = bool(ids) and (not following or following[0].id != ids[0])
-        if is_new and expected == NO_STREAM and self.is_soft_deleted(stream):
-            return _Fresh(current, recreates=True)
-        return self._wrong(current)
-
-    @staticmethod
-    def _wrong(current: int) -> Refused:
-        return Refused(schema.OperationResult.WrongExpectedVersion, current)
-
-    def _write(self, batch: Batch, stream: str, number: int, new: schema.NewEvent) -> Record:
-        (record,) = self._make_records(batch, stream, number, [new])
-        batch.write(record)
-        return record
-
-    def _make_records(
-        self, batch: Batch, stream: str, first: int, events: Iterable[schema.NewEvent]
-    ) -> Sequence[Record]:
+    def _write(self, batch: Batch, stream: str, first: int, events: Iterable[schema.NewEvent]) -> None:
         size = self.version.number_size
-        return make_records(stream, first, events, created=self.now(), position=batch.end, number_size=size)
+        batch.write(*make_records(stream, first, events, created=self.now(), position=batch.end, number_size=size))
 
     def _size(self, event: schema.EventRecord) -> int:
         size = len(event.data) + len(event.metadata)
@@ -390,15 +323,9 @@ class Store:
         """Return the size of a record that is no event."""
         return record_size(stream, "", 0, self.version.number_size)
 
-    def _write_metadata(self, batch: Batch, stream: str, data: bytes) -> Record:
-        metastream = META + stream
-        last = batch.last_event(metastream)
-        new = schema.NewEvent(event_id=self.new_id(), event_type=METADATA_TYPE, data_content_type=JSON, data=data)
-        return self._write(batch, metastream, 0 if last is None else last.number + 1, new)
-
-    def new_id(self) -> bytes:
-        """Return the bytes of a new event id."""
-        return self._random.randbytes(16)
+    def _write_metadata(self, batch: Batch, stream: str, data: bytes) -> None:
+        last = batch.last_event(META + stream)
+        self._write(batch, META + stream, 0 if last is None else last.number + 1, [self.new_event(METADATA_TYPE, data)])
 
     def _recreate(self, batch: Batch, stream: str, first: int) -> None:
         """Make a soft-deleted stream visible again from event `first` on. Its other metadata stays."""
