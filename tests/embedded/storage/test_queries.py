@@ -51,7 +51,7 @@ def test_no_statement_scans_a_table(tmp_path):
         statement: step
         for statement, steps in plans.items()
         for step in steps
-        # A search without a condition in parentheses goes through the whole index.
-        if re.match(r"SCAN (events|streams|marks)|SEARCH (events|marks)[^(]*$", step)
+        # A search without a condition in parentheses, or with only a highest rowid, is a scan too.
+        if re.match(r"SCAN (events|streams|marks)|SEARCH (events|marks)([^(]*|.*\(rowid<\?\))$", step)
     }
     assert scans == {}

@@ -159,7 +159,7 @@ class Pair:
             [storage.event(stream, 1) for stream in STREAMS],
             [list(storage.forward(place, random.choice(counts))) for place in places],
             [list(storage.backward(place, random.choice(counts))) for place in places],
-            [list(storage.transaction(number)) for number in TRANSACTIONS],
+            [list(storage.transaction(number)) for number in (0, *TRANSACTIONS)],
             [position for position in islice(range(begin, storage.end), 300) if storage.begins(position)],
         ]
 

@@ -43,9 +43,8 @@ _BACKWARD = f"{_LOG} AND (commit_end, prepare_end) <= (?, ?) ORDER BY commit_beg
 _BEGINS = """
 SELECT EXISTS (SELECT 1 FROM events WHERE commit_begin = ?) OR EXISTS (SELECT 1 FROM marks WHERE position = ?)
 """
-_TRANSACTION = """
-SELECT position, transaction_id, data FROM marks WHERE transaction_id = ? AND position < ? ORDER BY position
-"""
+# Other marks have the id 0. SQLite uses the index of transactions only if the statement excludes them.
+_TRANSACTION = "SELECT * FROM marks WHERE transaction_id = ? AND transaction_id > 0 AND position < ? ORDER BY position"
 
 
 class _Head(NamedTuple):
