@@ -2,6 +2,7 @@ import pytest
 from hypothesis import given, strategies as st
 
 from tests.embedded.talk import ADMIN, Desk, append, new_events, new_id, pack, read_event, read_log
+from trio_extreme.embedded.service import Startup
 from trio_extreme.model.values import Credentials
 from trio_extreme.wire import schema
 from trio_extreme.wire.commands import Command
@@ -115,6 +116,12 @@ def test_a_version_from_2_up_is_accepted_and_then_every_request_fails(caller):
     assert caller.ask(Command.IDENTIFY_CLIENT, identify).command == Command.CLIENT_IDENTIFIED
     assert caller.ask(Command.PING).command == BAD_REQUEST
     assert caller.ask(Command.HEARTBEAT_REQUEST).command == Command.HEARTBEAT_RESPONSE
+
+
+def test_a_starting_node_refuses_an_unknown_command_with_credentials():
+    desk = Desk("22.10")
+    desk.service.startup = Startup(lambda: 0, silent=1, refusing=1, groupless=1)
+    assert desk.caller.ask(0x77, b"", ADMIN).command == Command.NOT_HANDLED
 
 
 def fail(*_):

@@ -19,6 +19,7 @@ from trio_extreme.embedded.requests.reading import Reads
 from trio_extreme.embedded.requests.scavenging import Scavenging
 from trio_extreme.embedded.requests.subscriptions import Hub
 from trio_extreme.embedded.requests.writing import INVALID, Writes
+from trio_extreme.embedded.storage.encoding import encode
 from trio_extreme.embedded.storage.storage import StorageError
 from trio_extreme.embedded.storage.store import Store
 from trio_extreme.errors import ProtocolError
@@ -41,6 +42,7 @@ _ABOUT_CONNECTIONS = frozenset((Command.HEARTBEAT_REQUEST, Command.PING, Command
 
 _ACKS = frozenset((Command.PERSISTENT_SUBSCRIPTION_ACK_EVENTS, Command.PERSISTENT_SUBSCRIPTION_NAK_EVENTS))
 _ACCEPTED_WHILE_STARTING = _ACKS | {Command.UNSUBSCRIBE_FROM_STREAM, Command.SCAVENGE_DATABASE}
+_NOT_READY = schema.NotHandled(reason=schema.NotHandled.NotHandledReason.NotReady)
 _Result, _CANCELED_TEXT = schema.OperationResult, "Request canceled by server"
 _CANCELLED = {
     Command.WRITE_EVENTS: schema.WriteEventsCompleted(
@@ -190,7 +192,7 @@ class Service:
             raise
         except NeverAnswered:
             if self.store.version.refuses_early_logins:
-                _reply_not_ready(Request(client, correlation, None, Command(command), None))
+                client.reply(Command.NOT_HANDLED, correlation, encode(_NOT_READY, client.form))
         except (Refusal, ProtocolError) as error:
             self._refuse(client, command, correlation, str(error))
         except Exception as error:
@@ -309,4 +311,4 @@ def _identify_client(client: Client, correlation: bytes, payload: bytes) -> None
 
 
 def _reply_not_ready(request: Request) -> None:
-    request.reply(Command.NOT_HANDLED, schema.NotHandled(reason=schema.NotHandled.NotHandledReason.NotReady))
+    request.reply(Command.NOT_HANDLED, _NOT_READY)
