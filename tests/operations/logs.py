@@ -33,7 +33,7 @@ class Log:
 
     def read(self, track, count=100):
         """The page that the track asks for, over the wire."""
-        operation = track.operation(count)
+        operation = track.request(track.next, count, by_server=False)
         question = asked(operation, schema.ReadAllEvents)
         start = Position(question.commit_position, question.prepare_position)
         found = [place for place in self.places[: self.visible] if place >= start][: question.max_count]
@@ -71,7 +71,7 @@ class FilteredLog(Log):
 
     def page(self, track, count=100, *, filters=True):
         """The page that `track` asks for, over the wire."""
-        operation = track.request(count, by_server=filters)
+        operation = track.request(track.next, count, by_server=filters)
         question = asked(operation, schema.FilteredReadAllEvents if filters else schema.ReadAllEvents)
         start = Position(question.commit_position, question.prepare_position)
         rest = [place for place in self.places[: self.visible] if place >= start]

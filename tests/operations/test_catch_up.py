@@ -44,7 +44,7 @@ class Stream:
         self._links = links
 
     def read(self, position, count=100):
-        operation = position.operation(count)
+        operation = position.request(position.next, count)
         question = asked(operation, schema.ReadStreamEvents)
         first, end = question.from_event_number, question.from_event_number + question.max_count
         done = schema.ReadStreamEventsCompleted(
@@ -139,17 +139,15 @@ def test_a_position_past_the_end_of_the_log(place, ahead):
     )
     assert asked(position.probe(), schema.ReadAllEvents).require_master
     page = position.probe().read(end.SerializeToString())
-    assert position.ahead_of(page, None) == ((place, Position(110, 110)) if ahead else None)
-    assert position.ahead_of(None, -1) is None
+    assert position.ahead_of(page) == ((place, Position(110, 110)) if ahead else None)
 
 
 def test_only_an_empty_page_suggests_a_position_past_the_end():
     position = in_log(Position(100, 100))
-    assert not position.may_be_ahead(LOG.read(position), None)
-    assert position.may_be_ahead(empty_page(position), None)
-    assert not position.may_be_ahead(None, -1)
+    assert not position.may_be_ahead(LOG.read(position))
+    assert position.may_be_ahead(empty_page(position))
     # With a filter, an empty page can be one without matches.
-    assert not position.may_be_ahead(empty_page(position)._replace(next=Position(110, 110)), None)
+    assert not position.may_be_ahead(empty_page(position)._replace(next=Position(110, 110)))
 
 
 # --- with a filter

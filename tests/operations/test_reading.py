@@ -25,7 +25,6 @@ from trio_extreme.operations.reading import (
     ReadAll,
     ReadEvent,
     ReadStream,
-    SearchSizer,
 )
 from trio_extreme.wire import schema
 from trio_extreme.wire.commands import Command
@@ -193,21 +192,21 @@ def test_a_page_has_at_least_one_event_and_at_most_the_limit(pages, limit):
 
 
 def test_a_search_examines_more_events_if_few_match():
-    sizer = SearchSizer(500)
+    sizer = PageSizer(500)
     for _ in range(4):
         found = sizer.count // 100
-        sizer.learn_search(found, sizer.count - found, 20 + 1000 * found)
+        sizer.learn(found, 20 + 1000 * found, unsent=sizer.count - found)
     assert sizer.count == 500
 
 
 def test_a_search_stays_small_enough_for_a_place_where_all_events_match():
-    sizer = SearchSizer(500)
+    sizer = PageSizer(500)
     for _ in range(4):
-        sizer.learn_search(1, 99, 100_000)
+        sizer.learn(1, 100_000, unsent=99)
     assert sizer.count == MAX_FILTERED * PAGE_BYTES // 100_000
     assert MAX_FILTERED * PAGE_BYTES < 10 * 1024 * 1024
     for _ in range(10):
-        sizer.learn_search(10, 0, 1_000_000)
+        sizer.learn(10, 1_000_000, unsent=0)
     assert sizer.count == PAGE_BYTES // 100_000
 
 

@@ -3,7 +3,7 @@
 import pytest
 
 from trio_extreme.errors import DropReason, ProtocolError
-from trio_extreme.operations.subscribing import ALL_STREAMS, Confirmation, Subscribe, drop_error, is_unsubscribed
+from trio_extreme.operations.subscribing import ALL_STREAMS, Confirmation, Subscribe, is_unsubscribed
 from trio_extreme.wire import schema
 from trio_extreme.wire.commands import Command
 
@@ -42,9 +42,8 @@ def test_a_hard_deleted_stream_is_confirmed_too(last_number, is_of_deleted):
 def test_the_reason_of_a_drop():
     # Servers from 22.6 leave out the reason Unsubscribed, which is zero.
     for payload, reason in ((b"", DropReason.UNSUBSCRIBED), (dropped(Reason.NotFound), DropReason.OTHER)):
-        assert drop_error(payload, "s").reason is reason
+        assert STREAM.error_for(Command.SUBSCRIPTION_DROPPED, payload).reason is reason
         assert is_unsubscribed(payload) is (reason is DropReason.UNSUBSCRIBED)
     assert not is_unsubscribed(dropped(Reason.AccessDenied))
     assert not is_unsubscribed(b"\xff")
-    with pytest.raises(ProtocolError):
-        drop_error(b"\xff", "s")
+    assert isinstance(STREAM.error_for(Command.SUBSCRIPTION_DROPPED, b"\xff"), ProtocolError)

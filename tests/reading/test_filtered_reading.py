@@ -3,15 +3,7 @@
 import pytest
 import trio
 
-from tests.support.log_server import (
-    FILTERED,
-    FILTERED_BACK,
-    READ,
-    READ_BACK,
-    Asked,
-    LogServer,
-    open_to_servers,
-)
+from tests.support.log_server import FILTERED, FILTERED_BACK, READ, READ_BACK, Asked, LogServer, open_to_servers
 from tests.support.lost import AT_ONCE, lose, settle, warnings
 from tests.support.peer import ANONYMOUS, Call, open_to
 from trio_extreme import (
@@ -302,3 +294,13 @@ async def test_a_request_that_was_held_comes_to_an_older_server(nursery):
     assert servers[1].asked[0].command == FILTERED
     assert {asked.command for asked in servers[1].asked[1:]} == {READ}
     assert servers[1].questions == 0
+
+
+async def test_a_read_without_a_filter_survives_a_failover_from_20_10_to_an_older_server():
+    """The request that waited for the reconnect has the filter that keeps 20.10 from skipping events."""
+    servers = LogServer(["a", "b"]), LogServer(["a", "b"], filters=False)
+    async with open_to_servers(*servers, settings=ANONYMOUS.replace(reconnect_delay=5)) as conn:
+        assert await places(conn.read_all()) == [0, 10]
+        await lose(servers[0])
+        assert await places(conn.read_all()) == [0, 10]
+    assert servers[1].asked[0].command == FILTERED

@@ -31,7 +31,7 @@ from trio_extreme import (
 )
 from trio_extreme.operations.filtering import CHECKPOINT_INTERVAL
 from trio_extreme.reading.catch_up import PATIENCE
-from trio_extreme.reading.readers import MAX_DEATHS_LASTING
+from trio_extreme.reading.paging import MAX_DEATHS_LASTING
 from trio_extreme.wire import schema
 
 pytestmark = pytest.mark.usefixtures("autojump_clock")

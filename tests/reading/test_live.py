@@ -5,12 +5,7 @@ import trio
 import trio.testing
 from trio.testing import wait_all_tasks_blocked
 
-from tests.support.answers import (
-    Drop,
-    confirmed,
-    dropped,
-    pushed,
-)
+from tests.support.answers import Drop, confirmed, dropped, pushed
 from tests.support.following import (
     CONFIRMATION,
     DROPPED,
@@ -23,14 +18,7 @@ from tests.support.following import (
     take,
 )
 from tests.support.peer import ANONYMOUS, Call, Peer, answering, encode, open_to
-from trio_extreme import (
-    Credentials,
-    DropReason,
-    FrameTooLarge,
-    ProtocolError,
-    StreamMissing,
-    SubscriptionDropped,
-)
+from trio_extreme import Credentials, DropReason, FrameTooLarge, ProtocolError, StreamMissing, SubscriptionDropped
 from trio_extreme.wire import schema
 
 pytestmark = pytest.mark.usefixtures("autojump_clock")
@@ -139,3 +127,10 @@ async def test_an_event_above_the_limit_comes_with_the_confirmation():
     async with open_to(peer, ANONYMOUS.replace(max_frame_size=1024)) as conn, conn.subscribe_live("s") as events:
         with pytest.raises(FrameTooLarge):
             await anext(events)
+
+
+async def test_the_first_error_is_raised_although_the_buffer_overflows_after_it():
+    async with opened("live", ANONYMOUS.replace(live_buffer_events=2, max_frame_size=1024)) as live:
+        await live.push(5, data=bytes(2000))
+        await live.push(6, 7, 8)
+        assert isinstance(await live.end(), FrameTooLarge)

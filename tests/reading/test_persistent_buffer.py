@@ -15,7 +15,12 @@ class Model:
 
     def __init__(self):
         self.buffer = PersistentBuffer(
-            "s", 2 * IN_FLIGHT, 1_000_000, b"", on_overflow=self.overflow, explain=lambda *_: ProtocolError("explained")
+            "s",
+            2 * IN_FLIGHT,
+            1_000_000,
+            b"",
+            on_overflow=self.overflow,
+            error_for=lambda *_: ProtocolError("explained"),
         )
         self.connections = 0
         #: The numbers of the events that were pushed through the current connection and not taken since.
@@ -26,7 +31,7 @@ class Model:
         self.nacked = set()
 
     def overflow(self):
-        self.buffer.shut = True
+        self.buffer.paused = True
         self.buffer.close()
         self.pushed.clear()
 
@@ -35,7 +40,7 @@ class Model:
         if step == "connect" and buffer.connection is None:
             self.connections += 1
             correlation = self.connections.to_bytes(16, "big")
-            buffer.shut = False
+            buffer.paused = False
             buffer.opened((CONFIRMATION, 0, correlation, [confirmed().SerializeToString()]), again=False)
         elif step == "interrupt":
             buffer.interrupted()
@@ -69,10 +74,7 @@ class Model:
 
     def settle(self, event, *, handled):
         """Nothing is sent about a delivery after its nak."""
-        connection = self.buffer.connection
-        if event.lease is not connection or connection is None:
-            return
-        sent = connection.settle(event.ack_id_bytes, handled=handled)
+        sent = self.buffer.settle(event, handled=handled)
         assert not sent or id(event.ack_id_bytes) not in self.nacked
         if not handled and sent:
             self.nacked.add(id(event.ack_id_bytes))

@@ -1,6 +1,5 @@
 """Planted bugs of groups, and of the node."""
 
-from collections.abc import Sequence
 from unittest.mock import patch
 
 from tests.simulation.planting import bug
@@ -10,7 +9,6 @@ from trio_extreme.embedded.network.connection import Connection as NodeConnectio
 from trio_extreme.engine.requests import RequestManager
 from trio_extreme.operations import persistent
 from trio_extreme.operations.persistent import Connect, UnsentAcks
-from trio_extreme.reading.persistent import PersistentSubscription
 from trio_extreme.reading.persistent_buffer import PersistentBuffer
 
 # --- groups
@@ -60,17 +58,13 @@ def acks_lost_on_leaving():
 def said_of_what_a_dead_session_gave():
     """An ack of an event that came before a reconnect is sent as if it had come by the new connection."""
 
-    def say_it_all_the_same(self, events, *, handled):
-        del handled
-        return [event.ack_id_bytes for item in events for event in (item if isinstance(item, Sequence) else [item])]
-
-    with patch.object(PersistentSubscription, "_settle", say_it_all_the_same):
+    with patch.object(PersistentBuffer, "settle", lambda self, event, handled: event.ack_id_bytes):
         yield
 
 
 @bug
 def place_leaked_with_each_reconnect():
-    """A consumer of a group that connects again takes a place behind the door, and gives none back."""
+    """A consumer of a group that connects again takes room in the limiter, and never releases it."""
     adopt = RequestManager.adopt
 
     def take_another(self, slot):

@@ -14,11 +14,11 @@ from trio_extreme.model.events import TOMBSTONE_TYPE, Events, LogEvent, PushedEv
 from trio_extreme.model.notices import CaughtUp, Checkpoint
 from trio_extreme.model.values import Position
 from trio_extreme.operations.catch_up import FilteredCatchUpPosition, LogCatchUpPosition, StreamCatchUpPosition
+from trio_extreme.operations.subscribing import Subscribe
 from trio_extreme.reading import catch_up
 from trio_extreme.reading.catch_up import CatchUpSubscription
 from trio_extreme.reading.filtered import FilteredSubscription
-from trio_extreme.reading.readers import MAX_DEATHS
-from trio_extreme.reading.subscription import SingleSubscription
+from trio_extreme.reading.paging import MAX_DEATHS
 
 # --- catching up
 
@@ -27,15 +27,15 @@ from trio_extreme.reading.subscription import SingleSubscription
 def no_second_read():
     """Events written between the last page and the confirmation count as read."""
 
-    def aim_stream(self, confirmation):
+    def skip_in_stream(self, confirmation):
         self.next = max(self.next, confirmation.last_number + 1)
 
-    def aim_log(self, confirmation):
-        self.next = self.place = max(self.place, Position(confirmation.last_commit, confirmation.last_commit))
+    def skip_in_log(self, confirmation):
+        self.next = self.after = max(self.after, Position(confirmation.last_commit, confirmation.last_commit))
 
     with (
-        patch.object(StreamCatchUpPosition, "set_target", aim_stream),
-        patch.object(LogCatchUpPosition, "set_target", aim_log),
+        patch.object(StreamCatchUpPosition, "set_target", skip_in_stream),
+        patch.object(LogCatchUpPosition, "set_target", skip_in_log),
     ):
         yield
 
@@ -53,7 +53,7 @@ def place_of_what_was_buffered():
     listen = CatchUpSubscription._listen
 
     async def listen_to_the_end(self):
-        if self._feed.mailbox.ended and (messages := self._read_pushed(_drain(self._feed.mailbox))[0]):
+        if self._mailbox.ended and (messages := self._operation.read_pushed(_drain(self._mailbox))[0]):
             self._position.take_pushed(messages)
         await listen(self)
 
@@ -67,7 +67,7 @@ def old_queue_beside_the_new():
     listen = CatchUpSubscription._listen
 
     async def listen_to_the_end(self):
-        if self._feed.mailbox.ended and (messages := self._read_pushed(_drain(self._feed.mailbox))[0]):
+        if self._mailbox.ended and (messages := self._operation.read_pushed(_drain(self._mailbox))[0]):
             self._queue.append(Events(PushedEvent if self._stream else LogEvent, messages))
         await listen(self)
 
@@ -82,7 +82,7 @@ def inclusive_after_reconnect():
     def take_page(self, page):
         self.next = page.next
         if page.events:
-            self.place = page.events[-1].position
+            self.after = page.events[-1].position
         return page.events
 
     with patch.object(LogCatchUpPosition, "take_page", take_page):
@@ -94,27 +94,28 @@ def caught_up_twice():
     """CaughtUp comes both after the last page and with the first pushed event."""
     accept = CatchUpSubscription._accept
 
-    def tell(self, page):
+    def report(self, page):
         accept(self, page)
         if self._at_end and not self._live:
             self._queue.append(CaughtUp())
 
-    with patch.object(CatchUpSubscription, "_accept", tell):
+    with patch.object(CatchUpSubscription, "_accept", report):
         yield
 
 
 @bug
 def tombstone_ends_the_log():
     """The tombstone of any stream ends a subscription to all of them."""
-    without_tombstone = SingleSubscription._without_tombstone
+    read_pushed = Subscribe.read_pushed
 
-    def end(self, messages, ending):
+    def end(self, batches):
+        messages, error = read_pushed(self, batches)
         for index, message in enumerate(messages):
             if message.event.event_type == TOMBSTONE_TYPE:
-                return messages[:index], StreamDeleted(self._stream)
-        return without_tombstone(self, messages, ending)
+                return messages[:index], StreamDeleted(self.stream)
+        return messages, error
 
-    with patch.object(SingleSubscription, "_without_tombstone", end):
+    with patch.object(Subscribe, "read_pushed", end):
         yield
 
 
@@ -135,8 +136,8 @@ def exclusive_after_checkpoint():
     """Resuming after a checkpoint between two events skips an event that is at exactly that position."""
     init = FilteredCatchUpPosition.__init__
 
-    def leave_out(self, place, *args, **options):
-        init(self, Position(place.commit, place.commit) if place.inclusive else place, *args, **options)
+    def leave_out(self, position, *args, **options):
+        init(self, Position(position.commit, position.commit) if position.inclusive else position, *args, **options)
 
     with patch.object(FilteredCatchUpPosition, "__init__", leave_out):
         yield
@@ -144,14 +145,14 @@ def exclusive_after_checkpoint():
 
 @bug
 def place_told_before_its_events():
-    """A place between events is told as soon as it is known, while events before it still wait to be handed out."""
+    """A checkpoint is reported as soon as it is known, while events before it still wait to be handed out."""
 
-    def tell_at_once(self, least):
-        place = self._filtered.checkpoint(least)
-        if place is not None:
-            self._queue.insert(0, Checkpoint(place))
+    def report_at_once(self, least):
+        position = self._filtered.checkpoint(least)
+        if position is not None:
+            self._queue.insert(0, Checkpoint(position))
 
-    with patch.object(FilteredSubscription, "_report_checkpoint", tell_at_once):
+    with patch.object(FilteredSubscription, "_report_checkpoint", report_at_once):
         yield
 
 
@@ -171,13 +172,13 @@ def all_that_is_pushed_matches():
 
 @bug
 def gap_told_only_once():
-    """The possible gap of the first reconnect is told, and none of the later ones."""
+    """The possible gap of the first reconnect is reported, and none of the later ones."""
     opened = Mailbox.opened
-    told: list[Mailbox] = []
+    reported: list[Mailbox] = []
 
     def once(self, frame, *, again):
-        if again and self not in told:
-            told.append(self)
+        if again and self not in reported:
+            reported.append(self)
             opened(self, frame, again=again)
 
     with patch.object(Mailbox, "opened", once):
@@ -193,9 +194,9 @@ def deaf_after_reconnect():
 
 def _drain(mailbox):
     """Return everything in a mailbox."""
-    runs: list[Any] = []
+    batches: list[Any] = []
     with suppress(trio.WouldBlock, trio.EndOfChannel):
         while True:
-            runs.append(mailbox._receive.receive_nowait())
+            batches.append(mailbox._receive.receive_nowait())
     mailbox.events = mailbox.bytes = 0
-    return runs
+    return batches

@@ -7,15 +7,16 @@ decide which events are new, and when enough has been read that nothing can be m
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Sequence
-from typing import Generic, NamedTuple, TypeVar
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Any, Generic, NamedTuple, TypeVar
 
-from trio_extreme.errors import ProtocolError
+from trio_extreme.errors import ProtocolError, StreamNotFound
 from trio_extreme.model.events import Event, Events, LogEvent, PushedEvent
 from trio_extreme.model.filters import Filter
 from trio_extreme.model.values import Position
 from trio_extreme.operations.base import Operation
-from trio_extreme.operations.filtering import LocalFilter, LogRequests, ReadFiltered, is_beyond
+from trio_extreme.operations.filtering import LocalFilter, LogRequests, is_beyond
 from trio_extreme.operations.reading import LAST, LogPage, ReadAll, ReadStream, StreamPage
 from trio_extreme.operations.subscribing import Confirmation
 from trio_extreme.wire.schema import ResolvedEvent
@@ -34,12 +35,12 @@ class Pushed(NamedTuple, Generic[E]):
 class CatchUpPosition(ABC, Generic[E, P]):
     """A position in a stream or in `$all`, with what is known about the events after it."""
 
+    #: The event number or position at which the next page begins.
+    next: Any
+    #: Makes the request for a page from its start and its size.
+    request: Callable[..., Operation[P]]
     #: Pushed events that wait until pages have brought what may be missing before them.
-    _held_back: Sequence[ResolvedEvent] = ()
-
-    @abstractmethod
-    def operation(self, count: int) -> Operation[P]:
-        """Make the request for the page that begins here."""
+    held_back: Sequence[ResolvedEvent] = ()
 
     @abstractmethod
     def take_page(self, page: P) -> Sequence[E]:
@@ -58,56 +59,41 @@ class CatchUpPosition(ABC, Generic[E, P]):
     def reached(self) -> bool:
         """True if everything up to the target has been read."""
 
-    @property
-    def holds_back_events(self) -> bool:
-        """True if pushed events wait for pages."""
-        return bool(self._held_back)
-
     @abstractmethod
     def stop_waiting_for_pages(self) -> Sequence[E]:
         """Return the events that were held back, because pages have ended before the target for a while."""
 
-    @abstractmethod
-    def may_be_ahead(self, page: P | None, last_number: int | None) -> bool:
-        """True if we may be past the server's end, judged by a page or by the last number of a missing stream."""
+    def may_be_ahead(self, page: P) -> bool:
+        """True if a page suggests that we are past the server's end."""
+        return self.ahead_of(page) is not None
 
     @abstractmethod
     def probe(self) -> Operation[P]:
         """Make a request that asks the master for its end."""
 
     @abstractmethod
-    def ahead_of(self, page: P | None, last_number: int | None) -> tuple[int | Position, int | Position | None] | None:
-        """Return our position and the server's last, by the answer to `probe`; None if we are not past its end."""
+    def ahead_of(self, page: P) -> tuple[int | Position, int | Position | None] | None:
+        """Return our checkpoint and the server's last, by the answer to `probe`; None if we are not past its end."""
 
     @property
-    @abstractmethod
     def lag(self) -> int | None:
-        """The number of events left as the server last reported it, or None if it reports none."""
+        """The number of events left as the server last reported it. None in `$all`: positions do not count events."""
+        return None
 
 
 class StreamCatchUpPosition(CatchUpPosition[Event, StreamPage]):
     """A position in a stream: the number of the next event, or of the link that leads to it."""
 
     def __init__(self, stream: str, first: int, *, resolve_links: bool, require_master: bool) -> None:
-        self.next = first
+        self.next: int = first
+        self.request = partial(
+            ReadStream, stream, backwards=False, resolve_links=resolve_links, require_master=require_master
+        )
         # The last event that was handed out. `next` can be much higher, because pages skip deleted events.
         self._last_taken = first - 1
         self._stream = stream
-        self._resolve_links = resolve_links
-        self._require_master = require_master
         self._target = -1
         self._last_known = -1
-
-    def operation(self, count: int) -> ReadStream:
-        """Make the request for the page that begins here."""
-        return ReadStream(
-            self._stream,
-            self.next,
-            count,
-            backwards=False,
-            resolve_links=self._resolve_links,
-            require_master=self._require_master,
-        )
 
     def take_page(self, page: StreamPage) -> Sequence[Event]:
         """Return all events: a page never repeats one."""
@@ -117,7 +103,7 @@ class StreamCatchUpPosition(CatchUpPosition[Event, StreamPage]):
             self._last_taken = self.next - 1
         self._last_known = page.last_number
         if self.reached:
-            self._held_back = ()
+            self.held_back = ()
         return page.events
 
     def take_pushed(self, messages: Sequence[ResolvedEvent]) -> Pushed[Event]:
@@ -133,7 +119,7 @@ class StreamCatchUpPosition(CatchUpPosition[Event, StreamPage]):
             number = _checked(_number(message))
             if number > self.next:
                 self._target = last
-                self._held_back = messages[index:]
+                self.held_back = messages[index:]
                 return Pushed(Events(PushedEvent, new), gap=True)
             if number == self.next:
                 self._last_taken = number
@@ -142,58 +128,50 @@ class StreamCatchUpPosition(CatchUpPosition[Event, StreamPage]):
         return Pushed(Events(PushedEvent, new))
 
     def set_target(self, confirmation: Confirmation) -> None:
-        """Set the target to the last number of the stream."""
         assert confirmation.last_number is not None
         self._target = self._last_known = _checked(confirmation.last_number)
-        self._held_back = ()
+        self.held_back = ()
 
     @property
     def reached(self) -> bool:
-        """True if everything up to the target has been read."""
         return self.next > self._target
 
     def stop_waiting_for_pages(self) -> Sequence[Event]:
         """Return the events that were held back. If there are none, the next number shows whether one is missing."""
-        new = [message for message in self._held_back if _number(message) >= self.next]
-        self._held_back = ()
+        new = [message for message in self.held_back if _number(message) >= self.next]
+        self.held_back = ()
         if new:
             self._last_taken = _number(new[-1])
             self.next = self._last_taken + 1
         return Events(PushedEvent, new)
 
-    def may_be_ahead(self, page: StreamPage | None, last_number: int | None) -> bool:
-        """True if the stream ends before the last event that we had."""
-        return self.ahead_of(page, last_number) is not None
-
     def probe(self) -> ReadStream:
-        """Ask the master for the last event."""
         return ReadStream(self._stream, LAST, 1, backwards=True, resolve_links=False, require_master=True)
 
-    def ahead_of(self, page: StreamPage | None, last_number: int | None) -> tuple[int, int | None] | None:
-        """Return our last number and the server's, if ours is higher."""
-        last = last_number if page is None else page.last_number
+    def ahead_of(self, page: StreamPage | StreamNotFound) -> tuple[int, int | None] | None:
+        last = page.last_number
         if last is None or last >= self._last_taken:
             return None
         return self._last_taken, None if last < 0 else last
 
     @property
     def lag(self) -> int | None:
-        """The number of events left as the server last reported it."""
         return max(0, self._last_known + 1 - self.next)
 
 
 class LogCatchUpPosition(CatchUpPosition[LogEvent, LogPage]):
-    """A position in `$all`: events after `place` are new, and the next page begins at `next`.
+    """A position in `$all`: events past `after` are new, and the next page begins at `next`.
 
     A page that begins at the position of an event repeats this event, which is then dropped.
     """
 
     def __init__(
-        self, place: Position, filter: Filter | None = None, *, resolve_links: bool, require_master: bool
+        self, after: Position, filter: Filter | None = None, *, resolve_links: bool, require_master: bool
     ) -> None:
-        self.place = place
-        self.next = place
+        self.after = after
+        self.next: Position = after
         self.requests = LogRequests(filter, backwards=False, resolve_links=resolve_links, require_master=require_master)
+        self.request = self.requests.request
         self._target = Position(-1, -1)
         # The commit position of the last event that a page had since the target was set; and whether the last page was
         # empty and at the end.
@@ -201,63 +179,51 @@ class LogCatchUpPosition(CatchUpPosition[LogEvent, LogPage]):
         self._at_end = False
         # Set if pages ended before the target. Positions have holes, so nothing shows that an event is missing, and
         # pages must be read before the next pushed event is accepted.
-        self._unproven = False
-
-    def operation(self, count: int) -> ReadAll | ReadFiltered:
-        """Make the request for the page that begins here."""
-        return self.request(count, by_server=False)
-
-    def request(self, count: int, *, by_server: bool) -> ReadAll | ReadFiltered:
-        """Make the request for the page that begins here, as `LogRequests.request` does."""
-        return self.requests.request(self.next, count, by_server=by_server)
+        self._gap_possible = False
 
     def take_page(self, page: LogPage) -> Sequence[LogEvent]:
-        """Return the events that are after `place`."""
         events = page.events
         known = 0
-        while known < len(events) and events[known].position <= self.place:
+        while known < len(events) and events[known].position <= self.after:
             known += 1
         self.next = page.next
         self._at_end = page.is_end and not events
         if events:
             self._last_commit = events[-1].position.commit
         if known < len(events):
-            self.place = events[-1].position
+            self.after = events[-1].position
         if self.reached:
-            self._held_back = ()
+            self.held_back = ()
         return events[known:] if known else events
 
     def take_pushed(self, messages: Sequence[ResolvedEvent]) -> Pushed[LogEvent]:
-        """Compare the positions with `place`."""
         last = _position(messages[-1])
-        if self._unproven:
-            self._unproven = False
+        if self._gap_possible:
+            self._gap_possible = False
             self._read_up_to(last)
-            self._held_back = messages
+            self.held_back = messages
             return Pushed((), gap=True)
         known = 0
-        while known < len(messages) and _position(messages[known]) <= self.place:
+        while known < len(messages) and _position(messages[known]) <= self.after:
             known += 1
         if known < len(messages):
-            self.place = self.next = last
+            self.after = self.next = last
         return Pushed(Events(LogEvent, messages[known:] if known else messages))
 
     def set_target(self, confirmation: Confirmation) -> None:
-        """Set the target to the last position of the log."""
         self._read_up_to(Position(confirmation.last_commit, confirmation.last_commit))
-        self._held_back = ()
+        self.held_back = ()
 
     def _read_up_to(self, target: Position) -> None:
         self._target = target
         self._last_commit = -1
         # If the target is the commit of the transaction that we are in, read our last event again: see `reached`.
-        if self.place.commit == target.commit:
-            self.next = self.place
+        if self.after.commit == target.commit:
+            self.next = self.after
 
     @property
     def reached(self) -> bool:
-        """True if everything up to the target has been read."""
-        if self.next > self._target or self.place >= self._target:
+        if self.next > self._target or self.after >= self._target:
             return True
         # The target can be the commit of an explicit transaction, whose events come before it. Servers return all of
         # them or none. So they have been read if a page had some and the next one was empty.
@@ -268,47 +234,34 @@ class LogCatchUpPosition(CatchUpPosition[LogEvent, LogPage]):
 
         The last record of the log may be one that is never returned, or one that cannot be read yet.
         """
-        new = [message for message in self._held_back if _position(message) > self.place]
-        self._unproven = not self._held_back
-        self._held_back = ()
+        new = [message for message in self.held_back if _position(message) > self.after]
+        self._gap_possible = not self.held_back
+        self.held_back = ()
         if new:
-            self.place = self.next = _position(new[-1])
+            self.after = self.next = _position(new[-1])
         return Events(LogEvent, new)
 
-    def may_be_ahead(self, page: LogPage | None, last_number: int | None) -> bool:  # noqa: ARG002 - `$all` always exists
+    def may_be_ahead(self, page: LogPage) -> bool:
         """True if nothing was left to read, not even events that do not match."""
-        return page is not None and not page.events and not is_beyond(page.next, self.next)
+        return not page.events and not is_beyond(page.next, self.next)
 
     def probe(self) -> ReadAll:
-        """Ask the master for the end of the log."""
         return ReadAll(Position(LAST, LAST), 1, backwards=False, resolve_links=False, require_master=True)
 
-    def ahead_of(
-        self,
-        page: LogPage | None,
-        last_number: int | None,  # noqa: ARG002 - as above
-    ) -> tuple[Position, Position] | None:
-        """Return our position and the end of the log, if ours is after it."""
-        if page is None or self.next.commit <= page.at.commit:
-            return None
-        return self.place, page.at
-
-    @property
-    def lag(self) -> int | None:
-        """None, because positions do not count events."""
-        return None
+    def ahead_of(self, page: LogPage) -> tuple[Position, Position] | None:
+        return (self.after, page.at) if self.next.commit > page.at.commit else None
 
 
 class FilteredCatchUpPosition(LogCatchUpPosition):
     """A position in `$all` if only events that match a filter are wanted.
 
     If matches are rare, a consumer that only knew its last match would search the same part of the log after each
-    restart. So `place` can also be a position between events, up to which the log has been searched. Such a position
+    restart. So `after` can also be a position between events, up to which the log has been searched. Such a position
     is inclusive: it sorts before an event that may still be written exactly there.
     """
 
-    def __init__(self, place: Position, filter: Filter, *, resolve_links: bool, require_master: bool) -> None:
-        super().__init__(place, filter, resolve_links=resolve_links, require_master=require_master)
+    def __init__(self, after: Position, filter: Filter, *, resolve_links: bool, require_master: bool) -> None:
+        super().__init__(after, filter, resolve_links=resolve_links, require_master=require_master)
         self.filter = filter
         #: The filter for pushed events, or None if the server filters.
         self.local_filter: LocalFilter | None = None
@@ -333,31 +286,31 @@ class FilteredCatchUpPosition(LogCatchUpPosition):
             return taken
         return Pushed(taken.events, gap=self.skip_to(_position(messages[-1]), len(messages) - len(matching)))
 
-    def skip_to(self, place: Position, unmatched: int = 0) -> bool:
+    def skip_to(self, position: Position, unmatched: int = 0) -> bool:
         """Move to a position up to which the log has been searched, past this many events that did not match.
 
         Return True if events may be missing before it, so that pages must be read.
         """
-        if self._unproven:
-            self._unproven = False
-            self._read_up_to(Position(place.commit, place.prepare))
+        if self._gap_possible:
+            self._gap_possible = False
+            self._read_up_to(Position(position.commit, position.prepare))
             return True
-        self._move_to(place)
+        self._move_to(position)
         self._unmatched += unmatched
         return False
 
-    def _move_to(self, place: Position) -> None:
-        between = Position(place.commit, place.prepare, inclusive=True)
-        if between > self.place:
-            self.place = self.next = between
+    def _move_to(self, position: Position) -> None:
+        between = Position(position.commit, position.prepare, inclusive=True)
+        if between > self.after:
+            self.after = self.next = between
 
     def checkpoint(self, least: int = 0) -> Position | None:
-        """Return `place` as a checkpoint if it is new, between events, and at least this many events did not match."""
-        if not self.place.inclusive or self.place == self._last_checkpoint or self._unmatched < least:
+        """Return `after` as a checkpoint if it is new, between events, and at least this many events did not match."""
+        if not self.after.inclusive or self.after == self._last_checkpoint or self._unmatched < least:
             return None
-        self._last_checkpoint = self.place
+        self._last_checkpoint = self.after
         self._unmatched = 0
-        return self.place
+        return self.after
 
 
 def _number(message: ResolvedEvent) -> int:

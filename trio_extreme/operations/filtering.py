@@ -1,12 +1,13 @@
 """Requests for pages of `$all`, with a filter or without, and for filtered subscriptions (docs/protocol.md, 3.7, 3.8).
 
-If the server does not filter, `ReadLocallyFiltered` reads whole pages and drops what does not match. The caller gets
-the same kind of page either way: few events or none, and a next position after all the events that were examined.
+If the server does not filter, we read whole pages and drop the events that do not match. The caller gets the
+same kind of page either way: few events or none, and a next position after all the events that were examined.
 """
 
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import KW_ONLY, dataclass
 from functools import cached_property
 from typing import NamedTuple
 
@@ -15,14 +16,13 @@ from trio_extreme.model.events import Events, LogEvent
 from trio_extreme.model.filters import Filter
 from trio_extreme.model.values import Position
 from trio_extreme.operations.base import Operation, is_unknown
-from trio_extreme.operations.reading import LAST, LogPage, ReadAll, check_count, no_progress, raise_log_refusal
+from trio_extreme.operations.reading import LAST, LogPage, ReadAll, no_progress
 from trio_extreme.operations.subscribing import ALL_STREAMS, Confirmation, Subscribe
 from trio_extreme.wire import schema
 from trio_extreme.wire.commands import Command, parse
 
 _Context = schema.Filter.FilterContext
 _Type = schema.Filter.FilterType
-_SUCCESS = schema.FilteredReadAllEventsCompleted.FilteredReadAllResult.Success
 
 CHECKPOINT_INTERVAL = 10_000
 """The number of examined events without a match after which a checkpoint is reported."""
@@ -66,7 +66,7 @@ class LocalFilter:
         ]
 
 
-class ReadFiltered(Operation[LogPage]):
+class ReadFiltered(ReadAll):
     """Read the events that match among the next `count`, chosen by the server.
 
     `max_count` and `max_search_window` are equal: if a server up to 22.10 may examine more events than it returns, it
@@ -74,15 +74,10 @@ class ReadFiltered(Operation[LogPage]):
     """
 
     def __init__(
-        self,
-        filter: Filter,
-        start: Position,
-        count: int,
-        *,
-        backwards: bool,
-        resolve_links: bool,
-        require_master: bool,
+        self, filter: Filter, start: Position, count: int, *, backwards: bool, resolve_links: bool, require_master: bool
     ) -> None:
+        super().__init__(start, count, backwards=backwards, resolve_links=resolve_links, require_master=require_master)
+        self._unfiltered_answer = self.answer
         # The protocol skips 0xBD (docs/protocol.md, pitfall 35).
         if backwards:
             self.command = Command.FILTERED_READ_ALL_EVENTS_BACKWARD
@@ -91,10 +86,6 @@ class ReadFiltered(Operation[LogPage]):
             self.command = Command.FILTERED_READ_ALL_EVENTS_FORWARD
             self.answer = Command.FILTERED_READ_ALL_EVENTS_FORWARD_COMPLETED
         self._filter = filter
-        self._start = start
-        self._count = count
-        self._backwards = backwards
-        self._resolve_links = resolve_links
         self.request = schema.FilteredReadAllEvents(
             commit_position=start.commit,
             prepare_position=start.prepare,
@@ -108,12 +99,8 @@ class ReadFiltered(Operation[LogPage]):
     def read(self, payload: bytes) -> LogPage:
         """Return the page. It can be empty without being the last one."""
         done = parse(schema.FilteredReadAllEventsCompleted, payload)
-        if done.result != _SUCCESS:
-            raise_log_refusal(done.result, done.error, self._start, resolve_links=self._resolve_links)
+        at, following = self._check(done)
         events = Events(LogEvent, done.events)
-        at = Position(done.commit_position, done.prepare_position)
-        following = Position(done.next_commit_position, done.next_prepare_position)
-        check_count(len(events), self._count)
         if self._backwards:
             progress = self._start.commit == LAST or is_beyond(self._start, following)
         else:
@@ -127,67 +114,43 @@ class ReadFiltered(Operation[LogPage]):
 
     def refused(self, command: int, payload: bytes) -> LogPage:
         """Accept a refusal in the reply of an unfiltered read (docs/protocol.md, pitfall 34)."""
-        backward = Command.READ_ALL_EVENTS_BACKWARD_COMPLETED
-        if command == (backward if self._backwards else Command.READ_ALL_EVENTS_FORWARD_COMPLETED):
-            done = parse(schema.ReadAllEventsCompleted, payload)
-            if done.result != _SUCCESS:
-                raise_log_refusal(done.result, done.error, self._start, resolve_links=self._resolve_links)
+        if command == self._unfiltered_answer:
+            self._check(parse(schema.ReadAllEventsCompleted, payload))
         _check_regex(self._filter, self.command, command, payload)
         return super().refused(command, payload)
 
 
-class ReadLocallyFiltered(ReadAll):
-    """Read the next `count` events at most and keep those that match, for servers that do not filter."""
-
-    def __init__(
-        self,
-        local_filter: LocalFilter,
-        start: Position,
-        count: int,
-        *,
-        backwards: bool,
-        resolve_links: bool,
-        require_master: bool,
-    ) -> None:
-        super().__init__(start, count, backwards=backwards, resolve_links=resolve_links, require_master=require_master)
-        self._local_filter = local_filter
-
-    def _select(self, messages: Sequence[schema.ResolvedEvent]) -> tuple[Events[LogEvent], int]:
-        matching = self._local_filter(messages)
-        return Events(LogEvent, matching), len(messages) - len(matching)
-
-
+@dataclass
 class LogRequests:
     """Makes the requests for pages of `$all`; `filter` is None for all events."""
 
-    def __init__(self, filter: Filter | None, *, backwards: bool, resolve_links: bool, require_master: bool) -> None:
-        self.filter = filter
-        self._backwards = backwards
-        self._resolve_links = resolve_links
-        self._require_master = require_master
+    filter: Filter | None
+    _: KW_ONLY
+    backwards: bool
+    resolve_links: bool
+    require_master: bool
 
     @cached_property
-    def local_filter(self) -> LocalFilter:
-        """The filter for servers that do not filter."""
-        assert self.filter is not None
-        return LocalFilter(self.filter)
+    def local_filter(self) -> LocalFilter | None:
+        """The filter for servers that do not filter. It is compiled late: Python may not understand the expression."""
+        return None if self.filter is None else LocalFilter(self.filter)
 
-    def request(self, start: Position, count: int, *, by_server: bool) -> ReadAll | ReadFiltered:
+    def request(self, start: Position, count: int, *, by_server: bool) -> ReadAll:
         """Make the request for the page that begins at `start` and examines `count` events.
 
         `by_server` says who applies the filter. Without a filter it must be True if the server skips events (see
         `ServerTraits`), and should be False otherwise, because such a read is slower.
         """
         options = {
-            "backwards": self._backwards,
-            "resolve_links": self._resolve_links,
-            "require_master": self._require_master,
+            "backwards": self.backwards,
+            "resolve_links": self.resolve_links,
+            "require_master": self.require_master,
         }
         if by_server:
             return ReadFiltered(self.filter or EVERYTHING, start, count, **options)
-        if self.filter is None:
-            return ReadAll(start, count, **options)
-        return ReadLocallyFiltered(self.local_filter, start, count, **options)
+        operation = ReadAll(start, count, **options)
+        operation.local_filter = self.local_filter
+        return operation
 
 
 class ServerTraits(NamedTuple):
@@ -257,14 +220,13 @@ class SubscribeFiltered(Subscribe):
         )
 
     def refused(self, command: int, payload: bytes) -> Confirmation:
-        """Name the regular expression if the server cannot read it."""
         _check_regex(self._filter, self.command, command, payload)
         return super().refused(command, payload)
 
 
-def is_beyond(place: Position, other: Position) -> bool:
+def is_beyond(position: Position, other: Position) -> bool:
     """True if a position comes later in the log, as servers see it: they know nothing of `inclusive`."""
-    return (place.commit, place.prepare) > (other.commit, other.prepare)
+    return (position.commit, position.prepare) > (other.commit, other.prepare)
 
 
 def read_checkpoint(payload: bytes) -> Position:

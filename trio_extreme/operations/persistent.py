@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 from functools import partial
 from itertools import repeat
-from typing import Any, Self, TypeVar
+from typing import Any, Self, TypeAlias
 
 from trio_extreme.errors import (
     BadRequest,
@@ -17,6 +17,7 @@ from trio_extreme.errors import (
     NotMaster,
     ServerError,
     TooManyConsumers,
+    TrioExtremeError,
     Unsupported,
 )
 from trio_extreme.model.events import Events, PersistentEvent
@@ -27,21 +28,17 @@ from trio_extreme.operations.resending import Resend
 from trio_extreme.operations.subscribing import Confirmation, Subscribe
 from trio_extreme.wire import schema
 from trio_extreme.wire.commands import PARSE_ERRORS, Command, decode_text, parse
-from trio_extreme.wire.schema import (
-    EventRecord,
-    HandedEvent,
-    PersistentSubscriptionStreamEventAppeared,
-    PersistentSubscriptionStreamEventsAppeared,
-)
+from trio_extreme.wire.schema import EventRecord, HandedEvent
 
-T = TypeVar("T")
+Nak: TypeAlias = tuple[NakAction, str]
+"""The action for an event that was not handled, and the reason."""
 
 MAX_IDS = 2000
 """The number of events that one ack or nak may name, as in the .NET client (docs/protocol.md, 3.10)."""
 
 # The replies to create, update and delete have enumerations of their own, with these values in common. The second means
 # that the group exists, or that it does not.
-_SUCCESS, _OTHERWISE, _FAIL, _ACCESS_DENIED = range(4)
+_SUCCESS, _CONFLICT, _FAIL, _ACCESS_DENIED = range(4)
 _Drop = schema.SubscriptionDropped.SubscriptionDropReason
 
 
@@ -72,8 +69,8 @@ class _ChangeGroup(Operation[bool]):
         if done.result == _SUCCESS:
             return True
         reason = decode_text(done.reason.encode())
-        if done.result == _OTHERWISE:
-            return self._found_otherwise(reason)
+        if done.result == _CONFLICT:
+            return self._conflict(reason)
         if done.result == _ACCESS_DENIED:
             raise access_denied(f"{self._verb} groups; members of $admins may, and from 5.0 on those of $ops")
         if done.result == _FAIL and ConsumerStrategy.PINNED_BY_CORRELATION in reason:
@@ -83,7 +80,7 @@ class _ChangeGroup(Operation[bool]):
             raise BadRequest(msg)
         raise unknown_result(f"a request to {self._verb} a group was answered", done.result)
 
-    def _found_otherwise(self, reason: str) -> bool:
+    def _conflict(self, reason: str) -> bool:
         raise GroupNotFound(self._stream, self._group, reason)
 
 
@@ -135,7 +132,7 @@ class CreateGroup(ConfigureGroup):
     _request = schema.CreatePersistentSubscription
     _reply = schema.CreatePersistentSubscriptionCompleted
 
-    def _found_otherwise(self, reason: str) -> bool:
+    def _conflict(self, reason: str) -> bool:
         if self.resend is Resend.NEVER:
             raise GroupExists(self._stream, self._group, reason)
         return False
@@ -185,79 +182,64 @@ class Connect(Subscribe):
         )
 
     def read(self, payload: bytes) -> Confirmation:
-        """Return the confirmation."""
         confirmed = parse(schema.PersistentSubscriptionConfirmation, payload)
-        return Confirmation(confirmed.last_commit_position, confirmed.last_event_number, confirmed.subscription_id)
+        return Confirmation(confirmed.last_commit_position, confirmed.last_event_number)
 
-    def refused(self, command: int, payload: bytes) -> Confirmation:
-        """Raise the error for a drop that arrives instead of the confirmation."""
-        if command == Command.SUBSCRIPTION_DROPPED:
-            error = group_drop_error(payload, self.stream, self._group)
-            if error is not None:
-                raise error
-        return super().refused(command, payload)
-
-
-def group_drop_error(payload: bytes, stream: str, group: str) -> ServerError | None:
-    """Return the error for a SubscriptionDropped with a reason that only groups have, else None."""
-    reason = parse(schema.SubscriptionDropped, payload).reason
-    # The protocol has NotFound, although no server sends it (docs/protocol.md, 3.10).
-    if reason in (_Drop.NotFound, _Drop.PersistentSubscriptionDeleted):
-        return GroupNotFound(stream, group)
-    if reason == _Drop.SubscriberMaxCountReached:
-        return TooManyConsumers(stream, group)
-    if reason == _Drop.AccessDenied:
-        return access_denied(f"read stream {stream!r}, which its group {group!r} requires")
-    return None
+    def _drop_error(self, reason: int) -> TrioExtremeError:
+        # The protocol has NotFound, although no server sends it (docs/protocol.md, 3.10).
+        if reason in (_Drop.NotFound, _Drop.PersistentSubscriptionDeleted):
+            return GroupNotFound(self.stream, self._group)
+        if reason == _Drop.SubscriberMaxCountReached:
+            return TooManyConsumers(self.stream, self._group)
+        if reason == _Drop.AccessDenied:
+            return access_denied(f"read stream {self.stream!r}, which its group {self._group!r} requires")
+        return super()._drop_error(reason)
 
 
 class GroupEvents(Events[PersistentEvent]):
-    """Events of a group that arrived together, with their ids and numbers as columns.
+    """Events that arrived together over one connection to a group, with their ids and numbers as columns."""
 
-    `lease` is the connection to the group through which they came.
-    """
-
-    __slots__ = ("by_id", "ids", "lease", "numbers")
-
-    def __init__(self, lease: Any, *columns: Sequence[Any]) -> None:
-        super().__init__(partial(PersistentEvent, lease), *columns)
-        self.lease = lease
-        self.ids: Sequence[bytes]
-        self.numbers: Sequence[int]
-        self.ids, self.numbers, *_ = columns
-        #: The numbers by id. It is shorter than the list if two events have the same id.
-        self.by_id = dict(zip(self.ids, self.numbers, strict=True))
+    def __init__(self, connection: Any, *columns: Sequence[Any]) -> None:
+        super().__init__(partial(PersistentEvent, connection), *columns)
+        self.connection = connection
+        self.ids: Sequence[bytes] = columns[0]
+        self.numbers: Sequence[int] = columns[1]
+        self.unique_ids = set(self.ids)
 
     def _of(self, columns: Sequence[Sequence[Any]]) -> Self:
-        return type(self)(self.lease, *columns)
+        return type(self)(self.connection, *columns)
 
-    def handing_out(self) -> tuple[Iterator[PersistentEvent], Iterator[bytes]]:
+    def iterators(self) -> tuple[Iterator[PersistentEvent], Iterator[bytes]]:
         """Return an iterator that makes events when they are needed, and one whose length hint is how many are left."""
-        marks = iter(self.ids)
-        return map(PersistentEvent, repeat(self.lease), marks, *self._columns[1:]), marks
+        ids = iter(self.ids)
+        return map(PersistentEvent, repeat(self.connection), ids, *self._columns[1:]), ids
 
-    def at(self, places: Iterable[int]) -> Self:
-        """Return the events at these indexes."""
-        chosen = list(places)
-        return self._of([[column[place] for place in chosen] for column in self._columns])
+    def latest_deliveries(self) -> list[int]:
+        """Return the indexes of the events, without those that were delivered again later."""
+        # An id alone does not identify an event: a stream can have two events with the same one.
+        keys = zip(self.ids, self.numbers, strict=True)
+        return list({key: index for index, key in enumerate(keys)}.values())
+
+    def at(self, indexes: Sequence[int]) -> Self:
+        return self._of([[column[index] for index in indexes] for column in self._columns])
 
 
-def parse_group_events(lease: Any, bodies: Sequence[bytes]) -> GroupEvents | None:
+def parse_group_events(connection: Any, bodies: Sequence[bytes]) -> GroupEvents | None:
     """Decode the events of these payloads. None if one is no event or has no id, so that it could not be acked."""
     try:
         # Concatenated, the payloads are one valid message, and decoding that takes a fifth of the time.
-        batch = PersistentSubscriptionStreamEventsAppeared.FromString(b"".join(bodies))
+        batch = schema.PersistentSubscriptionStreamEventsAppeared.FromString(b"".join(bodies))
         counts: Sequence[int | None] = batch.retryCount or [None] * len(bodies)
         if len(counts) != len(bodies):
             # Some events have no retry count. To see which, decode them one by one.
-            each = [PersistentSubscriptionStreamEventAppeared.FromString(body) for body in bodies]
+            each = [schema.PersistentSubscriptionStreamEventAppeared.FromString(body) for body in bodies]
             counts = [push.retryCount if push.HasField("retryCount") else None for push in each]
         ids, numbers, records, links = _columns(batch.event)
     except PARSE_ERRORS:
         return None
     if len(records) != len(bodies) or set(map(len, ids)) - {16}:
         return None
-    return GroupEvents(lease, ids, numbers, records, links, counts)
+    return GroupEvents(connection, ids, numbers, records, links, counts)
 
 
 def _columns(
@@ -272,11 +254,9 @@ def _columns(
     records: list[EventRecord] = []
     links: dict[int, EventRecord] = {}
     for message in messages:
-        record = message.event
+        named = record = message.event
         if message.link:
             links[len(records)] = named = EventRecord.FromString(message.link)
-        else:
-            named = record
         records.append(record)
         ids.append(named.event_id)
         numbers.append(named.event_number)
@@ -286,21 +266,19 @@ def _columns(
 class UnsentAcks:
     """The unsent acks and naks of one connection to a group, joined into as few messages as possible."""
 
-    __slots__ = ("_naks", "acks", "subscription_id")
-
     def __init__(self, subscription_id: str) -> None:
         #: The id in the server's confirmation, which is not the name of the group (docs/protocol.md, pitfall 38).
         self.subscription_id = subscription_id
         #: The ids of events that were handled.
         self.acks: list[bytes] = []
-        self._naks: dict[tuple[NakAction, str], list[bytes]] = {}
+        self._naks: dict[Nak, list[bytes]] = {}
 
     @property
     def count(self) -> int:
         """The number of events to ack or nak."""
         return len(self.acks) + sum(map(len, self._naks.values()))
 
-    def add(self, ids: Sequence[bytes], nak: tuple[NakAction, str] | None) -> None:
+    def add(self, ids: Sequence[bytes], nak: Nak | None) -> None:
         """Add acks, or naks with an action and a reason."""
         if nak is None:
             self.acks += ids
@@ -323,7 +301,6 @@ class UnsentAcks:
         return messages
 
     def clear(self) -> None:
-        """Forget all acks and naks."""
         self.acks, self._naks = [], {}
 
 

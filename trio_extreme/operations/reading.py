@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from typing import NamedTuple, NoReturn
+from collections.abc import Callable, Sequence
+from typing import NamedTuple
 
 from trio_extreme.errors import AccessDenied, EventNotFound, ProtocolError, ServerError, StreamDeleted, StreamNotFound
 from trio_extreme.model.events import Event, Events, LogEvent
@@ -15,8 +15,7 @@ from trio_extreme.wire.commands import Command, decode_text, parse
 _Event = schema.ReadEventCompleted.ReadEventResult
 _Stream = schema.ReadStreamEventsCompleted.ReadStreamResult
 _All = schema.ReadAllEventsCompleted.ReadAllResult
-_STREAM_SUCCESS = _Stream.Success
-_ALL_SUCCESS = _All.Success
+_SUCCESS = _Stream.Success  # the same for all kinds of pages
 
 _POSITIONS = ("commit_position", "prepare_position", "next_commit_position", "next_prepare_position")
 
@@ -72,7 +71,6 @@ class ReadEvent(Operation[Event]):
         )
 
     def read(self, payload: bytes) -> Event:
-        """Return the event."""
         done = parse(schema.ReadEventCompleted, payload)
         if done.result == _Event.Success and (done.event.event.event_type or done.event.link.event_type):
             return Event(done.event)
@@ -81,13 +79,7 @@ class ReadEvent(Operation[Event]):
             raise EventNotFound(self._stream, self._number)
         if done.result == _Event.NoStream:
             raise StreamNotFound(self._stream)
-        if done.result == _Event.StreamDeleted:
-            raise StreamDeleted(self._stream)
-        if done.result == _Event.AccessDenied:
-            raise _read_denied(self._stream, resolve_links=self._resolve_links)
-        if done.result == _Event.Error:
-            raise server_error(done.error)
-        raise unknown_result("a read was answered", done.result)
+        raise _refusal(done, self._stream, resolve_links=self._resolve_links)
 
 
 class ReadStream(Operation[StreamPage]):
@@ -112,16 +104,17 @@ class ReadStream(Operation[StreamPage]):
         )
 
     def read(self, payload: bytes) -> StreamPage:
-        """Return the page."""
         done = parse(schema.ReadStreamEventsCompleted, payload)
-        if done.result != _STREAM_SUCCESS:
-            self._raise_refusal(done)
+        if done.result != _SUCCESS:
+            if done.result == _Stream.NoStream:
+                raise StreamNotFound(self._stream, done.last_event_number)
+            raise _refusal(done, self._stream, resolve_links=self._resolve_links)
         following = done.next_event_number
         if following == MAX_NUMBER and not done.events:
             # `$tb` hides all events. Newer servers say themselves that the stream was soft-deleted. 3.9 sends this page
             # and cannot read the next one.
             raise StreamNotFound(self._stream, done.last_event_number)
-        check_count(len(done.events), self._count)
+        _check_count(len(done.events), self._count)
         if self._backwards:
             progress = following >= 0 and (following < self._start or self._start == LAST)
         else:
@@ -131,20 +124,25 @@ class ReadStream(Operation[StreamPage]):
         events = Events(Event, done.events)
         return StreamPage(events, following, done.is_end_of_stream, len(payload), done.last_event_number)
 
-    def _raise_refusal(self, done: schema.ReadStreamEventsCompleted) -> NoReturn:
-        if done.result == _Stream.NoStream:
-            raise StreamNotFound(self._stream, done.last_event_number)
-        if done.result == _Stream.StreamDeleted:
-            raise StreamDeleted(self._stream)
-        if done.result == _Stream.AccessDenied:
-            raise _read_denied(self._stream, resolve_links=self._resolve_links)
-        if done.result == _Stream.Error:
-            raise server_error(done.error)
-        raise unknown_result("a read was answered", done.result)
+
+def _refusal(
+    done: schema.ReadEventCompleted | schema.ReadStreamEventsCompleted, stream: str, *, resolve_links: bool
+) -> Exception:
+    results = _Event if isinstance(done, schema.ReadEventCompleted) else _Stream
+    if done.result == results.StreamDeleted:
+        return StreamDeleted(stream)
+    if done.result == results.AccessDenied:
+        return _read_denied(stream, resolve_links=resolve_links)
+    if done.result == results.Error:
+        return server_error(done.error)
+    return unknown_result("a read was answered", done.result)
 
 
 class ReadAll(Operation[LogPage]):
     """Read a page of `$all`."""
+
+    #: Selects the events to keep, if there is a filter and the server cannot apply it.
+    local_filter: Callable[[Sequence[schema.ResolvedEvent]], Sequence[schema.ResolvedEvent]] | None = None
 
     def __init__(
         self, start: Position, count: int, *, backwards: bool, resolve_links: bool, require_master: bool
@@ -166,37 +164,33 @@ class ReadAll(Operation[LogPage]):
     def read(self, payload: bytes) -> LogPage:
         """Return the page. Only the last one is empty; there is no flag for the end (docs/protocol.md, pitfall 30)."""
         done = parse(schema.ReadAllEventsCompleted, payload)
-        if done.result != _ALL_SUCCESS:
-            raise_log_refusal(done.result, done.error, self._start, resolve_links=self._resolve_links)
-        at = Position(done.commit_position, done.prepare_position)
-        following = Position(done.next_commit_position, done.next_prepare_position)
-        check_count(len(done.events), self._count)
+        at, following = self._check(done)
         earlier, later = (following, self._start) if self._backwards else (self._start, following)
         if done.events and not (earlier < later or self._start.commit == LAST):
             raise no_progress(following)
         # Newer servers leave out fields that are zero, as one of these often is.
         may_skip_events = all(map(done.HasField, _POSITIONS))
-        events, dropped = self._select(done.events)
-        is_end = not done.events
-        return LogPage(events, following, is_end, len(payload), at, dropped, dropped, may_skip_events)
+        events = Events(LogEvent, done.events if self.local_filter is None else self.local_filter(done.events))
+        dropped = len(done.events) - len(events)
+        return LogPage(events, following, not done.events, len(payload), at, dropped, dropped, may_skip_events)
 
-    def _select(self, messages: Sequence[schema.ResolvedEvent]) -> tuple[Events[LogEvent], int]:
-        """Return the events that are wanted, and how many are not."""
-        return Events(LogEvent, messages), 0
-
-
-def raise_log_refusal(result: int, text: str, start: Position, *, resolve_links: bool) -> NoReturn:
-    """Raise the error for a refused read of `$all`, filtered or not."""
-    if result == _All.AccessDenied:
-        raise _read_denied(ALL, resolve_links=resolve_links)
-    if result == _All.Error:
-        # Servers take any bytes for an event, so their text speaks of a damaged log.
-        msg = (
-            f"the log cannot be read at {start}: is that the position of an event on this server? "
-            "A checkpoint from before a reset is not. It says: "
-        )
-        raise ServerError(msg + decode_text(text.encode()))
-    raise unknown_result("a read was answered", result)
+    def _check(
+        self, done: schema.ReadAllEventsCompleted | schema.FilteredReadAllEventsCompleted
+    ) -> tuple[Position, Position]:
+        """Return where this page and the next one begin, or raise the error for a refusal."""
+        if done.result != _SUCCESS:
+            if done.result == _All.AccessDenied:
+                raise _read_denied(ALL, resolve_links=self._resolve_links)
+            if done.result == _All.Error:
+                # Servers take any bytes for an event, so their text speaks of a damaged log.
+                raise ServerError(
+                    f"the log cannot be read at {self._start}: is that the position of an event on this server? "
+                    f"A checkpoint from before a reset is not. It says: {decode_text(done.error.encode())}"
+                )
+            raise unknown_result("a read was answered", done.result)
+        _check_count(len(done.events), self._count)
+        at = Position(done.commit_position, done.prepare_position)
+        return at, Position(done.next_commit_position, done.next_prepare_position)
 
 
 def _read_denied(stream: str, *, resolve_links: bool) -> AccessDenied:
@@ -204,7 +198,7 @@ def _read_denied(stream: str, *, resolve_links: bool) -> AccessDenied:
     return right_denied(stream, "$r", ", or the target of a link in it" if resolve_links else "")
 
 
-def check_count(received: int, count: int) -> None:
+def _check_count(received: int, count: int) -> None:
     """Refuse a page with more events than were asked for, which could fill the memory."""
     if received > count:
         raise ProtocolError(f"the peer sent a page of {received:,} events, but {count:,} were requested")
@@ -236,20 +230,24 @@ class PageSizer:
     def __init__(self, limit: int, page_bytes: int = PAGE_BYTES) -> None:
         self._limit = limit
         self._page_bytes = page_bytes
-        self._mean = 0.0
+        # Bytes per examined event, and per event that was sent. They differ only if the server filters.
+        self._mean = self._mean_sent = 0.0
         self.count = min(limit, FIRST_PAGE)
 
-    def learn(self, events: int, size: int) -> None:
-        """Take a page into account. An empty one says nothing about sizes, but that pages arrive again."""
+    def learn(self, events: int, size: int, unsent: int = 0) -> None:
+        """Take a page into account. `unsent` counts the events that the server's filter left out."""
         if events:
-            self._mean = _fade(self._mean, size / events)
-            self.count = max(1, min(self._limit, self._fitting, self.count * GROWTH))
+            self._mean_sent = _fade(self._mean_sent, size / events)
+        if events or unsent:
+            self._mean = _fade(self._mean, size / (events + unsent))
+        fitting = int(self._page_bytes / self._mean) if self._mean else FIRST_PAGE
+        if self._mean_sent:
+            fitting = min(fitting, int(MAX_FILTERED * self._page_bytes / self._mean_sent))
+        if events or unsent:
+            self.count = max(1, min(self._limit, fitting, self.count * GROWTH))
         else:
-            self.count = max(self.count, min(self._limit, self._fitting, FIRST_PAGE))
-
-    @property
-    def _fitting(self) -> int:
-        return int(self._page_bytes / self._mean) if self._mean else FIRST_PAGE
+            # An empty page says nothing about sizes, only that pages arrive again.
+            self.count = max(self.count, min(self._limit, fitting, FIRST_PAGE))
 
     def shrink(self, asked: int) -> bool:
         """Ask for a quarter of the events after a page that did not arrive. False if that page had only one."""
@@ -257,25 +255,6 @@ class PageSizer:
             return False
         self.count = max(1, asked // 4)
         return True
-
-
-class SearchSizer(PageSizer):
-    """Chooses how many events to examine for the next page if only some match a filter."""
-
-    def __init__(self, limit: int, page_bytes: int = PAGE_BYTES) -> None:
-        super().__init__(limit, page_bytes)
-        self._mean_sent = 0.0
-
-    def learn_search(self, sent: int, unsent: int, size: int) -> None:
-        """Take a page into account: the events that the server sent, and those that it examined and did not send."""
-        if sent:
-            self._mean_sent = _fade(self._mean_sent, size / sent)
-        self.learn(sent + unsent, size)
-
-    @property
-    def _fitting(self) -> int:
-        fitting = super()._fitting
-        return min(fitting, int(MAX_FILTERED * self._page_bytes / self._mean_sent)) if self._mean_sent else fitting
 
 
 def _fade(mean: float, new: float) -> float:

@@ -7,7 +7,6 @@ or the session ends: then it reads pages again, from the event after the last on
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Awaitable, Callable, Sequence
 from math import inf
 from typing import Any, Literal, TypeVar
@@ -38,17 +37,14 @@ from trio_extreme.model.notices import (
     StreamMissing,
     SubscriptionStatistics,
 )
-from trio_extreme.model.settings import Settings
 from trio_extreme.model.values import Credentials
 from trio_extreme.operations.catch_up import CatchUpPosition, LogCatchUpPosition
 from trio_extreme.operations.subscribing import Subscribe
-from trio_extreme.reading.readers import MAX_DEATHS_LASTING, LogPager, MakePage, Pager
-from trio_extreme.reading.subscription import SingleSubscription
+from trio_extreme.reading.paging import MAX_DEATHS_LASTING, LogPager, Pager
+from trio_extreme.reading.subscription import SingleSubscription, logger
 from trio_extreme.wire.framing import FrameBatch
 
 E = TypeVar("E", bound=Event)
-
-logger = logging.getLogger("trio_extreme.subscriptions")
 
 PATIENCE = 1.0
 """Seconds for which pages may end before the position that the server has confirmed.
@@ -66,32 +62,6 @@ class _Overflowed(TrioExtremeError):
     """More events were pushed than the consumer took."""
 
 
-class _Feed:
-    """The events that the server pushes to one subscription, from the request for it on."""
-
-    def __init__(self, settings: Settings) -> None:
-        self.mailbox = Mailbox(settings.buffer_events, settings.buffer_bytes, self._overflowed)
-        self._unsubscribe: Callable[[], None] | None = None
-
-    def confirmed(self, unsubscribe: Callable[[], None]) -> None:
-        """The server has confirmed the subscription, so it can be ended."""
-        self._unsubscribe = unsubscribe
-        if self.mailbox.ended:
-            # Too many events came together with the confirmation, when `_overflowed` could not unsubscribe yet.
-            self.leave()
-
-    def _overflowed(self) -> None:
-        """Take no more events. The consumer gets the ones that have arrived, and reads the rest in pages."""
-        self.mailbox.end(_Overflowed())
-        self.leave()
-
-    def leave(self) -> None:
-        """Unsubscribe, unless that has happened."""
-        if self._unsubscribe is not None:
-            self._unsubscribe()
-            self._unsubscribe = None
-
-
 class CatchUpSubscription(SingleSubscription[E]):
     """The result of `subscribe` and `subscribe_all`: under `async with`, an async iterator of events.
 
@@ -101,29 +71,6 @@ class CatchUpSubscription(SingleSubscription[E]):
     and `buffer_bytes` allow, and a page or two; the rest is read again later. It has no task of its own. Only one task
     at a time can iterate over it; a second one gets `trio.BusyResourceError`.
     """
-
-    __slots__ = (
-        "_at_end",
-        "_backoff",
-        "_caught_up_reported",
-        "_credentials",
-        "_end_checked",
-        "_feed",
-        "_find_start",
-        "_interrupted",
-        "_live",
-        "_missing_reported",
-        "_on_ahead",
-        "_page_size",
-        "_pager",
-        "_pause",
-        "_position",
-        "_reading",
-        "_request",
-        "_resolve_links",
-        "_session",
-        "_waited",
-    )
 
     _log_pager = LogPager
 
@@ -138,16 +85,15 @@ class CatchUpSubscription(SingleSubscription[E]):
         page_size: int,
         credentials: Credentials | None,
     ) -> None:
-        super().__init__(engine, stream)
+        super().__init__(engine, stream, credentials)
         self._find_start = find_start
         self._on_ahead = on_ahead
-        self._resolve_links = resolve_links
+        self._operation = Subscribe(stream, resolve_links=resolve_links)
         self._page_size = page_size
-        self._credentials = credentials
         self._position: CatchUpPosition[E, Any]
-        self._request: MakePage
         self._pager: Pager
-        self._feed: _Feed | None = None
+        # The pushed events. None while we are not subscribed.
+        self._mailbox: Mailbox | None = None
         # Cancelled if the block is left while another task iterates.
         self._reading = trio.CancelScope()
         self._live = False
@@ -158,7 +104,7 @@ class CatchUpSubscription(SingleSubscription[E]):
         # After the server has ended the subscription, the delay before the next one.
         self._backoff = engine.backoff()
         self._pause = 0.0
-        # The session in which something came last.
+        # The session of the last answer.
         self._session = 0
         self._interrupted = False
         # True once this session has shown that we are not beyond the server's end.
@@ -170,41 +116,32 @@ class CatchUpSubscription(SingleSubscription[E]):
         """Return how many events it holds at this moment, and how many are left if that is known."""
         if not self._inside:
             return SubscriptionStatistics(self._stream, 0, 0)
-        mailbox = None if self._feed is None else self._feed.mailbox
-        events, size = (0, 0) if mailbox is None else (mailbox.events, mailbox.bytes)
+        events, size = (0, 0) if self._mailbox is None else (self._mailbox.events, self._mailbox.bytes)
         return SubscriptionStatistics(self._stream, events, size, events if self._live else self._position.lag)
 
     async def _start(self) -> None:
         self._position = position = await self._find_start()
-        engine = self._engine
+        requests, support = self._engine.requests, self._engine.filter_support
         if isinstance(position, LogCatchUpPosition):
-            self._request = position.request
-            self._pager = self._log_pager(
-                engine.requests,
-                self._credentials,
-                self._page_size,
-                engine.filter_support,
-                max_deaths=MAX_DEATHS_LASTING,
-            )
+            self._pager = self._log_pager(requests, position.request, self._credentials, self._page_size, support)
         else:
-            self._request = position.operation
-            self._pager = Pager(engine.requests, self._credentials, self._page_size, max_deaths=MAX_DEATHS_LASTING)
+            self._pager = Pager(requests, position.request, self._credentials, self._page_size)
+        self._pager.max_deaths = MAX_DEATHS_LASTING
 
     def _stop(self, error: TrioExtremeError) -> None:
         if self._error is None:
             self._error = error
-        if self._feed is not None:
-            self._feed.mailbox.end(error)
+        if self._mailbox is not None:
+            self._mailbox.end(error)
         self._reading.cancel()
-        self._release()
+        self._reset()
 
-    def _release(self) -> None:
-        """Drop the page that was requested ahead, and unsubscribe."""
-        self._live = False
+    def _reset(self) -> None:
+        """Unsubscribe, and drop the page that was requested ahead. The next step, if any, is to read a page."""
+        self._live = self._at_end = False
         self._pager.drop()
-        if self._feed is not None:
-            self._feed.leave()
-            self._feed = None
+        self._unsubscribe()
+        self._mailbox = None
 
     async def _advance(self) -> None:  # noqa: ASYNC910 - each step waits for the server
         try:
@@ -212,11 +149,11 @@ class CatchUpSubscription(SingleSubscription[E]):
                 await self._listen()
             else:
                 with trio.CancelScope() as self._reading:
-                    if self._at_end and self._feed is None:
+                    if self._at_end and self._mailbox is None:
                         if self._pause:
                             await trio.sleep(self._pause)
                             self._pause = 0.0
-                        await self._subscribe(Subscribe(self._stream, resolve_links=self._resolve_links))
+                        await self._subscribe(self._operation)
                     else:
                         await self._read()
         except TrioExtremeError as error:
@@ -224,28 +161,28 @@ class CatchUpSubscription(SingleSubscription[E]):
             self._stop(error)
         if self._error is not None:
             # The block may have been left just when the answer came.
-            self._release()
+            self._reset()
 
     # --- reading pages
 
     async def _read(self) -> None:
         try:
-            page = await self._pager.fetch(self._request, inf)
+            page = await self._pager.fetch(self._position.next, inf)
         except StreamNotFound as error:
             self._report_reconnect()
-            await self._check_end(None, error.last_number)
+            await self._check_end(error)
             self._accept_missing()
             return
         self._report_reconnect()
-        await self._check_end(page, None)
+        await self._check_end(page)
         self._accept(page)
         if self._live:
             return
         if not self._at_end:
-            await self._pager.fetch_ahead(self._request)
-        elif self._feed is not None and not self._queue:
+            await self._pager.fetch_ahead(self._position.next)
+        elif self._mailbox is not None and not self._queue:
             # The pages end before the pushed events begin. Read again a little later, but not for ever.
-            if self._waited >= (PUSH_PATIENCE if self._position.holds_back_events else PATIENCE):
+            if self._waited >= (PUSH_PATIENCE if self._position.held_back else PATIENCE):
                 self._stop_waiting_for_pages()
                 self._go_live()
             else:
@@ -259,7 +196,7 @@ class CatchUpSubscription(SingleSubscription[E]):
             self._missing_reported = False
             self._queue.append(events)
         self._at_end = page.is_end
-        if self._feed is not None and self._position.reached:
+        if self._mailbox is not None and self._position.reached:
             self._go_live()
 
     def _accept_missing(self) -> None:
@@ -268,9 +205,9 @@ class CatchUpSubscription(SingleSubscription[E]):
             self._missing_reported = True
             self._queue.append(StreamMissing(self._stream))
         self._at_end = True
-        if self._position.holds_back_events:
+        if self._position.held_back:
             self._stop_waiting_for_pages()
-        if self._feed is not None:
+        if self._mailbox is not None:
             self._go_live()
 
     def _stop_waiting_for_pages(self) -> None:
@@ -293,12 +230,14 @@ class CatchUpSubscription(SingleSubscription[E]):
     # --- live
 
     async def _subscribe(self, operation: Subscribe) -> None:
-        feed = _Feed(self._engine.settings)
-        confirmation, unsubscribe = await self._engine.subscriptions.open(
-            operation, feed.mailbox, self._credentials, lasting=False, deadline=inf
-        )
-        feed.confirmed(unsubscribe)
-        self._feed = feed
+        def overflow() -> None:
+            # The consumer gets the events that have arrived, and reads the rest in pages.
+            mailbox.end(_Overflowed())
+            self._unsubscribe()
+
+        mailbox = Mailbox(self._engine.settings.buffer_events, self._engine.settings.buffer_bytes, overflow)
+        confirmation = await self._open(operation, mailbox, lasting=False, deadline=inf)
+        self._mailbox = mailbox
         self._report_reconnect()
         if confirmation.is_of_deleted:
             raise StreamDeleted(self._stream)
@@ -310,10 +249,10 @@ class CatchUpSubscription(SingleSubscription[E]):
             self._go_live()
 
     def _go_live(self) -> None:
-        assert self._feed is not None
-        if self._feed.mailbox.ended:
+        assert self._mailbox is not None
+        if self._mailbox.ended:
             # It has ended while pages were read. They will bring its events, and later ones.
-            self._read_again()
+            self._reset()
             return
         self._live = True
         self._pager.drop()
@@ -322,21 +261,21 @@ class CatchUpSubscription(SingleSubscription[E]):
             self._queue.append(CaughtUp())
 
     async def _listen(self) -> None:  # noqa: ASYNC910 - the mailbox waits, also after it has ended
-        assert self._feed is not None
+        assert self._mailbox is not None
         try:
-            runs = await self._feed.mailbox.take()
+            batches = await self._mailbox.take()
         except Interrupted:
             self._interrupted = True
-            self._read_again()
+            self._reset()
         except _Overflowed:
             self._caught_up_reported = False
             self._queue.append(FellBehind())
-            self._read_again()
+            self._reset()
         else:
-            self._accept_pushed(runs)
+            self._accept_pushed(batches)
 
-    def _accept_pushed(self, runs: Sequence[FrameBatch]) -> None:
-        messages, ending = self._read_pushed(runs)
+    def _accept_pushed(self, batches: Sequence[FrameBatch]) -> None:
+        messages, ending = self._operation.read_pushed(batches)
         if messages:
             self._backoff.reset()
             self._missing_reported = False
@@ -346,7 +285,7 @@ class CatchUpSubscription(SingleSubscription[E]):
             if gap:
                 self._fill_gap()
         if ending is not None:
-            self._handle_end(ending, runs[0][2])
+            self._handle_end(ending, batches[0][2])
 
     def _fill_gap(self) -> None:
         """Read the events that are missing before those that were pushed. The subscription stays."""
@@ -359,27 +298,23 @@ class CatchUpSubscription(SingleSubscription[E]):
             # It does so when it stops. Continue in the next session, or here after a delay.
             self._interrupted = True
             self._pause = self._backoff.next()
-            self._read_again()
+            self._reset()
         else:
             self._stop(error)
         if isinstance(error, ProtocolError):
             self._engine.current.give_up(error, correlation)
 
-    def _read_again(self) -> None:
-        self._release()
-        self._at_end = False
-
     # --- a checkpoint beyond the server's end
 
-    async def _check_end(self, page: Any, last_number: int | None) -> None:  # noqa: ASYNC910 - the caller has waited
+    async def _check_end(self, page: Any) -> None:  # noqa: ASYNC910 - the caller has waited
         """Once in each session, find out whether we are beyond the last event that the server has.
 
-        A replica that lags looks the same, so the master is asked.
+        A replica that lags looks the same, so the master is asked. For a missing stream, `page` is the error.
         """
         # A page that was requested in an earlier session says nothing about this one.
         if self._end_checked or not self._pager.is_fresh:
             return  # noqa: ASYNC910 - as above
-        ahead = await self._ask_master() if self._position.may_be_ahead(page, last_number) else None
+        ahead = await self._ask_master() if self._position.may_be_ahead(page) else None
         if ahead is not None:
             error = CheckpointBeyondEnd(self._name, *ahead)
             if self._on_ahead == "raise":
@@ -397,8 +332,8 @@ class CatchUpSubscription(SingleSubscription[E]):
         try:
             page = await self._engine.requests.call(self._position.probe(), self._credentials, deadline=inf)
         except StreamNotFound as error:
-            return self._position.ahead_of(None, error.last_number)  # noqa: ASYNC910 - the call has waited
+            return self._position.ahead_of(error)  # noqa: ASYNC910 - the call has waited
         except (ServerError, ConnectionLost, FrameTooLarge):
             # There is no master, or it does not answer.
             return None  # noqa: ASYNC910 - the call has waited
-        return self._position.ahead_of(page, None)
+        return self._position.ahead_of(page)

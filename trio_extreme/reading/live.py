@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from itertools import groupby
 from typing import TypeVar
 
@@ -29,19 +28,15 @@ class LiveSubscription(SingleSubscription[E]):
     no task of its own. Only one task at a time can iterate over it; a second one gets `trio.BusyResourceError`.
     """
 
-    __slots__ = ("_credentials", "_event_class", "_mailbox", "_missing", "_resolve_links", "_unsubscribe")
-
     def __init__(
         self, engine: Engine, stream: str, event_class: type[E], *, resolve_links: bool, credentials: Credentials | None
     ) -> None:
-        super().__init__(engine, stream)
+        super().__init__(engine, stream, credentials)
         self._event_class = event_class
-        self._resolve_links = resolve_links
-        self._credentials = credentials
+        self._operation = Subscribe(stream, resolve_links=resolve_links)
         settings = engine.settings
         self._mailbox = Mailbox(settings.live_buffer_events, settings.live_buffer_bytes, self._overflow)
         self._missing = False
-        self._unsubscribe: Callable[[], None] | None = None
 
     @property
     def missing(self) -> bool:
@@ -53,28 +48,16 @@ class LiveSubscription(SingleSubscription[E]):
         return SubscriptionStatistics(self._stream, self._mailbox.events, self._mailbox.bytes)
 
     async def _start(self) -> None:
-        operation = Subscribe(self._stream, resolve_links=self._resolve_links)
-        confirmation, self._unsubscribe = await self._engine.subscriptions.open(
-            operation, self._mailbox, self._credentials, lasting=True
-        )
-        if self._mailbox.ended:
-            # Too many events came together with the confirmation, when `_overflow` could not unsubscribe yet.
-            self._leave()
+        confirmation = await self._open(self._operation, self._mailbox, lasting=True)
         if confirmation.is_of_deleted:
-            self._leave()
             raise StreamDeleted(self._stream)
         if confirmation.last_number == -1:
             self._missing = True
             self._queue.append(StreamMissing(self._stream))
 
     def _stop(self, error: TrioExtremeError) -> None:
-        self._leave()
+        self._unsubscribe()
         self._mailbox.end(error)
-
-    def _leave(self) -> None:
-        if self._unsubscribe is not None:
-            self._unsubscribe()
-            self._unsubscribe = None
 
     def _overflow(self) -> None:
         settings = self._engine.settings
@@ -82,26 +65,25 @@ class LiveSubscription(SingleSubscription[E]):
             f"the consumer of {self._name} was slower than its events came: more than {settings.live_buffer_events:,} "
             f"events (live_buffer_events) or {settings.live_buffer_bytes:,} bytes (live_buffer_bytes) waited for it"
         )
-        self._mailbox.end(SubscriptionDropped(msg, DropReason.OVERFLOW))
-        self._leave()
+        self._stop(SubscriptionDropped(msg, DropReason.OVERFLOW))
 
     async def _advance(self) -> None:
         try:
-            runs = await self._mailbox.take()
+            batches = await self._mailbox.take()
         except TrioExtremeError as error:
             self._error = error
             return  # noqa: ASYNC910 - `take` has waited
-        for is_confirmation, group in groupby(runs, lambda run: run[0] == _CONFIRMATION):
+        for is_confirmation, group in groupby(batches, lambda batch: batch[0] == _CONFIRMATION):
             if is_confirmation:
                 self._queue.append(Reconnected(gap_possible=True))
                 continue
             frames = list(group)
-            messages, ending = self._read_pushed(frames)
+            messages, ending = self._operation.read_pushed(frames)
             if messages:
                 self._queue.append(Events(self._event_class, messages))
             if ending is not None:
                 # The events before it are handed out first. Nothing after it counts.
-                self._ending = ending
+                self._error = ending
                 self._stop(ending)
                 if isinstance(ending, ProtocolError):
                     self._engine.current.give_up(ending, frames[0][2])

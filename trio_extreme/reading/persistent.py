@@ -2,12 +2,9 @@
 
 from __future__ import annotations
 
-import logging
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Awaitable, Callable, Sequence
 from inspect import CORO_CLOSED, getcoroutinestate
 from math import inf
-from typing import TypeAlias
 from uuid import UUID
 
 import trio
@@ -21,16 +18,11 @@ from trio_extreme.model.events import PersistentEvent
 from trio_extreme.model.groups import NakAction
 from trio_extreme.model.notices import FellBehind, Notice, StreamMissing, SubscriptionStatistics
 from trio_extreme.model.values import Credentials
-from trio_extreme.operations.persistent import Connect, GroupEvents, group_drop_error
+from trio_extreme.operations.persistent import Connect, GroupEvents, Nak
 from trio_extreme.operations.validation import check_nak
 from trio_extreme.reading.persistent_buffer import PersistentBuffer
 from trio_extreme.reading.readers import ITEMS_PER_TURN, TURN
-from trio_extreme.reading.subscription import Subscription
-
-Nak: TypeAlias = tuple[NakAction, str]
-"""What the server shall do with an event that was not handled, and why."""
-
-logger = logging.getLogger("trio_extreme.subscriptions")
+from trio_extreme.reading.subscription import Subscription, logger
 
 _HANDLED = {NakAction.SKIP, NakAction.STOP}
 """Servers treat these like an ack. An event that was parked can be replayed, so parking is not among them."""
@@ -51,28 +43,6 @@ class PersistentSubscription(Subscription[PersistentEvent]):
     a late ack of one of them is ignored, and counted in `statistics()`.
     """
 
-    __slots__ = (
-        "_auto_ack",
-        "_batch_size",
-        "_buffer",
-        "_busy",
-        "_connecting",
-        "_credentials",
-        "_current",
-        "_engine",
-        "_entered",
-        "_group",
-        "_in_flight",
-        "_inside",
-        "_on_error",
-        "_reconnecting",
-        "_steps",
-        "_stream",
-        "_task",
-        "_turn_ends",
-        "_unsubscribe",
-    )
-
     def __init__(
         self,
         engine: Engine,
@@ -84,8 +54,7 @@ class PersistentSubscription(Subscription[PersistentEvent]):
         on_error: NakAction | None,
         credentials: Credentials | None,
     ) -> None:
-        self._engine = engine
-        self._stream = stream
+        super().__init__(engine, stream, credentials)
         self._group = group
         self._in_flight = in_flight
         # Events per decoded batch. When half of those in flight are acked, the server can send more while
@@ -93,18 +62,14 @@ class PersistentSubscription(Subscription[PersistentEvent]):
         self._batch_size = min(MAX_TAKE, max(ITEMS_PER_TURN, in_flight // 2))
         self._auto_ack = auto_ack
         self._on_error = on_error
-        self._credentials = credentials
-        self._entered = False
-        self._inside = False
         self._buffer = PersistentBuffer(
             stream,
             2 * in_flight,
             engine.settings.buffer_bytes,
             engine.requests.encode(credentials),
             on_overflow=self._leave_group,
-            explain=self._meaning,
+            error_for=Connect(stream, group, in_flight).error_for,
         )
-        self._unsubscribe: Callable[[], None] | None = None
         # True while a consumer connects to the group again. The scope is cancelled if the block is left meanwhile.
         self._reconnecting = False
         self._connecting = trio.CancelScope()
@@ -137,7 +102,7 @@ class PersistentSubscription(Subscription[PersistentEvent]):
             ignored_acks=buffer.ignored,
         )
 
-    # --- its block
+    # --- entering and leaving
 
     async def _start(self) -> None:
         if await self._connect(None):
@@ -147,60 +112,34 @@ class PersistentSubscription(Subscription[PersistentEvent]):
         if kind is None:
             self._ack_current()
         elif self._on_error is not None and issubclass(kind, Exception):
-            connection = self._buffer.connection
-            taken = self._buffer.taken()
-            if connection is not None:
-                ids = [ack_id for ack_id in taken if connection.settle(ack_id, handled=self._on_error in _HANDLED)]
-                self._send(ids, (self._on_error, f"its consumer ended with {kind.__name__}"))
+            self._send(self._buffer.taken(), (self._on_error, f"its consumer ended with {kind.__name__}"))
 
     def _stop(self, error: TrioExtremeError) -> None:
         self._buffer.end(error)
         self._connecting.cancel()
-        self._disconnect()
-
-    def _end(self, error: TrioExtremeError) -> None:
-        """End with this error, though the block was not left."""
-        self._stop(error)
-        self._log_end(error)
-        if isinstance(error, ProtocolError):
-            self._engine.current.give_up(error)
+        self._unsubscribe()
 
     async def _connect(self, deadline: float | None) -> bool:
         """Connect to the group. Return whether its stream was never written."""
         buffer = self._buffer
-        buffer.shut = False
+        buffer.paused = False
+        operation = Connect(self._stream, self._group, self._in_flight)
         try:
-            confirmation, self._unsubscribe = await self._engine.subscriptions.open(
-                Connect(self._stream, self._group, self._in_flight),
-                buffer,
-                self._credentials,
-                lasting=True,
-                deadline=deadline,
-            )
+            confirmation = await self._open(operation, buffer, lasting=True, deadline=deadline)
         except BaseException:
             # Events may have arrived already, through a connection to the group that is closed again.
-            buffer.shut = True
+            buffer.paused = True
             buffer.close()
             raise
-        if buffer.shut or buffer.error is not None:
-            # Too many events came with the confirmation, or the block was left.
-            self._disconnect()
         if confirmation.is_of_deleted:
-            self._disconnect()
             raise StreamDeleted(self._stream)
         return confirmation.last_number == -1
-
-    def _disconnect(self) -> None:
-        """Leave the group, after all acks that are unsent."""
-        if self._unsubscribe is not None:
-            self._unsubscribe()
-            self._unsubscribe = None
 
     def _leave_group(self) -> None:
         """Leave the group because too many events wait. A consumer that asks for the next event connects again."""
         buffer = self._buffer
         if buffer.events <= buffer.max_events:
-            # It is their size. Request fewer, until they fit.
+            # They are too large, not too many. Request fewer, until they fit.
             self._in_flight = max(1, self._in_flight // 2)
         logger.warning(
             "%s: %s events of %s bytes waited for their consumer (twice in_flight, or buffer_bytes, is %s bytes): it"
@@ -210,14 +149,11 @@ class PersistentSubscription(Subscription[PersistentEvent]):
             buffer.size,
             self._engine.settings.buffer_bytes,
         )
-        buffer.shut = True
+        buffer.paused = True
         buffer.close()
         buffer.notices.append(FellBehind())
-        self._disconnect()
-        buffer.wake()
-
-    def _drop_error(self, body: bytes) -> TrioExtremeError:
-        return group_drop_error(body, self._stream, self._group) or super()._drop_error(body)
+        self._unsubscribe()
+        buffer.waiting.unpark_all()
 
     # --- iterating
 
@@ -229,9 +165,7 @@ class PersistentSubscription(Subscription[PersistentEvent]):
             if self._auto_ack:
                 self._current = event
             return event
-        with self._waiting():
-            await self._let_others_run()
-            await self._fill()
+        await self._fill(self._let_others_run)
         event = next(self._buffer.ready_events)
         self._current = event if self._auto_ack else None
         return event
@@ -239,9 +173,7 @@ class PersistentSubscription(Subscription[PersistentEvent]):
     async def next_list(self) -> Sequence[PersistentEvent]:
         """Return all events that have arrived, or wait for the next ones."""
         self._request_more()
-        with self._waiting():
-            await checkpoint()
-            await self._fill()
+        await self._fill(checkpoint)
         events = self._buffer.take()
         self._current = events if self._auto_ack else None
         return events
@@ -249,9 +181,7 @@ class PersistentSubscription(Subscription[PersistentEvent]):
     async def next_with_notices(self) -> PersistentEvent | Notice:
         """Return the next event or notice."""
         self._request_more()
-        with self._waiting():
-            await checkpoint()
-            notice = await self._fill(notices=True)
+        notice = await self._fill(checkpoint, notices=True)
         if notice is not None:
             return notice
         event = next(self._buffer.ready_events)
@@ -273,15 +203,6 @@ class PersistentSubscription(Subscription[PersistentEvent]):
         self._task = task
         self._ack_current()
 
-    @contextmanager
-    def _waiting(self) -> Iterator[None]:
-        """With `auto_ack`, keep other tasks from iterating meanwhile."""
-        self._busy = self._auto_ack
-        try:
-            yield
-        finally:
-            self._busy = False
-
     async def _let_others_run(self) -> None:  # noqa: ASYNC910 - only after a while
         """Let other tasks run now and then, because a consumer that always finds events never waits."""
         self._steps = ITEMS_PER_TURN
@@ -289,29 +210,35 @@ class PersistentSubscription(Subscription[PersistentEvent]):
             await checkpoint()
             self._turn_ends = trio.current_time() + TURN
 
-    async def _fill(self, *, notices: bool = False) -> Notice | None:  # noqa: ASYNC910 - the caller was at a checkpoint
+    async def _fill(self, let_others_run: Callable[[], Awaitable[None]], *, notices: bool = False) -> Notice | None:
         """Wait until events are ready, or return a notice if that is asked for. Raises the error that ended it."""
-        self._check_inside()
         buffer = self._buffer
-        while True:
-            if buffer.error is not None:
-                raise fresh(buffer.error)
-            while buffer.notices:
-                notice = buffer.notices.popleft()
-                if notices:
-                    return notice
-            try:
+        self._busy = True
+        try:
+            await let_others_run()
+            self._check_inside()
+            while buffer.error is None:
+                if notices and buffer.notices:
+                    return buffer.notices.popleft()
+                buffer.notices.clear()
                 if buffer.fill(self._batch_size):
-                    return None  # noqa: ASYNC910 - as above
+                    return None
                 await self._wait()
-            except TrioExtremeError as error:
-                self._end(error)
+        except TrioExtremeError as error:
+            self._stop(error)
+            self._log_end(error)
+            if isinstance(error, ProtocolError):
+                self._engine.current.give_up(error)
+        finally:
+            self._busy = False
+        assert buffer.error is not None
+        raise fresh(buffer.error)
 
     async def _wait(self) -> None:  # noqa: ASYNC910 - connecting waits for the server
         """Wait until something changes. After leaving the group, one of the tasks that wait connects again."""
         buffer = self._buffer
-        if not buffer.shut or self._reconnecting:
-            await buffer.wait()
+        if not buffer.paused or self._reconnecting:
+            await buffer.waiting.park()
             return
         self._reconnecting = True
         try:
@@ -320,7 +247,7 @@ class PersistentSubscription(Subscription[PersistentEvent]):
         finally:
             self._reconnecting = False
             # If this task was cancelled, another one has to connect.
-            buffer.wake()
+            buffer.waiting.unpark_all()
 
     # --- acks and naks
 
@@ -338,7 +265,7 @@ class PersistentSubscription(Subscription[PersistentEvent]):
         if len(events) == 1 and self._buffer.ack(events[0]):
             self._steps -= 2
         else:
-            self._steps -= 1 + self._settle_and_send(events, None)
+            self._steps -= 1 + self._settle(events, None)
         if self._steps < 0:
             await self._slow_down()
 
@@ -353,49 +280,32 @@ class PersistentSubscription(Subscription[PersistentEvent]):
         RETRY delivers them again at once, up to `max_retry_count` times, and then parks them. The message is stored
         with a parked event.
         """
-        self._steps -= 1 + self._settle_and_send(events, check_nak(action, message))
+        self._steps -= 1 + self._settle(events, check_nak(action, message))
         if self._steps < 0:
             await self._slow_down()
 
-    def _settle_and_send(
-        self, events: Sequence[PersistentEvent | UUID | Sequence[PersistentEvent]], nak: Nak | None
-    ) -> int:
-        """Ack events, or nak them. Return how many of them the server was waiting for."""
-        ids = self._settle(events, handled=nak is None or nak[0] in _HANDLED)
-        self._send(ids, nak)
-        return len(ids)
-
-    def _settle(
-        self, events: Sequence[PersistentEvent | UUID | Sequence[PersistentEvent]], *, handled: bool
-    ) -> Sequence[bytes]:
-        """Return the ids of the events that the server is waiting for. An error changes nothing."""
+    def _settle(self, events: Sequence[PersistentEvent | UUID | Sequence[PersistentEvent]], nak: Nak | None) -> int:
+        """Ack or nak events, and return how many of them the server was waiting for. An error changes nothing."""
         buffer = self._buffer
         if buffer.error is not None:
             raise fresh(buffer.error)
+        handled = nak is None or nak[0] in _HANDLED
         if handled and len(events) == 1 and isinstance(events[0], GroupEvents) and buffer.settle_all(events[0]):
-            return events[0].ids
-        connection = buffer.connection
-        flat = [event for item in events for event in (item if isinstance(item, Sequence) else [item])]
-        for event in flat:
-            if not isinstance(event, PersistentEvent | UUID):
-                raise InvalidArgument(f"events must come from this subscription, not {type(event).__name__}")
-            if isinstance(event, PersistentEvent) and event.lease.subscription is not buffer.identity:
-                raise InvalidArgument(f"events: {event!r} came through another subscription than that to {self._name}")
-        ids = []
-        for event in flat:
-            ack_id: bytes | None
-            if isinstance(event, UUID):
-                ack_id = buffer.find_taken(event.bytes_le)
-            else:
-                ack_id = event.ack_id_bytes if event.lease is connection else None
-            if ack_id is not None and connection is not None and connection.settle(ack_id, handled=handled):
-                ids.append(ack_id)
-            else:
-                buffer.ignored += 1
-        return ids
+            ids = events[0].ids
+        else:
+            flat = [event for item in events for event in (item if isinstance(item, Sequence) else [item])]
+            for event in flat:
+                if not isinstance(event, PersistentEvent | UUID):
+                    raise InvalidArgument(f"events must come from this subscription, not {type(event).__name__}")
+                if isinstance(event, PersistentEvent) and event.lease.subscription is not buffer.identity:
+                    msg = f"events: {event!r} came through another subscription than that to {self._name}"
+                    raise InvalidArgument(msg)
+            ids = [ack_id for event in flat if (ack_id := buffer.settle(event, handled=handled))]
+        self._send(ids, nak)
+        return len(ids)
 
     def _send(self, ids: Sequence[bytes], nak: Nak | None) -> None:
-        """Send this with the next write."""
+        """Send acks or naks with the next write."""
         connection = self._buffer.connection
         if not ids or connection is None:
             return
@@ -424,4 +334,4 @@ class PersistentSubscription(Subscription[PersistentEvent]):
         """With `auto_ack`, ack the events that the consumer has."""
         current, self._current = self._current, None
         if current is not None and not self._buffer.ack(current) and self._buffer.error is None:
-            self._settle_and_send([current], None)
+            self._settle([current], None)

@@ -11,9 +11,10 @@ is about to look at it. So neither the processor's cache nor Python's garbage co
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from operator import length_hint
 from typing import Any
+from uuid import UUID
 
 import trio
 
@@ -33,8 +34,6 @@ _LEAST_TOMBSTONE = min(TOMBSTONE_NUMBERS)
 
 class GroupConnection:
     """One confirmed connection to a group: the events that came through it, and the acks and naks to send."""
-
-    __slots__ = ("_correlation", "_credentials", "_max_events", "held", "nacked", "sent", "subscription", "unsent")
 
     def __init__(
         self, subscription: object, correlation: bytes, subscription_id: str, credentials: bytes, max_events: int
@@ -60,31 +59,18 @@ class GroupConnection:
         self.sent.unpark_all()
         return [encode_frame(command, self._correlation, payload, self._credentials) for command, payload in messages]
 
-    def settle(self, ack_id: bytes, *, handled: bool) -> bool:
-        """Note an ack or a nak of a delivery. Return False if it must not be sent."""
-        if self.nacked.get(ack_id) is ack_id or self.held.pop(ack_id, None) is None:
-            return False
-        if not handled:
-            _add(self.nacked, [ack_id], self._max_events)
-        return True
-
-    def hold(self, ids: Sequence[bytes]) -> None:
-        """Note that these events are about to be taken."""
-        _add(self.held, ids, self._max_events)
-
-
-def _add(deliveries: dict[bytes, bytes], ids: Sequence[bytes], limit: int) -> None:
-    """Add deliveries, and forget the oldest above the limit: the server has stopped waiting for them long ago."""
-    deliveries.update(zip(ids, ids, strict=True))
-    while len(deliveries) > limit:
-        del deliveries[next(iter(deliveries))]
+    def remember(self, deliveries: dict[bytes, bytes], ids: Sequence[bytes]) -> None:
+        """Add to `held` or `nacked`, and forget the oldest above the limit: the server has stopped waiting for them."""
+        deliveries.update(zip(ids, ids, strict=True))
+        while len(deliveries) > self._max_events:
+            del deliveries[next(iter(deliveries))]
 
 
 class PersistentBuffer:
     """The events of a group that no task has taken yet.
 
     The session's reader puts frames in, and never waits. A task that takes events decodes them, many at a time.
-    `explain` returns the error for a frame that is no event, which ends the subscription after the events before it.
+    `error_for` returns the error for a frame that is no event, which ends the subscription after the events before it.
     """
 
     def __init__(
@@ -95,23 +81,24 @@ class PersistentBuffer:
         credentials: bytes,
         *,
         on_overflow: Callable[[], None],
-        explain: Callable[[int, bytes], TrioExtremeError],
+        error_for: Callable[[int, bytes], TrioExtremeError],
     ) -> None:
         self._stream = stream
         self.max_events = max_events
         self._max_bytes = max_bytes
         self._credentials = credentials
         self._on_overflow = on_overflow
-        self._explain = explain
-        self._waiting = trio.lowlevel.ParkingLot()
+        self._error_for = error_for
+        #: The tasks that wait for events, or for any other change.
+        self.waiting = trio.lowlevel.ParkingLot()
         #: Recognises the events of this subscription. Events can outlive it, and must not keep more than this alive.
         self.identity = object()
         #: None while there is no connection to the group: then no event can be taken.
         self.connection: GroupConnection | None = None
         #: The error that the subscription has ended with.
         self.error: TrioExtremeError | None = None
-        #: Nothing is taken in until the subscription connects again.
-        self.shut = False
+        #: If True, frames are dropped until the subscription connects again.
+        self.paused = False
         self.notices: deque[Notice] = deque()
         #: The number of acks and naks that came too late.
         self.ignored = 0
@@ -123,20 +110,23 @@ class PersistentBuffer:
         # The events that were decoded last, with the sizes of their frames.
         self._ready = _NOTHING
         self._ready_sizes: list[int] = []
-        #: The decoded events that are still buffered. `_marks` has as many items.
-        self.ready_events: Iterator[PersistentEvent]
-        self._marks: Iterator[bytes]
-        self.ready_events, self._marks = _NOTHING.handing_out()
+        #: The decoded events that are still buffered. `_remaining` has as many items.
+        self.ready_events, self._remaining = _NOTHING.iterators()
+
+    @property
+    def ended(self) -> bool:
+        """True if it accepts no more frames from the current connection to the group."""
+        return self.paused or self.error is not None
 
     @property
     def events(self) -> int:
         """The number of buffered events."""
-        return len(self._bodies) + length_hint(self._marks)
+        return len(self._bodies) + length_hint(self._remaining)
 
     @property
     def size(self) -> int:
         """The number of their bytes."""
-        return self._size + sum(self._ready_sizes[len(self._ready) - length_hint(self._marks) :])
+        return self._size + sum(self._ready_sizes[len(self._ready) - length_hint(self._remaining) :])
 
     def taken(self) -> list[bytes]:
         """Return the ids of the deliveries that tasks have taken, and neither acked nor nacked."""
@@ -145,39 +135,33 @@ class PersistentBuffer:
         ready = set(self._ready_ids())
         return [delivery for delivery in self.connection.held.values() if delivery not in ready]
 
-    def find_taken(self, ack_id: bytes) -> bytes | None:
-        """Return the id of this event's delivery that a task is handling, or None."""
-        if self.connection is None or ack_id in self._ready_ids():
-            return None
-        return self.connection.held.get(ack_id)
-
     def _ready_ids(self) -> Sequence[bytes]:
-        return self._ready.ids[len(self._ready) - length_hint(self._marks) :]
+        return self._ready.ids[len(self._ready) - length_hint(self._remaining) :]
 
     # --- called by the session's reader
 
-    def opened(self, run: FrameBatch, *, again: bool) -> None:
+    def opened(self, batch: FrameBatch, *, again: bool) -> None:
         """Start with a new connection, which the group has confirmed."""
         try:
-            confirmed = schema.PersistentSubscriptionConfirmation.FromString(run[3][0])
+            confirmed = schema.PersistentSubscriptionConfirmation.FromString(batch[3][0])
         except PARSE_ERRORS:
             # The task that waits for the confirmation finds the same error, and ends the session.
             return
         self.connection = GroupConnection(
-            self.identity, run[2], confirmed.subscription_id, self._credentials, self.max_events
+            self.identity, batch[2], confirmed.subscription_id, self._credentials, self.max_events
         )
         if again and not self.notices:
             self.notices.append(Reconnected(gap_possible=False))
-        self.wake()
+        self.waiting.unpark_all()
 
-    def put(self, run: FrameBatch) -> None:
+    def put(self, batch: FrameBatch) -> None:
         """Buffer pushed frames. Everything after a frame that is no event is dropped."""
-        if self.shut or self.error is not None or self._ending is not None:
+        if self.paused or self.error is not None or self._ending is not None:
             return
-        command, _, _, bodies = run
-        self._waiting.unpark(count=len(bodies))
+        command, _, _, bodies = batch
+        self.waiting.unpark(count=len(bodies))
         if command != _PUSHED:
-            self._ending = self._explain(command, bodies[0])
+            self._ending = self._error_for(command, bodies[0])
             return
         self._bodies += bodies
         self._size += sum(map(len, bodies))
@@ -185,7 +169,7 @@ class PersistentBuffer:
             # The group may have delivered the same events again and again. The latest copy of each is enough.
             events = parse_group_events(self.connection, self._bodies)
             if events is not None:
-                self._bodies = [self._bodies[index] for index in _latest_deliveries(events)]
+                self._bodies = [self._bodies[index] for index in events.latest_deliveries()]
                 self._size = sum(map(len, self._bodies))
             if self._is_full():
                 self._on_overflow()
@@ -206,7 +190,7 @@ class PersistentBuffer:
         if self.error is None:
             self.error = error
             self.close()
-            self.wake()
+            self.waiting.unpark_all()
 
     def close(self) -> None:
         """Drop all buffered events. Acks that are unsent are still sent if the session lives."""
@@ -214,29 +198,19 @@ class PersistentBuffer:
             # These tasks wait only to limit the number of unsent acks.
             self.connection.sent.unpark_all()
             self.connection = None
-        self._bodies = []
-        self._size = 0
-        self._ending = None
+        self._drop_frames(None)
         self._set_ready(_NOTHING, [])
 
     # --- called by consumers
-
-    def wake(self) -> None:
-        """Let all tasks that wait look again."""
-        self._waiting.unpark_all()
-
-    async def wait(self) -> None:
-        """Wait until something has changed."""
-        await self._waiting.park()
 
     def fill(self, limit: int) -> bool:
         """Return whether events are ready, after decoding up to `limit` if there were none.
 
         Raises the error that follows the last event.
         """
-        if self._bodies and self.connection is not None and not length_hint(self._marks):
+        if self._bodies and self.connection is not None and not length_hint(self._remaining):
             self._decode(self.connection, limit)
-        if length_hint(self._marks):
+        if length_hint(self._remaining):
             return True
         if self._ending is not None:
             raise self._ending
@@ -244,7 +218,7 @@ class PersistentBuffer:
 
     def take(self) -> GroupEvents:
         """Take all events that are ready."""
-        events = self._ready[len(self._ready) - length_hint(self._marks) :]
+        events = self._ready[len(self._ready) - length_hint(self._remaining) :]
         self._set_ready(_NOTHING, [])
         return events
 
@@ -255,31 +229,47 @@ class PersistentBuffer:
         self._size -= sum(sizes)
         events = parse_group_events(connection, bodies)
         if events is None:
-            self._end_here(ProtocolError("a pushed frame is no PersistentSubscriptionStreamEventAppeared"))
+            self._drop_frames(ProtocolError("a pushed frame is no PersistentSubscriptionStreamEventAppeared"))
             return
         if max(events.numbers) >= _LEAST_TOMBSTONE:
             for index, event in enumerate(events):
                 if is_tombstone(event.number, event.type) and event.stream == self._stream:
                     # It is not acked, so that each consumer of the group finds out.
-                    self._end_here(StreamDeleted(self._stream))
+                    self._drop_frames(StreamDeleted(self._stream))
                     events, sizes = events[:index], sizes[:index]
                     break
-        if len(events.by_id) < len(events):
-            latest = _latest_deliveries(events)
+        if len(events.unique_ids) < len(events):
+            latest = events.latest_deliveries()
             events, sizes = events.at(latest), [sizes[index] for index in latest]
-        connection.hold(events.ids)
+        connection.remember(connection.held, events.ids)
         self._set_ready(events, sizes)
 
-    def _end_here(self, error: TrioExtremeError) -> None:
+    def _drop_frames(self, ending: TrioExtremeError | None) -> None:
         self._bodies = []
         self._size = 0
-        self._ending = error
+        self._ending = ending
 
     def _set_ready(self, events: GroupEvents, sizes: list[int]) -> None:
         self._ready, self._ready_sizes = events, sizes
-        self.ready_events, self._marks = events.handing_out()
+        self.ready_events, self._remaining = events.iterators()
 
-    # --- the fast ways to ack
+    # --- acks and naks; `ack` and `settle_all` are shortcuts for `settle`
+
+    def settle(self, event: PersistentEvent | UUID, *, handled: bool) -> bytes | None:
+        """Note an ack or a nak. Return the id to send, or None if the server does not wait for it."""
+        connection = self.connection
+        if connection is not None:
+            if isinstance(event, UUID):
+                # An id stands for the latest delivery, if a task has taken it.
+                ack_id = None if event.bytes_le in self._ready_ids() else connection.held.get(event.bytes_le)
+            else:
+                ack_id = event.ack_id_bytes if event.lease is connection else None
+            if ack_id and connection.nacked.get(ack_id) is not ack_id and connection.held.pop(ack_id, None):
+                if not handled:
+                    connection.remember(connection.nacked, [ack_id])
+                return ack_id
+        self.ignored += 1
+        return None
 
     def ack(self, event: Any) -> bool:
         """Ack one event if others wait to be acked with it. Return False, and change nothing, in all other cases."""
@@ -295,20 +285,11 @@ class PersistentBuffer:
     def settle_all(self, events: GroupEvents) -> bool:
         """Note an ack of a whole list. Return False, and change nothing, if some of it was acked or nacked before."""
         connection = self.connection
-        if connection is None or events.lease is not connection or len(events.by_id) < len(events):
+        if connection is None or events.connection is not connection or len(events.unique_ids) < len(events):
             return False
-        ids, held = events.by_id.keys(), connection.held
+        ids, held = events.unique_ids, connection.held
         if not held.keys() >= ids or not connection.nacked.keys().isdisjoint(ids):
             return False
         for ack_id in ids:
             del held[ack_id]
         return True
-
-
-def _latest_deliveries(events: GroupEvents) -> list[int]:
-    """Return the indexes of the events without those that were delivered again later.
-
-    An id alone does not identify an event: a stream can have two events with the same one.
-    """
-    keys = zip(events.ids, events.numbers, strict=True)
-    return list({key: index for index, key in enumerate(keys)}.values())

@@ -2,29 +2,26 @@
 
 from __future__ import annotations
 
+import sys
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import suppress
+from collections.abc import Iterator, Sequence
+from functools import partial
 from itertools import islice
 from types import TracebackType
-from typing import Any, Generic, Protocol, Self, TypeAlias, TypeVar
+from typing import Generic, Protocol, Self, TypeVar
 
 import trio
-from trio.lowlevel import cancel_shielded_checkpoint, checkpoint, checkpoint_if_cancelled
+from trio.lowlevel import checkpoint, checkpoint_if_cancelled
 
 from trio_extreme.engine.filter_support import FilterSupport
-from trio_extreme.engine.pending import Interrupted, PendingRequest
 from trio_extreme.engine.requests import RequestManager
-from trio_extreme.errors import ConnectionLost, FrameTooLarge, StreamNotFound
+from trio_extreme.errors import StreamNotFound
 from trio_extreme.model.events import Event, LogEvent
 from trio_extreme.model.filters import Filter
-from trio_extreme.model.values import MAX_READ, NO_STREAM, Credentials, Position
-from trio_extreme.operations.base import Operation
+from trio_extreme.model.values import NO_STREAM, Credentials, Position
 from trio_extreme.operations.filtering import LogRequests
-from trio_extreme.operations.reading import PAGE_BYTES, LogPage, PageSizer, ReadStream, StreamPage
-
-MakePage: TypeAlias = Callable[..., Operation[Any]]
-"""Makes the request for a page of a given size. In the log it also takes `by_server`: who filters."""
+from trio_extreme.operations.reading import ReadStream, StreamPage
+from trio_extreme.reading.paging import LogPager, Pager
 
 T = TypeVar("T")
 T_co = TypeVar("T_co", covariant=True)
@@ -39,10 +36,6 @@ TURN = 0.005
 Counting items instead would make a live subscription fall behind: each time other tasks run, the socket brings several
 hundred more events.
 """
-
-MAX_DEATHS, MAX_DEATHS_LASTING = 2, 10
-"""How many sessions in a row may die while a single event is requested, before a reader and before a subscription
-raises an error. A subscription gets more attempts, because it is meant to survive a series of accidents."""
 
 
 class ListIterator(ABC, Generic[T]):
@@ -129,8 +122,6 @@ class HasLists(Protocol[T_co]):
 class Batches(Generic[T]):
     """An async iterator over whole lists, for bulk work. It costs one checkpoint per list and none per item."""
 
-    __slots__ = ("_source",)
-
     def __init__(self, source: HasLists[T]) -> None:
         self._source = source
 
@@ -141,138 +132,6 @@ class Batches(Generic[T]):
         return await self._source.next_list()
 
 
-class Pager:
-    """Fetches pages, and retries with smaller ones. `request` makes the request for a page of a given size.
-
-    It can request the next page early. It needs no closing: that request is dropped when it is collected. So it must
-    not be part of a reference cycle, and does not keep `request`, which is a method of its reader.
-
-    If a page is too large to receive, is overdue, or its session dies, a quarter of its events are requested next: a
-    server may fail each time it has to send the large page. `max_deaths` sessions in a row may die over a single event.
-    """
-
-    def __init__(
-        self,
-        requests: RequestManager,
-        credentials: Credentials | None,
-        page_size: int,
-        *,
-        max_deaths: int = MAX_DEATHS,
-    ) -> None:
-        self._requests = requests
-        self._credentials = credentials
-        self._page_bytes = min(PAGE_BYTES, requests.settings.max_frame_size // 2)
-        self._sizer = PageSizer(page_size, self._page_bytes)
-        self._max_deaths = max_deaths
-        self._ahead: PendingRequest[Any] | None = None
-        self._requested = 0
-        self._session = 0
-
-    def __del__(self) -> None:
-        if self._ahead is not None:
-            # This can run at any moment, and in any thread.
-            with suppress(trio.RunFinishedError):
-                self._trio.run_sync_soon(self._requests.abandon, self._ahead)
-
-    async def fetch(self, request: MakePage, deadline: float, most: int = MAX_READ) -> Any:
-        """Return the next page: the one that `fetch_ahead` requested, or a new one. Raises what a read raises."""
-        deaths = 0
-        while True:
-            try:
-                page = await self._fetch(request, deadline, most)
-            except FrameTooLarge:
-                if not self._sizer.shrink(self._requested):
-                    raise
-            except Interrupted as lost:
-                if not self._sizer.shrink(self._requested):
-                    deaths += lost.died
-                    if deaths >= self._max_deaths:
-                        msg = (
-                            f"{lost}. {deaths} connections in a row were lost while this event was requested. If it "
-                            "has more than 10 MiB, read it on a connection of its own: some servers (4.1 to 20.10) "
-                            "close a connection on which that much waits to be sent"
-                        )
-                        raise ConnectionLost(msg) from lost.__cause__
-            except StreamNotFound:
-                self._sizer.learn(0, 0)
-                raise
-            else:
-                self._learn(page)
-                return page
-
-    def _learn(self, page: Any) -> None:
-        """Adjust the size of the next page to this one."""
-        self._sizer.learn(len(page.events), page.size)
-
-    def _make(self, request: MakePage, count: int) -> Operation[Any]:
-        return request(count)
-
-    async def _fetch(self, request: MakePage, deadline: float, most: int) -> Any:
-        ahead, self._ahead = self._ahead, None
-        if ahead is not None:
-            return await self._requests.finish(ahead, deadline)
-        self._requested = min(most, self._sizer.count)
-        operation = self._make(request, self._requested)
-        try:
-            return await self._requests.call(operation, self._credentials, deadline=deadline, is_page=True)
-        finally:
-            self._session = self._requests.sessions
-
-    async def fetch_ahead(self, request: MakePage, most: int = MAX_READ) -> None:
-        """Request the next page, so that it arrives while the current one is processed."""
-        self._requested = min(most, self._sizer.count)
-        self._session = self._requests.sessions
-        self._trio = trio.lowlevel.current_trio_token()
-        self._ahead = self._requests.begin(self._make(request, self._requested), self._credentials)
-        # Let the writer send it: a loop whose body never waits would keep it from running. Twice, because trio runs the
-        # tasks of a turn in random order. Shielded, because cancelling here would lose the current page.
-        await cancel_shielded_checkpoint()
-        await cancel_shielded_checkpoint()
-
-    @property
-    def is_fresh(self) -> bool:
-        """True if the last page was requested in the current session."""
-        return self._session == self._requests.sessions
-
-    def drop(self) -> None:
-        """Forget the page that was requested ahead."""
-        if self._ahead is not None:
-            self._requests.abandon(self._ahead)
-            self._ahead = None
-
-
-class LogPager(Pager):
-    """Fetches pages of the whole log.
-
-    Some servers skip events if there is no filter. From them the log is read with a filter that matches everything,
-    which would only be slower elsewhere. So a page that may have gaps is dropped unless its server is known to skip
-    nothing.
-    """
-
-    def __init__(
-        self,
-        requests: RequestManager,
-        credentials: Credentials | None,
-        page_size: int,
-        support: FilterSupport,
-        *,
-        max_deaths: int = MAX_DEATHS,
-    ) -> None:
-        super().__init__(requests, credentials, page_size, max_deaths=max_deaths)
-        self._support = support
-
-    def _make(self, request: MakePage, count: int) -> Operation[Any]:
-        return request(count, by_server=bool(self._support.skips_events))
-
-    async def _fetch(self, request: MakePage, deadline: float, most: int) -> Any:
-        while True:
-            page = await super()._fetch(request, deadline, most)
-            if page.may_skip_events and self._support.skips_events is None:
-                await self._support.find_traits(self._credentials, deadline)
-            if not page.may_skip_events or (self.is_fresh and not self._support.skips_events):
-                return page
-
-
 class Reader(ListIterator[E]):
     """The result of `read_stream` and `read_all`: an async iterator of events, or of pages with `pages()`.
 
@@ -280,15 +139,15 @@ class Reader(ListIterator[E]):
     the current one is processed. Nothing needs closing: if you leave the loop early, that page is dropped.
     """
 
-    __slots__ = ("_done", "_left", "_pager", "_reads_ahead", "_requests")
-
-    def __init__(self, requests: RequestManager, pager: Pager, count: int | None) -> None:
+    def __init__(self, requests: RequestManager, pager: Pager, start: int | Position, count: int | None) -> None:
         super().__init__()
         self._requests = requests
         self._pager = pager
-        self._left = count
+        self._next = start
+        self._left = sys.maxsize if count is None else count
         self._done = False
         self._reads_ahead = False
+        self._last_number: int | None = None
 
     def pages(self) -> Batches[E]:
         """Return an iterator over lists of events, one for each page, without those that were iterated over before."""
@@ -307,12 +166,12 @@ class Reader(ListIterator[E]):
     async def _take(self) -> Sequence[E]:
         while not self._done:
             events = await self._next_page()
-            if self._left is not None:
+            if len(events) >= self._left:
                 events = events[: self._left]
-                self._left -= len(events)
-                self._done = self._done or not self._left
+                self._done = True
+            self._left -= len(events)
             if self._reads_ahead and not self._done:
-                await self._pager.fetch_ahead(self._operation, self._most)
+                await self._pager.fetch_ahead(self._next, self._left)
             # Many loops look at a few events only. After a whole page, the loop will probably continue.
             self._reads_ahead = True
             if events:
@@ -321,25 +180,16 @@ class Reader(ListIterator[E]):
         raise StopAsyncIteration
 
     async def _next_page(self) -> Sequence[E]:
-        page = await self._pager.fetch(self._operation, self._requests.deadline(), self._most)
-        return self._accept(page)
-
-    @property
-    def _most(self) -> int:
-        return MAX_READ if self._left is None else min(MAX_READ, self._left)
-
-    #: Makes the request for the next page.
-    _operation: MakePage
-
-    @abstractmethod
-    def _accept(self, page: Any) -> Sequence[E]:
-        """Return the events of a page, and remember where the next one begins."""
+        page = await self._pager.fetch(self._next, self._requests.deadline(), self._left)
+        self._next, self._done = page.next, page.is_end
+        if isinstance(page, StreamPage):
+            self._last_number = page.last_number
+        events: Sequence[E] = page.events
+        return events
 
 
 class StreamReader(Reader[Event]):
     """Reads one stream."""
-
-    __slots__ = ("_backwards", "_last_number", "_missing_ok", "_next", "_require_master", "_resolve_links", "_stream")
 
     def __init__(
         self,
@@ -355,14 +205,12 @@ class StreamReader(Reader[Event]):
         page_size: int,
         credentials: Credentials | None,
     ) -> None:
-        super().__init__(requests, Pager(requests, credentials, page_size), count)
+        request = partial(
+            ReadStream, stream, backwards=backwards, resolve_links=resolve_links, require_master=require_master
+        )
+        super().__init__(requests, Pager(requests, request, credentials, page_size), start, count)
         self._stream = stream
-        self._next = start
-        self._backwards = backwards
         self._missing_ok = missing_ok
-        self._resolve_links = resolve_links
-        self._require_master = require_master
-        self._last_number: int | None = None
 
     @property
     def last_number(self) -> int:
@@ -385,27 +233,9 @@ class StreamReader(Reader[Event]):
                 raise
             return []  # noqa: ASYNC910 - the call was a checkpoint
 
-    def _operation(self, count: int) -> ReadStream:
-        return ReadStream(
-            self._stream,
-            self._next,
-            count,
-            backwards=self._backwards,
-            resolve_links=self._resolve_links,
-            require_master=self._require_master,
-        )
-
-    def _accept(self, page: StreamPage) -> Sequence[Event]:
-        self._next = page.next
-        self._done = page.is_end
-        self._last_number = page.last_number
-        return page.events
-
 
 class LogReader(Reader[LogEvent]):
     """Reads the log of all streams."""
-
-    __slots__ = ("_log", "_next")
 
     _pager_class = LogPager
 
@@ -423,14 +253,7 @@ class LogReader(Reader[LogEvent]):
         page_size: int,
         credentials: Credentials | None,
     ) -> None:
-        self._next = start
-        self._log = LogRequests(filter, backwards=backwards, resolve_links=resolve_links, require_master=require_master)
-        super().__init__(requests, self._pager_class(requests, credentials, page_size, support), count)
-
-    def _operation(self, count: int, *, by_server: bool) -> Operation[LogPage]:
-        return self._log.request(self._next, count, by_server=by_server)
-
-    def _accept(self, page: LogPage) -> Sequence[LogEvent]:
-        self._next = page.next
-        self._done = page.is_end
-        return page.events
+        log = LogRequests(filter, backwards=backwards, resolve_links=resolve_links, require_master=require_master)
+        super().__init__(
+            requests, self._pager_class(requests, log.request, credentials, page_size, support), start, count
+        )

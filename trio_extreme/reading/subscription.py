@@ -5,47 +5,37 @@ from __future__ import annotations
 import logging
 from abc import ABC, abstractmethod
 from collections import deque
-from collections.abc import Sequence
-from itertools import takewhile
+from collections.abc import Callable, Sequence
 from types import TracebackType
 from typing import Generic, Self, TypeVar
 
 import trio
 
 from trio_extreme.engine.engine import Engine
+from trio_extreme.engine.mailbox import Mailbox
 from trio_extreme.engine.pending import fresh
-from trio_extreme.errors import (
-    ConnectFailed,
-    ConnectionClosed,
-    DropReason,
-    ProtocolError,
-    StreamDeleted,
-    SubscriptionDropped,
-    TrioExtremeError,
-)
+from trio_extreme.errors import ConnectFailed, ConnectionClosed, DropReason, SubscriptionDropped, TrioExtremeError
 from trio_extreme.model.events import Event
 from trio_extreme.model.notices import CaughtUp, FellBehind, Notice, Reconnected, SubscriptionStatistics
-from trio_extreme.operations.subscribing import ALL_STREAMS, drop_error, is_tombstone
+from trio_extreme.model.values import Credentials
+from trio_extreme.operations.subscribing import Confirmation, Subscribe
+from trio_extreme.reading.persistent_buffer import PersistentBuffer
 from trio_extreme.reading.readers import Batches, ListIterator
-from trio_extreme.wire.commands import PARSE_ERRORS, Command, command_name
-from trio_extreme.wire.framing import SKIPPED, FrameBatch, too_large
-from trio_extreme.wire.schema import ResolvedEvent, StreamEventsAppeared
 
 E = TypeVar("E", bound=Event)
 
 logger = logging.getLogger("trio_extreme.subscriptions")
 
-_PUSHED = int(Command.STREAM_EVENT_APPEARED)
-
 
 class Subscription(ABC, Generic[E]):
     """Under `async with`, an async iterator of events. It has no task of its own: it runs in its consumer's."""
 
-    # The subclasses have the slots, because a class cannot inherit from two bases that both have some.
-    _engine: Engine
-    _stream: str
-    _entered: bool
-    _inside: bool
+    def __init__(self, engine: Engine, stream: str, credentials: Credentials | None) -> None:
+        self._engine = engine
+        self._stream = stream
+        self._credentials = credentials
+        self._entered = self._inside = False
+        self._close: Callable[[], None] | None = None
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} to {self._name}: {self.statistics().buffered_events} events buffered>"
@@ -62,6 +52,7 @@ class Subscription(ABC, Generic[E]):
         try:
             await self._start()
         except BaseException:
+            self._unsubscribe()
             self._engine.part(self)
             raise
         self._inside = True
@@ -94,7 +85,7 @@ class Subscription(ABC, Generic[E]):
         return Batches(self)
 
     def with_notices(self) -> WithNotices[E]:
-        """Return an iterator over the events and, in the right places between them, notices."""
+        """Return an iterator over the events and the notices between them, in order."""
         return WithNotices(self)
 
     @property
@@ -117,19 +108,22 @@ class Subscription(ABC, Generic[E]):
     def _stop(self, error: TrioExtremeError) -> None:
         """Release everything. A task that still iterates gets this error after the events that it already has."""
 
-    def _meaning(self, command: int, body: bytes) -> TrioExtremeError:
-        """Return the error for a frame that is no event."""
-        try:
-            if command == Command.SUBSCRIPTION_DROPPED:
-                return self._drop_error(body)
-            if command == SKIPPED:
-                return too_large(body)
-        except ProtocolError as error:
-            return error
-        return ProtocolError(f"{command_name(command)} came to a subscription")
+    async def _open(
+        self, operation: Subscribe, inbox: Mailbox | PersistentBuffer, *, lasting: bool, deadline: float | None = None
+    ) -> Confirmation:
+        """Ask the server to push events into `inbox`, until `_unsubscribe` is called."""
+        confirmation, self._close = await self._engine.subscriptions.open(
+            operation, inbox, self._credentials, lasting=lasting, deadline=deadline
+        )
+        if inbox.ended:
+            # It overflowed, or the block was left, before we could unsubscribe.
+            self._unsubscribe()
+        return confirmation
 
-    def _drop_error(self, body: bytes) -> TrioExtremeError:
-        return drop_error(body, self._stream)
+    def _unsubscribe(self) -> None:
+        if self._close is not None:
+            self._close()
+            self._close = None
 
     def _log_end(self, error: TrioExtremeError) -> None:
         """Log that the server, or an error, ended it."""
@@ -150,18 +144,13 @@ class Subscription(ABC, Generic[E]):
 class SingleSubscription(ListIterator[E], Subscription[E]):
     """A subscription with one consumer. A second task that iterates over it gets `trio.BusyResourceError`."""
 
-    __slots__ = ("_end_logged", "_engine", "_entered", "_error", "_inside", "_queue", "_stream", "_wants_notices")
-
-    def __init__(self, engine: Engine, stream: str) -> None:
-        super().__init__()
-        self._engine = engine
-        self._stream = stream
-        self._entered = False
-        self._inside = False
+    def __init__(self, engine: Engine, stream: str, credentials: Credentials | None) -> None:
+        ListIterator.__init__(self)
+        Subscription.__init__(self, engine, stream, credentials)
         self._wants_notices = False
         self._error: TrioExtremeError | None = None
         self._end_logged = False
-        # The items that the consumer gets next. They count as handed out: after a reconnect we continue behind them.
+        # The items that the consumer gets next. They count as handed out: a reconnect resumes after them.
         self._queue: deque[Sequence[E] | Notice] = deque()
 
     @abstractmethod
@@ -216,47 +205,9 @@ class SingleSubscription(ListIterator[E], Subscription[E]):
             # A consumer that gets notices decides by itself what a gap means.
             logger.warning("the subscription to %s was interrupted: events may be missing", self._name)
 
-    def _read_pushed(self, runs: Sequence[FrameBatch]) -> tuple[Sequence[ResolvedEvent], TrioExtremeError | None]:
-        """Return the events of pushed frames, and the error that ends the subscription after them, if there is one."""
-        ending: TrioExtremeError | None = None
-        bodies: list[bytes] = []
-        for command, _, _, payloads in runs:
-            if command != _PUSHED:
-                ending = self._meaning(command, payloads[0])
-                break
-            bodies += payloads
-        # Joined, the payloads are one message. Parsing that takes a fifth of the time.
-        messages: Sequence[ResolvedEvent] | None = _parse(b"".join(bodies))
-        if messages is None or len(messages) != len(bodies):
-            ending = ProtocolError("a pushed frame is no StreamEventAppeared")
-            each = (_parse(body) for body in bodies)
-            valid = takewhile(lambda pushed: pushed is not None and len(pushed) == 1, each)
-            messages = [pushed[0] for pushed in valid if pushed]
-        return self._without_tombstone(messages, ending)
-
-    def _without_tombstone(
-        self, messages: Sequence[ResolvedEvent], ending: TrioExtremeError | None
-    ) -> tuple[Sequence[ResolvedEvent], TrioExtremeError | None]:
-        """End after the stream's tombstone. In the log, or behind a link, a tombstone is an event like others."""
-        if self._stream == ALL_STREAMS or not messages:
-            return messages, ending
-        last = messages[-1].event
-        if is_tombstone(last.event_number, last.event_type) and last.event_stream_id == self._stream:
-            return messages[:-1], StreamDeleted(self._stream)
-        return messages, ending
-
-
-def _parse(joined: bytes) -> Sequence[ResolvedEvent] | None:
-    try:
-        return StreamEventsAppeared.FromString(joined).event
-    except PARSE_ERRORS:
-        return None
-
 
 class WithNotices(Generic[E]):
     """An async iterator over events and notices, in order."""
-
-    __slots__ = ("_events",)
 
     def __init__(self, events: Subscription[E]) -> None:
         self._events = events

@@ -1,0 +1,163 @@
+"""Fetching pages: their size, retries with smaller ones, and requesting the next one early."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Any, TypeAlias
+
+import trio
+from trio.lowlevel import cancel_shielded_checkpoint
+
+from trio_extreme.engine.filter_support import FilterSupport
+from trio_extreme.engine.pending import Interrupted, PendingRequest
+from trio_extreme.engine.requests import RequestManager
+from trio_extreme.errors import ConnectionLost, FrameTooLarge, StreamNotFound, Unsupported
+from trio_extreme.model.values import MAX_READ, Credentials, Position
+from trio_extreme.operations.base import Operation
+from trio_extreme.operations.reading import PAGE_BYTES, PageSizer
+
+MakeRequest: TypeAlias = Callable[..., Operation[Any]]
+"""Makes the request for a page from its start and its size. In `$all` it also takes `by_server`: who filters."""
+
+MAX_DEATHS, MAX_DEATHS_LASTING = 2, 10
+"""How many sessions in a row may die while a single event is requested, before a reader and before a subscription
+raises an error. A subscription gets more attempts, because it is meant to survive a series of accidents."""
+
+
+class Pager:
+    """Fetches pages, and retries with smaller ones.
+
+    It can request the next page early. It needs no closing: that request is dropped when it is collected. So it must
+    not be part of a reference cycle: `request` must not refer to the pager's owner.
+
+    If a page is too large to receive, is overdue, or its session dies, a quarter of its events are requested next: a
+    server may fail each time it has to send the large page. `max_deaths` sessions in a row may die over a single event.
+    """
+
+    def __init__(
+        self, requests: RequestManager, request: MakeRequest, credentials: Credentials | None, page_size: int
+    ) -> None:
+        self.max_deaths = MAX_DEATHS
+        self._requests = requests
+        self._request = request
+        self._credentials = credentials
+        self._sizer = PageSizer(page_size, min(PAGE_BYTES, requests.settings.max_frame_size // 2))
+        self._ahead: PendingRequest[Any] | None = None
+        self._requested = 0
+        self._session = 0
+
+    def __del__(self) -> None:
+        if self._ahead is not None:
+            # This can run at any moment, and in any thread.
+            with suppress(trio.RunFinishedError):
+                self._trio.run_sync_soon(self._requests.abandon, self._ahead)
+
+    async def fetch(self, start: int | Position, deadline: float, limit: int = MAX_READ) -> Any:
+        """Return the next page: the one that `fetch_ahead` requested, or a new one. Raises what a read raises."""
+        deaths = 0
+        while True:
+            try:
+                page = await self._fetch(start, deadline, limit)
+            except FrameTooLarge:
+                if not self._sizer.shrink(self._requested):
+                    raise
+            except Interrupted as lost:
+                if not self._sizer.shrink(self._requested):
+                    deaths += lost.died
+                    if deaths >= self.max_deaths:
+                        msg = (
+                            f"{lost}. {deaths} connections in a row were lost while this event was requested. If it "
+                            "has more than 10 MiB, read it on a connection of its own: some servers (4.1 to 20.10) "
+                            "close a connection on which that much waits to be sent"
+                        )
+                        raise ConnectionLost(msg) from lost.__cause__
+            except StreamNotFound:
+                self._sizer.learn(0, 0)
+                raise
+            else:
+                self._learn(page)
+                return page
+
+    def _learn(self, page: Any) -> None:
+        """Adjust the size of the next page to this one."""
+        self._sizer.learn(len(page.events), page.size)
+
+    def _operation(self, start: int | Position, count: int) -> Operation[Any]:
+        return self._request(start, count)
+
+    async def _fetch(self, start: int | Position, deadline: float, limit: int) -> Any:
+        ahead, self._ahead = self._ahead, None
+        if ahead is not None:
+            return await self._requests.finish(ahead, deadline)
+        self._requested = min(limit, self._sizer.count)
+        operation = self._operation(start, self._requested)
+        try:
+            return await self._requests.call(operation, self._credentials, deadline=deadline, is_page=True)
+        finally:
+            self._session = self._requests.sessions
+
+    async def fetch_ahead(self, start: int | Position, limit: int = MAX_READ) -> None:
+        """Request the next page, so that it arrives while the current one is processed."""
+        self._requested = min(limit, self._sizer.count)
+        self._session = self._requests.sessions
+        self._trio = trio.lowlevel.current_trio_token()
+        self._ahead = self._requests.begin(self._operation(start, self._requested), self._credentials)
+        # Let the writer send it: a loop whose body never waits would keep it from running. Twice, because trio runs the
+        # tasks of a turn in random order. Shielded, because cancelling here would lose the current page.
+        await cancel_shielded_checkpoint()
+        await cancel_shielded_checkpoint()
+
+    @property
+    def is_fresh(self) -> bool:
+        """True if the last page was requested in the current session."""
+        return self._session == self._requests.sessions
+
+    def drop(self) -> None:
+        """Forget the page that was requested ahead."""
+        if self._ahead is not None:
+            self._requests.abandon(self._ahead)
+            self._ahead = None
+
+
+class LogPager(Pager):
+    """Fetches pages of the whole log.
+
+    Some servers skip events if there is no filter. From them the log is read with a filter that matches everything,
+    which would only be slower elsewhere. So a page that may have gaps is dropped unless its server is known to skip
+    nothing.
+    """
+
+    def __init__(
+        self,
+        requests: RequestManager,
+        request: MakeRequest,
+        credentials: Credentials | None,
+        page_size: int,
+        support: FilterSupport,
+    ) -> None:
+        super().__init__(requests, request, credentials, page_size)
+        self._support = support
+        self._sent_filter = False
+
+    def _sends_filter(self) -> bool:
+        return bool(self._support.skips_events)
+
+    def _operation(self, start: int | Position, count: int) -> Operation[Any]:
+        self._sent_filter = self._sends_filter()
+        return self._request(start, count, by_server=self._sent_filter)
+
+    async def _fetch(self, start: int | Position, deadline: float, limit: int) -> Any:
+        while True:
+            try:
+                page = await super()._fetch(start, deadline, limit)
+            except Unsupported:
+                if not self._sent_filter:
+                    raise
+                # The request was made for the server of an earlier session.
+                self._support.lacks_it()
+                continue
+            if page.may_skip_events and self._support.skips_events is None:
+                await self._support.find_traits(self._credentials, deadline)
+            if not page.may_skip_events or (self.is_fresh and not self._support.skips_events):
+                return page
