@@ -3,12 +3,11 @@
     async with open_node() as node, open_connection(node.settings) as conn:
         ...
 
-It keeps its log in memory or in a file, and answers as real servers of the version that is asked for do, limits and
-errors included.
+It keeps its log in memory or in a file, and answers like a real server of the chosen version, limits and errors
+included.
 """
 
-from trio_extreme.embedded.cluster.cluster import Cluster
-from trio_extreme.embedded.cluster.opening import open_cluster
+from trio_extreme.embedded.cluster.cluster import Cluster, open_cluster
 from trio_extreme.embedded.node import Node, open_node
 from trio_extreme.embedded.requests.acl import User
 from trio_extreme.embedded.storage.committer import RunSync, run_inline

@@ -73,7 +73,7 @@ class Lasting(AbstractContextManager["Lasting"]):
         self._end_time = float("inf") if seconds is None else trio.current_time() + seconds
         self._record(details + ("" if seconds is None else f" for {seconds:g} s"))
         if seconds is not None:
-            self._scheduler.after(seconds, self._end_in_time)
+            self._scheduler.after(seconds, self._expire)
         return self
 
     def end(self) -> None:
@@ -83,7 +83,7 @@ class Lasting(AbstractContextManager["Lasting"]):
             self._record("over")
             self._end()
 
-    def _end_in_time(self) -> None:
+    def _expire(self) -> None:
         # It may have begun again since.
         if trio.current_time() >= self._end_time:
             self.end()
@@ -169,18 +169,16 @@ class Faults:
         """
         _check(not isinstance(where, int) or where > 0, f"where: must be at least 1 byte, not {where}")
         self._record("cut_inside_frame", f"waits for {self._count_connections() if each else 'one package'}")
-        treat = partial(self._cut_inside, self._random if where is None else where)
-        if each:
-            self._injector.treat_each(self._all, treat)
-        else:
-            self._injector.treat_next(treat)
+        length = self._random if where is None else where
 
-    def _cut_inside(self, where: int | Random, connection: FaultyConnection, frame: bytes) -> None:
-        most = len(frame) - 1
-        size = where.randint(1, most) if isinstance(where, Random) else min(where, most)
-        self._record("cut_inside_frame", f"hit: {size} of {len(frame)} bytes to {connection.client!r}")
-        self._injector.send(connection, frame[:size])
-        connection.hang_up()
+        def cut(connection: FaultyConnection, frame: bytes) -> None:
+            most = len(frame) - 1
+            size = length.randint(1, most) if isinstance(length, Random) else min(length, most)
+            self._record("cut_inside_frame", f"hit: {size} of {len(frame)} bytes to {connection.client!r}")
+            self._injector.send(connection, frame[:size])
+            connection.hang_up()
+
+        self._injector.treat_next(self._all if each else [None], cut)
 
     def refuse(self, seconds: float | None = None) -> Lasting:
         """Refuse new connections, and keep the open ones.
@@ -214,7 +212,7 @@ class Faults:
         everything that arrived in the meantime.
         """
         _check_seconds(seconds)
-        self._injector.stop()
+        self._injector.stopped = True
         pause = self._pause.begin("the process is stopped", seconds)
         self.watch()
         return pause
@@ -281,6 +279,15 @@ class Faults:
         """
         _check_seconds(down, "down")
         self._record("restart", f"{'graceful' if graceful else 'killed'}, {self._count_connections()}")
+        deaths = self.deaths
+
+        def go_down() -> None:
+            # It may have been killed while it was stopping.
+            if self.deaths == deaths:
+                if down:
+                    self._down.begin("down", down)
+                self._die(graceful=graceful)
+
         if graceful:
             self._pause.end()
             self._service.stop()
@@ -289,26 +296,16 @@ class Faults:
                 self._service.drop_all(connection.client)
             for client in self._http.grpc:
                 client.ask_to_leave()
-            self._scheduler.after(_STOPPING_TIME, partial(self._finish_stopping, self.deaths, down))
+            self._scheduler.after(_STOPPING_TIME, go_down)
         else:
-            self._restart_now(down, graceful=False)
-
-    def _finish_stopping(self, deaths: int, down: float) -> None:
-        # It may have been killed since.
-        if self.deaths == deaths:
-            self._restart_now(down, graceful=True)
-
-    def _restart_now(self, down: float, *, graceful: bool) -> None:
-        if down:
-            self._down.begin("down", down)
-        self._end(graceful=graceful)
+            go_down()
 
     def kill(self, seconds: float | None = None) -> Lasting:
         """Kill the node as `restart` does, and keep it down for `seconds` or until `start` is called."""
         _check_seconds(seconds)
         self._record("kill", self._count_connections())
         down = self._down.begin("down", seconds)
-        self._end(graceful=False)
+        self._die(graceful=False)
         return down
 
     def start(self) -> None:
@@ -321,7 +318,7 @@ class Faults:
             self._next_startup = None
         self.watch()
 
-    def _end(self, *, graceful: bool) -> None:
+    def _die(self, *, graceful: bool) -> None:
         self.deaths += 1
         self._is_stopping = False
         self._http.cut()
@@ -357,7 +354,7 @@ class Faults:
         pushes an event before it has confirmed the subscription.
         """
         _check_seconds(seconds)
-        self._add("answer_late", f", {seconds:g} s late", command, count, partial(self._injector.keep, seconds))
+        self._add("answer_late", f", {seconds:g} s late", command, count, partial(self._injector.send_late, seconds))
 
     def answer_twice(self, command: Command | None = None, *, count: int = 1) -> None:
         """Send the next answers twice. Events pushed to subscriptions do not count as answers."""
@@ -373,13 +370,14 @@ class Faults:
         The client then cannot know if its write succeeded. A subscription that loses its confirmation is removed,
         because servers push no events without one.
         """
-        treat: AnswerTreatment = (lambda connection, *_: connection.cut()) if kill else self._drop
-        self._add("drop_reply", ", and cuts the connection" if kill else "", command, count, treat)
 
-    def _drop(self, connection: FaultyConnection, request: Frame, _: bytes) -> None:
-        command, _flags, correlation, _payload = request
-        if command in _SUBSCRIBING:
-            self._service.remove(connection.client, correlation)
+        def drop(connection: FaultyConnection, request: Frame, _: bytes) -> None:
+            if kill:
+                connection.cut()
+            elif request[0] in _SUBSCRIBING:
+                self._service.remove(connection.client, request[2])
+
+        self._add("drop_reply", ", and cuts the connection" if kill else "", command, count, drop)
 
     def _add(self, name: str, details: str, command: Command | None, count: int, treat: AnswerTreatment) -> None:
         _check(count > 0, f"count: must be at least 1, not {count}")

@@ -6,6 +6,7 @@ import os
 import time
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager
+from dataclasses import dataclass
 from functools import cached_property
 from importlib.util import find_spec
 from random import Random
@@ -17,6 +18,8 @@ from uuid import UUID
 import trio
 
 from trio_extreme.embedded.cluster.gossip import Endpoints, Epoch, Member
+from trio_extreme.embedded.cluster.log_copy import LogCopy
+from trio_extreme.embedded.cluster.majority import MajorityCommitter
 from trio_extreme.embedded.faults import Faults
 from trio_extreme.embedded.network.connection import Connection
 from trio_extreme.embedded.network.fault_injection import FaultInjector
@@ -27,13 +30,20 @@ from trio_extreme.embedded.projections.projections import Projections
 from trio_extreme.embedded.requests.acl import User, with_default_users
 from trio_extreme.embedded.requests.clients import Client
 from trio_extreme.embedded.service import Service
-from trio_extreme.embedded.storage.committer import Committer, MakeCommitter, RunSync, in_a_thread, open_storage
+from trio_extreme.embedded.storage.committer import (
+    Committer,
+    RunSync,
+    in_a_thread,
+    open_storage,
+    run_inline,
+)
+from trio_extreme.embedded.storage.storage import Storage
 from trio_extreme.embedded.storage.store import Store
 from trio_extreme.embedded.versions import VERSIONS, ServerVersion, find_version
 from trio_extreme.embedded.web.connections import HttpConnections
 from trio_extreme.embedded.web.group_pages import GroupPages
 from trio_extreme.embedded.web.http import Web
-from trio_extreme.embedded.web.node_pages import Pages, Traffic
+from trio_extreme.embedded.web.node_pages import NodePages, Traffic
 from trio_extreme.embedded.web.projection_pages import ProjectionPages
 from trio_extreme.embedded.web.user_pages import UserPages
 from trio_extreme.errors import InvalidArgument
@@ -54,38 +64,74 @@ _CLOSING_TIME = 0.5
 """Seconds that connections get to end when the node stops."""
 
 
+@dataclass(frozen=True, repr=False)
+class Options:
+    """The validated arguments that `open_node` and `open_cluster` share. Errors never show a token."""
+
+    version: ServerVersion
+    host: str
+    port: int | None
+    http_port: int | None
+    users: Mapping[str, User]
+    tokens: Mapping[str, str]
+    tls: SSLContext | None
+    http_tls: SSLContext | None
+    insecure: bool
+    now: Callable[[], float]
+
+    def __post_init__(self) -> None:
+        name = self.version.name
+        if not self.version.has_tcp:
+            reason = f"a server {name} has no TCP port"
+            if find_spec("h2") is None:
+                raise InvalidArgument(f"version: {name} speaks only gRPC, which needs the package h2: pip install h2")
+            if self.port:
+                raise InvalidArgument(f"port: {self.port} leads nowhere, since {reason}; give `http_port` instead")
+            if self.tls is not None:
+                raise InvalidArgument(f"tls: {reason}; give `http_tls` instead")
+            if self.http_port is None and self.port is not None:
+                raise InvalidArgument(f"http_port: None leaves no port at all, because {reason}; 0 picks a free one")
+        if self.tokens and not self.version.takes_tokens:
+            first = next(known.short for known in VERSIONS.values() if known.takes_tokens)
+            msg = f"tokens: version {name} does not support them; open the node with version={first!r} or later"
+            raise InvalidArgument(msg)
+        for token, login in self.tokens.items():
+            Credentials(token=token)
+            if login not in self.users:
+                msg = f"tokens: one belongs to the unknown user {login!r}; the users are {', '.join(self.users)}"
+                raise InvalidArgument(msg)
+
+
 class Node:
     """A running node, as `open_node` returns it."""
 
     def __init__(
         self,
-        service: Service,
-        host: str,
+        options: Options,
+        storage: Storage,
         random: Random,
-        run_sync: RunSync,
         *,
-        projections: bool,
-        gossips: bool,
-        make_committer: MakeCommitter = Committer,
-        tls: SSLContext | None = None,
-        http_tls: SSLContext | None = None,
-        insecure: bool = False,
+        index: int = 0,
+        run_sync: RunSync = run_inline,
+        projections: bool = False,
+        gossips: bool = True,
     ) -> None:
-        self.host = host
+        self.host = _NOWHERE if options.port is None and options.host == _LOCAL else options.host
         #: The TCP port: 1113 for a node without sockets, and 0 for a version without TCP.
-        self.port = _DEFAULT_PORT if service.store.version.has_tcp else 0
+        self.port = _DEFAULT_PORT + index if options.version.has_tcp else 0
         #: The port of the web interface and gRPC: 2113 for a node without sockets, and None if it is turned off.
-        self.http_port: int | None = _DEFAULT_HTTP_PORT
+        self.http_port: int | None = None if options.http_port is None else _DEFAULT_HTTP_PORT + index
         #: The stored events, for tests that look inside.
-        self.store = service.store
+        self.store = Store(options.version, storage=storage, now=options.now, random=random)
         #: When it started, in microseconds since 1970.
         self.started = self.store.now()
-        self._service = service
-        self._tls = tls
-        self._http_tls = http_tls
-        if http_tls is not None and service.store.version.has_grpc:
+        self._service = service = Service(self.store, options.users, options.tokens)
+        self._options = options
+        # Its position in a cluster, whose nodes have consecutive ports.
+        self._index = index
+        if options.http_tls is not None and options.version.has_grpc:
             # Official gRPC clients refuse a server that does not offer HTTP/2 in the handshake.
-            http_tls.set_alpn_protocols(["http/1.1", "h2"])
+            options.http_tls.set_alpn_protocols(["http/1.1", "h2"])
         self._random = random
         self._nursery: trio.Nursery | None = None
         #: The term of the latest master that it knows of. None for a single node.
@@ -93,32 +139,29 @@ class Node:
         #: Returns the nodes of its cluster.
         self.members: Callable[[], Sequence[Member]] = lambda: [self.member()]
         self._connections: dict[Connection, None] = {}
-        self._all_ended = trio.lowlevel.ParkingLot()
+        self._connection_ended = trio.lowlevel.ParkingLot()
         # Bytes of the connections that have ended.
         self._received = self._sent = 0
-        self._scheduler = Scheduler()
-        self._injector = FaultInjector(self._scheduler)
-        self._committer = make_committer(service.store.storage, run_sync, self._injector.go_on, self._release)
-        service.groups.keep_time(self._scheduler.after, trio.current_time, lambda: self._injector.stopped)
-        service.scavenging.run_in_steps(self._scheduler.after, lambda: self._injector.stopped)
-        service.accounts.after = self._scheduler.after
-        if projections:
-            committer = self._committer
-            service.projections = Projections(
-                self.store, service.hub, self._scheduler.after, lambda: committer.is_overloaded
-            )
-        self.web = web = Web(service, "http" if http_tls is None else "https")
-        Pages(service, self, web, gossips=gossips)
+        self._scheduler = scheduler = Scheduler()
+        self._injector = injector = FaultInjector(scheduler)
+        if isinstance(storage, LogCopy):
+            committer: Committer = MajorityCommitter(storage, injector.go_on, self._release)
+        else:
+            committer = Committer(storage, run_sync, injector.go_on, self._release)
+        self._committer = committer
+        service.groups.keep_time(scheduler.after, trio.current_time, lambda: injector.stopped)
+        service.scavenging.run_in_steps(scheduler.after, lambda: injector.stopped)
+        service.accounts.after = scheduler.after
+        self.web = web = Web(service, "http" if options.http_tls is None else "https")
+        NodePages(service, self, web, gossips=gossips)
         UserPages(service, web)
-        GroupPages(service.groups, self.store.version, web, self._peer_of)
-        if service.projections is not None:
+        GroupPages(service, web, self._peer_of)
+        if projections:
+            service.projections = Projections(self.store, service.hub, scheduler.after, lambda: committer.is_overloaded)
             ProjectionPages(service.projections, self.store, web)
-        self._insecure = insecure
-        self._http = HttpConnections(web, self._injector, self._committer, self._serve_grpc)
+        self._http = HttpConnections(web, injector, committer, self._serve_grpc)
         #: Fault injection for tests, for example `node.faults.pause()`.
-        self.faults = Faults(
-            service, self._connections, self._http, self._injector, scheduler=self._scheduler, random=random
-        )
+        self.faults = Faults(service, self._connections, self._http, injector, scheduler=scheduler, random=random)
 
     def __repr__(self) -> str:
         return f"<Node {self.store.version.name} at {self.host}:{self.port}, {len(self._connections)} connections>"
@@ -131,7 +174,7 @@ class Node:
     @property
     def settings(self) -> Settings:
         """Settings to connect as admin, with the password that the node was opened with."""
-        password = self._service.users["admin"].password
+        password = self._options.users["admin"].password
         http_port = self.http_port or _DEFAULT_HTTP_PORT
         return Settings(
             host=self.host,
@@ -146,23 +189,19 @@ class Node:
     @property
     def connection_string(self) -> str:
         """The URL to connect as admin: `esdb://…` if the node offers gRPC, otherwise `eventstore://…`."""
-        password = quote(self._service.users["admin"].password, safe="")
+        password = quote(self._options.users["admin"].password, safe="")
         host = f"[{self.host}]" if ":" in self.host else self.host
         if self.http_port is None or not self.store.version.has_grpc or find_spec("h2") is None:
             web = f"http_host={_NOWHERE}" if self.http_port is None else f"http_port={self.http_port}"
-            return f"eventstore://admin:{password}@{host}:{self.port}?{web}{'&tls=true' if self._tls else ''}"
-        tls = "false" if self._http_tls is None else "true"
+            return f"eventstore://admin:{password}@{host}:{self.port}?{web}{'&tls=true' if self._options.tls else ''}"
+        tls = "false" if self._options.http_tls is None else "true"
         return f"esdb://admin:{password}@{host}:{self.http_port}?tls={tls}"
-
-    def name_ports(self, index: int) -> None:
-        """Add `index` to the default ports, so that the nodes of a cluster without sockets can be told apart."""
-        self.port, self.http_port = self.port and self.port + index, _DEFAULT_HTTP_PORT + index
 
     @property
     def web_address(self) -> str:
         """The URL of the web interface."""
         host = f"[{self.host}]" if ":" in self.host else self.host
-        return f"{'http' if self._http_tls is None else 'https'}://{host}:{self.http_port}"
+        return f"{'http' if self._options.http_tls is None else 'https'}://{host}:{self.http_port}"
 
     def cut_connections(self) -> None:
         """Close all connections without warning."""
@@ -176,21 +215,18 @@ class Node:
     def endpoints(self) -> Endpoints:
         """The addresses that it advertises in gossip."""
         http = self.http_port or 0
-        return Endpoints(self.host, self.port, http) if self._tls is None else Endpoints(self.host, 0, http, self.port)
+        plain, secure = (self.port, 0) if self._options.tls is None else (0, self.port)
+        return Endpoints(self.host, plain, http, secure)
 
     def member(self) -> Member:
         """Return its own entry in gossip."""
-        log, epoch = self.store.log, self.epoch or Epoch(0, 0, self._epoch)
-        state, now = self._service.state, self.store.now()
-        return Member(self._instance, now, state, self.endpoints, log.last, log.end, epoch)
+        epoch_id, instance_id = self._ids
+        log, epoch = self.store.log, self.epoch or Epoch(0, 0, epoch_id)
+        return Member(instance_id, self.store.now(), self._service.state, self.endpoints, log.last, log.end, epoch)
 
     @cached_property
-    def _instance(self) -> UUID:
-        return UUID(bytes=self._random.randbytes(16), version=4)
-
-    @cached_property
-    def _epoch(self) -> UUID:
-        return UUID(bytes=self._random.randbytes(16), version=4)
+    def _ids(self) -> Sequence[UUID]:
+        return [UUID(bytes=self._random.randbytes(16), version=4) for _ in range(2)]
 
     def traffic(self) -> Sequence[Traffic]:
         """Return the byte counts of each open connection."""
@@ -229,7 +265,7 @@ class Node:
         return theirs
 
     def _admit(self, stream: trio.abc.Stream) -> Connection:
-        stream = stream if self._tls is None else secured(stream, self._tls)
+        stream = stream if self._options.tls is None else secured(stream, self._options.tls)
         connection = Connection(self._service, stream, self._random, self._injector, self._committer)
         self._connections[connection] = None
         return connection
@@ -248,10 +284,10 @@ class Node:
         await (reset if self.faults.refuses_http else self._serve_http)(stream)
 
     async def _serve_http(self, stream: trio.abc.Stream) -> None:
-        if self._http_tls is not None:
+        if self._options.http_tls is not None:
             # A paused process does not answer the handshake.
             await self._injector.go_on()
-            stream = secured(stream, self._http_tls)
+            stream = secured(stream, self._options.http_tls)
         await self._http.serve(stream)
 
     @cached_property
@@ -260,9 +296,8 @@ class Node:
         from trio_extreme.embedded.grpc.core import Core  # noqa: PLC0415
         from trio_extreme.embedded.grpc.server import GrpcServer  # noqa: PLC0415
 
-        return GrpcServer(
-            Core(self._service, self, self._committer, self._injector, self._random, insecure=self._insecure)
-        )
+        insecure = self._options.insecure
+        return GrpcServer(Core(self._service, self, self._committer, self._injector, self._random, insecure=insecure))
 
     async def _serve_grpc(self, stream: trio.abc.Stream) -> None:
         """Serve gRPC, or hang up if the version is too old for it or `h2` is not installed."""
@@ -273,7 +308,7 @@ class Node:
 
     async def _serve(self, connection: Connection) -> None:
         try:
-            if self._tls is not None:
+            if self._options.tls is not None:
                 await self._injector.go_on()
             await connection.run()
         finally:
@@ -282,23 +317,9 @@ class Node:
             self._received += connection.traffic.received
             self._sent += connection.traffic.sent
             self._injector.forget(connection)
-            self._all_ended.unpark_all()
+            self._connection_ended.unpark_all()
 
-    async def _listen(self, nursery: trio.Nursery, port: int | None, http_port: int | None) -> None:  # noqa: ASYNC910 - only waits if there are sockets
-        if http_port is None:
-            self.http_port = None
-        if port is None:
-            if self.host == _LOCAL:
-                self.host = _NOWHERE
-            return  # noqa: ASYNC910 - as above
-        if self.store.version.has_tcp:
-            self.port = await nursery.start(listen, self.host, port, self._serve_socket, nursery)
-        if http_port is not None:
-            self.http_port = await nursery.start(listen, self.host, http_port, self._serve_http_socket, nursery)
-
-    async def _run(
-        self, port: int | None, http_port: int | None, *, task_status: trio.TaskStatus[trio.CancelScope]
-    ) -> None:
+    async def _run(self, *, task_status: trio.TaskStatus[trio.CancelScope]) -> None:
         """Run the node until the reported scope is cancelled.
 
         The scope is shielded, because a client in a cancelled block still needs its server for its last acks.
@@ -313,7 +334,11 @@ class Node:
                     await self._committer.wait_durable()
                 if self._service.projections is not None:
                     self._service.projections.wake()
-                await self._listen(nursery, port, http_port)
+                port, http_port = (one and one + self._index for one in (self._options.port, self._options.http_port))
+                if port is not None and self.store.version.has_tcp:
+                    self.port = await nursery.start(listen, self.host, port, self._serve_socket, nursery)
+                if port is not None and http_port is not None:
+                    self.http_port = await nursery.start(listen, self.host, http_port, self._serve_http_socket, nursery)
                 task_status.started(scope)
                 # If `start` was just cancelled, its caller never gets the scope, so it must not be shielded.
                 await trio.lowlevel.checkpoint_if_cancelled()
@@ -331,27 +356,23 @@ class Node:
         for connection in self._connections:
             connection.shut_down()
 
-    async def _wait_closed(self) -> None:  # noqa: ASYNC910 - only waits if clients are connected
-        while self._connections:
-            await self._all_ended.park()
-
 
 @asynccontextmanager
-async def running(*nodes_and_ports: tuple[Node, int | None, int | None]) -> AsyncIterator[None]:
-    """Run each node on its TCP and HTTP port, and shut them all down at the end of the block."""
-    nodes = [node for node, _, _ in nodes_and_ports]
+async def running(*nodes: Node) -> AsyncIterator[None]:
+    """Run the nodes, and shut them down together at the end of the block."""
     async with open_plain_nursery() as nursery:
         scopes: list[trio.CancelScope] = []
         try:
-            for node, port, http_port in nodes_and_ports:
-                scopes.append(await nursery.start(node._run, port, http_port))  # noqa: SLF001 - not for users of `Node`
+            for node in nodes:
+                scopes.append(await nursery.start(node._run))  # noqa: SLF001, PERF401 - a later start may fail
             yield
         finally:
             with trio.move_on_after(_CLOSING_TIME, shield=True):
                 for node in nodes:
-                    node._shut_down()  # noqa: SLF001
+                    node._shut_down()  # noqa: SLF001 - not for users of `Node`
                 for node in nodes:
-                    await node._wait_closed()  # noqa: SLF001
+                    while node._connections:  # noqa: SLF001
+                        await node._connection_ended.park()  # noqa: SLF001
             for scope in scopes:
                 scope.cancel()
 
@@ -401,56 +422,10 @@ async def open_node(
     """
     random = random or Random()  # noqa: S311 - ids, not secrets
     run_sync = run_sync or in_a_thread()
-    model = find_version(version)
-    check_addresses(model, port, http_port, tls)
-    accounts = with_default_users(users or {})
-    known_tokens = check_tokens(tokens or {}, accounts, model)
-    async with open_storage(path, model, run_sync) as storage:
-        store = Store(model, storage=storage, now=now, random=random)
-        service = Service(store, accounts, known_tokens)
-        gossips = gossip_on_single_node or model.gossips_alone
-        node = Node(
-            service,
-            host,
-            random,
-            run_sync,
-            projections=projections,
-            gossips=gossips,
-            tls=tls,
-            http_tls=http_tls,
-            insecure=insecure,
-        )
-        async with running((node, port, http_port)):
+    users = with_default_users(users or {})
+    options = Options(find_version(version), host, port, http_port, users, tokens or {}, tls, http_tls, insecure, now)
+    gossips = gossip_on_single_node or options.version.gossips_alone
+    async with open_storage(path, options.version, run_sync) as storage:
+        node = Node(options, storage, random, run_sync=run_sync, projections=projections, gossips=gossips)
+        async with running(node):
             yield node
-
-
-def check_addresses(version: ServerVersion, port: int | None, http_port: int | None, tls: SSLContext | None) -> None:
-    """Raise `InvalidArgument` if a version without TCP cannot run with these arguments."""
-    if version.has_tcp:
-        return
-    reason = f"a server {version.name} has no TCP port"
-    if find_spec("h2") is None:
-        msg = f"version: {version.name} speaks only gRPC, which needs the package h2: pip install h2"
-    elif port:
-        msg = f"port: {port} leads nowhere, since {reason}; give `http_port` instead"
-    elif tls is not None:
-        msg = f"tls: {reason}; give `http_tls` instead"
-    elif http_port is None and port is not None:
-        msg = f"http_port: None leaves no port at all, because {reason}; 0 picks a free one"
-    else:
-        return
-    raise InvalidArgument(msg)
-
-
-def check_tokens(tokens: Mapping[str, str], users: Mapping[str, User], version: ServerVersion) -> Mapping[str, str]:
-    """Validate the tokens and return them. Errors never show a token."""
-    if tokens and not version.takes_tokens:
-        first = next(known.short for known in VERSIONS.values() if known.takes_tokens)
-        msg = f"tokens: version {version.name} does not support them; open the node with version={first!r} or later"
-        raise InvalidArgument(msg)
-    for token, login in tokens.items():
-        Credentials(token=token)
-        if login not in users:
-            msg = f"tokens: one belongs to the unknown user {login!r}; the users are {', '.join(users)}"
-            raise InvalidArgument(msg)
-    return tokens

@@ -26,11 +26,11 @@ def contents(copy):
 def test_what_is_received_is_not_seen_before_it_is_shown():
     store, copy = new_store()
     written = []
-    copy.written = lambda: written.append(len(copy.journal))
+    copy.on_write = lambda: written.append(len(copy.journal))
     store.append("people", ANY, new_events(2))
     assert (written, copy.shown) == ([2], 2)
     other = LogCopy()
-    other.receive(copy.journal)
+    other.journal += copy.journal
     assert (other.end, other.last_number("people"), len(other.journal), other.shown) == (0, -1, 2, 0)
     assert [other.show(), other.show()] == [entry.batch for entry in copy.journal]
     assert contents(other) == contents(copy)
@@ -89,7 +89,7 @@ def test_what_two_copies_have_in_common():
     for count in range(8):
         assert (copy.common(other), other.common(copy)) == (len(other.journal), len(other.journal))
         if count < 4:
-            other.receive(copy.journal[len(other.journal) :])
+            other.journal += copy.journal[len(other.journal) :]
         store.append("people", ANY, new_events(1))
     while other.shown < len(other.journal):
         other.show()

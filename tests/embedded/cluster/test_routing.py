@@ -2,40 +2,52 @@
 
 import pytest
 
+from tests.embedded.cluster.clustering import small_cluster, talk_with
+from tests.embedded.groups.competing import ACK, CONNECT, ack, connect
+from tests.embedded.talk import ADMIN, append, commit, new_events, read_stream, subscribe
 from trio_extreme.embedded.cluster.gossip import Endpoints
-from trio_extreme.embedded.cluster.routing import Verdict, name_master, route
+from trio_extreme.embedded.cluster.routing import name_master
 from trio_extreme.embedded.cluster.states import State
 from trio_extreme.embedded.versions import find_version
 from trio_extreme.wire import schema
 from trio_extreme.wire.commands import Command
 
-SERVE, FORWARD, NOT_READY, NOT_MASTER, IGNORE = Verdict
-COLUMNS = (
-    (Command.READ_STREAM_EVENTS_FORWARD, True),
-    (Command.FILTERED_READ_ALL_EVENTS_BACKWARD, False),
-    (Command.SUBSCRIBE_TO_STREAM, False),
-    (Command.WRITE_EVENTS, True),
-    (Command.TRANSACTION_COMMIT, False),
-    (Command.CONNECT_TO_PERSISTENT_SUBSCRIPTION, False),
-    (Command.PERSISTENT_SUBSCRIPTION_ACK_EVENTS, False),
-    (Command.UNSUBSCRIBE_FROM_STREAM, False),
-)
-ALONE = (NOT_READY, SERVE, SERVE, NOT_READY, NOT_READY, NOT_READY, IGNORE, SERVE)
-FOLLOWING = (NOT_MASTER, SERVE, SERVE, NOT_MASTER, FORWARD, NOT_MASTER, IGNORE, SERVE)
+Reason = schema.NotHandled.NotHandledReason
+READ, SUBSCRIBE, COMMIT = Command.READ_STREAM_EVENTS_FORWARD, Command.SUBSCRIBE_TO_STREAM, Command.TRANSACTION_COMMIT
 
 
-@pytest.mark.parametrize(
-    ("state", "expected"),
-    [
-        (State.UNKNOWN, ALONE),
-        (State.DISCOVERING, ALONE),
-        (State.PRE_REPLICA, FOLLOWING),
-        (State.REPLICA, FOLLOWING),
-        (State.MASTER, (SERVE,) * 8),
-    ],
-)
-def test_each_state_serves_its_requests(state, expected):
-    assert tuple(route(state, command, requires_master=requires) for command, requires in COLUMNS) == expected
+def for_master(message):
+    message.require_master = True
+    return message
+
+
+@pytest.mark.parametrize("state", [State.UNKNOWN, State.DISCOVERING, State.PRE_REPLICA, State.REPLICA])
+async def test_a_replica_serves_forwards_or_refuses_by_its_state(state, autojump_clock):
+    follows = state in (State.PRE_REPLICA, State.REPLICA)
+    refusal = Reason.NotMaster if follows else Reason.NotReady
+    async with small_cluster() as cluster:
+        talk = await talk_with(cluster.replicas[0])
+        for command, message, expected in (
+            (READ, read_stream("people"), [READ + 1]),
+            (SUBSCRIBE, subscribe("people"), [SUBSCRIBE + 1]),
+            (READ, for_master(read_stream("people")), [refusal]),
+            (Command.WRITE_EVENTS, for_master(append("people", new_events(1))), [refusal]),
+            (CONNECT, connect(), [refusal]),
+            (COMMIT, commit(1), [COMMIT + 1 if follows else refusal]),
+            # The master would refuse this id.
+            (ACK, ack([b"short"]), []),
+        ):
+            cluster.replicas[0]._service.role = state
+            await talk.tell(command, message, ADMIN)
+            replies = await talk.hear_for(0.1)
+            assert [getattr(reply.message, "reason", reply.command) for reply in replies] == expected
+
+
+async def test_a_forwarded_commit_that_the_master_refuses_is_not_reported_as_a_success(autojump_clock):
+    async with small_cluster() as cluster:
+        cluster.master.faults.not_ready()
+        reply = await (await talk_with(cluster.replicas[0])).ask(COMMIT, commit(1))
+        assert (reply.command, reply.message.reason) == (Command.NOT_HANDLED, Reason.NotReady)
 
 
 @pytest.mark.parametrize(

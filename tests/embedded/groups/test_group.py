@@ -129,9 +129,8 @@ def test_more_than_there_is_room_for_is_read_as_room_comes(desk):
     start(desk, buffer_size=10, read_batch_size=4)
     worker = Worker(desk, 3)
     desk.write("jobs", new_events(50))
-    assert repr(the_group(desk)) == (
-        "<Group jobs::group: 1 consumers, <Outstanding: 3 events>, <Backlog: 0 again, 10 new>>"
-    )
+    assert repr(the_group(desk)) == "<Group jobs::group: 1 consumers, 3 outstanding>"
+    assert (the_group(desk).backlog.again, the_group(desk).backlog.new) == (0, 10)
     got = []
     while numbers := worker.numbers():
         got += numbers
@@ -435,10 +434,7 @@ def test_what_was_acked_is_forgotten_though_an_earlier_event_is_not():
         desk.write("jobs", new_events(1000))
         worker.ack(*[number for number in worker.numbers() if number])
     outstanding = the_group(desk).outstanding
-    assert repr(outstanding) == "<Outstanding: 1 events>"
-    assert len(outstanding._deadlines) <= 1000 + 2 * 1001
-    assert len(outstanding._numbers) <= 1000 + 2 * 1001
-    assert outstanding.lowest() == 0
+    assert (len(outstanding), len(outstanding._kept_deadlines), outstanding._numbers) == (1, 0, [0])
 
 
 @pytest.mark.parametrize("version", ["3.9.4", "4.1.1", "23.10"])

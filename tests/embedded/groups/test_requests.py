@@ -220,6 +220,8 @@ def test_the_groups_are_written_down_as_servers_do(desk):
 NO_LISTS = [
     *(b"", b"\xff", b"[]", b"{}", b'{"entries":1}', b'{"entries":[1]}', b'{"entries":[{"stream":7}]}', b"[" * 100_000),
     b'{"entries":[{"stream":"s","group":"g","namedConsumerStrategy":"Random"}]}',
+    b'{"entries":[{"filter":{"x":1}}]}',
+    b'{"entries":[{"namedConsumerStrategy":"Pinned","filter":{"data":["("]}}]}',
 ]
 
 
@@ -254,7 +256,7 @@ async def test_a_node_ticks_while_it_has_groups(autojump_clock):
         assert pushes == [(0, 0), (2, 1), (4, 2)]
         await talk.ask(DELETE, delete_group())
         await trio.sleep(2)
-        assert repr(node._scheduler) == "<Scheduler: 0 calls>"
+        assert not node._scheduler._calls
 
 
 async def test_in_a_pause_nothing_is_late(autojump_clock):
@@ -307,6 +309,7 @@ async def test_a_node_with_a_file_goes_on_from_its_last_checkpoint(tmp_path, aut
             heard = [await talk.ask(CONNECT, connect()), *await talk.hear_for(0.1)]
             pushed = [reply.message for reply in heard[1:] if reply]
             assert [(push.event.event.event_number, push.retryCount) for push in pushed] == [(2, 0), (3, 0), (4, 0)]
+            assert node._service.groups.find("jobs", "group").rate > 0
             node.faults.restart()
             await trio.sleep(0.1)
 

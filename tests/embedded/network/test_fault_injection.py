@@ -43,11 +43,11 @@ def injector(autojump_clock, nursery):
 
 
 async def test_a_task_that_is_woken_up_into_the_next_stop_waits_on(injector, nursery):
-    injector.stop()
+    injector.stopped = True
     nursery.start_soon(injector.go_on)
     await wait_all_tasks_blocked()
     injector.resume()
-    injector.stop()
+    injector.stopped = True
     await wait_all_tasks_blocked()
     assert len(nursery.child_tasks) == 1
     injector.resume()

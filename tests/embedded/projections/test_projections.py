@@ -452,6 +452,7 @@ def test_what_was_never_looked_for_is_found_when_somebody_asks():
         b'{"enabled": false, "version": 1, "place": [-1, 0]}',
         b'{"enabled": false, "version": 0, "place": [0, 0]}',
         b'{"enabled": false, "version": "x", "place": [0, 0]}',
+        b'{"epoch": "x", "enabled": true, "version": 1, "place": null}',
         b"[" * 100_000,
     ],
     ids=lambda data: f"{len(data)}-{data[:60].decode()}",

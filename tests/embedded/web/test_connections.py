@@ -10,7 +10,7 @@ from trio.testing import wait_all_tasks_blocked
 from tests.embedded.talk import ADMIN, Talk, append, new_events, talk_to
 from tests.embedded.web.visiting import ADMIN as LOGIN, basic, document, get
 from trio_extreme.embedded import StorageError, open_node, run_inline
-from trio_extreme.embedded.web.node_pages import Pages
+from trio_extreme.embedded.web.node_pages import NodePages
 from trio_extreme.errors import ConnectionLost
 from trio_extreme.net.http import Request, exchange
 from trio_extreme.wire.commands import Command
@@ -150,7 +150,7 @@ async def test_a_page_that_finds_the_file_damaged_ends_the_node(tmp_path, autoju
     def fail(_, __):
         raise DAMAGED
 
-    monkeypatch.setattr(Pages, "ping", fail)
+    monkeypatch.setattr(NodePages, "ping", fail)
     statuses = []
     with pytest.raises(StorageError, match="damaged"):  # noqa: PT012 - the error belongs to the block
         async with open_node(port=None, path=tmp_path / "node.db", run_sync=run_inline) as node:

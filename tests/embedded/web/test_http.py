@@ -83,7 +83,7 @@ def test_a_server_that_knows_no_tokens_takes_none():
 
 
 @pytest.mark.parametrize(
-    ("target", "accept", "wants"),
+    ("target", "accept", "content_type"),
     [
         ("/page", None, JSON),
         ("/page", "*/*", JSON),
@@ -97,11 +97,11 @@ def test_a_server_that_knows_no_tokens_takes_none():
         ("/data", "text/plain", None),
     ],
 )
-def test_the_kind_of_content_is_chosen(web, target, accept, wants):
-    web.add("GET", "/page", lambda visit: plain(200, visit.wants), kinds=(JSON, TEXT))
-    web.add("GET", "/data", lambda visit: plain(200, visit.wants))
+def test_the_kind_of_content_is_chosen(web, target, accept, content_type):
+    web.add("GET", "/page", lambda visit: plain(200, visit.content_type), kinds=(JSON, TEXT))
+    web.add("GET", "/data", lambda visit: plain(200, visit.content_type))
     response = ask(web, target, *([("accept", accept)] if accept else []))
-    assert (response.status, response.body.decode()) == ((406, "") if wants is None else (200, wants))
+    assert (response.status, response.body.decode()) == ((406, "") if content_type is None else (200, content_type))
 
 
 def test_a_bug_costs_an_answer_and_no_more(web, caplog):

@@ -9,7 +9,7 @@ import trio
 from trio_extreme.embedded.cluster.gossip import Endpoints, Epoch, Member
 from trio_extreme.embedded.cluster.states import State
 from trio_extreme.embedded.web.http import Web
-from trio_extreme.embedded.web.node_pages import Pages, Traffic
+from trio_extreme.embedded.web.node_pages import NodePages, Traffic
 from trio_extreme.net.http import Request, exchange
 
 ADMIN = ("admin", "changeit")
@@ -35,7 +35,7 @@ class Subject:
 
 def pages_of(desk, *, gossips=True):
     web = Web(desk.service)
-    Pages(desk.service, Subject(), web, gossips=gossips)
+    NodePages(desk.service, Subject(), web, gossips=gossips)
     return web
 
 

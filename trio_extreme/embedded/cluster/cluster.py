@@ -15,76 +15,64 @@ All times are Trio's, and all randomness comes from one source. With a mock cloc
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Sequence
+import time
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from contextlib import asynccontextmanager
 from functools import partial
 from random import Random
+from ssl import SSLContext
 from uuid import UUID
 
 import trio
 
-from trio_extreme.embedded.cluster.forwarding import Forwarded
 from trio_extreme.embedded.cluster.gossip import Epoch, Member
+from trio_extreme.embedded.cluster.log_copy import LogCopy
 from trio_extreme.embedded.cluster.peer import Peer
+from trio_extreme.embedded.cluster.routing import LATENCY, Router
 from trio_extreme.embedded.cluster.states import State
-from trio_extreme.embedded.network.scheduler import Scheduler
-from trio_extreme.embedded.node import Node
-from trio_extreme.embedded.requests.clients import Request
+from trio_extreme.embedded.node import Node, Options, running
+from trio_extreme.embedded.requests.acl import User, with_default_users
+from trio_extreme.embedded.storage.log import Log
+from trio_extreme.embedded.versions import find_version
 from trio_extreme.errors import InvalidArgument
 
 logger = logging.getLogger("trio_extreme.embedded")
 
-LATENCY = 0.001
-"""Seconds from one node to another."""
-
-
-class _Timeout:
-    """Calls a function when a condition has been true for some time."""
-
-    def __init__(self, scheduler: Scheduler, seconds: float, call: Callable[[], None]) -> None:
-        self._scheduler = scheduler
-        self._seconds = seconds
-        self._call = call
-        self._period: object = None
-
-    def set(self, *, on: bool) -> None:
-        """Say whether the condition is true."""
-        if not on:
-            self._period = None
-        elif self._period is None:
-            period = self._period = object()
-
-            def expire() -> None:
-                if self._period is period:
-                    self._period = None
-                    self._call()
-
-            self._scheduler.after(self._seconds, expire)
+FAILOVER_TIME = 1.0
+"""Seconds until there is another master, as measured with real clusters on one machine."""
+_HIGHEST_PORT = 65_535
 
 
 class Cluster:
     """A running cluster. `open_cluster` creates it."""
 
-    def __init__(self, size: int, make_node: Callable[[int, Cluster], Peer], random: Random, failover: float) -> None:
+    def __init__(self, peers: Sequence[Peer], random: Random, failover_time: float) -> None:
+        self._peers = peers
         self._random = random
-        self._scheduler = Scheduler()
+        self._failover_time = failover_time
+        # A node's timers keep running during its faults.
+        self._scheduler = peers[0].scheduler
         self._epochs = 0
-        # The number of batches that a majority has.
-        self._confirmed = 0
         self._is_replicating = False
         self._master: Peer | None = None
         self._changed = trio.lowlevel.ParkingLot()
         # The nodes that are missing, as the others last saw them.
         self._last_seen: dict[Peer, Member] = {}
-        self._peers = [make_node(index, self) for index in range(size)]
-        self._quorum = size // 2 + 1
-        self._appointment = _Timeout(self._scheduler, failover, self._appoint)
-        self._resignations = {
-            peer: _Timeout(self._scheduler, failover, partial(self._resign, peer)) for peer in self._peers
-        }
-        for peer in self._peers:
+        self._quorum = len(peers) // 2 + 1
+        # The running timeouts: of a master that may have to resign, and under None of the next appointment.
+        self._timeouts: dict[Peer | None, Callable[[], None]] = {}
+        for peer in peers:
+            router = Router(peer, self._scheduler, lambda: self._master)
+            peer.service.admits, peer.node.web.ask_master = router.admits, router.ask_master
             peer.node.members = partial(self._members, peer)
             peer.node.faults.watch = partial(self._update, peer)
-            peer.copy.written = self._replicate_soon
+            peer.copy.on_write = self._replicate_soon
+        master = random.choice(peers)
+        # The number of batches that a majority has.
+        self._confirmed = len(master.copy.journal)
+        master.lead(self._next_epoch(0), self._confirmed)
+        self._install(master)
+        self._replicate()
 
     def __repr__(self) -> str:
         return f"<Cluster of {len(self._peers)}, master: {self.master!r}>"
@@ -129,26 +117,23 @@ class Cluster:
         node = node or self.master
         if node is None:
             raise InvalidArgument("node: there is no master at the moment; name the node to kill")
-        self._find(node)
-        node.faults.kill()
+        self._find(node).node.faults.kill()
         return node
 
     def start(self, node: Node) -> None:
         """Start a killed node again."""
-        self._find(node)
-        node.faults.start()
+        self._find(node).node.faults.start()
 
     def isolate(self, node: Node) -> None:
         """Cut a node off from the other nodes. Clients still reach all of them."""
-        self._set_isolated(node, is_isolated=True)
+        peer = self._find(node)
+        peer.is_isolated = True
+        self._update(peer)
 
     def rejoin(self, node: Node) -> None:
         """End `isolate`."""
-        self._set_isolated(node, is_isolated=False)
-
-    def _set_isolated(self, node: Node, *, is_isolated: bool) -> None:
         peer = self._find(node)
-        peer.is_isolated = is_isolated
+        peer.is_isolated = False
         self._update(peer)
 
     def lag(self, node: Node, seconds: float) -> None:
@@ -175,17 +160,24 @@ class Cluster:
             peer.deaths = faults.deaths
             self._leave(peer)
             peer.die()
-        is_reachable = not (faults.is_away or peer.is_isolated)
-        if is_reachable and not peer.is_present:
-            self._join(peer)
-        elif not is_reachable:
+        if faults.is_away or peer.is_isolated:
             self._leave(peer)
+        elif not peer.is_present:
+            peer.is_present = True
+            if peer.leads and peer.copy.epoch < self._epochs - 1:
+                # Another master was appointed meanwhile.
+                peer.resign()
+            if self._master is not None:
+                peer.follow(self._master)
+                self._replicate_soon()
+            elif peer.leads:
+                self._install(peer)
         self._set_timeouts()
 
     def _leave(self, peer: Peer) -> None:
         if not peer.is_present:
             return
-        peer.memory = self._members(peer)
+        peer.last_members = self._members(peer)
         self._last_seen[peer] = peer.node.member()
         logger.info("cluster: %r is missing", peer)
         peer.is_present = False
@@ -193,44 +185,39 @@ class Cluster:
             self._master = None
             if not peer.node.store.version.demotes_dead_leaders:
                 for follower in self._present():
-                    follower.role = State.PRE_REPLICA
-
-    def _join(self, peer: Peer) -> None:
-        peer.is_present = True
-        if peer.leads and peer.copy.epoch < self._epochs - 1:
-            # Another master was appointed meanwhile.
-            peer.resign()
-        if self._master is not None:
-            peer.follow(self._master)
-            self._replicate_soon()
-        elif peer.leads:
-            self._install(peer)
+                    follower.service.role = State.PRE_REPLICA
 
     def _set_timeouts(self) -> None:
         is_majority = len(self._present()) >= self._quorum
-        self._appointment.set(on=self._master is None and is_majority)
-        for peer, resignation in self._resignations.items():
-            is_followed = peer.is_present and is_majority
-            resignation.set(on=peer.leads and not is_followed and not peer.node.faults.is_away)
+        self._set_timeout(None, self._appoint, on=self._master is None and is_majority)
+        for peer in self._peers:
+            is_deserted = peer.leads and not (peer.is_present and is_majority)
+            self._set_timeout(peer, partial(self._resign, peer), on=is_deserted and not peer.node.faults.is_away)
+
+    def _set_timeout(self, key: Peer | None, call: Callable[[], None], *, on: bool) -> None:
+        """Make a call once this timeout has been `on` for the failover time without a break."""
+
+        def expire() -> None:
+            if self._timeouts.get(key) is expire:
+                del self._timeouts[key]
+                call()
+
+        if not on:
+            self._timeouts.pop(key, None)
+        elif key not in self._timeouts:
+            self._timeouts[key] = expire
+            self._scheduler.after(self._failover_time, expire)
 
     def _present(self) -> Sequence[Peer]:
         return [peer for peer in self._peers if peer.is_present]
 
     # The master
 
-    def begin(self) -> None:
-        """Choose the first master, when the log is empty."""
-        chosen = self._random.choice(self._peers)
-        self._confirmed = len(chosen.copy.journal)
-        chosen.lead(self._next_epoch(0), self._confirmed)
-        self._install(chosen)
-        self._replicate()
-
     def _appoint(self) -> None:
         """Choose the next master: one of the nodes with the longest log."""
         present = self._present()
-        most = max(peer.copy.age for peer in present)
-        chosen = self._random.choice([peer for peer in present if peer.copy.age == most])
+        most = max(peer.copy.progress for peer in present)
+        chosen = self._random.choice([peer for peer in present if peer.copy.progress == most])
         chosen.lead(self._next_epoch(chosen.copy.journal[-1].batch.end), self._confirmed)
         chosen.service.store.begin_epoch()
         if chosen.node.store.version.demotes_dead_leaders:
@@ -255,7 +242,6 @@ class Cluster:
         self._changed.unpark_all()
 
     def _resign(self, peer: Peer) -> None:
-        """Let a master resign that no majority has followed for a while."""
         if peer is self._master:
             self._master = None
         peer.resign()
@@ -275,9 +261,8 @@ class Cluster:
         followers = [peer for peer in self._present() if peer is not master]
         for peer in followers:
             peer.catch_up(master)
-        counts = sorted((len(peer.copy.journal) for peer in self._present()), reverse=True)
-        if len(counts) >= self._quorum:
-            self._confirmed = max(self._confirmed, counts[self._quorum - 1])
+        if len(followers) + 1 >= self._quorum:
+            self._confirmed = max(self._confirmed, len(master.copy.journal))
         master.committer.confirm(self._confirmed)
         for peer in followers:
             peer.confirmed = self._confirmed
@@ -285,23 +270,6 @@ class Cluster:
                 self._scheduler.after(peer.lag, partial(peer.show, self._confirmed))
             else:
                 peer.show(self._confirmed)
-
-    def forward(self, peer: Peer, request: Request) -> None:
-        """Forward a client's request from a replica to the master."""
-        deaths = peer.deaths
-        forwarded = Forwarded(request, peer.service.store.version, self._scheduler.after, lambda: peer.deaths == deaths)
-
-        def arrive() -> None:
-            master = self._master
-            if master is None or not peer.is_present:
-                return
-
-            def pass_on(answer: Callable[[], None]) -> None:
-                master.committer.call_when_durable(partial(self._scheduler.after, LATENCY, answer))
-
-            forwarded.perform(master.service.perform, pass_on)
-
-        self._scheduler.after(LATENCY, arrive)
 
     # Gossip
 
@@ -312,17 +280,55 @@ class Cluster:
                 peer.node.member() if peer.is_present else self._last_seen[peer]._replace(is_alive=False)
                 for peer in self._peers
             ]
-        if not speaker.memory:
-            return [speaker.node.member()]
         return [
             speaker.node.member() if peer is speaker else member._replace(is_alive=False)
-            for peer, member in zip(self._peers, speaker.memory, strict=True)
+            for peer, member in zip(self._peers, speaker.last_members, strict=True)
         ]
 
-    async def run(self, *, task_status: trio.TaskStatus[trio.CancelScope]) -> None:
-        """Run until the reported scope is cancelled. It is shielded from outside cancellation, as the nodes are."""
-        with trio.CancelScope() as scope:
-            task_status.started(scope)
-            await trio.lowlevel.checkpoint_if_cancelled()
-            scope.shield = True
-            await self._scheduler.run()
+
+@asynccontextmanager
+async def open_cluster(
+    size: int = 3,
+    *,
+    port: int | None = 0,
+    http_port: int = 0,
+    host: str = "127.0.0.1",
+    version: str = "4.1.1",
+    users: Mapping[str, User] | None = None,
+    tokens: Mapping[str, str] | None = None,
+    tls: SSLContext | None = None,
+    http_tls: SSLContext | None = None,
+    insecure: bool = False,
+    failover_time: float = FAILOVER_TIME,
+    now: Callable[[], float] = time.time,
+    random: Random | None = None,
+) -> AsyncIterator[Cluster]:
+    """Open `size` nodes in this process, one of them the master, that fail over as real clusters do.
+
+    The first node listens on `port` and `http_port`, and the others on the ports after these. 0 means free ports. With
+    None, there are no sockets: `cluster.connect` leads to the nodes, by the ports from 1113 and 2113 on. That works
+    with a mock clock.
+
+    If the master is killed, isolated or paused, another one is appointed after `failover_time` seconds, as long as a
+    majority of all nodes is left. The logs are in memory, and a killed node keeps its own. The other arguments are
+    those of `open_node`, and the end of the block does the same as there.
+
+    Raises `OSError` if a port cannot be used, and `InvalidArgument` for an invalid argument.
+    """
+    if size < 1:
+        raise InvalidArgument(f"size: a cluster has at least one node, not {size}")
+    if not 0 < failover_time < float("inf"):
+        raise InvalidArgument(f"failover_time: {failover_time!r} must be a number of seconds above 0")
+    for name, first in (("port", port or 0), ("http_port", http_port)):
+        last = first and first + size - 1
+        if not 0 <= first <= last <= _HIGHEST_PORT:
+            msg = f"{name}: the nodes cannot use {first} to {last}; ports end at {_HIGHEST_PORT}, and 0 means free ones"
+            raise InvalidArgument(msg)
+    random = random or Random()  # noqa: S311 - ids and choices, not secrets
+    users = with_default_users(users or {})
+    options = Options(find_version(version), host, port, http_port, users, tokens or {}, tls, http_tls, insecure, now)
+    genesis = LogCopy()
+    Log(genesis)
+    peers = [Peer(options, index, genesis, Random(random.getrandbits(64))) for index in range(size)]  # noqa: S311 - as above
+    async with running(*(peer.node for peer in peers)):
+        yield Cluster(peers, random, failover_time)

@@ -48,11 +48,8 @@ class Member(NamedTuple):
 
 def encode_gossip(members: Iterable[Member], speaker: Endpoints, version: ServerVersion) -> dict[str, Any]:
     """Return what the node at `speaker` replies."""
-    return {
-        "members": [_encode_member(member, version) for member in members],
-        "serverIp": speaker.host,
-        "serverPort": speaker.http,
-    }
+    encoded = [_encode_member(member, version) for member in members]
+    return {"members": encoded, "serverIp": speaker.host, "serverPort": speaker.http}
 
 
 def _encode_member(member: Member, version: ServerVersion) -> dict[str, Any]:

@@ -7,7 +7,8 @@ Rule 2: nothing that a majority has is ever removed. A node that is no longer th
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from bisect import bisect_left
+from collections.abc import Callable
 from typing import NamedTuple
 
 from trio_extreme.embedded.storage.storage import Batch, MemoryStorage
@@ -21,10 +22,7 @@ class Entry(NamedTuple):
 
 
 class LogCopy(MemoryStorage):
-    """The journal is the whole copy, as a real node has it on its disk. The storage has the part that is shown.
-
-    `written` is called after this node itself has written.
-    """
+    """The journal is the whole copy, as a real node has it on its disk. The storage has the part that is shown."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -33,23 +31,17 @@ class LogCopy(MemoryStorage):
         self.epoch = 0
         #: The number of batches of the journal that are shown.
         self.shown = 0
-        self.written: Callable[[], None] = lambda: None
-
-    def __repr__(self) -> str:
-        return f"<LogCopy of {len(self.journal)} batches, {self.shown} shown>"
+        #: Called after this node itself has written.
+        self.on_write: Callable[[], None] = lambda: None
 
     def add(self, batch: Batch) -> None:
         """See `Storage`. The batch is shown at once."""
-        self.receive((Entry(self.epoch, batch),))
+        self.journal.append(Entry(self.epoch, batch))
         self.show()
-        self.written()
-
-    def receive(self, entries: Sequence[Entry]) -> None:
-        """Add batches of another node to the journal, without showing them."""
-        self.journal += entries
+        self.on_write()
 
     @property
-    def age(self) -> tuple[int, int]:
+    def progress(self) -> tuple[int, int]:
         """The node with the highest one has every confirmed batch. Others may have more that were not confirmed."""
         return self.journal[-1].epoch, len(self.journal)
 
@@ -82,11 +74,5 @@ class LogCopy(MemoryStorage):
 
     def common(self, other: LogCopy) -> int:
         """Return how many batches both begin with. Both have the same objects of the same master."""
-        least, most = 0, min(len(self.journal), len(other.journal))
-        while least < most:
-            middle = (least + most + 1) // 2
-            if self.journal[middle - 1] is other.journal[middle - 1]:
-                least = middle
-            else:
-                most = middle - 1
-        return least
+        indexes = range(min(len(self.journal), len(other.journal)))
+        return bisect_left(indexes, 1, key=lambda index: self.journal[index] is not other.journal[index])

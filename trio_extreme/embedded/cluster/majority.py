@@ -11,7 +11,7 @@ from collections.abc import Awaitable, Callable
 import trio
 
 from trio_extreme.embedded.cluster.log_copy import LogCopy
-from trio_extreme.embedded.storage.committer import SIGNS_OF_LIFE, Committer, RunSync
+from trio_extreme.embedded.storage.committer import SIGNS_OF_LIFE, Committer, run_inline
 from trio_extreme.wire.commands import Command
 
 _MOST_PENDING = 4 * 1024 * 1024
@@ -19,7 +19,7 @@ _MOST_PENDING = 4 * 1024 * 1024
 
 
 class MajorityCommitter(Committer):
-    """The committer of a node in a cluster. A replica has nothing to wait for: a majority has all that it shows."""
+    """Counts a batch as durable when a majority has it. A replica never waits, because it shows only such batches."""
 
     # A majority may be missing for long, and clients may still connect.
     exempt = SIGNS_OF_LIFE | {
@@ -31,10 +31,8 @@ class MajorityCommitter(Committer):
         Command.BAD_REQUEST,
     }
 
-    def __init__(
-        self, copy: LogCopy, run_sync: RunSync, go_on: Callable[[], Awaitable[None]], on_commit: Callable[[], None]
-    ) -> None:
-        super().__init__(copy, run_sync, go_on, on_commit)
+    def __init__(self, copy: LogCopy, go_on: Callable[[], Awaitable[None]], on_commit: Callable[[], None]) -> None:
+        super().__init__(copy, run_inline, go_on, on_commit)
         self._copy = copy
         self._leads = False
         self._confirmed = 0
@@ -42,22 +40,18 @@ class MajorityCommitter(Committer):
 
     @property
     def written(self) -> int:
-        """The number of batches in the log."""
         return len(self._copy.journal) if self._leads else self._confirmed
 
     @property
     def durable(self) -> int:
-        """The number of them that a majority has."""
         return self._confirmed
 
     @property
     def is_durable(self) -> bool:
-        """True if a majority has all of them."""
         return not self._leads or self._confirmed == len(self._copy.journal)
 
     @property
     def is_overloaded(self) -> bool:
-        """True if so much waits for a majority that clients should stop writing."""
         if self.is_durable:
             return False
         return self._copy.end - self._copy.journal[self._confirmed - 1].batch.end > _MOST_PENDING

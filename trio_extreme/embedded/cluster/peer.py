@@ -2,35 +2,26 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
+from random import Random
 
 from trio_extreme.embedded.cluster.gossip import Epoch, Member
 from trio_extreme.embedded.cluster.log_copy import LogCopy
 from trio_extreme.embedded.cluster.majority import MajorityCommitter
-from trio_extreme.embedded.cluster.routing import FOLLOWING, Verdict, name_master, route
 from trio_extreme.embedded.cluster.states import State
-from trio_extreme.embedded.node import Node
-from trio_extreme.embedded.requests.clients import Request
-from trio_extreme.embedded.service import Service
-from trio_extreme.net import http
-from trio_extreme.wire import schema
-from trio_extreme.wire.commands import Command
+from trio_extreme.embedded.node import Node, Options
 
 
 class Peer:
-    """A node and its log. `forward` sends a client's request to the master."""
+    """A node whose log begins as a copy of `genesis`."""
 
-    def __init__(
-        self,
-        node: Node,
-        service: Service,
-        copy: LogCopy,
-        committer: MajorityCommitter,
-        forward: Callable[[Peer, Request], None],
-    ) -> None:
-        self.node = node
-        self.service = service
-        self.copy = copy
+    def __init__(self, options: Options, index: int, genesis: LogCopy, random: Random) -> None:
+        self.copy = LogCopy()
+        self.copy.journal += genesis.journal
+        self.copy.show()
+        self.node = node = Node(options, self.copy, random, index=index)
+        self.service, self.scheduler, committer = node._service, node._scheduler, node._committer  # noqa: SLF001 - hidden only from users
+        assert isinstance(committer, MajorityCommitter)
         self.committer = committer
         #: The node that it considers the master.
         self.master: Peer | None = None
@@ -45,56 +36,20 @@ class Peer:
         #: How often it had died when the cluster last checked.
         self.deaths = 0
         #: The other nodes as it last saw them, if it was cut off.
-        self.memory: Sequence[Member] = ()
-        self._forward = forward
-        service.admits = self.admits
-        node.web.ask_master = self.ask_master
+        self.last_members: Sequence[Member] = ()
 
     def __repr__(self) -> str:
-        return f"<Peer {self.node.port}, {self.role.name}{'' if self.is_present else ', not present'}>"
-
-    @property
-    def role(self) -> State:
-        """Its state in the cluster."""
-        return self.service.role
-
-    @role.setter
-    def role(self, role: State) -> None:
-        self.service.role = role
+        return f"<Peer {self.node.port}, {self.service.role.name}{'' if self.is_present else ', not present'}>"
 
     @property
     def leads(self) -> bool:
         """True if it considers itself the master."""
-        return self.role is State.MASTER
+        return self.service.role is State.MASTER
 
-    def admits(self, request: Request) -> bool:
-        """Return whether to serve a request here. If not, it was refused, forwarded or ignored, as servers do."""
-        requires_master = getattr(request.message, "require_master", False)
-        verdict = route(self.role, request.command, requires_master=requires_master)
-        if verdict is Verdict.FORWARD:
-            self._forward(self, request)
-        elif verdict is Verdict.NOT_READY:
-            request.reply(Command.NOT_HANDLED, schema.NotHandled(reason=schema.NotHandled.NotHandledReason.NotReady))
-        elif verdict is Verdict.NOT_MASTER:
-            # A node that knows no master names itself.
-            master = self.master or self
-            request.reply(Command.NOT_HANDLED, name_master(master.node.endpoints, self.service.store.version))
-        return verdict is Verdict.SERVE
-
-    def ask_master(self, request: http.Request) -> http.Response | None:
-        """Return the master's reply to a request for a page, or None if this node replies itself."""
-        if self.leads:
-            return None
-        if self.master is None or self.role not in FOLLOWING:
-            # Its own log has the accounts, but it may not change them.
-            reads_users = request.method == "GET" and request.target.startswith("/users")
-            return None if reads_users else http.Response(503)
-        answer = self.master.node.web.answer(request)
-        # Replicas do not pass the encoding on.
-        headers = tuple((name, value.removesuffix("; charset=utf-8")) for name, value in answer.headers)
-        return http.Response(answer.status, headers, answer.body)
-
-    # Its log
+    @property
+    def follows(self) -> bool:
+        """True if it is a replica, or about to become one."""
+        return self.service.role in (State.PRE_REPLICA, State.REPLICA)
 
     def lead(self, epoch: Epoch, confirmed: int) -> None:
         """Become the master. A majority has the first `confirmed` batches of its log."""
@@ -102,21 +57,20 @@ class Peer:
         self.committer.lead(confirmed)
         self._show(len(self.copy.journal))
         self.master, self.node.epoch, self.copy.epoch = self, epoch, epoch.number
-        self.role = State.MASTER
+        self.service.role = State.MASTER
         self.service.restart(crashed=False)
 
     def follow(self, master: Peer) -> None:
         """Follow this master, and remove the batches that it never had."""
         self.master, self.node.epoch = master, master.node.epoch
-        self.role = State.PRE_REPLICA
-        if self.copy.cut(self.copy.common(master.copy)):
-            self._restart()
+        self.service.role = State.PRE_REPLICA
+        self._truncate(self.copy.common(master.copy))
 
     def catch_up(self, master: Peer) -> None:
         """Copy the new batches of the master."""
-        self.copy.receive(master.copy.journal[len(self.copy.journal) :])
-        if self.role in FOLLOWING:
-            self.role = State.REPLICA
+        self.copy.journal += master.copy.journal[len(self.copy.journal) :]
+        if self.follows:
+            self.service.role = State.REPLICA
 
     def show(self, confirmed: int) -> None:
         """Show the batches that a majority has. The master already shows everything."""
@@ -132,14 +86,14 @@ class Peer:
     def resign(self) -> None:
         """Stop being the master. The batches that no majority has are lost, and then servers restart."""
         self.committer.resign()
-        self.role = State.UNKNOWN
+        self.service.role = State.UNKNOWN
         self.service.groups.rest()
-        if self.copy.cut(self.committer.durable):
-            self._restart()
+        self._truncate(self.committer.durable)
 
-    def _restart(self) -> None:
-        self.service.restart(crashed=False)
-        self.node.cut_connections()
+    def _truncate(self, count: int) -> None:
+        if self.copy.cut(count):
+            self.service.restart(crashed=False)
+            self.node.cut_connections()
 
     def die(self) -> None:
         """Handle the end of its process: keep the journal, but forget the master."""
@@ -147,5 +101,5 @@ class Peer:
             self.committer.resign()
             self.copy.hide(self.committer.durable)
         self.master = None
-        self.role = State.DISCOVERING
+        self.service.role = State.DISCOVERING
         self.service.groups.rest()

@@ -1,27 +1,35 @@
-"""Which requests a node of a cluster serves, and how it refuses the others (docs/protocol.md, 1.4)."""
+"""Decides if a node of a cluster serves a request, refuses it or forwards it to the master (docs/protocol.md, 1.4)."""
 
 from __future__ import annotations
 
-from enum import Enum, auto
+from collections.abc import Callable
+from functools import partial
 
 from trio_extreme.embedded.cluster.gossip import Endpoints
-from trio_extreme.embedded.cluster.states import State
+from trio_extreme.embedded.cluster.peer import Peer
+from trio_extreme.embedded.network.scheduler import Scheduler
+from trio_extreme.embedded.requests.clients import Client, Request
+from trio_extreme.embedded.requests.writing import INVALID
 from trio_extreme.embedded.versions import ServerVersion
+from trio_extreme.net import http
 from trio_extreme.wire import schema
-from trio_extreme.wire.commands import Command
+from trio_extreme.wire.commands import MESSAGES, Command
+from trio_extreme.wire.framing import FrameBuffer
 
-FOLLOWING = frozenset((State.PRE_REPLICA, State.REPLICA))
-"""The states in which a node knows the master."""
+LATENCY = 0.001
+"""Seconds from one node to another."""
+_FORWARD_TIMEOUT = 4.3
+"""Seconds to wait for the master: the servers' timeouts for preparing and committing, and 300 ms."""
 
-_WRITES = frozenset(
-    (
-        Command.WRITE_EVENTS,
-        Command.DELETE_STREAM,
-        Command.TRANSACTION_START,
-        Command.TRANSACTION_WRITE,
-        Command.TRANSACTION_COMMIT,
-    )
-)
+_NO_NUMBERS = {"first_event_number": INVALID, "last_event_number": INVALID}
+_WRITES: dict[Command, dict[str, int]] = {
+    Command.WRITE_EVENTS: {**_NO_NUMBERS, "prepare_position": INVALID, "commit_position": 0},
+    Command.DELETE_STREAM: {"prepare_position": -1, "commit_position": -1},
+    Command.TRANSACTION_START: {"transaction_id": -1},
+    Command.TRANSACTION_WRITE: {},
+    Command.TRANSACTION_COMMIT: {**_NO_NUMBERS, "prepare_position": 0, "commit_position": 0},
+}
+"""The requests that replicas forward, with the fields of the reply if that times out."""
 _ABOUT_GROUPS = frozenset(
     (
         Command.CREATE_PERSISTENT_SUBSCRIPTION,
@@ -33,30 +41,86 @@ _ABOUT_GROUPS = frozenset(
 _ACKS = frozenset((Command.PERSISTENT_SUBSCRIPTION_ACK_EVENTS, Command.PERSISTENT_SUBSCRIPTION_NAK_EVENTS))
 
 
-class Verdict(Enum):
-    """The ways to treat a request."""
+class Router:
+    """Routes the requests of one node. `find_master` returns the node that a majority follows."""
 
-    SERVE = auto()
-    #: Send it to the master.
-    FORWARD = auto()
-    #: Refuse it, because no master is known.
-    NOT_READY = auto()
-    #: Refuse it, and name the master.
-    NOT_MASTER = auto()
-    IGNORE = auto()
+    def __init__(self, peer: Peer, scheduler: Scheduler, find_master: Callable[[], Peer | None]) -> None:
+        self._peer = peer
+        self._after = scheduler.after
+        self._find_master = find_master
 
+    def admits(self, request: Request) -> bool:
+        """Return whether to serve a request here. If not, it was refused, forwarded or ignored, as servers do."""
+        peer = self._peer
+        if peer.leads:
+            return True
+        requires_master = getattr(request.message, "require_master", False) or request.command in _ABOUT_GROUPS
+        if not requires_master and request.command not in _WRITES:
+            return request.command not in _ACKS
+        if not peer.follows:
+            request.reply(Command.NOT_HANDLED, schema.NotHandled(reason=schema.NotHandled.NotHandledReason.NotReady))
+        elif requires_master:
+            # A node that knows no master names itself.
+            master = (peer.master or peer).node
+            request.reply(Command.NOT_HANDLED, name_master(master.endpoints, master.store.version))
+        else:
+            self._forward(request)
+        return False
 
-def route(state: State, command: int, *, requires_master: bool) -> Verdict:
-    """Return what a node in this state does with a request of this command."""
-    if state is State.MASTER:
-        return Verdict.SERVE
-    if command in _ACKS:
-        return Verdict.IGNORE
-    if requires_master or command in _ABOUT_GROUPS:
-        return Verdict.NOT_MASTER if state in FOLLOWING else Verdict.NOT_READY
-    if command in _WRITES:
-        return Verdict.FORWARD if state in FOLLOWING else Verdict.NOT_READY
-    return Verdict.SERVE
+    def _forward(self, request: Request) -> None:
+        """Send a write to the master and pass its reply on. After a timeout, it may or may not have happened."""
+        peer, deaths, is_answered = self._peer, self._peer.deaths, False
+        completed = Command(request.command + 1)
+
+        def answer(frame: bytes | None) -> None:
+            nonlocal is_answered
+            if is_answered or peer.deaths != deaths:
+                return
+            is_answered = True
+            if frame is None:
+                fields: dict[str, object] = {"result": "ForwardTimeout", "message": "Forwarding timeout"}
+                if request.command in (Command.TRANSACTION_WRITE, Command.TRANSACTION_COMMIT):
+                    fields["transaction_id"] = request.message.transaction_id
+                request.reply(completed, MESSAGES[completed](**fields, **_WRITES[request.command]))
+                return
+            ((command, _, _, payload),) = FrameBuffer().feed(frame)
+            if command == Command.TRANSACTION_COMMIT_COMPLETED:
+                message = schema.TransactionCommitCompleted.FromString(bytes(payload))
+                # Replicas do not pass the positions on.
+                message.prepare_position = message.commit_position = 0
+                request.reply(completed, message)
+            else:
+                request.client.send(frame)
+
+        def reach_master() -> None:
+            master = self._find_master()
+            if master is None or not peer.is_present:
+                return
+
+            def send_back(frame: bytes) -> None:
+                master.committer.call_when_durable(lambda: self._after(LATENCY, partial(answer, frame)))
+
+            # The master encodes its reply for the client.
+            relay = Client(master.node.store.version, send_back, lambda: None)
+            relay.speaks = request.client.speaks
+            master.service.perform(request._replace(client=relay))
+
+        self._after(_FORWARD_TIMEOUT, partial(answer, None))
+        self._after(LATENCY, reach_master)
+
+    def ask_master(self, request: http.Request) -> http.Response | None:
+        """Return the master's reply to a request for a page, or None if this node replies itself."""
+        peer = self._peer
+        if peer.leads:
+            return None
+        if peer.master is None or not peer.follows:
+            # Its own log has the accounts, but it may not change them.
+            reads_users = request.method == "GET" and request.target.startswith("/users")
+            return None if reads_users else http.Response(503)
+        answer = peer.master.node.web.answer(request)
+        # Replicas do not pass the encoding on.
+        headers = tuple((name, value.removesuffix("; charset=utf-8")) for name, value in answer.headers)
+        return http.Response(answer.status, headers, answer.body)
 
 
 def name_master(master: Endpoints, version: ServerVersion) -> schema.NotHandled:

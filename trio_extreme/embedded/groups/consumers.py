@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
-import json
 from collections import Counter, deque
 from collections.abc import Callable
+from dataclasses import dataclass, field
 from enum import Enum, auto
 from math import ceil
-from typing import NamedTuple, Protocol
+from typing import NamedTuple
 from zlib import crc32
 
+from trio_extreme.embedded.projections.links import read_correlation_id
 from trio_extreme.embedded.requests.clients import Client
 from trio_extreme.embedded.storage.records import (
     LINK_TYPE,
@@ -22,11 +23,9 @@ from trio_extreme.embedded.storage.records import (
 from trio_extreme.wire.commands import Command
 
 ROUND_ROBIN, DISPATCH_TO_SINGLE = "RoundRobin", "DispatchToSingle"
-PINNED, PINNED_BY_CORRELATION = "Pinned", "PinnedByCorrelation"
 
 _BUCKETS = 1024
 _RETRIES_TAG = b"\x10"
-_PUSHED = Command.PERSISTENT_SUBSCRIPTION_STREAM_EVENT_APPEARED
 
 
 class Message(NamedTuple):
@@ -40,12 +39,10 @@ class Message(NamedTuple):
 
     @property
     def id(self) -> bytes:
-        """The id that an ack names."""
         return self.resolved.record.id
 
     @property
     def number(self) -> int:
-        """Its number in the group's stream."""
         return self.resolved.record.number
 
     @property
@@ -55,29 +52,23 @@ class Message(NamedTuple):
         return target if is_followed else record
 
 
+@dataclass(slots=True, eq=False)
 class Consumer:
     """A connection to a group. It gets at most `size` events that it has not acked.
 
     If two events have the same id, both take room, but an ack frees it only once. Real servers do the same.
     """
 
-    __slots__ = ("_sends_retry_count", "client", "correlation", "delivered", "held", "login", "room", "size")
-
-    def __init__(self, client: Client, correlation: bytes, size: int, login: str, *, sends_retry_count: bool) -> None:
-        self.client = client
-        self.correlation = correlation
-        self.size = size
-        #: The user's name, or empty for an anonymous client.
-        self.login = login
-        self.room = size
-        #: The events that it has not acked, by id.
-        self.held: dict[bytes, Message] = {}
-        #: The number of events that it received.
-        self.delivered = 0
-        self._sends_retry_count = sends_retry_count
-
-    def __repr__(self) -> str:
-        return f"<Consumer {self.client!r}: {len(self.held)} events, room for {self.room}>"
+    client: Client
+    correlation: bytes
+    #: The user's name, or empty for an anonymous client.
+    login: str
+    sends_retry_count: bool
+    size: int
+    room: int
+    #: The events that it has not acked, by id.
+    held: dict[bytes, Message] = field(default_factory=dict, repr=False)
+    delivered: int = 0
 
     def push(self, message: Message) -> bool:
         """Send an event. Return False if there is no room for it."""
@@ -86,20 +77,17 @@ class Consumer:
         self.room -= 1
         self.delivered += 1
         self.held.setdefault(message.id, message)
-        self.client.reply(_PUSHED, self.correlation, self._encode(message))
+        form = self.client.form
+        payload = encode_field(1, encode_indexed(message.resolved, form))
+        if self.sends_retry_count and (message.retries or form.zeros):
+            payload += _RETRIES_TAG + encode_varint(message.retries)
+        self.client.reply(Command.PERSISTENT_SUBSCRIPTION_STREAM_EVENT_APPEARED, self.correlation, payload)
         return True
 
     def release(self, event_id: bytes) -> None:
         """Make room if it has this event."""
         if self.held.pop(event_id, None) is not None:
             self.room += 1
-
-    def _encode(self, message: Message) -> bytes:
-        form = self.client.form
-        event = encode_field(1, encode_indexed(message.resolved, form))
-        if not self._sends_retry_count or not (message.retries or form.zeros):
-            return event
-        return event + _RETRIES_TAG + encode_varint(message.retries)
 
 
 class Pushed(Enum):
@@ -112,55 +100,26 @@ class Pushed(Enum):
     FULL = auto()
 
 
-class Strategy(Protocol):
-    """Chooses the consumer of each event."""
-
-    def add(self, consumer: Consumer) -> None:
-        """Add a consumer."""
-        ...
-
-    def remove(self, consumer: Consumer) -> None:
-        """Remove a consumer."""
-        ...
-
-    def push(self, message: Message) -> Pushed:
-        """Send an event to the consumer that should get it."""
-        ...
-
-
 class RoundRobin:
-    """The next consumer in turn that has room."""
+    """Chooses the next consumer that has room. If `sticky`, a consumer keeps its turn until it is full."""
 
-    def __init__(self) -> None:
-        self._turn: deque[Consumer] = deque()
+    def __init__(self, *, sticky: bool = False) -> None:
+        self._sticky = sticky
+        self._consumers: deque[Consumer] = deque()
 
     def add(self, consumer: Consumer) -> None:
-        """See `Strategy`."""
-        self._turn.append(consumer)
+        self._consumers.append(consumer)
 
     def remove(self, consumer: Consumer) -> None:
-        """See `Strategy`."""
-        self._turn.remove(consumer)
+        self._consumers.remove(consumer)
 
     def push(self, message: Message) -> Pushed:
-        """See `Strategy`."""
-        for _ in range(len(self._turn)):
-            consumer = self._turn[0]
-            self._turn.rotate(-1)
-            if consumer.push(message):
+        for _ in range(len(self._consumers)):
+            is_sent = self._consumers[0].push(message)
+            if not (is_sent and self._sticky):
+                self._consumers.rotate(-1)
+            if is_sent:
                 return Pushed.SENT
-        return Pushed.FULL
-
-
-class DispatchToSingle(RoundRobin):
-    """The same consumer until it has no room, then the next."""
-
-    def push(self, message: Message) -> Pushed:
-        """See `Strategy`."""
-        for _ in range(len(self._turn)):
-            if self._turn[0].push(message):
-                return Pushed.SENT
-            self._turn.rotate(-1)
         return Pushed.FULL
 
 
@@ -177,7 +136,7 @@ class Pinned:
         self._pins: dict[int, Consumer] = {}
 
     def add(self, consumer: Consumer) -> None:
-        """See `Strategy`. It takes over the buckets that others have beyond their equal share."""
+        """Add a consumer. It takes over the buckets that others have beyond their equal share."""
         self._consumers.append(consumer)
         share = ceil(len(self._pins) / len(self._consumers))
         counts = Counter(self._pins.values())
@@ -187,12 +146,10 @@ class Pinned:
                 self._pins[bucket] = consumer
 
     def remove(self, consumer: Consumer) -> None:
-        """See `Strategy`."""
         self._consumers.remove(consumer)
         self._pins = {bucket: other for bucket, other in self._pins.items() if other is not consumer}
 
     def push(self, message: Message) -> Pushed:
-        """See `Strategy`."""
         if all(consumer.room <= 0 for consumer in self._consumers):
             return Pushed.FULL
         bucket = crc32(self._source(message).encode()) % _BUCKETS
@@ -211,28 +168,16 @@ def source_stream(message: Message) -> str:
     return stream if at else record.stream
 
 
-def is_link_with_at(record: Record) -> bool:
-    """Return whether this is a link to a stream with an @ in its name."""
-    return record.type == LINK_TYPE and record.event.data.count(b"@") > 1
-
-
 def source_correlation(message: Message) -> str:
     """Return `$correlationId` from the event's metadata, falling back to its stream."""
-    if message.event is not None:
-        try:
-            metadata = json.loads(message.event.event.metadata)
-        except (ValueError, RecursionError):
-            metadata = None
-        correlation = metadata.get("$correlationId") if isinstance(metadata, dict) else None
-        if isinstance(correlation, str):
-            return correlation
-    return source_stream(message)
+    correlation = None if message.event is None else read_correlation_id(message.event.event.metadata)
+    return source_stream(message) if correlation is None else correlation
 
 
-STRATEGIES: dict[str, Callable[[], Strategy]] = {
+STRATEGIES: dict[str, Callable[[], RoundRobin | Pinned]] = {
     ROUND_ROBIN: RoundRobin,
-    DISPATCH_TO_SINGLE: DispatchToSingle,
-    PINNED: lambda: Pinned(source_stream),
-    PINNED_BY_CORRELATION: lambda: Pinned(source_correlation),
+    DISPATCH_TO_SINGLE: lambda: RoundRobin(sticky=True),
+    "Pinned": lambda: Pinned(source_stream),
+    "PinnedByCorrelation": lambda: Pinned(source_correlation),
 }
 """The strategies by the names that clients use."""

@@ -15,17 +15,18 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Sequence
 from math import inf
 
-from trio_extreme.embedded.groups.consumers import STRATEGIES, Consumer, Message, Pushed, is_link_with_at
+from trio_extreme.embedded.groups.consumers import STRATEGIES, Consumer, Message, Pushed
 from trio_extreme.embedded.groups.queues import Backlog, Outstanding
-from trio_extreme.embedded.groups.streams import GroupStreams
-from trio_extreme.embedded.storage.records import Record, Resolved
+from trio_extreme.embedded.groups.streams import GroupStreams, Settings, parked_stream
+from trio_extreme.embedded.storage.reading import StreamPage, read_forward, resolve
+from trio_extreme.embedded.storage.records import LINK_TYPE, Record, Resolved
 from trio_extreme.wire import schema
 from trio_extreme.wire.commands import Command
 
 NakAction = schema.PersistentSubscriptionNakEvents.NakAction
 
 _LARGEST_PAGE = 500
-_USUAL_PAGE = 20
+_DEFAULT_PAGE = 20
 _PAGES_AT_ONCE = 100
 """Pages to read at a time. Only a stream with many expired events needs more, and continues at the next tick."""
 
@@ -33,10 +34,9 @@ _PAGES_AT_ONCE = 100
 class Group:
     """A group and its consumers. `clock` returns seconds, for deadlines and checkpoints."""
 
-    def __init__(
-        self, settings: schema.CreatePersistentSubscription, streams: GroupStreams, clock: Callable[[], float]
-    ) -> None:
-        version = streams.store.version
+    def __init__(self, settings: Settings, streams: GroupStreams, clock: Callable[[], float]) -> None:
+        self._store = streams.store
+        self._version = version = streams.store.version
         self.settings = settings
         #: The node's name for it: `stream::group`.
         self.key = key_of(settings.event_stream_id, settings.subscription_group_name)
@@ -51,21 +51,22 @@ class Group:
         #: The last event number that it read or was given.
         self.last_known = -1
         #: True if a replay without parked events has blocked all further replays.
-        self.replays_for_ever = False
+        self.is_replay_stuck = False
         #: The number of events received live. Servers keep them in a buffer even after they are handled.
         self.taken = 0
         #: The number of deliveries since `began`.
         self.delivered = 0
         self.began = clock()
         self._streams = streams
-        self._version = version
         self._clock = clock
         self._stored_at = -inf
         # Consumers that left while events were handed out, and whether their connection was lost.
         self._left_meanwhile: list[tuple[Sequence[Consumer], bool]] = []
         self._handing_out = False
         self._strategy = STRATEGIES[settings.named_consumer_strategy]()
-        self._page_size = min(settings.read_batch_size, _LARGEST_PAGE) if settings.read_batch_size > 0 else _USUAL_PAGE
+        self._page_size = (
+            min(settings.read_batch_size, _LARGEST_PAGE) if settings.read_batch_size > 0 else _DEFAULT_PAGE
+        )
         milliseconds = settings.message_timeout_milliseconds
         self._timeout = inf if milliseconds == 0 and version.waits_forever_for_0 else milliseconds / 1000
         checkpoint, start = streams.checkpoint(self.key), settings.start_from
@@ -80,16 +81,14 @@ class Group:
         self._read()
 
     def __repr__(self) -> str:
-        return f"<Group {self.key}: {len(self.consumers)} consumers, {self.outstanding!r}, {self.backlog!r}>"
+        return f"<Group {self.key}: {len(self.consumers)} consumers, {len(self.outstanding)} outstanding>"
 
     @property
     def stream(self) -> str:
-        """The stream whose events it delivers."""
         return self.settings.event_stream_id
 
     @property
     def is_full(self) -> bool:
-        """True if it accepts no more consumers."""
         return 0 < self.settings.subscriber_max_count <= len(self.consumers)
 
     @property
@@ -143,15 +142,16 @@ class Group:
             self._release(event_id)
         self._continue()
 
-    def nak(self, ids: Iterable[bytes], action: NakAction, reason: str) -> None:
+    def nak(self, ids: Iterable[bytes], action: int, reason: str) -> None:
         """Park, retry or skip these events. Servers skip them for an unknown action too."""
         for event_id in ids:
-            message = self.outstanding.get(event_id)
-            if message is not None and action in (NakAction.Retry, NakAction.Unknown):
-                self._retry(message)
-            elif message is not None:
-                if action == NakAction.Park:
-                    self._streams.park(self.key, message, f"Client explicitly NAK'ed message.\n{reason}")
+            if event_id not in self.outstanding:
+                continue
+            if action in (NakAction.Retry, NakAction.Unknown):
+                self._retry(self.outstanding[event_id])
+            elif action == NakAction.Park:
+                self._park(self.outstanding[event_id], f"Client explicitly NAK'ed message.\n{reason}")
+            else:
                 self._release(event_id)
         self._continue()
 
@@ -161,24 +161,26 @@ class Group:
         if message.retries < most:
             self._deliver_again(message)
         else:
-            self._streams.park(self.key, message, f"Reached retry count of {most}")
-            self._release(message.id)
+            self._park(message, f"Reached retry count of {most}")
+
+    def _park(self, message: Message, reason: str) -> None:
+        self._streams.park(self.key, message, reason)
+        self._release(message.id)
 
     def _deliver_again(self, message: Message) -> None:
         self._release(message.id)
         self.backlog.add_again(message._replace(retries=message.retries + 1))
 
     def _release(self, event_id: bytes) -> None:
-        self.outstanding.remove(event_id)
+        self.outstanding.pop(event_id)
         for consumer in self.consumers:
             consumer.release(event_id)
 
     def replay(self, stop_at: int | None = None) -> None:
         """Deliver parked events again, up to `stop_at`, a number of the parked stream."""
-        if self.replays_for_ever:
-            return
-        if not self._streams.ever_parked(self.key) and self._version.stalls_after_empty_replay:
-            self.replays_for_ever = True
+        if self._version.stalls_after_empty_replay and self._store.last_number(parked_stream(self.key)) < 0:
+            self.is_replay_stuck = True
+        if self.is_replay_stuck:
             return
         parked = list(self._streams.parked(self.key, stop_at))
         for resolved in parked:
@@ -191,7 +193,7 @@ class Group:
 
     def tick(self) -> None:
         """Retry late events and store a checkpoint. Called once a second."""
-        for message in list(self.outstanding.take_late(self._clock())):
+        for message in self.outstanding.pop_late(self._clock()):
             self._release(message.id)
             self._retry(message)
         self.hand_out()
@@ -212,9 +214,10 @@ class Group:
     def _add(self, record: Record, *, live: bool = False) -> None:
         resolved = Resolved(record)
         if self.settings.resolve_link_tos:
-            loses = live and self._version.loses_live_links and is_link_with_at(record)
-            # These servers treat it as a dead link.
-            resolved = Resolved(record, is_followed=True) if loses else self._streams.resolved(record)
+            # Some servers treat a live link as dead if its stream has an @ in its name.
+            is_suspect = live and self._version.loses_live_links and record.type == LINK_TYPE
+            is_dead = is_suspect and record.event.data.count(b"@") > 1
+            resolved = Resolved(record, is_followed=True) if is_dead else resolve(self._store, record)
         self.backlog.add(Message(resolved))
         self.last_known = record.number
         self.taken += live
@@ -225,10 +228,13 @@ class Group:
             has_room = self.settings.buffer_size - len(self.backlog) > self.settings.read_batch_size
             if self.is_live or not has_room:
                 break
-            page = self._streams.page(self.stream, self._next, self._page_size)
+            page = self._read_page(self._next, self._page_size)
             for record in page.records:
                 self._add(record)
             self.is_live, self._next = page.is_end, page.next
+
+    def _read_page(self, start: int, count: int) -> StreamPage:
+        return read_forward(self._store, self.stream, start, count)
 
     def _continue(self) -> None:
         self._store_checkpoint(by_time=False)
@@ -250,19 +256,18 @@ class Group:
         pushed = self._strategy.push(message)
         if pushed is Pushed.SENT:
             self.delivered += 1
-            self.outstanding.start(message, self._clock() + self._timeout)
+            self.outstanding.add(message, self._clock() + self._timeout)
             if not message.is_replayed:
                 self.last_number = max(self.last_number, message.number)
         return pushed
 
     def _store_checkpoint(self, *, by_time: bool) -> None:
         """Store a checkpoint if one is due: after enough events, and in a tick also after enough time."""
-        settings = self.settings
-        after = settings.checkpoint_after_time / 1000 or inf
-        is_due = by_time and after < inf and self._clock() - self._stored_at >= after
-        least = min(settings.checkpoint_min_count, settings.checkpoint_max_count) if is_due else None
-        wanted = max(settings.checkpoint_max_count if least is None else least, 1)
-        # A cheap upper bound, because finding the checkpoint means looking at the outstanding events.
+        wanted, interval = self.settings.checkpoint_max_count, self.settings.checkpoint_after_time / 1000
+        if by_time and interval and self._clock() - self._stored_at >= interval:
+            wanted = min(wanted, self.settings.checkpoint_min_count)
+        wanted = max(wanted, 1)
+        # An upper bound that is cheaper than finding the checkpoint.
         if self._count(self.last_number) < wanted:
             return
         checkpoint = self._find_checkpoint()

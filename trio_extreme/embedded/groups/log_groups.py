@@ -13,10 +13,8 @@ from trio_extreme.embedded.groups.consumers import Message
 from trio_extreme.embedded.groups.group import Group
 from trio_extreme.embedded.groups.streams import GroupStreams
 from trio_extreme.embedded.requests.filters import make_chooser
-from trio_extreme.embedded.requests.subscriptions import Hub
 from trio_extreme.embedded.storage.reading import StreamPage, StreamResult
 from trio_extreme.embedded.storage.records import LogPosition, Record
-from trio_extreme.embedded.storage.store import Store
 
 _OWN = "$persistentsubscription-$all::"
 """The prefix of these groups' own streams. Delivering their events would cause new checkpoints without end."""
@@ -25,15 +23,14 @@ _OWN = "$persistentsubscription-$all::"
 class LogGroup(Group):
     """A group and its consumers. `settings` are `streams.LogSettings`."""
 
-    def __init__(self, settings: Any, store: Store, hub: Hub, clock: Callable[[], float]) -> None:
+    def __init__(self, settings: Any, streams: GroupStreams, clock: Callable[[], float]) -> None:
         chooses = make_chooser(settings.filter)
         self._chooses: Callable[[Record], bool] = lambda record: chooses(record) and not record.stream.startswith(_OWN)
         # The numbers of its events since the last checkpoint, ascending.
         self._numbers: list[int] = []
-        super().__init__(settings, _LogStreams(store, hub, self._chooses), clock)
+        super().__init__(settings, streams, clock)
 
     def take(self, record: Record) -> None:
-        """Accept an event that was written to the log."""
         if self._chooses(record):
             super().take(_number(record))
 
@@ -45,17 +42,9 @@ class LogGroup(Group):
         self._numbers = self._numbers[bisect_right(self._numbers, self.last_checkpoint) :]
         return bisect_right(self._numbers, number)
 
-
-class _LogStreams(GroupStreams):
-    """Reads the log instead of a stream."""
-
-    def __init__(self, store: Store, hub: Hub, chooses: Callable[[Record], bool]) -> None:
-        super().__init__(store, hub)
-        self._chooses = chooses
-
-    def page(self, stream: str, start: int, count: int) -> StreamPage:  # noqa: ARG002 - there is one log
+    def _read_page(self, start: int, count: int) -> StreamPage:
         """Return a page of the log. `start` need not be the start of a record."""
-        while records := self.store.storage.forward(LogPosition(start, start), count):
+        while records := self._store.storage.forward(LogPosition(start, start), count):
             last = records[-1].commit
             if len(records) == count:
                 # There may be more events of the last transaction.
@@ -65,13 +54,13 @@ class _LogStreams(GroupStreams):
                 return StreamPage(StreamResult.Success, chosen, start, is_end=False)
         return StreamPage(StreamResult.Success, (), start)
 
-    def park(self, key: str, message: Message, reason: str) -> None:
+    def _park(self, message: Message, reason: str) -> None:
         """Write a link to the event, which has the number in its own stream."""
         record, is_followed, _ = message.resolved
         if not is_followed:
             own = record._replace(number=record.event.event_number)
             message = message._replace(resolved=message.resolved._replace(record=own))
-        super().park(key, message, reason)
+        super()._park(message, reason)
 
 
 def _number(record: Record) -> Record:

@@ -2,20 +2,13 @@
 
 from __future__ import annotations
 
-from bisect import insort
+from bisect import bisect_left, insort
 from collections import deque
-from collections.abc import Callable, Iterator
-from heapq import heapify, heappop, heappush
-from itertools import count, islice
+from collections.abc import Callable
+from itertools import islice
 from math import inf
-from typing import TypeVar
 
 from trio_extreme.embedded.groups.consumers import Message, Pushed
-
-N = TypeVar("N", int, float)
-
-_MOST_STALE = 1000
-"""The limit for leftover numbers and deadlines of acked events."""
 
 
 class Backlog:
@@ -27,9 +20,6 @@ class Backlog:
     def __init__(self) -> None:
         self._again: deque[Message] = deque()
         self._new: deque[Message] = deque()
-
-    def __repr__(self) -> str:
-        return f"<Backlog: {len(self._again)} again, {len(self._new)} new>"
 
     def __len__(self) -> int:
         return len(self._again) + len(self._new)
@@ -45,7 +35,6 @@ class Backlog:
         return len(self._again)
 
     def add(self, message: Message) -> None:
-        """Add a new event."""
         self._new.append(message)
 
     def add_again(self, message: Message) -> None:
@@ -59,23 +48,16 @@ class Backlog:
 
     def hand_out(self, push: Callable[[Message], Pushed]) -> None:
         """Offer the events in their order. If one has to wait for its own consumer, others can pass it."""
-        if _hand_out(self._again, push):
-            _hand_out(self._new, push)
-
-
-def _hand_out(messages: deque[Message], push: Callable[[Message], Pushed]) -> bool:
-    """Return whether all events were offered. If not, no consumer has room."""
-    waiting: list[Message] = []
-    while messages:
-        pushed = push(messages[0])
-        if pushed is Pushed.FULL:
-            break
-        message = messages.popleft()
-        if pushed is Pushed.WAITS:
-            waiting.append(message)
-    is_through = not messages
-    messages.extendleft(reversed(waiting))
-    return is_through
+        for messages in (self._again, self._new):
+            waiting: list[Message] = []
+            pushed = Pushed.SENT
+            while messages and (pushed := push(messages[0])) is not Pushed.FULL:
+                message = messages.popleft()
+                if pushed is Pushed.WAITS:
+                    waiting.append(message)
+            messages.extendleft(reversed(waiting))
+            if pushed is Pushed.FULL:
+                return
 
 
 class Outstanding:
@@ -87,14 +69,11 @@ class Outstanding:
 
     def __init__(self, *, keeps_deadlines: bool) -> None:
         self._keeps_deadlines = keeps_deadlines
-        self._messages: dict[bytes, tuple[Message, int]] = {}
-        self._deadlines: list[tuple[float, int, bytes]] = []
-        # Event numbers. Some may be of events that were acked.
-        self._numbers: list[tuple[int, int, bytes]] = []
-        self._turns = count()
-
-    def __repr__(self) -> str:
-        return f"<Outstanding: {len(self._messages)} events>"
+        self._messages: dict[bytes, tuple[Message, float]] = {}
+        # Ascending, because all events of a group have the same timeout.
+        self._kept_deadlines: deque[tuple[float, bytes]] = deque()
+        # The sorted numbers of the events that were not replayed.
+        self._numbers: list[int] = []
 
     def __len__(self) -> int:
         return len(self._messages)
@@ -102,52 +81,32 @@ class Outstanding:
     def __contains__(self, event_id: bytes) -> bool:
         return event_id in self._messages
 
-    def get(self, event_id: bytes) -> Message | None:
-        """Return the event with this id, or None."""
-        found = self._messages.get(event_id)
-        return None if found is None else found[0]
+    def __getitem__(self, event_id: bytes) -> Message:
+        return self._messages[event_id][0]
 
-    def start(self, message: Message, deadline: float) -> None:
-        """Note that a consumer has this event."""
+    def add(self, message: Message, deadline: float) -> None:
         if message.id in self._messages:
             return
-        turn = next(self._turns)
-        self._messages[message.id] = message, turn
+        self._messages[message.id] = message, deadline
         if not message.is_replayed:
-            heappush(self._numbers, (message.number, turn, message.id))
-        if deadline < inf:
-            heappush(self._deadlines, (deadline, turn, message.id))
-        most = _MOST_STALE + 2 * len(self._messages)
-        if len(self._numbers) > most:
-            self._numbers = self._still_outstanding(self._numbers)
-        if len(self._deadlines) > most and not self._keeps_deadlines:
-            self._deadlines = self._still_outstanding(self._deadlines)
+            insort(self._numbers, message.number)
+        if self._keeps_deadlines and deadline < inf:
+            self._kept_deadlines.append((deadline, message.id))
 
-    def remove(self, event_id: bytes) -> None:
-        """Remove an event that was acked or is delivered again."""
-        self._messages.pop(event_id, None)
+    def pop(self, event_id: bytes) -> Message | None:
+        message, _ = self._messages.pop(event_id, (None, inf))
+        if message is not None and not message.is_replayed:
+            del self._numbers[bisect_left(self._numbers, message.number)]
+        return message
 
-    def take_late(self, now: float) -> Iterator[Message]:
-        """Remove and yield the events whose deadline has passed, oldest deadline first."""
-        while self._deadlines and self._deadlines[0][0] <= now:
-            _, turn, event_id = heappop(self._deadlines)
-            message, started = self._messages.get(event_id, (None, -1))
-            if message is not None and (started == turn or self._keeps_deadlines):
-                del self._messages[event_id]
-                yield message
-
-    def _still_outstanding(self, entries: list[tuple[N, int, bytes]]) -> list[tuple[N, int, bytes]]:
-        """Return the entries of events that are still outstanding."""
-        left = [entry for entry in entries if self._is_outstanding(entry[1], entry[2])]
-        heapify(left)
-        return left
+    def pop_late(self, now: float) -> list[Message]:
+        """Remove and return the events whose deadline has passed, oldest deadline first."""
+        ids: list[bytes] = []
+        while self._kept_deadlines and self._kept_deadlines[0][0] <= now:
+            ids.append(self._kept_deadlines.popleft()[1])
+        ids += [event_id for event_id, (_, deadline) in self._messages.items() if deadline <= now]
+        return [message for event_id in ids if (message := self.pop(event_id))]
 
     def lowest(self) -> int | None:
-        """Return the lowest event number, replayed events left out."""
-        while self._numbers and not self._is_outstanding(*self._numbers[0][1:]):
-            heappop(self._numbers)
-        return self._numbers[0][0] if self._numbers else None
-
-    def _is_outstanding(self, turn: int, event_id: bytes) -> bool:
-        """Return whether the event is outstanding since this turn."""
-        return self._messages.get(event_id, (None, -1))[1] == turn
+        """Return the lowest event number, without replayed events."""
+        return self._numbers[0] if self._numbers else None

@@ -5,18 +5,20 @@ from __future__ import annotations
 import json
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from datetime import UTC, datetime
-from typing import Any
+from typing import Any, TypeAlias
 
-from google.protobuf.json_format import MessageToDict, ParseDict
+from google.protobuf.json_format import MessageToDict, ParseDict, ParseError
 
 from trio_extreme.embedded.groups.consumers import Message
 from trio_extreme.embedded.requests.subscriptions import Hub
 from trio_extreme.embedded.storage.metadata import META, dump
-from trio_extreme.embedded.storage.reading import StreamPage, read_forward, resolve
-from trio_extreme.embedded.storage.records import JSON, LINK_TYPE, METADATA_TYPE, WIDE_TOMBSTONE, Record, Resolved
+from trio_extreme.embedded.storage.reading import read_forward, resolve
+from trio_extreme.embedded.storage.records import JSON, LINK_TYPE, METADATA_TYPE, WIDE_TOMBSTONE, Resolved
 from trio_extreme.embedded.storage.store import Store, Written
 from trio_extreme.model.values import ANY
 from trio_extreme.wire import schema
+
+Settings: TypeAlias = schema.CreatePersistentSubscription
 
 CONFIGURATION = "$persistentSubscriptionConfig"
 """The stream whose last event has the settings of all groups."""
@@ -43,13 +45,12 @@ _KEYS = {
 """The names of the settings in that event."""
 _ADMINS = {"$acl": dict.fromkeys(("$r", "$w", "$d", "$mr", "$mw"), "$admins")}
 """The rights on parked events, once some of them were replayed."""
-_INT64 = 2**63 - 1
 
 
 class LogSettings:
     """The settings of a group of the whole log: those that all groups have, and its filter."""
 
-    def __init__(self, common: schema.CreatePersistentSubscription, filter: schema.Filter) -> None:
+    def __init__(self, common: Settings, filter: schema.Filter) -> None:
         self._common = common
         self.filter = filter
 
@@ -58,36 +59,38 @@ class LogSettings:
 
 
 class GroupStreams:
-    """Reads and writes these streams."""
+    """Reads and writes these streams. The `key` of a group is `stream::group`."""
 
     def __init__(self, store: Store, hub: Hub) -> None:
         self.store = store
         self._hub = hub
 
-    # Settings
-
-    def groups(self) -> Sequence[schema.CreatePersistentSubscription]:
+    def groups(self) -> Sequence[Settings]:
         """Return the settings of all groups, or none if the event cannot be read."""
         last = self.store.storage.last_event(CONFIGURATION)
         if last is None:
             return []
+        groups: list[Any] = []
         try:
-            return [_decode_settings(entry) for entry in json.loads(last.event.data)["entries"]]
-        except (ValueError, LookupError, TypeError, RecursionError):
+            for entry in json.loads(last.event.data)["entries"]:
+                groups.append(Settings(**{field: entry[key] for field, key in _KEYS.items() if key in entry}))
+                if "filter" in entry:
+                    groups[-1] = LogSettings(groups[-1], ParseDict(entry["filter"], schema.Filter()))
+        except (ValueError, LookupError, TypeError, RecursionError, ParseError):
             # A client wrote it. A server that starts with this logs it, and has no groups.
             return []
+        return groups
 
-    def write_groups(self, groups: Iterable[schema.CreatePersistentSubscription], login: str) -> None:
+    def write_groups(self, groups: Iterable[Settings | LogSettings], login: str) -> None:
         """Store the settings of all groups. `login` is the user who changed them."""
-        document = {
-            "version": "2",
-            "updated": self._today(),
-            "updatedBy": login,
-            "entries": [_encode_settings(group) for group in groups],
-        }
+        entries: list[dict[str, object]] = []
+        for settings in groups:
+            # Servers leave out zeros.
+            entries.append({key: value for field, key in _KEYS.items() if (value := getattr(settings, field))})
+            if isinstance(settings, LogSettings):
+                entries[-1]["filter"] = MessageToDict(settings.filter)
+        document = {"version": "2", "updated": self._timestamp(), "updatedBy": login, "entries": entries}
         self._write(CONFIGURATION, CONFIGURATION_TYPE, _indented(document), is_json=True)
-
-    # Checkpoints
 
     def checkpoint(self, key: str) -> int | None:
         """Return the last stored checkpoint of a group: it has handled this event and all before it."""
@@ -95,28 +98,25 @@ class GroupStreams:
         is_deleted = self.store.last_number(stream) == WIDE_TOMBSTONE or self.store.is_soft_deleted(stream)
         last = None if is_deleted else self.store.storage.last_event(stream)
         try:
-            number = None if last is None else int(json.loads(last.event.data))
+            number = -1 if last is None else int(json.loads(last.event.data))
         except (ValueError, TypeError, OverflowError, RecursionError):
             return None
-        return number if number is not None and 0 <= number <= _INT64 else None
+        return number if 0 <= number <= WIDE_TOMBSTONE else None
 
     def write_checkpoint(self, key: str, number: int) -> None:
-        """Store a checkpoint."""
         value: int | str = str(number) if self.store.version.writes_checkpoints_as_text else number
         self._write(checkpoint_stream(key), CHECKPOINT_TYPE, json.dumps(value).encode(), is_json=True)
 
-    # Parked events
-
     def park(self, key: str, message: Message, reason: str) -> None:
         """Write a link to the event into the parked stream. If that was hard-deleted, the event is lost."""
-        noted: dict[str, object] = {"added": self._today(), "reason": reason}
+        metadata: dict[str, object] = {"added": self._timestamp(), "reason": reason}
         if message.number:
             # Servers leave out a 0.
-            noted["subscriptionEventNumber"] = message.number
+            metadata["subscriptionEventNumber"] = message.number
         event = message.event
         # A dead link is parked unchanged.
         link = f"{event.number}@{event.stream}".encode() if event else message.resolved.record.event.data
-        self._write(parked_stream(key), LINK_TYPE, link, _indented(noted))
+        self._write(parked_stream(key), LINK_TYPE, link, _indented(metadata))
 
     def parked(self, key: str, stop_at: int | None) -> Iterator[Resolved]:
         """Yield the parked events that were not replayed, up to `stop_at`, a number of the parked stream."""
@@ -130,10 +130,6 @@ class GroupStreams:
                 break
             next_number = page.next
 
-    def ever_parked(self, key: str) -> bool:
-        """Return whether anything was ever parked."""
-        return self.store.last_number(parked_stream(key)) >= 0
-
     def mark_replayed(self, key: str, number: int) -> None:
         """Hide the parked events below this number."""
         metadata = dump({"$tb": number, **_ADMINS})
@@ -146,52 +142,21 @@ class GroupStreams:
                 outcome = self.store.delete(stream, ANY, hard=False)
                 self._hub.publish(outcome.records if isinstance(outcome, Written) else ())
 
-    # The events of a group
-
-    def page(self, stream: str, start: int, count: int) -> StreamPage:
-        """Return a page of the group's stream."""
-        return read_forward(self.store, stream, start, count)
-
-    def resolved(self, record: Record) -> Resolved:
-        """Follow a link."""
-        return resolve(self.store, record)
-
-    def _today(self) -> str:
+    def _timestamp(self) -> str:
         return datetime.fromtimestamp(self.store.now() / 1_000_000, UTC).isoformat(timespec="microseconds")
 
     def _write(self, stream: str, type_: str, data: bytes, metadata: bytes = b"", *, is_json: bool = False) -> None:
-        new = schema.NewEvent(
-            event_id=self.store.new_id(),
-            event_type=type_,
-            data_content_type=JSON if is_json else 0,
-            data=data,
-            metadata=metadata,
-        )
-        outcome = self.store.append(stream, ANY, [new])
+        event = schema.NewEvent(event_id=self.store.new_id(), event_type=type_, data=data, metadata=metadata)
+        event.data_content_type = JSON if is_json else 0
+        outcome = self.store.append(stream, ANY, [event])
         self._hub.publish(outcome.records if isinstance(outcome, Written) else ())
 
 
-def _encode_settings(settings: schema.CreatePersistentSubscription | LogSettings) -> dict[str, object]:
-    # Servers leave out zeros.
-    entry = {key: value for field, key in _KEYS.items() if (value := getattr(settings, field))}
-    if isinstance(settings, LogSettings):
-        entry["filter"] = MessageToDict(settings.filter)
-    return entry
-
-
-def _decode_settings(entry: Mapping[str, Any]) -> Any:
-    fields = {field: entry[key] for field, key in _KEYS.items() if key in entry}
-    settings = schema.CreatePersistentSubscription(**fields)
-    return LogSettings(settings, ParseDict(entry["filter"], schema.Filter())) if "filter" in entry else settings
-
-
 def checkpoint_stream(key: str) -> str:
-    """Return the name of the stream with a group's checkpoints. The key of a group is `stream::group`."""
     return f"$persistentsubscription-{key}-checkpoint"
 
 
 def parked_stream(key: str) -> str:
-    """Return the name of the stream with links to a group's parked events."""
     return f"$persistentsubscription-{key}-parked"
 
 

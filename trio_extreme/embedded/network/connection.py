@@ -79,7 +79,7 @@ class Connection:
         self._waits_for_disk = False
         self._idle_writer = trio.lowlevel.ParkingLot()
         self._nursery: trio.Nursery | None = None
-        # True while `_await_reader` runs.
+        # True while `_enforce_send_limit` runs.
         self._is_above_limit = False
         self._received = self._sent = 0
         self._vanished = False
@@ -87,7 +87,6 @@ class Connection:
 
     @property
     def traffic(self) -> Traffic:
-        """The addresses and byte counts of this connection."""
         is_secure = isinstance(self._stream, trio.SSLStream)
         stream = self._stream.transport_stream if isinstance(self._stream, trio.SSLStream) else self._stream
         if isinstance(stream, trio.SocketStream):
@@ -104,7 +103,7 @@ class Connection:
                     self._nursery = nursery
                     nursery.start_soon(self._read)
                     nursery.start_soon(self._write)
-                    nursery.start_soon(self._watch)
+                    nursery.start_soon(self._send_heartbeats)
             if self._vanished:
                 # Keep the stream open and discard its data, so that the client notices nothing.
                 with suppress(trio.BrokenResourceError, trio.ClosedResourceError):
@@ -182,14 +181,12 @@ class Connection:
             idle_turns = idle_turns + 1 if self._unsent == unsent else 0
 
     async def _write(self) -> None:  # noqa: ASYNC910 - it ends with the connection
-        try:
+        with suppress(trio.BrokenResourceError, trio.ClosedResourceError):
             while self._queue or self._held or self.on_its_way or not self.hanging_up:
                 if self._queue:
-                    await self._send_pieces(memoryview(self._take()))
+                    await self._send_pieces(memoryview(self._pop_frames()))
                 else:
                     await self._idle_writer.park()
-        except (trio.BrokenResourceError, trio.ClosedResourceError):
-            pass
         self.cut()
 
     async def _send_pieces(self, data: memoryview) -> None:  # noqa: ASYNC910 - there is at least one piece
@@ -202,7 +199,7 @@ class Connection:
             self._unsent -= len(piece)
             self._sent += len(piece)
 
-    def _take(self) -> bytes:
+    def _pop_frames(self) -> bytes:
         """Take the next frame from the queue, or several small ones joined."""
         parts = [self._queue.popleft()]
         size = len(parts[0])
@@ -211,7 +208,7 @@ class Connection:
             parts.append(self._queue.popleft())
         return b"".join(parts)
 
-    async def _watch(self) -> None:
+    async def _send_heartbeats(self) -> None:
         """Send a heartbeat after an interval of silence, and cut the connection if nothing comes back.
 
         Any bytes count as an answer. There is no timeout while the reader waits for the disk.
@@ -247,13 +244,13 @@ class Connection:
         limit = version.send_limit
         if limit is not None and self._unsent > limit and not self._is_above_limit and self._nursery is not None:
             self._is_above_limit = True
-            self._nursery.start_soon(self._await_reader, limit)
+            self._nursery.start_soon(self._enforce_send_limit, limit)
         if self._injector.busy:
             self._injector.take(self, frame)
         else:
             self.queue(frame)
 
-    async def _await_reader(self, limit: int) -> None:  # noqa: ASYNC910 - a task of its own
+    async def _enforce_send_limit(self, limit: int) -> None:  # noqa: ASYNC910 - a task of its own
         """Close the connection, unless the client reads until less than the limit is waiting."""
         while self._unsent > limit:
             sent = self._sent

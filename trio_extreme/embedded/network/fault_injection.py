@@ -75,16 +75,10 @@ class FaultInjector:
         self._paused_tasks = trio.lowlevel.ParkingLot()
         self._rules: list[Rule] = []
         self._late: dict[tuple[FaultyConnection, bytes], list[bytes]] = {}
-        self._treat_each: dict[FaultyConnection, Treatment] = {}
-        self._treat_next: Treatment | None = None
+        self._treatments: dict[FaultyConnection | None, Treatment] = {}
         self._delayed: deque[tuple[float, FaultyConnection, bytes]] = deque()
 
-    def stop(self) -> None:
-        """Pause the node: callers of `go_on` wait."""
-        self.stopped = True
-
     def resume(self) -> None:
-        """End the pause."""
         self.stopped = False
         self._paused_tasks.unpark_all()
 
@@ -99,14 +93,9 @@ class FaultInjector:
         self._rules.append(rule)
         self._update_busy()
 
-    def treat_each(self, connections: Iterable[FaultyConnection], treat: Treatment) -> None:
-        """Apply `treat` to the next frame of each of these connections."""
-        self._treat_each.update(dict.fromkeys(connections, treat))
-        self._update_busy()
-
-    def treat_next(self, treat: Treatment) -> None:
-        """Apply `treat` to the next frame of any connection."""
-        self._treat_next = treat
+    def treat_next(self, connections: Iterable[FaultyConnection | None], treat: Treatment) -> None:
+        """Apply `treat` to the next frame of each of these connections. None stands for any one connection."""
+        self._treatments.update(dict.fromkeys(connections, treat))
         self._update_busy()
 
     def set_delay(self, seconds: float) -> None:
@@ -118,46 +107,40 @@ class FaultInjector:
     def clear(self) -> None:
         """Remove all treatments, and send late answers at once."""
         self._rules.clear()
-        self._treat_each.clear()
-        self._treat_next = None
+        self._treatments.clear()
         for connection, correlation in list(self._late):
             self._release(connection, correlation)
         self._update_busy()
 
     def forget(self, connection: FaultyConnection) -> None:
         """Discard the state of a closed connection."""
-        self._treat_each.pop(connection, None)
+        self._treatments.pop(connection, None)
         for key in [key for key in self._late if key[0] is connection]:
             del self._late[key]
         self._update_busy()
 
     def _update_busy(self) -> None:
-        self.busy = bool(self._rules or self._late or self._treat_each or self._treat_next or self.delay)
+        self.busy = bool(self._rules or self._late or self._treatments or self.delay)
 
     def take(self, connection: FaultyConnection, frame: bytes) -> None:
         """Apply the active faults to an outgoing frame."""
         # The default size limit is for incoming frames only.
         ((command, _, correlation, _),) = FrameBuffer(len(frame)).feed(frame)
-        late = self._late.get((connection, correlation))
-        if late is not None:
-            late.append(frame)
-        elif connection.asked is None or correlation != connection.asked[2] or command in _PUSHED:
+        request = connection.asked
+        if (connection, correlation) in self._late:
+            self._late[connection, correlation].append(frame)
+        elif request is None or correlation != request[2] or command in _PUSHED:
             self.pass_on(connection, frame)
+        elif rule := next((rule for rule in self._rules if request[0] in rule.commands), None):
+            rule.left -= 1
+            if not rule.left:
+                self._rules.remove(rule)
+            rule.treat(connection, request, frame)
         else:
-            self._answer(connection, connection.asked, frame)
+            self.pass_on(connection, frame)
         self._update_busy()
 
-    def _answer(self, connection: FaultyConnection, request: Frame, answer: bytes) -> None:
-        for rule in self._rules:
-            if request[0] in rule.commands:
-                rule.left -= 1
-                if not rule.left:
-                    self._rules.remove(rule)
-                rule.treat(connection, request, answer)
-                return
-        self.pass_on(connection, answer)
-
-    def keep(self, seconds: float, connection: FaultyConnection, request: Frame, answer: bytes) -> None:
+    def send_late(self, seconds: float, connection: FaultyConnection, request: Frame, answer: bytes) -> None:
         """Send an answer after `seconds`, while others overtake it."""
         _, _, correlation, _ = request
         self._late[connection, correlation] = [answer]
@@ -175,10 +158,8 @@ class FaultInjector:
         if connection.is_call:
             connection.queue(frame)
             return
-        treat = self._treat_each.pop(connection, None)
-        if treat is None:
-            treat, self._treat_next = self._treat_next, None
-        (treat or self.send)(connection, frame)
+        treat = self._treatments.pop(connection, None) or self._treatments.pop(None, self.send)
+        treat(connection, frame)
 
     def send(self, connection: FaultyConnection, frame: bytes) -> None:
         """Queue a frame after the current delay, if there is one."""

@@ -17,9 +17,6 @@ class Scheduler:
         self._numbers = count()
         self._sleep = trio.CancelScope()
 
-    def __repr__(self) -> str:
-        return f"<Scheduler: {len(self._calls)} calls>"
-
     def after(self, seconds: float, call: Callable[[], None]) -> None:
         """Schedule a call. It never runs synchronously, even with 0 seconds."""
         due = trio.current_time() + seconds

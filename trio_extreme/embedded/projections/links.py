@@ -13,8 +13,9 @@ from trio_extreme.embedded.storage.reading import EventResult, link_target, read
 from trio_extreme.embedded.storage.records import DELETED_TYPE, JSON, LINK_TYPE, METADATA_TYPE, WIDE_TOMBSTONE, Record
 from trio_extreme.embedded.storage.store import Store
 
-STREAMS, CATEGORY, BY_CATEGORY, BY_TYPE, BY_CORRELATION = "$streams", "$category-", "$ce-", "$et-", "$bc-"
-"""The stream that `$streams` writes, and the prefixes of the streams of the other projections."""
+STREAMS = "$streams"
+PREFIXES = _CATEGORY, _BY_CATEGORY, _BY_TYPE, _BY_CORRELATION = "$category-", "$ce-", "$et-", "$bc-"
+"""The prefixes of the streams that the projections other than `$streams` write."""
 REFERENCE_TYPE = "$@"
 """The type of an event whose data is the name of a stream."""
 
@@ -37,8 +38,8 @@ class Source(NamedTuple):
             return {}
         causes = {"$causedBy": str(UUID(bytes_le=self.event.id))}
         message = self.event.event
-        correlation = _correlation(message.metadata) if message.data_content_type == JSON else None
-        return causes if correlation is None else causes | {"$correlationId": correlation}
+        correlation = read_correlation_id(message.metadata) if message.data_content_type == JSON else None
+        return causes | {"$correlationId": correlation} if correlation else causes
 
 
 class Link(NamedTuple):
@@ -72,13 +73,13 @@ def find_source(store: Store, record: Record) -> Source | None:
     return Source(record, event, owner, deletes)
 
 
-def _correlation(metadata: bytes) -> str | None:
+def read_correlation_id(metadata: bytes) -> str | None:
     try:
         document = json.loads(metadata)
     except (ValueError, RecursionError):
         return None
     correlation = document.get("$correlationId") if isinstance(document, dict) else None
-    return correlation if isinstance(correlation, str) and correlation else None
+    return correlation if isinstance(correlation, str) else None
 
 
 def _streams(source: Source, _store: Store) -> Link | None:
@@ -91,7 +92,7 @@ def _stream_by_category(source: Source, _store: Store) -> Link | None:
     category = category_of(record.stream)
     if record.number != 0 or category is None:
         return None
-    return Link(CATEGORY + category, record.stream, type=REFERENCE_TYPE)
+    return Link(_CATEGORY + category, record.stream, type=REFERENCE_TYPE)
 
 
 def _by_category(source: Source, store: Store) -> Link | None:
@@ -108,7 +109,7 @@ def _by_category(source: Source, store: Store) -> Link | None:
     else:
         target = f"{_number(event, store)}@{event.stream}"
     extra = {"$o": stream, "$deleted": -1} if source.deletes else {"$o": stream}
-    return Link(BY_CATEGORY + category, target, extra)
+    return Link(_BY_CATEGORY + category, target, extra)
 
 
 def _by_event_type(source: Source, store: Store) -> Link | None:
@@ -118,18 +119,18 @@ def _by_event_type(source: Source, store: Store) -> Link | None:
     # For metadata, servers combine the number of the metadata event with the name of its owner.
     target = f"{_number(record, store)}@{source.owner}"
     if source.deletes:
-        return Link(BY_TYPE + "$deleted", target, {"$deleted": -1})
-    return Link(BY_TYPE + record.type, target)
+        return Link(_BY_TYPE + "$deleted", target, {"$deleted": -1})
+    return Link(_BY_TYPE + record.type, target)
 
 
 def _by_correlation_id(source: Source, store: Store) -> Link | None:
     record = source.record
-    correlation = None if record.type == LINK_TYPE else _correlation(record.event.metadata)
-    if correlation is None:
+    correlation = None if record.type == LINK_TYPE else read_correlation_id(record.event.metadata)
+    if not correlation:
         return None
     written = datetime.fromtimestamp(record.written / 1_000_000, UTC).strftime("%Y-%m-%dT%H:%M:%S.%fZ")
     target = f"{_number(record, store)}@{record.stream}"
-    return Link(BY_CORRELATION + correlation, target, {"$eventTimestamp": written})
+    return Link(_BY_CORRELATION + correlation, target, {"$eventTimestamp": written})
 
 
 MAKE_LINK: Mapping[str, Callable[[Source, Store], Link | None]] = {
@@ -139,7 +140,7 @@ MAKE_LINK: Mapping[str, Callable[[Source, Store], Link | None]] = {
     "$by_event_type": _by_event_type,
     "$by_correlation_id": _by_correlation_id,
 }
-"""For each projection, a function that returns its link for an event, if it writes one."""
+"""For each projection, in the order that servers list them, a function that returns its link for an event."""
 
 
 def category_of(stream: str) -> str | None:

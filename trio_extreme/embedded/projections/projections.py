@@ -12,21 +12,12 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import chain
 
-from trio_extreme.embedded.projections.links import (
-    BY_CATEGORY,
-    BY_CORRELATION,
-    BY_TYPE,
-    CATEGORY,
-    MAKE_LINK,
-    REFERENCE_TYPE,
-    STREAMS,
-    find_source,
-)
+from trio_extreme.embedded.projections.links import MAKE_LINK, PREFIXES, REFERENCE_TYPE, STREAMS, find_source
 from trio_extreme.embedded.projections.state import (
     FIRST_EPOCH,
     STREAM,
+    TYPE,
     ProjectionState,
-    read_common_position,
     read_epoch,
     read_position,
     read_state,
@@ -42,7 +33,6 @@ DELAY = 0.002
 STEP = 100
 """Events that are processed before the node does something else."""
 
-_LINKS = (CATEGORY, BY_CATEGORY, BY_TYPE, BY_CORRELATION)
 _RIGHTS = b'{"$acl":{"$r":"$all","$mr":"$all"}}'
 """The metadata of every stream of links: anybody may read it, although it is a system stream."""
 
@@ -68,7 +58,7 @@ class Projections:
     def _load(self) -> None:
         # The common position, at which all up-to-date projections continue. `_search_position` sets it.
         self._next = LogPosition(0, 0)
-        self._search: Iterator[None] | None = self._search_position()
+        self._search = self._search_position()
         names = self._store.version.projections
         self._states = {name: read_state(self._store, name, number) for number, name in enumerate(names, 1)}
 
@@ -85,52 +75,55 @@ class Projections:
 
     def _work(self) -> None:
         self._is_due = False
-        if self._is_overloaded():
+        if self._is_overloaded() or next(self._search, False):
             self.wake()
             return
-        if self._search is not None:
-            if next(self._search, self) is not self:
+        storage = self._store.storage
+        for state in self.states:
+            if state.is_enabled and state.position is not None:
+                # One projection at a time catches up. At the common position, it is up to date.
+                records = storage.forward(state.position, STEP)
+                missed = [record for record in records if (record.commit, record.position) < self._next]
+                links = list(self._make_links(missed, [state]))
+                state.position = position_after(missed[-1]) if missed else None
+                if links or state.position is None:
+                    self._write([*links, state.to_event(self._next)])
                 self.wake()
-                return
-            self._search = None
-        behind = next((state for state in self._states.values() if state.is_behind), None)
-        if behind is not None:
-            self._catch_up(behind)
-        if self._process() or behind is not None:
+                break
+        if records := storage.forward(self._next, STEP):
+            self._next = position_after(records[-1])
+            self._write(self._make_links(records, [state for state in self.states if state.is_up_to_date]))
             self.wake()
 
-    # The common position
-
-    def _search_position(self) -> Iterator[None]:
-        """Find the common position, in short steps: the one after the event for which the last link was written."""
+    def _search_position(self) -> Iterator[bool]:
+        """Find the common position, after the event of the last link. Yields True between its short steps."""
         storage = self._store.storage
         last: Record | None = None
-        streams = chain((STREAMS,), *(storage.streams(prefix) for prefix in (*_LINKS, STREAM)))
+        streams = chain((STREAMS,), *(storage.streams(prefix) for prefix in (*PREFIXES, STREAM)))
         for count, stream in enumerate(streams, 1):
             record = storage.last_event(stream)
             if record is not None and (last is None or record.commit_end > last.commit_end):
                 last = record
             if count % STEP == 0:
-                yield
+                yield True
         if last is None:
             return
         # A client may have written to these streams too. In that case, look further back.
         position = LogPosition(last.commit_end, last.commit_end)
         while records := storage.backward(position, STEP):
             for record in records:
-                found = self._position_after(record)
-                if found is not None:
+                if found := self._position_after(record):
                     self._next = found
                     return
             position = position_before(records[-1])
-            yield
+            yield True
 
     def _position_after(self, record: Record) -> LogPosition | None:
         """Return the common position when this event was written. None if no projection wrote it."""
-        position = read_common_position(record, self._store.version.projections)
-        if position is not None:
-            return position if position.commit <= record.position else None
-        is_link = record.stream == STREAMS or record.stream.startswith(_LINKS)
+        if record.type == TYPE and record.stream.removeprefix(STREAM) in self._states:
+            position = read_position(record.event.metadata)
+            return position if position and position.commit <= record.position else None
+        is_link = record.stream == STREAMS or record.stream.startswith(PREFIXES)
         if not is_link or record.type not in (LINK_TYPE, REFERENCE_TYPE):
             return None
         position = read_position(record.event.metadata)
@@ -140,36 +133,6 @@ class Projections:
         if not found or (found[0].commit, found[0].position) != position:
             return None
         return position_after(found[0])
-
-    def _finish_search(self) -> None:
-        if self._search is not None:
-            for _ in self._search:
-                pass
-            self._search = None
-
-    # Processing events
-
-    def _process(self) -> bool:
-        """Process the next events with all projections that are up to date. Return whether there were any."""
-        records = self._store.storage.forward(self._next, STEP)
-        if not records:
-            return False
-        self._next = position_after(records[-1])
-        self._write(self._make_links(records, [state for state in self._states.values() if state.is_up_to_date]))
-        return True
-
-    def _catch_up(self, state: ProjectionState) -> None:
-        """Process the next events with one projection. At the common position, it is up to date."""
-        assert state.position is not None
-        records = [
-            record
-            for record in self._store.storage.forward(state.position, STEP)
-            if (record.commit, record.position) < self._next
-        ]
-        links = list(self._make_links(records, [state]))
-        state.position = position_after(records[-1]) if records else None
-        if links or state.position is None:
-            self._write([*links, state.to_event(self._next)])
 
     def _write(self, events: Iterable[OwnEvent]) -> None:
         if written := self._store.emit(list(events)):
@@ -188,12 +151,12 @@ class Projections:
                 if link is None:
                     continue
                 if link.stream not in begun:
-                    yield from self._begin(link.stream, state)
+                    yield from self._stream_metadata(link.stream, state)
                 begun.add(link.stream)
                 tag = {"$v": state.signature, "$c": record.commit, "$p": record.position}
                 yield OwnEvent(link.stream, link.type, link.data.encode(), dump({**tag, **link.extra, **causes}))
 
-    def _begin(self, stream: str, state: ProjectionState) -> Iterator[OwnEvent]:
+    def _stream_metadata(self, stream: str, state: ProjectionState) -> Iterator[OwnEvent]:
         """Yield the metadata that comes before the first link of a stream. After a reset, it hides the old links."""
         number = self._store.last_number(stream)
         if number < 0:
@@ -205,21 +168,21 @@ class Projections:
                 data = with_truncate_before(_RIGHTS if metadata is None else metadata.event.data, number + 1)
                 yield OwnEvent(META + stream, METADATA_TYPE, data or _RIGHTS, is_json=True)
 
-    # States
-
     @property
     def states(self) -> Sequence[ProjectionState]:
-        """All projections."""
         return list(self._states.values())
 
     def state(self, name: str) -> ProjectionState | None:
-        """Return one projection, if there is one of this name."""
         return self._states.get(name)
 
     def position_of(self, state: ProjectionState) -> LogPosition:
         """Return the position of the next event that a projection processes."""
-        self._finish_search()
-        return state.position or self._next
+        return state.position or self._common_position()
+
+    def _common_position(self) -> LogPosition:
+        for _ in self._search:
+            pass
+        return self._next
 
     def enable(self, state: ProjectionState) -> None:
         """Let a projection continue at its position."""
@@ -247,6 +210,5 @@ class Projections:
         self._store_state(state)
 
     def _store_state(self, state: ProjectionState) -> None:
-        self._finish_search()
-        self._write([state.to_event(self._next)])
+        self._write([state.to_event(self._common_position())])
         self.wake()

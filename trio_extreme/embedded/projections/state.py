@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from trio_extreme.embedded.storage.metadata import dump
-from trio_extreme.embedded.storage.records import WIDE_TOMBSTONE, LogPosition, Record
+from trio_extreme.embedded.storage.records import WIDE_TOMBSTONE, LogPosition
 from trio_extreme.embedded.storage.store import OwnEvent, Store
 
 STREAM, TYPE = "$projections-", "$ProjectionUpdated"
@@ -52,16 +52,10 @@ class ProjectionState:
         """True if it works on the common position."""
         return self.is_enabled and self.position is None
 
-    @property
-    def is_behind(self) -> bool:
-        """True if it has to catch up with the common position."""
-        return self.is_enabled and self.position is not None
-
     def to_event(self, common: LogPosition) -> OwnEvent:
         """Return the event that stores the state, together with the common position."""
-        position = None if self.position is None else list(self.position)
         numbers = {"version": self.version, "epoch": self.epoch, "written": self.written}
-        data = dump({"enabled": self.is_enabled, **numbers, "place": position})
+        data = dump({"enabled": self.is_enabled, **numbers, "place": self.position})
         return OwnEvent(STREAM + self.name, TYPE, data, dump({"$c": common.commit, "$p": common.prepare}), is_json=True)
 
 
@@ -78,20 +72,14 @@ def read_state(store: Store, name: str, number: int) -> ProjectionState:
         own = None if position is None and is_enabled else _to_position(*(position or ()))
     except _UNREADABLE:
         return state
-    if isinstance(version, int) and version >= FIRST_VERSION:
-        state.is_enabled, state.position, state.version = is_enabled, own, version
-        # Files of earlier versions have the version alone, which was that of the last reset.
-        state.epoch = found.get("epoch", FIRST_EPOCH if version == FIRST_VERSION else version)
-        state.written = found.get("written", version)
+    # Files of earlier versions have the version alone, which was that of the last reset.
+    epoch = found.get("epoch", FIRST_EPOCH if version == FIRST_VERSION else version)
+    written = found.get("written", version)
+    if all(isinstance(one, int) for one in (version, epoch, written)) and version >= FIRST_VERSION:
+        state.is_enabled, state.position = is_enabled, own
+        state.version, state.epoch, state.written = version, epoch, written
         state.checkpoint = None if is_enabled else own
     return state
-
-
-def read_common_position(record: Record, names: tuple[str, ...]) -> LogPosition | None:
-    """Return the common position in the stored state of one of these projections. None for any other event."""
-    if record.type != TYPE or record.stream.removeprefix(STREAM) not in names:
-        return None
-    return read_position(record.event.metadata)
 
 
 def read_position(metadata: bytes) -> LogPosition | None:

@@ -41,7 +41,6 @@ class HttpStream(trio.abc.Stream):
         return self._first  # noqa: ASYNC910 - the first call always receives
 
     async def receive_some(self, max_bytes: int | None = None) -> bytes | bytearray:
-        """Return the peeked bytes first, then the rest."""
         if not self._first:
             data = await self._stream.receive_some(max_bytes)
             if self._injector.stopped:
@@ -52,17 +51,14 @@ class HttpStream(trio.abc.Stream):
         return first
 
     async def send_all(self, data: bytes | bytearray | memoryview) -> None:
-        """Send data."""
         if self._injector.stopped:
             await self._injector.go_on()
         await self._stream.send_all(data)
 
     async def wait_send_all_might_not_block(self) -> None:
-        """Wait until sending might not block."""
         await self._stream.wait_send_all_might_not_block()
 
     async def aclose(self) -> None:
-        """Close the stream."""
         await self._stream.aclose()
 
 
@@ -112,7 +108,7 @@ class HttpConnections:
             self._committer.fail(error)
             return Response(500)  # noqa: ASYNC910 - sending it is a checkpoint
         except NeverAnswered:
-            await trio.sleep(_GIVE_UP if self._web.gives_up else _FOREVER)
+            await trio.sleep(_GIVE_UP if self._web.rules.gives_up else _FOREVER)
             return self._web.empty(408)
         if self._web.reads_log(request):
             await self._committer.wait_durable()

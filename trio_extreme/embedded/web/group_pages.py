@@ -2,18 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+import re
+from collections.abc import Callable
 from typing import Any
 from urllib.parse import quote
 from uuid import UUID
 
 from trio_extreme.embedded.groups.consumers import ROUND_ROBIN, Consumer
 from trio_extreme.embedded.groups.group import Group, key_of
-from trio_extreme.embedded.groups.requests import Groups
 from trio_extreme.embedded.requests.acl import ADMINS, OPERATORS
 from trio_extreme.embedded.requests.clients import Client
+from trio_extreme.embedded.service import Service
 from trio_extreme.embedded.storage.records import WIDE_TOMBSTONE
-from trio_extreme.embedded.versions import ServerVersion
 from trio_extreme.embedded.web.http import ANY_USER, ANYBODY, JSON, Visit, Web, as_json, plain
 from trio_extreme.net.http import Response
 
@@ -38,15 +38,16 @@ _CONFIG = {
 class GroupPages:
     """The pages below `/subscriptions`. `peer_of` returns the address of a client."""
 
-    def __init__(self, groups: Groups, version: ServerVersion, web: Web, peer_of: Callable[[Client], str]) -> None:
-        self._groups = groups
-        self._version = version
+    def __init__(self, service: Service, web: Web, peer_of: Callable[[Client], str]) -> None:
+        self._groups = service.groups
+        self._store = service.store
+        self._version = version = service.store.version
         self._web = web
         self._peer_of = peer_of
         see = ANYBODY if version.opens_administration else ANY_USER
         web.add("GET", "/subscriptions", self.all, roles=see)
         web.add("GET", "/subscriptions/{stream}", self.of_stream, roles=see)
-        web.add("GET", "/subscriptions/{stream}/{group}/info", self.one, roles=see)
+        web.add("GET", "/subscriptions/{stream}/{group}/info", self.details, roles=see)
         replay = frozenset((ADMINS, OPERATORS)) if version.checks_access_first else see
         web.add("POST", "/subscriptions/{stream}/{group}/replayParked", self.replay, roles=replay)
         # Servers also deliver events and change groups over HTTP. The node does not.
@@ -55,7 +56,6 @@ class GroupPages:
         web.add("POST", "/subscriptions/{stream}/{group}", lambda _: web.empty(501), roles=replay, reads_json=True)
 
     def all(self, visit: Visit) -> Response:
-        """List all groups."""
         return as_json([self._summary(group, visit) for group in self._groups.all()])
 
     def of_stream(self, visit: Visit) -> Response:
@@ -64,17 +64,10 @@ class GroupPages:
         found = [self._summary(group, visit) for group in self._groups.all() if group.stream == stream]
         return as_json(found, status=200 if found or self._groups.had_group(stream) else 404)
 
-    def one(self, visit: Visit) -> Response:
-        """Show the details of a group."""
-        group = self._find(visit)
-        return plain(404, "", kind=JSON) if group is None else as_json(self._details(group, visit))
-
     def replay(self, visit: Visit) -> Response:
-        """Replay the parked events of a group."""
-        group, stop_at = self._find(visit), visit.query.get("stopAt")
-        if not self._version.replays_some:
-            stop_at = None
-        if stop_at is not None and not (stop_at.isascii() and stop_at.isdigit() and int(stop_at[:20]) < WIDE_TOMBSTONE):
+        group = self._groups.find(visit.parts["stream"], visit.parts["group"])
+        stop_at = visit.query.get("stopAt") if self._version.replays_some else None
+        if stop_at is not None and not (re.fullmatch("[0-9]{1,100}", stop_at) and int(stop_at) < WIDE_TOMBSTONE):
             return plain(400, "stopAt should be a properly formed positive long")
         if not self._groups.may_change(visit.identity):
             denied = self._replayed("AccessDenied", "You do not have permissions to replay messages")
@@ -86,17 +79,14 @@ class GroupPages:
         return as_json(self._replayed("Success", ""))
 
     def _replayed(self, result: str, reason: str) -> dict[str, Any]:
-        members = {"correlationId": str(UUID(bytes=self._groups.new_id())), "reason": reason, "result": result}
+        members = {"correlationId": str(UUID(bytes=self._store.new_id())), "reason": reason, "result": result}
         return self._web.document("groups", members)
-
-    def _find(self, visit: Visit) -> Group | None:
-        return self._groups.find(visit.parts["stream"], visit.parts["group"])
 
     def _summary(self, group: Group, visit: Visit) -> dict[str, Any]:
         stream, name = quote(group.stream, safe=""), quote(group.settings.subscription_group_name, safe="")
         here = self._web.url(visit, f"/subscriptions/{stream}/{name}")
         parked = self._web.url(visit, f"/streams/%24persistentsubscription-{stream}::{name}-parked")
-        replaying = "ReplayingParkedMessages, " if group.replays_for_ever else ""
+        replaying = "ReplayingParkedMessages, " if group.is_replay_stuck else ""
         return {
             "links": [{"href": f"{here}/info", "rel": "detail"}],
             "eventStreamId": group.stream,
@@ -123,47 +113,40 @@ class GroupPages:
             "lastKnownEventPosition": str(known) if known >= 0 else None,
         }
 
-    def _details(self, group: Group, visit: Visit) -> dict[str, Any]:
+    def details(self, visit: Visit) -> Response:
+        group = self._groups.find(visit.parts["stream"], visit.parts["group"])
+        if group is None:
+            return plain(404, "", kind=JSON)
+        config = {key: getattr(group.settings, name) for key, name in _CONFIG.items()}
+        config["preferRoundRobin"] = group.settings.named_consumer_strategy == ROUND_ROBIN
         document = self._summary(group, visit)
         del document["connectionCount"]
         replay = {"href": document["links"][0]["href"].removesuffix("info") + "replayParked", "rel": "replayParked"}
         document |= {
             "links": [*document["links"], replay],
-            "config": self._config(group),
+            "config": config,
             "readBufferCount": group.backlog.new,
             "liveBufferCount": min(group.taken, group.settings.live_buffer_size),
             "retryBufferCount": group.backlog.again,
             "countSinceLastMeasurement": 0,
-            "connections": self._connections(group.consumers),
+            "connections": [self._describe_consumer(consumer) for consumer in group.consumers],
         }
         if self._version.counts_outstanding:
             document["outstandingMessagesCount"] = len(group.outstanding)
         if self._version.tells_parked:
             document["parkedMessageCount"] = group.parked
-        return document
+            config["startPosition"] = str(config["startFrom"])
+        return as_json(document)
 
-    def _config(self, group: Group) -> dict[str, Any]:
-        document = {key: getattr(group.settings, name) for key, name in _CONFIG.items()}
-        document["preferRoundRobin"] = group.settings.named_consumer_strategy == ROUND_ROBIN
-        if self._version.tells_parked:
-            document["startPosition"] = str(document["startFrom"])
-        return document
-
-    def _connections(self, consumers: Sequence[Consumer]) -> list[dict[str, Any]]:
-        document = [
-            {
-                "from": self._peer_of(consumer.client),
-                "username": consumer.login or "anonymous",
-                "averageItemsPerSecond": 0.0,
-                "totalItemsProcessed": consumer.delivered,
-                "countSinceLastMeasurement": 0,
-                "extraStatistics": [],
-                "availableSlots": consumer.room,
-                "inFlightMessages": consumer.size - consumer.room,
-            }
-            for consumer in consumers
-        ]
-        if self._version.replays_some:
-            for one, consumer in zip(document, consumers, strict=True):
-                one["connectionName"] = consumer.client.name
-        return document
+    def _describe_consumer(self, consumer: Consumer) -> dict[str, Any]:
+        return {
+            "from": self._peer_of(consumer.client),
+            "username": consumer.login or "anonymous",
+            "averageItemsPerSecond": 0.0,
+            "totalItemsProcessed": consumer.delivered,
+            "countSinceLastMeasurement": 0,
+            "extraStatistics": [],
+            "availableSlots": consumer.room,
+            "inFlightMessages": consumer.size - consumer.room,
+            **({"connectionName": consumer.client.name} if self._version.replays_some else {}),
+        }

@@ -30,62 +30,46 @@ class Traffic(NamedTuple):
 
 
 class Subject(Protocol):
-    """The part of a node that these pages describe."""
+    """The part of `Node` that these pages describe."""
 
-    #: When it started, in microseconds since 1970.
     started: int
 
     @property
-    def endpoints(self) -> Endpoints:
-        """The addresses that it advertises in gossip."""
-        ...
-
+    def endpoints(self) -> Endpoints: ...
     @property
-    def web_address(self) -> str:
-        """The URL of the web interface."""
-        ...
-
-    def members(self) -> Iterable[Member]:
-        """Return the nodes of its cluster, including itself."""
-        ...
-
-    def traffic(self) -> Sequence[Traffic]:
-        """Return the byte counts of each open connection."""
-        ...
-
-    def traffic_of_all(self) -> tuple[int, int]:
-        """Return the bytes received and sent since it started."""
-        ...
+    def web_address(self) -> str: ...
+    def members(self) -> Iterable[Member]: ...
+    def traffic(self) -> Sequence[Traffic]: ...
+    def traffic_of_all(self) -> tuple[int, int]: ...
 
 
-class Pages:
+class NodePages:
     """The pages about one node. `/gossip` answers only if `gossips` is true."""
 
     def __init__(self, service: Service, subject: Subject, web: Web, *, gossips: bool) -> None:
         self._service = service
         self._version = service.store.version
-        self._subject = subject
+        self._node = subject
         self._web = web
         kinds = (JSON, TEXT, XML)
         # By default, a single server before 20.6 never answers this.
-        web.add("GET", "/gossip", self.gossip if gossips else _never, kinds=kinds, reads_log=False)
+        web.add("GET", "/gossip", self.gossip if gossips else _never_answer, kinds=kinds, reads_log=False)
         web.add("GET", "/info", self.info, kinds=kinds, reads_log=False)
         web.add("GET", "/ping", self.ping, kinds=kinds, reads_log=False)
-        web.add("GET", "/", partial(self._moved, "index.html"), reads_log=False)
-        web.add("GET", "/projections", partial(self._moved, "projections.htm"), reads_log=False)
+        web.add("GET", "/", partial(self._redirect, "index.html"), reads_log=False)
+        web.add("GET", "/projections", partial(self._redirect, "projections.htm"), reads_log=False)
         for_statistics = ANYBODY if self._version.opens_statistics else ANY_USER
-        web.add("GET", "/stats", self.statistics, roles=for_statistics)
+        web.add("GET", "/stats", lambda _: as_json(statistics_of(service, subject)), roles=for_statistics)
         web.add("GET", "/stats/tcp", self.connections, roles=for_statistics)
-        web.add("GET", "/stats/replication", _never, roles=for_statistics)
+        web.add("GET", "/stats/replication", _never_answer, roles=for_statistics)
         web.add("GET", "/streams/{stream}", self.stream, roles=ANY_USER)
 
     def gossip(self, visit: Visit) -> Response:
-        """`/gossip`: the nodes of the cluster."""
-        document = encode_gossip(self._subject.members(), self._subject.endpoints, self._version)
-        return _as_xml("ClusterInfoDto", document) if visit.wants == XML else as_json(document, kind=visit.wants)
+        document = encode_gossip(self._node.members(), self._node.endpoints, self._version)
+        kind = visit.content_type
+        return _as_xml("ClusterInfoDto", document) if kind == XML else as_json(document, kind=kind)
 
     def info(self, visit: Visit) -> Response:
-        """`/info`: the version and the current state."""
         projects = self._service.projections is not None
         state = self._service.state.name_at(self._version).lower()
         document: dict[str, Any] = {"esVersion": f"{self._version.name}.0", "state": state}
@@ -95,24 +79,17 @@ class Pages:
         else:
             document["projectionsMode"] = "System" if projects else "None"
         # Servers send JSON for every content type.
-        return as_json(document, kind=visit.wants)
+        return as_json(document, kind=visit.content_type)
 
     def ping(self, visit: Visit) -> Response:
-        """`/ping`: a health check."""
-        if visit.wants == TEXT:
+        if visit.content_type == TEXT:
             return plain(200, f"Text: {_PING}")
-        if visit.wants == XML:
+        if visit.content_type == XML:
             return _as_xml("TextMessage", {"Text": _PING})
         return as_json(self._web.document("ping", {"text": _PING}))
 
-    def _moved(self, page: str, _: Visit) -> Response:
-        """Redirect to a page for browsers."""
-        there = f"{self._subject.web_address}/web/{page}"
-        return plain(302, "Moved", ("location", there))
-
-    def statistics(self, _: Visit) -> Response:
-        """`/stats`: the statistics of a server that also apply to the node."""
-        return as_json(statistics_of(self._service, self._subject))
+    def _redirect(self, page: str, _: Visit) -> Response:
+        return plain(302, "Moved", ("location", f"{self._node.web_address}/web/{page}"))
 
     def stream(self, visit: Visit) -> Response:
         """`/streams/NAME`: 200 if the stream exists. Servers also show its events."""
@@ -121,12 +98,11 @@ class Pages:
         return as_json({"streamId": stream}) if exists else self._web.empty(404)
 
     def connections(self, _: Visit) -> Response:
-        """`/stats/tcp`: each connection."""
-        return as_json([_describe_connection(traffic) for traffic in self._subject.traffic()])
+        return as_json([_describe_connection(traffic) for traffic in self._node.traffic()])
 
 
 def statistics_of(service: Service, subject: Subject) -> dict[str, Any]:
-    """Return the document of `/stats`."""
+    """Return the document of `/stats`: the statistics of a server that also apply to the node."""
     end = service.store.log.end
     received, sent = subject.traffic_of_all()
     traffic = subject.traffic()
@@ -140,7 +116,7 @@ def statistics_of(service: Service, subject: Subject) -> dict[str, Any]:
     return {"proc": process, "es": {"checksum": end, "checksumNonFlushed": end}}
 
 
-def _never(_: Visit) -> Response:
+def _never_answer(_: Visit) -> Response:
     raise NeverAnswered
 
 

@@ -6,13 +6,14 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
+from trio_extreme.embedded.projections.links import MAKE_LINK
 from trio_extreme.embedded.projections.projections import Projections
 from trio_extreme.embedded.projections.state import ProjectionState
 from trio_extreme.embedded.requests.acl import ADMINS, OPERATORS
 from trio_extreme.embedded.storage.metadata import dump
 from trio_extreme.embedded.storage.records import LogPosition
 from trio_extreme.embedded.storage.store import Store
-from trio_extreme.embedded.web.http import ANY_USER, ANYBODY, JSON, Page, Visit, Web, as_json, may_see, plain
+from trio_extreme.embedded.web.http import ANY_USER, ANYBODY, JSON, Visit, Web, as_json, may_see, plain
 from trio_extreme.net.http import Response
 
 _JAVASCRIPT = "application/javascript"
@@ -24,8 +25,7 @@ _CONFIG = {
     "maxWriteBatchLength": 500,
 }
 """How servers run the standard projections."""
-_ORDER = ("$streams", "$stream_by_category", "$by_category", "$by_event_type", "$by_correlation_id")
-_NOWHERE = "C:0/P:-1"
+_NO_POSITION = "C:0/P:-1"
 
 
 class ProjectionPages:
@@ -37,68 +37,50 @@ class ProjectionPages:
         self._web = web
         self._version = version = store.version
         see = ANYBODY if version.opens_administration else ANY_USER
-        self._commanders = frozenset((ADMINS, OPERATORS) if version.lets_operators_project else (ADMINS,))
+        self._command_roles = frozenset((ADMINS, OPERATORS) if version.lets_operators_project else (ADMINS,))
         # The standard projections are all continuous.
         for kind in ("any", "all-non-transient", "continuous"):
             web.add("GET", f"/projections/{kind}", self.all, roles=see)
         for kind in ("onetime", "transient"):
             web.add("GET", f"/projections/{kind}", lambda _: as_json({"projections": []}), roles=see)
-        web.add("GET", "/projection/{name}", self._of_one(self.one), roles=see)
-        web.add("GET", "/projection/{name}/statistics", self._of_one(self.statistics), roles=see)
-        for page in ("state", "result"):
-            web.add("GET", f"/projection/{{name}}/{page}", self._of_one(self.state), roles=see)
-        web.add("GET", "/projection/{name}/query", self._of_one(_query), roles=see, kinds=(JSON, _JAVASCRIPT))
+        for page in ("", "/statistics", "/state", "/result"):
+            web.add("GET", "/projection/{name}" + page, partial(self._show, page), roles=see)
+        web.add("GET", "/projection/{name}/query", partial(self._show, "/query"), roles=see, kinds=(JSON, _JAVASCRIPT))
         if version.web.messages["config"][0]:
-            configure = ANYBODY if version.opens_administration else self._commanders
-            web.add("GET", "/projection/{name}/config", self._of_one(self.config), roles=configure)
-        for name, act in (
-            ("enable", projections.enable),
-            ("disable", projections.disable),
-            ("reset", projections.reset),
-        ):
+            configure = ANYBODY if version.opens_administration else self._command_roles
+            web.add("GET", "/projection/{name}/config", partial(self._show, "/config"), roles=configure)
+        commands = {"enable": projections.enable, "disable": projections.disable, "reset": projections.reset}
+        for name, act in commands.items():
             web.add("POST", f"/projection/{{name}}/command/{name}", partial(self._command, act), roles=see)
 
     def all(self, visit: Visit) -> Response:
-        """List all projections."""
-        states = sorted(self._projections.states, key=lambda state: _ORDER.index(state.name))
+        states = filter(None, map(self._projections.state, MAKE_LINK))
         return as_json({"projections": [self._describe(state, visit) for state in states]})
 
-    def one(self, state: ProjectionState, visit: Visit) -> Response:
-        """Show one projection."""
-        return as_json(self._describe(state, visit))
-
-    def statistics(self, state: ProjectionState, visit: Visit) -> Response:
-        """Show one projection in the format of a list."""
-        return as_json({"projections": [self._describe(state, visit)]})
-
-    def state(self, state: ProjectionState, _: Visit) -> Response:
-        """Show the state of a projection. It is empty for the standard ones."""
-        position = self._projections.position_of(state)
-        text = dump({"$c": position.commit, "$p": position.prepare}).decode()
-        return Response(200, (("content-type", f"{JSON}; charset=utf-8"), ("es-position", text)))
-
-    def config(self, _state: ProjectionState, _: Visit) -> Response:
-        """Show the checkpoint and batch settings of a projection."""
-        return as_json(self._web.document("config", _CONFIG))
+    def _show(self, page: str, visit: Visit) -> Response:
+        """Show a page about one projection. The standard ones have no source code, state or result."""
+        state = self._projections.state(visit.parts["name"])
+        if state is None:
+            return plain(404, "Not Found")
+        if page == "/query":
+            return plain(200, "", kind=_JAVASCRIPT)
+        if page == "/config":
+            return as_json(self._web.document("config", _CONFIG))
+        if page in ("/state", "/result"):
+            commit, prepare = self._projections.position_of(state)
+            return plain(200, "", ("es-position", dump({"$c": commit, "$p": prepare}).decode()), kind=JSON)
+        document = self._describe(state, visit)
+        return as_json({"projections": [document]} if page == "/statistics" else document)
 
     def _command(self, act: Callable[[ProjectionState], None], visit: Visit) -> Response:
         """Start, stop or reset one projection."""
-        if not may_see(visit.identity, self._commanders):
+        if not may_see(visit.identity, self._command_roles):
             return plain(401, "Not authorized", ("www-authenticate", self._version.web.page_challenge))
         state = self._projections.state(visit.parts["name"])
         if state is None:
             return plain(404, "Not Found")
         act(state)
         return as_json(self._web.document("projections", {"name": state.name}))
-
-    def _of_one(self, page: Callable[[ProjectionState, Visit], Response]) -> Page:
-        """Wrap a page so that it gets the projection named in the path, or answers 404."""
-
-        def found(visit: Visit) -> Response:
-            state = self._projections.state(visit.parts["name"])
-            return plain(404, "Not Found") if state is None else page(state, visit)
-
-        return found
 
     def _describe(self, state: ProjectionState, visit: Visit) -> dict[str, Any]:
         here = self._web.url(visit, f"/projection/{state.name}")
@@ -116,10 +98,10 @@ class ProjectionPages:
 
 def figures_of(projections: Projections, store: Store, state: ProjectionState) -> dict[str, Any]:
     """Return the status and statistics of a projection."""
-    following = projections.position_of(state)
+    position = projections.position_of(state)
     is_new = not state.is_enabled and state.checkpoint is None
-    is_done = not store.storage.forward(following, 1)
-    progress = 100.0 if is_done or not store.log.end else round(100 * following.commit / store.log.end, 2)
+    is_done = not store.storage.forward(position, 1)
+    progress = 100.0 if is_done or not store.log.end else round(100 * position.commit / store.log.end, 2)
     return {
         "coreProcessingTime": 0,
         "version": state.version,
@@ -132,9 +114,9 @@ def figures_of(projections: Projections, store: Store, state: ProjectionState) -
         "stateReason": "",
         "name": state.name,
         "mode": "Continuous",
-        "position": _NOWHERE if is_new else _encode_position(following),
+        "position": _NO_POSITION if is_new else _encode_position(position),
         "progress": -1.0 if is_new else progress,
-        "lastCheckpoint": _NOWHERE if state.checkpoint is None else _encode_position(state.checkpoint),
+        "lastCheckpoint": _NO_POSITION if state.checkpoint is None else _encode_position(state.checkpoint),
         "eventsProcessedAfterRestart": state.processed,
         "checkpointStatus": "",
         "bufferedEvents": 0,
@@ -145,8 +127,3 @@ def figures_of(projections: Projections, store: Store, state: ProjectionState) -
 
 def _encode_position(position: LogPosition) -> str:
     return f"C:{position.commit}/P:{position.prepare}"
-
-
-def _query(_state: ProjectionState, _: Visit) -> Response:
-    """Show the source code of a projection. It is empty for the standard ones."""
-    return Response(200, (("content-type", f"{_JAVASCRIPT}; charset=utf-8"),))

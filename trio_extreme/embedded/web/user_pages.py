@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Callable
+import re
 from functools import partial
 from typing import Any
 from urllib.parse import quote
@@ -13,7 +13,7 @@ from trio_extreme.embedded.requests.accounts import Stored, Unwritable
 from trio_extreme.embedded.requests.acl import ADMINS
 from trio_extreme.embedded.requests.clients import NeverAnswered
 from trio_extreme.embedded.service import Service
-from trio_extreme.embedded.web.http import ANY_USER, ANYBODY, Page, Visit, Web, as_json, as_url, may_see
+from trio_extreme.embedded.web.http import ANY_USER, ANYBODY, Page, Visit, Web, as_json, may_see
 from trio_extreme.errors import InvalidArgument
 from trio_extreme.model.values import Credentials, utf8_size
 from trio_extreme.net.http import Response
@@ -32,51 +32,43 @@ class UserPages:
         self._web = web
         self._version = version = service.store.version
         # Older servers check rights only for changes, and do so inside the page.
-        is_open = version.opens_administration
-        see, knowing = (ANYBODY, ANYBODY) if is_open else (ONLY_ADMINS, ANY_USER)
-        change = ANYBODY if is_open else ONLY_ADMINS
-        everybody = ("/users/", "/users") if version.web.allows_short_users else ("/users/",)
-        for path in everybody:
-            web.add("GET", path, self.all, roles=see)
-            web.add("POST", path, self._guarded(self.create), roles=change, reads_json=True)
+        admins, users = (ANYBODY, ANYBODY) if version.opens_administration else (ONLY_ADMINS, ANY_USER)
+        for path in ("/users/", "/users") if version.web.allows_short_users else ("/users/",):
+            web.add("GET", path, self.all, roles=admins)
+            web.add("POST", path, partial(self._catch_errors, self.create), roles=admins, reads_json=True)
         # Must come before "/users/{login}", which would match too.
-        web.add("GET", "/users/$current", self.current, roles=knowing)
-        web.add("GET", "/users/{login}", self.one, roles=see)
-        for method, command, act, roles, reads_json in (
-            ("PUT", "", self.update, change, True),
-            ("DELETE", "", self.delete, change, False),
-            ("POST", "/command/enable", self.enable, change, False),
-            ("POST", "/command/disable", self.disable, change, False),
-            ("POST", "/command/reset-password", self.reset_password, change, True),
+        web.add("GET", "/users/$current", self.current, roles=users)
+        web.add("GET", "/users/{login}", self.one, roles=admins)
+        for method, path, action in (
+            ("PUT", "/users/{login}", "update"),
+            ("DELETE", "/users/{login}", "delete"),
+            ("POST", "/users/{login}/command/enable", "enable"),
+            ("POST", "/users/{login}/command/disable", "disable"),
+            ("POST", "/users/{login}/command/reset-password", "reset"),
         ):
-            page = self._guarded(partial(self._change, act))
-            web.add(method, f"/users/{{login}}{command}", page, roles=roles, reads_json=reads_json)
-        page = self._guarded(self.change_password)
-        web.add("POST", "/users/{login}/command/change-password", page, roles=knowing, reads_json=True)
+            page = partial(self._catch_errors, partial(self._change, action))
+            web.add(method, path, page, roles=admins, reads_json=action in ("update", "reset"))
+        page = partial(self._catch_errors, self.change_password)
+        web.add("POST", "/users/{login}/command/change-password", page, roles=users, reads_json=True)
 
     def all(self, visit: Visit) -> Response:
-        """List all users."""
         return self._answer("Success", {"data": [self._describe(one, visit) for one in self._accounts.all()]}, _ALL)
 
     def one(self, visit: Visit) -> Response:
-        """Show one user."""
         account = self._accounts.find(visit.parts["login"])
         if account is None:
-            return self._answer("NotFound", self._no_data(), _ONE)
+            return self._answer("NotFound", {"data": None}, _ONE)
         return self._answer("Success", {"data": self._describe(account, visit)}, _ONE)
 
     def current(self, visit: Visit) -> Response:
         """Show the authenticated user."""
         if visit.identity is None:
-            return self._answer("Unauthorized", self._no_data(), _CURRENT)
+            return self._answer("Unauthorized", {"data": None}, _CURRENT)
         account = self._accounts.find(visit.identity.login)
         if account is None:
-            return self._answer("NotFound", self._no_data(), _CURRENT)
+            return self._answer("NotFound", {"data": None}, _CURRENT)
         data = self._encode(account, encode_time(account.changed, zone="+00:00"))
         return self._answer("Success", {"data": data}, _CURRENT)
-
-    def _no_data(self) -> dict[str, Any]:
-        return {"data": None} if self._version.web.writes_nulls else {}
 
     def create(self, visit: Visit) -> Response:
         """Add a user. This also succeeds if the user exists with the same password."""
@@ -85,36 +77,11 @@ class UserPages:
         if not may_see(visit.identity, ONLY_ADMINS):
             return self._result(login, "Unauthorized")
         full_name, groups, password = body.text("fullName", ""), body.texts("groups"), body.password("password")
-        _check(login, password)
+        Credentials(login, password)
         if not self._accounts.create(login, full_name, groups, password):
             return self._result(login, "Conflict")
         there = ("location", self._web.url(visit, f"/users/{quote(login, safe='')}"))
         return self._answer("Success", {"loginName": login}, 0, there, status=201)
-
-    def update(self, account: Stored, visit: Visit) -> None:
-        """Change a user's full name and groups."""
-        body = _Body(visit)
-        groups = tuple(body.texts("groups"))
-        full_name, names_groups = body.text("fullName", ""), body.has("groups")
-        self._accounts.update(account, full_name=full_name, groups=groups, names_groups=names_groups)
-
-    def enable(self, account: Stored, _: Visit) -> None:
-        """Let a user log in again."""
-        self._accounts.update(account, logs_out=False, is_disabled=False)
-
-    def disable(self, account: Stored, _: Visit) -> None:
-        """Stop a user from logging in."""
-        self._accounts.update(account, is_disabled=True)
-
-    def delete(self, account: Stored, _: Visit) -> None:
-        """Delete a user."""
-        self._accounts.delete(account)
-
-    def reset_password(self, account: Stored, visit: Visit) -> None:
-        """Set a password without checking the old one."""
-        password = _Body(visit).password("newPassword")
-        _check(account.login, password)
-        self._accounts.set_password(account, password)
 
     def change_password(self, visit: Visit) -> Response:
         """Set a password after checking the old one. Later servers let users change only their own."""
@@ -126,13 +93,13 @@ class UserPages:
         account = self._accounts.find(login)
         if account is None:
             return self._result(login, "NotFound")
-        _check(login, password)
+        Credentials(login, password)
         if not account.has_password(current):
             return self._result(login, "Unauthorized")
         self._accounts.set_password(account, password)
         return self._result(login, "Success")
 
-    def _change(self, act: Callable[[Stored, Visit], None], visit: Visit) -> Response:
+    def _change(self, action: str, visit: Visit) -> Response:
         """Apply an action that needs an admin to the account named in the path."""
         login = visit.parts["login"]
         if not may_see(visit.identity, ONLY_ADMINS):
@@ -140,32 +107,41 @@ class UserPages:
         account = self._accounts.find(login)
         if account is None:
             return self._result(login, "NotFound")
-        act(account, visit)
+        if action == "update":
+            body = _Body(visit)
+            full_name, groups = body.text("fullName", ""), tuple(body.texts("groups"))
+            self._accounts.update(account, full_name=full_name, groups=groups, names_groups=body.has("groups"))
+        elif action == "reset":
+            password = _Body(visit).password("newPassword")
+            Credentials(account.login, password)
+            self._accounts.set_password(account, password)
+        elif action == "delete":
+            self._accounts.delete(account)
+        else:
+            self._accounts.update(account, logs_out=action == "disable", is_disabled=action == "disable")
         return self._result(login, "Success")
 
-    def _guarded(self, page: Page) -> Page:
-        """Wrap a page so that it answers with an error if the body is invalid or the account cannot be stored."""
-
-        def guarded(visit: Visit) -> Response:
-            try:
-                return page(visit)
-            except _BadBody:
-                return self._web.empty(self._version.web.bad_body)
-            except Unwritable:
-                return self._answer("Error", {}, 0)
-
-        return guarded
+    def _catch_errors(self, page: Page, visit: Visit) -> Response:
+        try:
+            return page(visit)
+        except (_BadBody, InvalidArgument):
+            # The pages construct `Credentials` to refuse a name or password that no client could log in with.
+            return self._web.empty(self._version.web.bad_body)
+        except Unwritable:
+            return self._answer("Error", {}, 0)
 
     def _describe(self, account: Stored, visit: Visit) -> dict[str, Any]:
         """Return an account, with links to everything that can be done to it."""
-        here = self._web.url(visit, f"/users/{as_url(account.login)}")
-        turn = "enable" if account.is_disabled else "disable"
+        # .NET leaves existing escapes alone.
+        login = re.sub("%(?![0-9A-Fa-f]{2})", "%25", account.login.replace("\\", "/"))
+        here = self._web.url(visit, "/users/" + quote(login, safe="%/+:@&$=,;!*'()~"))
+        toggle = "enable" if account.is_disabled else "disable"
         links = {
             "reset-password": f"{here}/command/reset-password",
             "change-password": f"{here}/command/change-password",
             "edit": here,
             "delete": here,
-            turn: f"{here}/command/{turn}",
+            toggle: f"{here}/command/{toggle}",
         }
         return self._encode(account, None) | {"links": [{"href": url, "rel": name} for name, url in links.items()]}
 
@@ -177,8 +153,10 @@ class UserPages:
             "dateLastUpdated": changed,
             "disabled": account.is_disabled,
         }
-        writes_nulls = self._version.web.writes_nulls
-        return {name: value for name, value in members.items() if value is not None or writes_nulls}
+        return self._omit_nulls(members)
+
+    def _omit_nulls(self, members: dict[str, Any]) -> dict[str, Any]:
+        return {name: value for name, value in members.items() if value is not None or self._version.web.writes_nulls}
 
     def _result(self, login: str, error: str) -> Response:
         return self._answer(error, {"loginName": login}, 0)
@@ -186,18 +164,10 @@ class UserPages:
     def _answer(
         self, error: str, members: dict[str, Any], number: int, *headers: tuple[str, str], status: int | None = None
     ) -> Response:
-        document = self._web.document("users", members | {"success": error == "Success", "error": error}, number)
+        members = self._omit_nulls(members) | {"success": error == "Success", "error": error}
         if error == "Unauthorized":
             headers = (*headers, ("www-authenticate", self._version.web.page_challenge))
-        return as_json(document, *headers, status=status or _STATUS[error])
-
-
-def _check(login: str, password: str) -> None:
-    """Refuse a name and password that no client could log in with."""
-    try:
-        Credentials(login, password)
-    except InvalidArgument as error:
-        raise _BadBody from error
+        return as_json(self._web.document("users", members, number), *headers, status=status or _STATUS[error])
 
 
 class _BadBody(Exception):
@@ -220,8 +190,7 @@ class _Body:
         return name.lower() in self._members
 
     def text(self, name: str, default: str | None = None) -> str:
-        value = self._members.get(name.lower(), default)
-        return _text(name, value)
+        return _text(name, self._members.get(name.lower(), default))
 
     def texts(self, name: str) -> list[str]:
         values = self._members.get(name.lower(), [])
@@ -240,8 +209,5 @@ def _text(name: str, value: object) -> str:
     # Servers convert numbers to text.
     if isinstance(value, bool) or not isinstance(value, str | int | float):
         raise _BadBody
-    try:
-        utf8_size(name, str(value))
-    except InvalidArgument as error:
-        raise _BadBody from error
+    utf8_size(name, str(value))
     return str(value)
