@@ -1,5 +1,8 @@
 import pytest
 
+from tests.support.helpers import new_events
+from tests.support.peer import Peer, open_to
+from trio_extreme import ANY
 from trio_extreme.embedded import VERSIONS
 
 OTHERS = [pytest.param(version, marks=pytest.mark.long) for version in [*VERSIONS, "26.1"] if version != "4.1.1"]
@@ -9,3 +12,31 @@ OTHERS = [pytest.param(version, marks=pytest.mark.long) for version in [*VERSION
 def version(request):
     """Use one server by default, because tests/client/test_versions.py checks the differences between all of them."""
     return request.param
+
+
+@pytest.fixture
+async def three_events(conn):
+    """The stream "people" has events 0, 1 and 2."""
+    await conn.append("people", new_events(3))
+
+
+@pytest.fixture
+async def soft_deleted(conn, three_events):
+    await conn.delete_stream("people", expected=ANY)
+
+
+@pytest.fixture
+async def hard_deleted(conn, three_events):
+    await conn.delete_stream("people", expected=ANY, hard=True)
+
+
+@pytest.fixture
+def peer(autojump_clock):
+    return Peer()
+
+
+@pytest.fixture
+async def peer_conn(peer):
+    """A connection to the scripted peer."""
+    async with open_to(peer) as conn:
+        yield conn

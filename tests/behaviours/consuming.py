@@ -8,8 +8,8 @@ import trio
 from tests.support.helpers import assert_nothing_left, new_events
 from trio_extreme import CaughtUp, Event, Lost, open_connection
 
-LONG = 100
-"""Seconds that are waited for the next event: without an end, a test of what never comes would go on for ever."""
+TIMEOUT = 100
+"""Seconds to wait for the next event."""
 
 
 @asynccontextmanager
@@ -21,8 +21,8 @@ async def connected(node, **changes):
 
 
 async def soon(items):
-    """The next of them."""
-    with trio.fail_after(LONG):
+    """Return the next item, or fail after a timeout."""
+    with trio.fail_after(TIMEOUT):
         return await anext(items)
 
 
@@ -40,7 +40,7 @@ async def take_slowly(events, count, seconds):
     return numbers
 
 
-async def take_ours(events, count):
+async def take_user_streams(events, count):
     """The streams of the next events of the log that are not the server's own."""
     streams = []
     while len(streams) < count:
@@ -49,7 +49,7 @@ async def take_ours(events, count):
     return streams
 
 
-async def next_of(events, stream):
+async def next_number_in(events, stream):
     """The number of the next event of this stream in the log."""
     while (event := await soon(events)).stream != stream:
         pass
@@ -59,15 +59,16 @@ async def next_of(events, stream):
 async def hear(events, count):
     """Return the next events, by number, and the notices between them: this many in all."""
     notices = events.with_notices()
-    return [_short(await soon(notices)) for _ in range(count)]
+    items = [await soon(notices) for _ in range(count)]
+    return [item.number if isinstance(item, Event) else item for item in items]
 
 
 async def hear_until(events, last):
-    """Return the same up to and including this one."""
-    heard = []
-    while not heard or heard[-1] != last:
-        heard += await hear(events, 1)
-    return heard
+    """Like `hear`, up to and including this item."""
+    received = []
+    while not received or received[-1] != last:
+        received += await hear(events, 1)
+    return received
 
 
 async def take_until_caught_up(events):
@@ -75,24 +76,18 @@ async def take_until_caught_up(events):
     return [number for number in await hear_until(events, CaughtUp()) if isinstance(number, int)]
 
 
-def _short(item):
-    return item.number if isinstance(item, Event) else item
-
-
 async def assert_silent(events, seconds=10):
     """Neither an event nor a notice comes."""
-    with trio.move_on_after(seconds) as scope:
-        item = await anext(events.with_notices())
-        pytest.fail(f"{item} was not expected")
-    assert scope.cancelled_caught
+    await assert_no_event(events.with_notices(), seconds)
 
 
 async def assert_no_event(events, seconds=10):
-    """No event comes; notices may."""
-    with trio.move_on_after(seconds) as scope:
-        event = await anext(events)
-        pytest.fail(f"{event} was not expected")
-    assert scope.cancelled_caught
+    with trio.move_on_after(seconds):
+        pytest.fail(f"{await anext(events)} was not expected")
+
+
+async def read_numbers(conn, stream="people", **options):
+    return [event.number async for event in conn.read_stream(stream, **options)]
 
 
 async def write_singly(conn, count, *, pause=0.0, stream="people"):
@@ -102,14 +97,14 @@ async def write_singly(conn, count, *, pause=0.0, stream="people"):
         await trio.sleep(pause)
 
 
-async def break_each(seconds, node):
+async def disconnect_every(seconds, node):
     """Cut all connections again and again."""
     while True:
         await trio.sleep(seconds)
         node.faults.kill_connections()
 
 
-async def lost(conn):
+async def wait_until_lost(conn):
     """Wait for a lost connection, and return the reason."""
     changes = conn.changes()
     while not isinstance(change := await soon(changes), Lost):
@@ -118,7 +113,7 @@ async def lost(conn):
 
 
 async def assert_server_pushes_nothing(conn, stream="people"):
-    """Wait until the server has no subscriber to this stream."""
+    """Check that the server has no subscriber to this stream."""
     # Data that it sent before comes first.
     await conn.ping()
     before = conn.statistics()

@@ -2,64 +2,42 @@
 
 import pytest
 
+from tests.behaviours.consuming import read_numbers
 from tests.support.helpers import new_events
-from trio_extreme import ANY, NO_STREAM, STREAM_EXISTS, NewEvent, StreamDeleted, WrongExpectedVersion
+from trio_extreme import ANY, NO_STREAM, STREAM_EXISTS, NewEvent, WrongExpectedVersion
 
 
-async def numbers(conn, stream):
-    return [event.number async for event in conn.read_stream(stream)]
-
-
-async def test_to_a_new_stream(conn):
-    result = await conn.append("people", new_events(2))
-    assert (result.first, result.last) == (0, 1)
-    assert result.position is not None
-
-
-async def test_to_an_existing_stream(conn):
-    first = await conn.append("people", new_events(2))
-    second = await conn.append("people", new_events(2))
-    assert (second.first, second.last) == (2, 3)
-    assert first.position is not None
-    assert second.position is not None
+async def test_numbers_start_at_zero_and_continue(conn):
+    first, second = [await conn.append("people", new_events(2)) for _ in range(2)]
+    assert (first.first, first.last, second.first, second.last) == (0, 1, 2, 3)
     assert first.position < second.position
 
 
-async def test_to_a_soft_deleted_stream(conn):
-    await conn.append("people", new_events(2))
-    await conn.delete_stream("people", expected=ANY)
+async def test_numbers_continue_after_a_soft_delete(conn, soft_deleted):
     result = await conn.append("people", new_events(2))
-    assert (result.first, result.last) == (2, 3)
-    assert await numbers(conn, "people") == [2, 3]
+    assert (result.first, result.last) == (3, 4)
+    assert await read_numbers(conn) == [3, 4]
 
 
-async def test_to_a_hard_deleted_stream(conn):
-    await conn.append("people", new_events(2))
-    await conn.delete_stream("people", expected=ANY, hard=True)
-    with pytest.raises(StreamDeleted) as info:
-        await conn.append("people", new_events(2))
-    assert info.value.stream == "people"
-
-
-async def test_a_wrong_expected_version(conn, version):
+async def test_a_wrong_expected_version_writes_nothing(conn, version):
     await conn.append("people", new_events(2), expected=NO_STREAM)
     with pytest.raises(WrongExpectedVersion) as info:
         await conn.append("people", new_events(1), expected=7)
     # Servers of 3.9 do not say where the stream is.
     assert (info.value.expected, info.value.actual) == (7, None if version.startswith("3.") else 1)
-    assert await numbers(conn, "people") == [0, 1]
+    assert await read_numbers(conn) == [0, 1]
 
 
-async def test_the_same_events_again(conn):
+async def test_an_append_is_idempotent(conn):
     events = new_events(2)
     await conn.append("people", events, expected=NO_STREAM)
     for expected in (NO_STREAM, ANY):
         again = await conn.append("people", events, expected=expected)
         assert (again.first, again.last) == (0, 1)
-    assert await numbers(conn, "people") == [0, 1]
+    assert await read_numbers(conn) == [0, 1]
 
 
-async def test_where_expected_comes_from(conn):
+async def test_expected_accepts_constants_and_the_last_number(conn):
     await conn.append("people", new_events(1), expected=NO_STREAM)
     last = await conn.last_number("people")
     assert last == 0
@@ -70,13 +48,13 @@ async def test_where_expected_comes_from(conn):
         await conn.append("people", new_events(1), expected=reader.last_number)
 
 
-async def test_stream_metadata_by_hand(conn):
+async def test_metadata_can_be_appended_as_an_event(conn):
     await conn.append("$$persona", NewEvent.json("$metadata", {"$maxCount": 1}))
     await conn.append("persona", new_events(3))
-    assert await numbers(conn, "persona") == [2]
+    assert await read_numbers(conn, "persona") == [2]
 
 
-async def test_a_dash_in_the_name(conn):
+async def test_a_stream_name_may_have_dashes(conn):
     await conn.append("people-of-the-house-1", new_events(1))
     event = await conn.read_event("people-of-the-house-1", 0)
     assert event.stream == "people-of-the-house-1"

@@ -8,8 +8,8 @@ import trio
 from tests.behaviours.consuming import (
     assert_no_event,
     assert_silent,
-    break_each,
     connected,
+    disconnect_every,
     hear,
     soon,
     take,
@@ -17,19 +17,22 @@ from tests.behaviours.consuming import (
     take_until_caught_up,
     write_singly,
 )
-from tests.support.helpers import assert_nothing_left, new_events
+from tests.support.helpers import new_events
 from tests.support.peer import Call
-from trio_extreme import ANY, CaughtUp, FellBehind, Reconnected, StreamDeleted, StreamMissing
+from trio_extreme import CaughtUp, FellBehind, Reconnected, StreamDeleted, StreamMissing
 
-SMALL = {"page_size": 10, "buffer_events": 10}
-"""Settings with which a consumer soon falls behind."""
+
+@pytest.fixture
+async def small_conn(node):
+    """A connection on which a consumer soon falls behind."""
+    async with connected(node, page_size=10, buffer_events=10) as conn:
+        yield conn
 
 
 # --- across a broken connection
 
 
-async def test_written_while_the_connection_is_down(conn, node, nursery):
-    await conn.append("people", new_events(3))
+async def test_events_written_while_offline_arrive_once(conn, node, nursery, three_events):
     async with conn.subscribe("people") as events:
         assert await take_until_caught_up(events) == [0, 1, 2]
         node.faults.kill_connections()
@@ -44,12 +47,12 @@ async def test_written_while_the_connection_is_down(conn, node, nursery):
         await assert_silent(events)
 
 
-async def test_the_connection_breaks_again_and_again(conn, node):
+async def test_repeated_disconnects_lose_no_event(conn, node):
     """While pages are read, while it goes live, and live."""
     await conn.append("people", new_events(101))
     async with connected(node) as writer, trio.open_nursery() as nursery:
         nursery.start_soon(partial(write_singly, writer, 100, pause=0.05))
-        nursery.start_soon(break_each, 0.12, node)
+        nursery.start_soon(disconnect_every, 0.12, node)
         async with conn.subscribe("people", page_size=10) as events:
             assert await take_slowly(events, 201, 0.01) == list(range(201))
             nursery.cancel_scope.cancel()
@@ -59,7 +62,7 @@ async def test_the_connection_breaks_again_and_again(conn, node):
 # --- more at once than is buffered
 
 
-async def test_more_at_once_than_is_buffered(node):
+async def test_an_overflow_falls_back_to_pages(node):
     async with connected(node, buffer_events=10) as conn, conn.subscribe("people", page_size=10) as events:
         assert await hear(events, 2) == [StreamMissing("people"), CaughtUp()]
         for first in range(0, 1000, 100):
@@ -67,38 +70,28 @@ async def test_more_at_once_than_is_buffered(node):
             assert await hear(events, 102) == [FellBehind(), *range(first, first + 100), CaughtUp()]
 
 
-async def test_on_a_soft_deleted_stream(node):
-    async with connected(node, **SMALL) as conn:
-        await conn.append("people", new_events(3))
-        await conn.delete_stream("people", expected=ANY)
-        async with conn.subscribe("people") as events:
-            assert await hear(events, 2) == [StreamMissing("people"), CaughtUp()]
-            await conn.append("people", new_events(100))
-            assert await hear(events, 102) == [FellBehind(), *range(3, 103), CaughtUp()]
-            await assert_silent(events)
+async def test_an_overflow_on_a_soft_deleted_stream_loses_nothing(conn, small_conn, soft_deleted):
+    async with small_conn.subscribe("people") as events:
+        assert await hear(events, 2) == [StreamMissing("people"), CaughtUp()]
+        await conn.append("people", new_events(100))
+        assert await hear(events, 102) == [FellBehind(), *range(3, 103), CaughtUp()]
+        await assert_silent(events)
 
 
-async def test_on_a_recreated_stream(node):
-    async with connected(node, **SMALL) as conn:
-        await conn.append("people", new_events(3))
-        await conn.delete_stream("people", expected=ANY)
-        await conn.append("people", new_events(3))
-        async with conn.subscribe("people") as events:
-            assert await hear(events, 4) == [3, 4, 5, CaughtUp()]
-            await conn.append("people", new_events(100))
-            assert await hear(events, 102) == [FellBehind(), *range(6, 106), CaughtUp()]
+async def test_an_overflow_on_a_recreated_stream_loses_nothing(conn, small_conn, soft_deleted):
+    await conn.append("people", new_events(3))
+    async with small_conn.subscribe("people") as events:
+        assert await hear(events, 4) == [3, 4, 5, CaughtUp()]
+        await conn.append("people", new_events(100))
+        assert await hear(events, 102) == [FellBehind(), *range(6, 106), CaughtUp()]
 
 
-async def test_on_a_hard_deleted_stream(node):
-    async with connected(node, **SMALL) as conn:
-        await conn.append("people", new_events(3))
-        await conn.delete_stream("people", expected=ANY, hard=True)
-        async with conn.subscribe("people") as events, conn.subscribe("places") as others:
-            with pytest.raises(StreamDeleted):
-                await soon(events)
-            await conn.append("places", new_events(1))
-            assert await take(others, 1) == [0]
-        assert_nothing_left(conn)
+async def test_a_hard_deleted_stream_ends_only_its_own_subscription(conn, small_conn, hard_deleted):
+    async with small_conn.subscribe("people") as events, small_conn.subscribe("places") as others:
+        with pytest.raises(StreamDeleted):
+            await soon(events)
+        await conn.append("places", new_events(1))
+        assert await take(others, 1) == [0]
 
 
 # --- while events are written
@@ -106,12 +99,12 @@ async def test_on_a_hard_deleted_stream(node):
 
 @pytest.mark.parametrize("pause", [0, 0.001])
 @pytest.mark.parametrize("head_start", [0, pytest.param(0.1, marks=pytest.mark.long)])
-async def test_while_events_are_written_one_by_one(pause, head_start, node):
-    async with connected(node, **SMALL) as conn, trio.open_nursery() as nursery:
-        await conn.append("people", new_events(200))
-        nursery.start_soon(partial(write_singly, conn, 200, pause=pause))
+async def test_concurrent_appends_arrive_in_order(pause, head_start, small_conn):
+    async with trio.open_nursery() as nursery:
+        await small_conn.append("people", new_events(200))
+        nursery.start_soon(partial(write_singly, small_conn, 200, pause=pause))
         await trio.sleep(head_start)
-        async with conn.subscribe("people") as events:
+        async with small_conn.subscribe("people") as events:
             assert await take_slowly(events, 400, 0.002) == list(range(400))
             await assert_no_event(events)
 
@@ -119,37 +112,29 @@ async def test_while_events_are_written_one_by_one(pause, head_start, node):
 # --- at the consumer's pace
 
 
-async def test_five_seconds_for_an_event(node):
+async def test_a_slow_consumer_keeps_its_connection(small_conn):
     """The subscription waits for its consumer, and heartbeats continue meanwhile."""
-    async with connected(node, **SMALL) as conn, conn.subscribe("people") as events:
-        await conn.append("people", new_events(3))
+    async with small_conn.subscribe("people") as events:
+        await small_conn.append("people", new_events(3))
         assert await take_slowly(events, 3, 5.001) == [0, 1, 2]
-        await conn.append("people", new_events(100))
+        await small_conn.append("people", new_events(100))
         assert await take_slowly(events, 100, 5.001) == list(range(3, 103))
-        assert conn.statistics().reconnects == 0
+        assert small_conn.statistics().reconnects == 0
 
 
-async def test_stored_events_then_live_ones(conn):
-    await conn.append("people", new_events(101))
-    async with conn.subscribe("people") as events:
-        assert await hear(events, 102) == [*range(101), CaughtUp()]
-        await write_singly(conn, 100)
-        assert await hear(events, 100) == list(range(101, 201))
-
-
-async def test_stored_events_then_live_ones_across_a_broken_connection(conn, node):
+async def test_order_is_kept_across_a_disconnect(conn, node):
     await conn.append("people", new_events(101))
     async with conn.subscribe("people") as events:
         assert await hear(events, 102) == [*range(101), CaughtUp()]
         await write_singly(conn, 50)
         node.faults.kill_connections()
         await write_singly(conn, 50)
-        heard = await hear(events, 102)
-        assert [number for number in heard if isinstance(number, int)] == list(range(101, 201))
-        assert heard.count(Reconnected(gap_possible=False)) == heard.count(CaughtUp()) == 1
+        received = await hear(events, 102)
+        assert [number for number in received if isinstance(number, int)] == list(range(101, 201))
+        assert received.count(Reconnected(gap_possible=False)) == received.count(CaughtUp()) == 1
 
 
-async def test_ten_milliseconds_an_event_in_pages_of_one(conn):
+async def test_pages_of_one_event_lose_nothing(conn):
     await conn.append("people", new_events(101))
     async with conn.subscribe("people", page_size=1) as events, trio.open_nursery() as nursery:
         nursery.start_soon(partial(write_singly, conn, 100, pause=0.005))

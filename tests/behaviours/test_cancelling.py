@@ -4,40 +4,28 @@ import pytest
 import trio
 import trio.testing
 
-from tests.behaviours.consuming import assert_no_event, connected, lost, write_singly
+from tests.behaviours.consuming import assert_no_event, connected, wait_until_lost, write_singly
 from tests.support.helpers import assert_nothing_left, new_events
-from tests.support.peer import ANONYMOUS, Call, Peer, open_to
+from tests.support.peer import ANONYMOUS, Call, open_to
 from trio_extreme import ANY, NewEvent, OperationTimedOut, open_connection
 from trio_extreme.wire.commands import Command
 
 # --- unsent requests
 
 
-async def test_what_was_cancelled_while_offline_is_never_sent(conn, node):
+@pytest.mark.parametrize(("deadline", "error"), [(1, trio.TooSlowError), (60, OperationTimedOut)])
+async def test_an_append_that_ends_while_offline_is_never_sent(conn, node, deadline, error):
     with node.faults.refuse():
         node.faults.kill_connections()
-        await lost(conn)
-        with trio.move_on_after(1) as scope:
+        await wait_until_lost(conn)
+        with pytest.raises(error), trio.fail_at(deadline):
             await conn.append("people", new_events(1))
-        assert scope.cancelled_caught
-        assert trio.current_time() == 1
+        assert trio.current_time() == min(deadline, 30)
     await conn.append("people", new_events(2))
     assert await conn.last_number("people") == 1
 
 
-async def test_what_timed_out_while_offline_is_never_sent(conn, node):
-    with node.faults.refuse():
-        node.faults.kill_connections()
-        await lost(conn)
-        with pytest.raises(OperationTimedOut):
-            await conn.append("people", new_events(1))
-        assert trio.current_time() == 30
-    await conn.append("people", new_events(2))
-    assert await conn.last_number("people") == 1
-
-
-async def test_what_was_cancelled_in_the_queue_is_never_sent(autojump_clock, nursery):
-    peer = Peer()
+async def test_an_append_cancelled_in_the_queue_is_never_sent(peer, nursery):
     async with open_to(peer) as conn:
         peer.hold()
         under_way = Call(nursery, conn.read_event, "s", 0)
@@ -52,7 +40,7 @@ async def test_what_was_cancelled_in_the_queue_is_never_sent(autojump_clock, nur
     assert peer.commands() == [Command.READ_EVENT]
 
 
-async def test_what_was_cancelled_in_the_limiter_is_never_sent(node, nursery):
+async def test_an_append_cancelled_in_the_limiter_is_never_sent(node, nursery):
     async with connected(node, max_in_flight=1) as conn:
         with node.faults.pause():
             inside = Call(nursery, conn.append, "people", new_events(1))
@@ -69,7 +57,7 @@ async def test_what_was_cancelled_in_the_limiter_is_never_sent(node, nursery):
 # --- sent requests
 
 
-async def test_cancelled_at_any_moment_of_an_append(conn, node, nursery):
+async def test_cancelling_an_append_does_not_affect_the_next(conn, node, nursery):
     """It is cancelled during the write or one of two searches. The next caller still gets its own answer."""
     for tenths in range(1, 40):
         with node.faults.delay(0.5):
@@ -93,7 +81,7 @@ async def break_twice(node):
     node.faults.kill_connections()
 
 
-async def test_cancelled_while_offline_and_asked_again(conn, node):
+async def test_an_append_cancelled_while_offline_can_be_retried(conn, node):
     event = NewEvent("happened")
     with node.faults.refuse():
         node.faults.kill_connections()
@@ -109,7 +97,7 @@ async def test_cancelled_while_offline_and_asked_again(conn, node):
 
 
 @pytest.mark.parametrize("fault", ["refuse", "pause"])
-async def test_cancelled_while_it_reconnects(fault, node):
+async def test_cancelling_a_reconnect_leaves_nothing(fault, node):
     """The connection is refused, or never answers."""
     with trio.move_on_after(10) as scope:
         async with open_connection(node.settings, connect=node.connect) as conn:

@@ -11,12 +11,13 @@ from tests.behaviours.consuming import (
     connected,
     hear,
     hear_until,
-    next_of,
+    next_number_in,
+    read_numbers,
     soon,
     take,
-    take_ours,
     take_slowly,
     take_until_caught_up,
+    take_user_streams,
     write_singly,
 )
 from tests.support.helpers import assert_nothing_left, new_events
@@ -33,23 +34,23 @@ from trio_extreme import (
     StreamDeleted,
     StreamMissing,
     SubscriptionDropped,
-    open_connection,
 )
 
 # --- on every kind of stream
 
 
-async def test_an_existing_stream(conn):
-    await conn.append("people", new_events(3))
-    async with conn.subscribe("people", page_size=2) as events:
-        assert await hear(events, 4) == [0, 1, 2, CaughtUp()]
+@pytest.mark.parametrize(("stored", "page_size"), [(3, 2), (101, None)])
+async def test_stored_events_come_before_live_ones(conn, stored, page_size):
+    await conn.append("people", new_events(stored))
+    async with conn.subscribe("people", page_size=page_size) as events:
+        assert await hear(events, stored + 1) == [*range(stored), CaughtUp()]
         await write_singly(conn, 100)
-        assert await hear(events, 100) == list(range(3, 103))
-        assert [event.number async for event in conn.read_stream("people")] == list(range(103))
+        assert await hear(events, 100) == list(range(stored, stored + 100))
+        assert await read_numbers(conn) == list(range(stored + 100))
         await assert_silent(events)
 
 
-async def test_a_missing_stream(conn):
+async def test_a_missing_stream_is_reported_and_followed(conn):
     async with conn.subscribe("people", page_size=20) as events:
         with trio.fail_after(0.01):
             assert await hear(events, 2) == [StreamMissing("people"), CaughtUp()]
@@ -58,10 +59,9 @@ async def test_a_missing_stream(conn):
         await assert_silent(events)
 
 
-async def test_a_soft_deleted_stream(conn):
-    await conn.append("people", new_events(3))
-    await conn.delete_stream("people", expected=ANY)
-    async with conn.subscribe("people", page_size=2) as events:
+@pytest.mark.parametrize("page_size", [1, 2, None])
+async def test_a_soft_deleted_stream_yields_only_new_events(conn, page_size, soft_deleted):
+    async with conn.subscribe("people", page_size=page_size) as events:
         assert await hear(events, 2) == [StreamMissing("people"), CaughtUp()]
         await assert_silent(events)
         await conn.append("people", new_events(100))
@@ -69,9 +69,7 @@ async def test_a_soft_deleted_stream(conn):
         await assert_silent(events)
 
 
-async def test_a_recreated_stream(conn):
-    await conn.append("people", new_events(3))
-    await conn.delete_stream("people", expected=ANY)
+async def test_a_recreated_stream_starts_after_the_deletion(conn, soft_deleted):
     await conn.append("people", new_events(3))
     async with conn.subscribe("people", page_size=3) as events:
         assert await hear(events, 4) == [3, 4, 5, CaughtUp()]
@@ -79,18 +77,16 @@ async def test_a_recreated_stream(conn):
         assert await hear(events, 100) == list(range(6, 106))
 
 
-async def test_a_hard_deleted_stream(conn):
-    await conn.append("people", new_events(3))
-    await conn.delete_stream("people", expected=ANY, hard=True)
-    async with conn.subscribe("people") as events:
+@pytest.mark.parametrize("page_size", [1, None])
+async def test_a_hard_deleted_stream_raises(conn, page_size, hard_deleted):
+    async with conn.subscribe("people", page_size=page_size) as events:
         for _ in range(2):
             with pytest.raises(StreamDeleted), trio.fail_after(0.01):
                 await anext(events)
     assert_nothing_left(conn)
 
 
-async def test_two_connections(conn, node):
-    await conn.append("people", new_events(3))
+async def test_events_of_two_writers_stay_in_order(conn, node, three_events):
     async with connected(node) as other, conn.subscribe("people", page_size=2) as events:
         assert await hear(events, 4) == [0, 1, 2, CaughtUp()]
         for writer in (conn, other) * 4:
@@ -98,24 +94,10 @@ async def test_two_connections(conn, node):
         assert await hear(events, 24) == list(range(3, 27))
 
 
-@pytest.mark.parametrize("deleted", [False, True])
-async def test_two_events_after_nothing(deleted, conn):
-    first = 0
-    if deleted:
-        first = (await conn.append("people", new_events(3))).last + 1
-        await conn.delete_stream("people", expected=ANY)
-    async with conn.subscribe("people") as events:
-        assert await hear(events, 2) == [StreamMissing("people"), CaughtUp()]
-        await conn.append("people", new_events(2))
-        assert await hear(events, 2) == [first, first + 1]
-
-
-async def test_access_denied(node):
-    async with open_connection(node.settings.replace(username="", password=""), connect=node.connect) as conn:
-        async with conn.subscribe_all() as events:
-            with pytest.raises(AccessDenied):
-                await soon(events)
-        assert_nothing_left(conn)
+async def test_access_denied_is_raised_by_iterating(node):
+    async with connected(node, username="", password="") as conn, conn.subscribe_all() as events:
+        with pytest.raises(AccessDenied):
+            await soon(events)
 
 
 # --- while events are written
@@ -123,20 +105,19 @@ async def test_access_denied(node):
 
 @pytest.mark.parametrize("pause", [0, 0.001])
 @pytest.mark.parametrize("head_start", [0, pytest.param(0.1, marks=pytest.mark.long)])
-async def test_while_events_are_written_one_by_one(pause, head_start, conn):
+async def test_concurrent_appends_arrive_in_order(pause, head_start, conn):
     await conn.append("people", new_events(200))
     async with trio.open_nursery() as nursery:
         nursery.start_soon(partial(write_singly, conn, 200, pause=pause))
         await trio.sleep(head_start)
         async with conn.subscribe("people", page_size=2) as events:
-            heard = await hear(events, 401)
-            assert [number for number in heard if number != CaughtUp()] == list(range(400))
+            received = await hear(events, 401)
+            assert [number for number in received if number != CaughtUp()] == list(range(400))
             await assert_silent(events)
 
 
-async def test_what_is_written_while_it_goes_live(conn, node):
+async def test_continuous_appends_while_going_live_are_not_lost(conn, node, three_events):
     """Each answer takes ten milliseconds, and there is an event in each of them."""
-    await conn.append("people", new_events(3))
     async with trio.open_nursery() as nursery, conn.subscribe("people") as events:
         with node.faults.delay(0.01):
             nursery.start_soon(write_without_waiting, conn, 150)
@@ -150,7 +131,7 @@ async def write_without_waiting(conn, count):
             await trio.sleep(0.001)
 
 
-async def test_written_at_each_moment_of_going_live(conn, node):
+async def test_an_append_at_any_moment_of_going_live_is_not_lost(conn, node):
     """While a page is read, while it subscribes, while it reads again, and live: each takes ten milliseconds."""
     await conn.append("people", new_events(1))
     for number in range(1, 41):
@@ -161,17 +142,16 @@ async def test_written_at_each_moment_of_going_live(conn, node):
                 conn.subscribe_all(after=end) as log,
                 trio.open_nursery() as nursery,
             ):
-                heard = [Call(nursery, next_of, each, "people") for each in (events, log)]
+                received = [Call(nursery, next_number_in, each, "people") for each in (events, log)]
                 await trio.sleep(number / 1000)
                 await conn.append("people", new_events(1))
-                assert [await call.value() for call in heard] == [number, number]
+                assert [await call.value() for call in received] == [number, number]
 
 
 # --- at the consumer's pace
 
 
-async def test_five_seconds_for_the_first_event(conn):
-    await conn.append("people", new_events(3))
+async def test_a_slow_first_event_loses_nothing(conn, three_events):
     async with conn.subscribe("people", page_size=2) as events:
         assert await take_slowly(events, 1, 5.001) == [0]
         assert await hear(events, 3) == [1, 2, CaughtUp()]
@@ -183,7 +163,7 @@ async def test_pages_come_at_the_consumers_pace(conn):
     """One page is worked on and one is ahead: no more."""
     await conn.append("people", new_events(1000))
     before = conn.statistics().bytes_received
-    assert [event.number async for event in conn.read_stream("people", start=900)] == list(range(900, 1000))
+    assert await read_numbers(conn, start=900) == list(range(900, 1000))
     event_size = (conn.statistics().bytes_received - before) / 100
     heartbeats = 1000
     async with conn.subscribe("people", page_size=100) as events:
@@ -200,20 +180,7 @@ async def test_pages_come_at_the_consumers_pace(conn):
 
 
 @pytest.mark.parametrize("hard", [False, True])
-async def test_a_deleted_stream_longer_than_a_page(hard, conn):
-    await conn.append("people", new_events(10))
-    await conn.delete_stream("people", expected=ANY, hard=hard)
-    async with conn.subscribe("people", page_size=2) as events:
-        if hard:
-            with pytest.raises(StreamDeleted):
-                await soon(events)
-        else:
-            assert await hear(events, 2) == [StreamMissing("people"), CaughtUp()]
-            await assert_silent(events)
-
-
-@pytest.mark.parametrize("hard", [False, True])
-async def test_deleted_between_two_pages(hard, conn):
+async def test_a_deletion_between_two_pages_is_reported(hard, conn):
     await conn.append("people", new_events(10))
     async with conn.subscribe("people", page_size=2) as events:
         assert await take(events, 1) == [0]
@@ -229,7 +196,7 @@ async def test_deleted_between_two_pages(hard, conn):
             assert await hear(events, 2) == [10, 11]
 
 
-async def test_hard_deleted_while_live(conn):
+async def test_a_hard_delete_while_live_raises(conn):
     await conn.append("people", new_events(2))
     async with conn.subscribe("people") as events:
         assert await take_until_caught_up(events) == [0, 1]
@@ -246,22 +213,19 @@ async def test_a_hard_delete_does_not_end_a_subscription_to_all(conn):
     await conn.delete_stream("places", expected=ANY, hard=True)
     async with conn.subscribe_all(page_size=1) as events:
         # Found while reading, and pushed.
-        assert await take_ours(events, 3) == ["places", "trees", "places"]
+        assert await take_user_streams(events, 3) == ["places", "trees", "places"]
         await take_until_caught_up(events)
         await conn.delete_stream("trees", expected=ANY, hard=True)
-        assert await take_ours(events, 1) == ["trees"]
+        assert await take_user_streams(events, 1) == ["trees"]
         await conn.append("people", new_events(1))
-        assert await take_ours(events, 1) == ["people"]
+        assert await take_user_streams(events, 1) == ["people"]
 
 
 async def test_start_is_inclusive_and_after_is_not(conn):
     await conn.append("people", new_events(5))
-    async with conn.subscribe("people", start=3) as events:
-        assert await take_until_caught_up(events) == [3, 4]
-    async with conn.subscribe("people", after=3) as events:
-        assert await take_until_caught_up(events) == [4]
-    async with conn.subscribe("people", after=None) as events:
-        assert await take_until_caught_up(events) == [0, 1, 2, 3, 4]
+    for options, numbers in ({"start": 3}, [3, 4]), ({"after": 3}, [4]), ({"after": None}, [0, 1, 2, 3, 4]):
+        async with conn.subscribe("people", **options) as events:
+            assert await take_until_caught_up(events) == numbers
     with pytest.raises(InvalidArgument, match="after"):
         conn.subscribe("people", start=3, after=3)
 
@@ -270,15 +234,15 @@ async def test_start_is_inclusive_and_after_is_not_in_the_log(conn):
     await conn.append("people", new_events(5))
     log = [event async for event in conn.read_all()]
     for index in (0, 2, len(log) - 2):
-        place = log[index].checkpoint
-        async with conn.subscribe_all(start=place) as events:
+        position = log[index].checkpoint
+        async with conn.subscribe_all(start=position) as events:
             assert await soon(events) == log[index]
             assert await soon(events) == log[index + 1]
-        async with conn.subscribe_all(after=place) as events:
+        async with conn.subscribe_all(after=position) as events:
             assert await soon(events) == log[index + 1]
 
 
-async def test_going_on_after_each_checkpoint(conn):
+async def test_resuming_after_each_checkpoint_yields_each_event_once(conn):
     """This imitates a program that is restarted after each event."""
     await conn.append("people", new_events(5))
     checkpoint, numbers = None, []
@@ -296,15 +260,14 @@ async def test_going_on_after_each_checkpoint(conn):
     "arguments",
     [{"start": -1}, {"start": 2**63}, {"after": -1}, {"page_size": 0}, {"page_size": 4097}, {"on_ahead": "hope"}],
 )
-async def test_impossible_places_are_not_sent(arguments, conn):
+async def test_invalid_arguments_send_nothing(arguments, conn):
     before = conn.statistics().frames_sent
     with pytest.raises(InvalidArgument, match=next(iter(arguments))):
         conn.subscribe("people", **arguments)
     assert conn.statistics().frames_sent == before
 
 
-async def test_a_place_past_the_end(conn):
-    await conn.append("people", new_events(3))
+async def test_a_start_past_the_end_is_reported_and_waits(conn, three_events):
     async with conn.subscribe("people", start=10) as events:
         assert await hear(events, 2) == [AheadOfServer(9, 2), CaughtUp()]
         await conn.append("people", new_events(7))
@@ -313,15 +276,14 @@ async def test_a_place_past_the_end(conn):
         assert await hear(events, 2) == [10, 11]
 
 
-async def test_a_place_past_the_end_can_be_an_error(conn):
-    await conn.append("people", new_events(3))
+async def test_a_checkpoint_past_the_end_can_raise(conn, three_events):
     async with conn.subscribe("people", after=9, on_ahead="raise") as events:
         with pytest.raises(CheckpointBeyondEnd) as info:
             await soon(events)
     assert (info.value.ours, info.value.servers_last) == (9, 2)
 
 
-async def test_from_the_end_of_a_missing_stream(conn):
+async def test_the_end_of_a_missing_stream_is_before_its_first_event(conn):
     async with conn.subscribe("people", start=END) as events:
         assert await hear(events, 2) == [StreamMissing("people"), CaughtUp()]
         await assert_silent(events, 60)
@@ -329,7 +291,7 @@ async def test_from_the_end_of_a_missing_stream(conn):
         assert await hear(events, 2) == [0, 1]
 
 
-async def test_the_end_is_that_of_the_time_of_subscribing(conn):
+async def test_the_end_is_fixed_on_entering(conn):
     await conn.append("people", new_events(2))
     async with conn.subscribe("people", start=END) as events:
         await conn.append("people", new_events(2))
@@ -339,7 +301,7 @@ async def test_the_end_is_that_of_the_time_of_subscribing(conn):
 # --- leaving
 
 
-async def test_left_while_it_catches_up(conn):
+async def test_leaving_while_catching_up_unsubscribes(conn):
     await conn.append("people", new_events(10))
     for taken in range(11):
         async with conn.subscribe("people", page_size=2) as events:
@@ -348,7 +310,7 @@ async def test_left_while_it_catches_up(conn):
     await assert_server_pushes_nothing(conn)
 
 
-async def test_left_at_any_moment(conn, node):
+async def test_cancelling_at_any_moment_unsubscribes(conn, node):
     """While pages are read, while it subscribes, while it is live: each answer takes a tenth of a second."""
     await conn.append("people", new_events(4))
     for hundredths in range(1, 100, 3):
@@ -361,8 +323,7 @@ async def test_left_at_any_moment(conn, node):
     await assert_server_pushes_nothing(conn)
 
 
-async def test_an_error_in_the_consumer_unsubscribes(conn):
-    await conn.append("people", new_events(3))
+async def test_an_error_in_the_consumer_unsubscribes(conn, three_events):
     with pytest.raises(ZeroDivisionError):
         await fail_when_caught_up(conn)
     assert_nothing_left(conn)
@@ -375,9 +336,8 @@ async def fail_when_caught_up(conn):
         raise ZeroDivisionError
 
 
-async def test_when_it_is_left_nothing_of_it_is_left(conn):
-    """At once, without a moment for others between."""
-    await conn.append("people", new_events(3))
+async def test_leaving_releases_everything_at_once(conn, three_events):
+    """No other task has to run for that."""
     async with conn.subscribe("people") as events:
         await take_until_caught_up(events)
         await conn.append("people", new_events(100))

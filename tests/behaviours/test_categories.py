@@ -19,7 +19,7 @@ def described(event):
     return f"{event.number}@{event.stream} by {event.checkpoint}"
 
 
-async def test_the_streams_there_are(conn):
+async def test_streams_lists_each_stream_once(conn):
     for stream in ("people-1", "orders", "people-2", "people-1"):
         await conn.append(stream, new_events(2))
     async with conn.subscribe("$streams") as events:
@@ -30,7 +30,7 @@ async def test_the_streams_there_are(conn):
                 break
 
 
-async def test_a_dash_in_the_name_of_a_category(conn):
+async def test_a_category_ends_at_the_first_dash(conn):
     for stream in ("people-of-the-house-1", "people-1", "people_of-1", "people"):
         await conn.append(stream, new_events(1))
     await trio.sleep(1)
@@ -51,7 +51,7 @@ async def test_a_category_is_followed_across_restarts_of_the_node(node, conn):
     assert seen == [f"{number // 2}@people-{number % 2} by {number}" for number in range(6)]
 
 
-async def test_a_link_to_what_was_deleted_for_ever_is_shown_itself(conn):
+async def test_a_link_to_a_hard_deleted_stream_is_unresolved(conn):
     await conn.append("people-1", new_events(1))
     await trio.sleep(1)
     await conn.delete_stream("people-1", expected=0, hard=True)
@@ -63,7 +63,7 @@ async def test_a_link_to_what_was_deleted_for_ever_is_shown_itself(conn):
     assert (alive.resolved, alive.stream) == (True, "people-2")
 
 
-async def test_events_of_a_type(conn):
+async def test_each_event_type_has_a_stream(conn):
     await conn.append("people-1", [NewEvent("born"), NewEvent("named")])
     await conn.append("orders", NewEvent("born"))
     await trio.sleep(1)

@@ -6,27 +6,18 @@ import pytest
 import trio
 import trio.testing
 
+from tests.behaviours.consuming import read_numbers
 from tests.support.helpers import new_events
 from tests.support.peer import ANONYMOUS, Network, Peer
-from trio_extreme import (
-    ConnectFailed,
-    InvalidArgument,
-    NotAuthenticated,
-    Settings,
-    open_connection,
-)
+from trio_extreme import ConnectFailed, InvalidArgument, NotAuthenticated, Settings, open_connection
 from trio_extreme.embedded import open_node
 from trio_extreme.wire.commands import Command
 
 
-async def test_an_open_connection_answers_a_ping(conn):
-    assert await conn.ping() >= 0
-
-
-async def test_over_a_real_port():
+async def test_a_connection_works_over_a_real_port():
     async with open_node() as node, open_connection(node.settings) as conn:
         await conn.append("people", new_events(2))
-        assert [event.number async for event in conn.read_stream("people")] == [0, 1]
+        assert await read_numbers(conn) == [0, 1]
 
 
 async def test_a_wrong_password_is_refused(node):
@@ -37,6 +28,7 @@ async def test_a_wrong_password_is_refused(node):
 
 
 async def test_an_idle_connection_stays_open(conn):
+    assert await conn.ping() >= 0
     before = conn.statistics().frames_received
     await trio.sleep(60)
     assert conn.statistics().frames_received > before + 10
@@ -50,17 +42,18 @@ async def test_each_test_has_an_empty_node(conn):
 # --- failures
 
 
-async def test_a_closed_port():
+async def test_a_closed_port_raises_connect_failed():
     async with open_node() as node:
         settings = node.settings.replace(first_attempts=1)
     with pytest.raises(ConnectFailed) as info:
         async with open_connection(settings):
             pytest.fail("nothing listens there")
     assert len(info.value.attempts) == 1
+    assert info.value.__cause__ is not None
     assert str(settings.port) in str(info.value)
 
 
-async def test_a_port_that_accepts_and_resets(autojump_clock):
+async def test_a_reset_counts_as_a_failed_attempt(autojump_clock):
     peers = [Peer() for _ in range(5)]
     for peer in peers:
         peer.hang_up()
@@ -72,14 +65,14 @@ async def test_a_port_that_accepts_and_resets(autojump_clock):
     assert len(set(network.times)) == 5, "there is a delay between attempts"
 
 
-async def test_a_node_that_comes_up_later(autojump_clock):
+async def test_opening_can_wait_for_the_server(autojump_clock):
     network = Network(*[ConnectionRefusedError()] * 20, Peer())
     async with open_connection(ANONYMOUS.replace(first_attempts=None), connect=network.connect) as conn:
         await conn.ping()
     assert len(network.times) == 21
 
 
-async def test_cancelled_while_opening(autojump_clock):
+async def test_cancelling_the_handshake_closes_the_socket(autojump_clock):
     peer = Peer(mute=[Command.IDENTIFY_CLIENT])
     with trio.move_on_after(0.5) as scope:
         async with open_connection(ANONYMOUS, connect=peer.connect):
@@ -92,7 +85,7 @@ async def test_cancelled_while_opening(autojump_clock):
 # --- settings
 
 
-def test_settings_given_as_text():
+def test_numbers_in_a_url_are_parsed():
     settings = Settings.from_url("eventstore://admin:changeit@db.example:1234?page_size=100&connect_timeout=2.5")
     assert (settings.port, settings.page_size, settings.connect_timeout) == (1234, 100, 2.5)
     with pytest.raises(InvalidArgument, match="port"):
@@ -101,7 +94,7 @@ def test_settings_given_as_text():
         Settings.from_url("eventstore://db.example?page_size=many")
 
 
-def test_a_user_name_that_fits_no_frame():
+def test_a_too_long_user_name_is_refused():
     make = partial(Settings, password="changeit")
     assert make(username="n" * 255).username
     with pytest.raises(InvalidArgument, match="username"):

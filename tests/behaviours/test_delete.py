@@ -2,6 +2,7 @@
 
 import pytest
 
+from tests.behaviours.consuming import read_numbers
 from tests.support.helpers import new_events
 from trio_extreme import ANY, StreamDeleted, StreamNotFound
 
@@ -13,59 +14,41 @@ async def assert_missing(conn):
         [event async for event in conn.read_stream("people")]
 
 
-async def test_softly_twice(conn):
-    await conn.append("people", new_events(2))
+async def test_a_soft_delete_hides_the_stream_and_can_be_repeated(conn, three_events):
+    await conn.read_event("people", 0)
     for _ in range(2):
         await conn.delete_stream("people", expected=ANY)
         await assert_missing(conn)
 
 
-async def test_softly_with_an_append_between(conn):
+async def test_a_recreated_stream_can_be_deleted_again(conn, soft_deleted):
     await conn.append("people", new_events(2))
-    await conn.delete_stream("people", expected=ANY)
-    await conn.append("people", new_events(2))
-    assert [event.number async for event in conn.read_stream("people")] == [2, 3]
+    assert await read_numbers(conn) == [3, 4]
     await conn.delete_stream("people", expected=ANY)
     await assert_missing(conn)
 
 
-async def test_a_missing_stream_softly(conn):
+async def test_a_missing_stream_can_be_soft_deleted(conn):
     await conn.delete_stream("people", expected=ANY)
     await assert_missing(conn)
 
 
-async def test_softly_after_hard(conn):
-    await conn.append("people", new_events(2))
-    await conn.delete_stream("people", expected=ANY, hard=True)
-    with pytest.raises(StreamDeleted):
+@pytest.mark.parametrize(("before", "expected"), [("written", ANY), ("written", 1), ("deleted", ANY), ("missing", ANY)])
+async def test_a_hard_deleted_stream_refuses_everything(conn, before, expected):
+    if before != "missing":
+        await conn.append("people", new_events(2))
+        await conn.read_event("people", 0)
+    if before == "deleted":
         await conn.delete_stream("people", expected=ANY)
-
-
-async def test_hard_twice(conn):
-    await conn.append("people", new_events(2))
-    await conn.delete_stream("people", expected=ANY, hard=True)
-    with pytest.raises(StreamDeleted):
-        await conn.delete_stream("people", expected=ANY, hard=True)
-
-
-async def test_hard_after_soft(conn):
-    await conn.append("people", new_events(2))
-    await conn.delete_stream("people", expected=ANY)
-    await conn.delete_stream("people", expected=ANY, hard=True)
-    with pytest.raises(StreamDeleted):
-        await conn.read_event("people", 0)
-
-
-async def test_a_missing_stream_hard(conn):
-    await conn.delete_stream("people", expected=ANY, hard=True)
-    with pytest.raises(StreamDeleted):
-        await conn.read_event("people", 0)
-
-
-async def test_nothing_works_after_hard(conn):
-    await conn.append("people", new_events(2))
-    await conn.delete_stream("people", expected=1, hard=True)
-    with pytest.raises(StreamDeleted):
-        [event async for event in conn.read_stream("people", missing_ok=True)]
-    with pytest.raises(StreamDeleted):
-        await conn.append("people", new_events(1))
+    await conn.delete_stream("people", expected=expected, hard=True)
+    for call in (
+        lambda: conn.read_event("people", 0),
+        lambda: read_numbers(conn),
+        lambda: read_numbers(conn, missing_ok=True),
+        lambda: conn.append("people", new_events(1)),
+        lambda: conn.delete_stream("people", expected=ANY),
+        lambda: conn.delete_stream("people", expected=ANY, hard=True),
+    ):
+        with pytest.raises(StreamDeleted) as info:
+            await call()
+        assert info.value.stream == "people"

@@ -10,100 +10,89 @@ import pytest
 import trio
 import trio.testing
 
+from tests.behaviours.consuming import read_numbers
 from tests.support.answers import event_read, page
 from tests.support.helpers import new_events
-from tests.support.peer import ANONYMOUS, Call, Peer, encode, open_to
+from tests.support.peer import ANONYMOUS, Call, encode
 from trio_extreme import ANY, InvalidArgument, NewEvent, OutcomeUnknown, messages, open_connection
 from trio_extreme.wire import schema
 from trio_extreme.wire.commands import Command
 
 ROOT = Path(__file__).parent.parent.parent
-STRANGER = bytes(range(16))
+UNKNOWN_ID = bytes(range(16))
 """A correlation id that the client never used."""
 
 
 # --- bytes in any portions
 
 
-async def test_answers_byte_by_byte(autojump_clock, nursery):
-    peer = Peer()
-    async with open_to(peer) as conn:
-        events = conn.read_stream("s", count=3)
-        call = Call(nursery, events.pages().__anext__)
-        request = await peer.receive(Command.READ_STREAM_EVENTS_FORWARD)
-        for byte in encode(Command.READ_STREAM_EVENTS_FORWARD_COMPLETED, request.correlation, page(range(3), 3)):
-            peer.send_bytes(bytes([byte]))
-            await trio.testing.wait_all_tasks_blocked()
-        assert [event.number for event in await call.value()] == [0, 1, 2]
+async def test_an_answer_may_arrive_byte_by_byte(peer, peer_conn, nursery):
+    events = peer_conn.read_stream("s", count=3)
+    call = Call(nursery, events.pages().__anext__)
+    request = await peer.receive(Command.READ_STREAM_EVENTS_FORWARD)
+    for byte in encode(Command.READ_STREAM_EVENTS_FORWARD_COMPLETED, request.correlation, page(range(3), 3)):
+        peer.send_bytes(bytes([byte]))
+        await trio.testing.wait_all_tasks_blocked()
+    assert [event.number for event in await call.value()] == [0, 1, 2]
 
 
 @pytest.mark.parametrize("size", [1, 2, 3])
-async def test_a_cut_length_prefix(size, autojump_clock, nursery):
-    peer = Peer()
-    async with open_to(peer) as conn:
-        call = Call(nursery, conn.read_event, "s", 7)
-        request = await peer.receive(Command.READ_EVENT)
-        frame = encode(Command.READ_EVENT_COMPLETED, request.correlation, event_read(7))
-        peer.send_bytes(frame[:size])
-        await trio.testing.wait_all_tasks_blocked()
-        assert not call.done
-        peer.send_bytes(frame[size:])
-        assert (await call.value()).number == 7
+async def test_a_length_prefix_may_be_split(size, peer, peer_conn, nursery):
+    call = Call(nursery, peer_conn.read_event, "s", 7)
+    request = await peer.receive(Command.READ_EVENT)
+    frame = encode(Command.READ_EVENT_COMPLETED, request.correlation, event_read(7))
+    peer.send_bytes(frame[:size])
+    await trio.testing.wait_all_tasks_blocked()
+    assert not call.done
+    peer.send_bytes(frame[size:])
+    assert (await call.value()).number == 7
 
 
 # --- unexpected frames
 
 
-async def test_an_unknown_command(autojump_clock):
-    peer = Peer()
-    async with open_to(peer) as conn:
-        peer.send(0xEE, STRANGER, b"no server sends this")
-        await conn.ping()
-        assert conn.statistics().stray_frames == 1
+async def test_an_unknown_command_is_ignored(peer, peer_conn):
+    peer.send(0xEE, UNKNOWN_ID, b"no server sends this")
+    await peer_conn.ping()
+    assert peer_conn.statistics().stray_frames == 1
 
 
-async def test_a_late_answer_is_ignored(autojump_clock, nursery):
-    peer = Peer()
-    async with open_to(peer) as conn:
-        with trio.move_on_after(1) as scope:
-            await conn.read_event("s", 0)
-        assert scope.cancelled_caught
-        cancelled = await peer.receive(Command.READ_EVENT)
-        call = Call(nursery, conn.read_event, "s", 1)
-        asked = await peer.receive(Command.READ_EVENT)
-        peer.send(Command.READ_EVENT_COMPLETED, cancelled.correlation, event_read(0))
-        peer.send(Command.READ_EVENT_COMPLETED, asked.correlation, event_read(1))
-        assert (await call.value()).number == 1
-        assert conn.statistics().stray_frames == 1
+async def test_a_cancelled_call_ends_at_once_and_its_late_answer_is_ignored(peer, peer_conn, nursery):
+    with trio.move_on_after(1) as scope:
+        await peer_conn.read_event("s", 0)
+    assert scope.cancelled_caught
+    assert trio.current_time() == 1
+    cancelled = await peer.receive(Command.READ_EVENT)
+    call = Call(nursery, peer_conn.read_event, "s", 1)
+    asked = await peer.receive(Command.READ_EVENT)
+    peer.send(Command.READ_EVENT_COMPLETED, cancelled.correlation, event_read(0))
+    peer.send(Command.READ_EVENT_COMPLETED, asked.correlation, event_read(1))
+    assert (await call.value()).number == 1
+    assert peer_conn.statistics().stray_frames == 1
 
 
-async def test_correlation_ids_are_unique(autojump_clock, nursery):
-    peer = Peer()
-    async with open_to(peer) as conn:
-        calls = [Call(nursery, conn.read_event, "s", number) for number in range(1000)]
-        requests = [await peer.receive(Command.READ_EVENT) for _ in calls]
-        assert len({request.correlation for request in requests}) == len(calls)
-        for request in reversed(requests):
-            number = schema.ReadEvent.FromString(request.payload).event_number
-            peer.send(Command.READ_EVENT_COMPLETED, request.correlation, event_read(number))
-        assert [(await call.value()).number for call in calls] == list(range(1000))
+async def test_correlation_ids_are_unique(peer, peer_conn, nursery):
+    calls = [Call(nursery, peer_conn.read_event, "s", number) for number in range(1000)]
+    requests = [await peer.receive(Command.READ_EVENT) for _ in calls]
+    assert len({request.correlation for request in requests}) == len(calls)
+    for request in reversed(requests):
+        number = schema.ReadEvent.FromString(request.payload).event_number
+        peer.send(Command.READ_EVENT_COMPLETED, request.correlation, event_read(number))
+    assert [(await call.value()).number for call in calls] == list(range(1000))
 
 
-async def test_event_numbers_have_64_bits(autojump_clock, nursery):
-    peer = Peer()
-    async with open_to(peer) as conn:
-        call = Call(nursery, conn.read_event, "s", 2**40)
-        request = await peer.receive(Command.READ_EVENT)
-        assert schema.ReadEvent.FromString(request.payload).event_number == 2**40
-        peer.send(Command.READ_EVENT_COMPLETED, request.correlation, event_read(2**40))
-        assert (await call.value()).number == 2**40
+async def test_event_numbers_have_64_bits(peer, peer_conn, nursery):
+    call = Call(nursery, peer_conn.read_event, "s", 2**40)
+    request = await peer.receive(Command.READ_EVENT)
+    assert schema.ReadEvent.FromString(request.payload).event_number == 2**40
+    peer.send(Command.READ_EVENT_COMPLETED, request.correlation, event_read(2**40))
+    assert (await call.value()).number == 2**40
 
 
 # --- connections that die
 
 
-async def test_leaving_while_the_server_is_dead(autojump_clock, nursery):
-    peer = Peer()
+async def test_leaving_does_not_wait_for_a_dead_server(peer, nursery):
     async with open_connection(ANONYMOUS, connect=peer.connect) as conn:
         peer.handlers.clear()
         peer.hold()
@@ -115,39 +104,27 @@ async def test_leaving_while_the_server_is_dead(autojump_clock, nursery):
     assert peer.closed
 
 
-async def test_a_caller_chooses_its_own_deadline(autojump_clock):
-    peer = Peer()
-    async with open_to(peer) as conn:
-        began = trio.current_time()
-        with pytest.raises(trio.TooSlowError), trio.fail_after(0.5):
-            await conn.read_event("s", 0)
-        assert trio.current_time() - began == 0.5
-        await conn.ping()
-
-
 # --- load
 
 
-async def test_heartbeats_are_answered_under_load(autojump_clock, nursery):
-    peer = Peer()
-    async with open_to(peer) as conn:
-        peer.hold()
-        calls = [Call(nursery, conn.append, "s", NewEvent("happened", bytes(1000))) for _ in range(1000)]
-        await trio.testing.wait_all_tasks_blocked()
-        peer.send(Command.HEARTBEAT_REQUEST, STRANGER)
-        await trio.testing.wait_all_tasks_blocked()
-        peer.release()
-        await trio.testing.wait_all_tasks_blocked()
-        commands = [request.command for request in peer.log]
-        assert commands.count(Command.WRITE_EVENTS) == 1000
-        # About 64 KiB of these requests were on their way, and not the other nine hundred.
-        assert commands.index(Command.HEARTBEAT_RESPONSE) < 100
-        for call in calls:
-            call.scope.cancel()
-        await trio.testing.wait_all_tasks_blocked()
+async def test_heartbeats_are_answered_under_load(peer, peer_conn, nursery):
+    peer.hold()
+    calls = [Call(nursery, peer_conn.append, "s", NewEvent("happened", bytes(1000))) for _ in range(1000)]
+    await trio.testing.wait_all_tasks_blocked()
+    peer.send(Command.HEARTBEAT_REQUEST, UNKNOWN_ID)
+    await trio.testing.wait_all_tasks_blocked()
+    peer.release()
+    await trio.testing.wait_all_tasks_blocked()
+    commands = [request.command for request in peer.log]
+    assert commands.count(Command.WRITE_EVENTS) == 1000
+    # About 64 KiB of these requests were on their way, and not the other nine hundred.
+    assert commands.index(Command.HEARTBEAT_RESPONSE) < 100
+    for call in calls:
+        call.scope.cancel()
+    await trio.testing.wait_all_tasks_blocked()
 
 
-async def test_large_reads_and_writes_at_once(conn):
+async def test_concurrent_large_reads_and_writes_succeed(conn):
     calls, events = 50, 1096
     await conn.append("large", [NewEvent("happened", bytes(200)) for _ in range(events)])
     async with trio.open_nursery() as nursery:
@@ -158,39 +135,27 @@ async def test_large_reads_and_writes_at_once(conn):
 
 
 async def read_whole(conn, count):
-    assert [event.number async for event in conn.read_stream("large")] == list(range(count))
+    assert await read_numbers(conn, "large") == list(range(count))
 
 
-async def test_a_hundred_appends_of_ten(conn):
-    assert await seconds_of_appends(conn, 100, 10) < 10
-
-
-async def test_one_append_of_a_thousand(conn):
-    assert await seconds_of_appends(conn, 1, 1000) < 10
-
-
-async def test_appends_of_twenty_and_of_five_hundred(conn):
-    assert await seconds_of_appends(conn, 50, 20) < 2.1
-    assert await seconds_of_appends(conn, 2, 500) < 0.35
-
-
-async def seconds_of_appends(conn, appends, events):
+@pytest.mark.parametrize(("count", "events", "seconds"), [(100, 10, 10), (1, 1000, 10), (50, 20, 2.1), (2, 500, 0.35)])
+async def test_appends_finish_in_time(conn, count, events, seconds):
     began = time.perf_counter()
-    for _ in range(appends):
+    for _ in range(count):
         await conn.append("people", new_events(events))
-    return time.perf_counter() - began
+    assert time.perf_counter() - began < seconds
 
 
-async def test_fifty_thousand_in_one_append(conn):
+async def test_a_huge_append_finishes_in_time(conn):
     began = time.perf_counter()
     await conn.append("people", new_events(50_000))
     numbers = []
 
-    async def read_what_there_is():
-        numbers.extend([event.number async for event in conn.read_stream("people", page_size=1000)])
+    async def read():
+        numbers.extend(await read_numbers(conn, page_size=1000))
 
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(read_what_there_is)
+        nursery.start_soon(read)
         await conn.append("people", new_events(1000))
     numbers += [event.number async for event in conn.read_stream("people", start=len(numbers))]
     assert numbers == list(range(51_000))
@@ -224,7 +189,7 @@ def library_sources():
 
 def test_module_names_are_short():
     names = [".".join(path.relative_to(ROOT).with_suffix("").parts) for path in library_sources()]
-    names += [value.DESCRIPTOR.full_name for value in vars(schema).values() if hasattr(value, "DESCRIPTOR")]
+    names += [value.DESCRIPTOR.full_name for value in vars(schema).values() if getattr(value, "DESCRIPTOR", None)]
     assert max(map(len, names)) < 80
 
 

@@ -20,7 +20,7 @@ from trio_extreme import (
 
 @pytest.fixture(params=["4.1.1", "20.10", pytest.param("23.10", marks=pytest.mark.long)])
 def version(request):
-    """The last one that was recorded does not filter."""
+    """4.1.1 does not filter."""
     return request.param
 
 
@@ -43,20 +43,20 @@ async def take_names(items, count):
 FILTERS = {
     "streams by prefix": (
         Filter.by_stream("customer-", "invoice-"),
-        ["invoice-{} InvoiceSent", "customer-{} Customer…"],
+        ["invoice-{} InvoiceSent", "customer-{} CustomerCreated"],
     ),
-    "streams by expression": (Filter.by_stream(regex="^(customer|none)-[0-9]+$"), ["customer-{} Customer…"]),
-    "types by prefix": (Filter.by_type("OrderS", "Cust"), ["order-{} OrderShipped", "customer-{} Customer…"]),
+    "streams by expression": (Filter.by_stream(regex="^(customer|none)-[0-9]+$"), ["customer-{} CustomerCreated"]),
+    "types by prefix": (Filter.by_type("OrderS", "Cust"), ["order-{} OrderShipped", "customer-{} CustomerCreated"]),
     "types by expression": (Filter.by_type(regex="(Placed|Sent)$"), ["order-{} OrderPlaced", "invoice-{} InvoiceSent"]),
 }
 
 
 def names(number, patterns):
-    return [pattern.format(number).replace("…", "Created") for pattern in patterns]
+    return [pattern.format(number) for pattern in patterns]
 
 
 @pytest.mark.parametrize("which", FILTERS)
-async def test_the_log_by_prefix_or_expression(conn, which):
+async def test_reads_and_subscriptions_filter_by_prefix_or_regex(conn, which):
     """Stored and new events, whatever breaks on the way."""
     filter, patterns = FILTERS[which]  # noqa: A001 - as its argument is called
     await write_orders(conn)
@@ -71,7 +71,7 @@ async def test_the_log_by_prefix_or_expression(conn, which):
         await assert_silent(events)
 
 
-async def test_without_what_the_server_writes_for_itself(conn):
+async def test_exclude_system_drops_metadata_and_links(conn):
     await conn.append("people", NewEvent("PersonCreated"))
     await conn.update_metadata("people", max_count=10)
     await conn.append("links", NewEvent.link(await conn.read_event("people", 0)))
@@ -80,7 +80,7 @@ async def test_without_what_the_server_writes_for_itself(conn):
     assert {"$metadata", "$>"} <= {event.type async for event in conn.read_all()}
 
 
-async def test_of_links_the_link_counts(conn):
+async def test_a_filter_matches_the_link_and_not_its_target(conn):
     await conn.append("people", NewEvent("PersonCreated"))
     await conn.append("links", NewEvent.link(await conn.read_event("people", 0)))
     through_links = [event async for event in conn.read_all(filter=Filter.by_stream("links"), resolve_links=True)]
@@ -89,7 +89,7 @@ async def test_of_links_the_link_counts(conn):
     assert [(event.stream, event.link is not None) for event in plain] == [("people", False)]
 
 
-async def test_an_expression_that_cannot_be_read(conn, version):
+async def test_an_invalid_regex_raises(conn, version):
     error = InvalidArgument if version == "4.1.1" else BadRequest
     with pytest.raises(error):
         [event async for event in conn.read_all(filter=Filter.by_type(regex="a("))]
@@ -98,32 +98,31 @@ async def test_an_expression_that_cannot_be_read(conn, version):
             await anext(events)
 
 
-async def test_a_place_that_no_event_had_is_where_the_next_may_be(conn):
+async def test_an_event_exactly_at_a_checkpoint_is_not_lost(conn):
     """The next event may be written exactly at a reported checkpoint (KurrentDB#4970)."""
     rare = Filter.by_type("Rare")
     await write_orders(conn)
     async with conn.subscribe_all(filter=rare) as events:
         items = events.with_notices()
-        told = [await soon(items), await soon(items)]
-        assert told[1] == CaughtUp()
-        assert isinstance(told[0], Checkpoint)
+        notices = [await soon(items), await soon(items)]
+        assert notices[1] == CaughtUp()
+        assert isinstance(notices[0], Checkpoint)
     written = await conn.append("people", NewEvent("Rare"))
-    kept = Position.parse(str(told[0].position))
-    assert written.position is not None
-    assert (kept.commit, kept.inclusive) == (written.position.commit, True)
-    async with conn.subscribe_all(filter=rare, after=kept) as events:
+    checkpoint = Position.parse(str(notices[0].position))
+    assert (checkpoint.commit, checkpoint.inclusive) == (written.position.commit, True)
+    async with conn.subscribe_all(filter=rare, after=checkpoint) as events:
         items = events.with_notices()
         assert (await soon(items)).type == "Rare"
         assert [type(await soon(items)) for _ in range(2)] == [Checkpoint, CaughtUp]
         await assert_silent(events)
 
 
-async def test_a_follower_of_rare_events_goes_on_where_it_was(node, monkeypatch):
+async def test_rare_events_arrive_once_across_restarts(node, monkeypatch):
     """Resuming from the last checkpoint in another process, again and again, returns each event once."""
     for module in ("reading.filtered", "operations.filtering"):
         monkeypatch.setattr(f"trio_extreme.{module}.CHECKPOINT_INTERVAL", 7)
     rare = Filter.by_stream("rare")
-    kept = None
+    checkpoint = None
     seen = []
     async with connected(node) as conn, trio.open_nursery() as nursery:
 
@@ -135,19 +134,19 @@ async def test_a_follower_of_rare_events_goes_on_where_it_was(node, monkeypatch)
 
         nursery.start_soon(write)
         while len(seen) < 20:
-            async with conn.subscribe_all(filter=rare, after=kept) as events:
+            async with conn.subscribe_all(filter=rare, after=checkpoint) as events:
                 with trio.move_on_after(2.5):
                     async for item in events.with_notices():
                         if isinstance(item, Checkpoint):
-                            kept = item.position
+                            checkpoint = item.position
                         elif not isinstance(item, Notice):
                             seen.append(item.number)
-                            kept = item.checkpoint
+                            checkpoint = item.checkpoint
         assert seen == list(range(20))
-        assert kept is not None
+        assert checkpoint is not None
 
 
-async def test_nothing_is_asked_for_twice_after_a_lost_connection(node):
+async def test_a_reconnect_does_not_search_the_log_again(node):
     """The next session resumes after the searched part, not after the last event."""
     async with connected(node, reconnect_delay=0.01) as conn:
         await conn.append("others", new_events(1000))

@@ -1,13 +1,12 @@
 """Persistent subscriptions, against the embedded node."""
 
 import json
-from contextlib import asynccontextmanager
 
 import pytest
 import trio
 import trio.testing
 
-from tests.behaviours.consuming import assert_silent, connected, hear, soon, take
+from tests.behaviours.consuming import assert_silent, connected, hear, read_numbers, soon, take
 from tests.support.helpers import assert_nothing_left, new_events
 from trio_extreme import (
     ANY,
@@ -23,7 +22,6 @@ from trio_extreme import (
     StreamDeleted,
     TooManyConsumers,
     open_admin,
-    open_connection,
 )
 from trio_extreme.embedded import open_node
 
@@ -50,15 +48,10 @@ def consume(conn, in_flight=10, stream="people", **options):
     return conn.subscribe_persistent(stream, "group", in_flight=in_flight, **options)
 
 
-async def parked(conn):
-    """The numbers of the events that were parked."""
-    return [event.number async for event in conn.read_stream(PARKED)]
-
-
 # --- consuming
 
 
-async def test_as_many_as_in_flight_without_an_ack(conn):
+async def test_in_flight_events_arrive_without_an_ack(conn):
     await create(conn, 5, message_timeout=30.0)
     async with consume(conn, 5) as events:
         assert await take(events, 5) == [0, 1, 2, 3, 4]
@@ -66,9 +59,11 @@ async def test_as_many_as_in_flight_without_an_ack(conn):
 
 
 @pytest.mark.parametrize("by_id", [False, True])
-async def test_an_ack_brings_the_next(conn, *, by_id):
-    await create(conn, 5)
-    async with consume(conn, 1) as events:
+@pytest.mark.parametrize(("stored", "in_flight"), [(5, 1), (0, 10)])
+async def test_stored_and_new_events_arrive_once_if_acked(conn, stored, in_flight, by_id):
+    await create(conn, stored)
+    async with consume(conn, in_flight) as events:
+        await conn.append("people", new_events(5 - stored))
         for number in range(5):
             event = await soon(events)
             assert event.number == number
@@ -76,7 +71,7 @@ async def test_an_ack_brings_the_next(conn, *, by_id):
         await assert_silent(events)
 
 
-async def test_what_was_acked_before_leaving_does_not_come_again(conn):
+async def test_the_next_consumer_gets_only_unacked_events(conn):
     await create(conn, 4)
     async with consume(conn, 1) as events:
         for _ in range(2):
@@ -94,20 +89,18 @@ async def assert_nothing_but(events, numbers):
             assert event.number in numbers
 
 
-@pytest.mark.parametrize("version", ["3.9.4", "4.1.1", "22.10"])
-async def test_a_retry_comes_again(conn, version):
+@pytest.mark.parametrize(("version", "counts"), [("3.9.4", (None, None)), ("4.1.1", (0, 1)), ("22.10", (None, 1))])
+async def test_a_nacked_event_is_redelivered_with_its_retry_count(conn, counts):
     await create(conn, 2)
     async with consume(conn, 1) as events:
         event = await soon(events)
         await events.nak(event, message="not now")
         again = await soon(events)
         assert (again, again.number) == (event, 0)
-        assert (event.retry_count, again.retry_count) == {"3.9.4": (None, None), "4.1.1": (0, 1)}.get(
-            version, (None, 1)
-        )
+        assert (event.retry_count, again.retry_count) == counts
 
 
-async def test_what_is_parked_does_not_come_again_and_the_next_one_does(conn):
+async def test_a_parked_event_is_not_redelivered(conn):
     await create(conn, 3)
     async with consume(conn, 1) as events:
         await events.nak(await soon(events), action=NakAction.PARK, message="no good")
@@ -118,11 +111,10 @@ async def test_what_is_parked_does_not_come_again_and_the_next_one_does(conn):
         await assert_nothing_but(events, [2])
     (kept,) = [event async for event in conn.read_stream(PARKED)]
     assert (kept.stream, kept.number) == ("people", 0)
-    assert kept.link is not None
     assert json.loads(kept.link.metadata)["reason"] == "Client explicitly NAK'ed message.\nno good"
 
 
-async def test_acks_within_the_loop(conn):
+async def test_acks_work_within_the_loop(conn):
     await create(conn, 5)
     seen = []
     async with consume(conn, 2) as events:
@@ -134,19 +126,7 @@ async def test_acks_within_the_loop(conn):
     assert seen == [0, 1, 2, 3, 4]
 
 
-@pytest.mark.parametrize("by_id", [False, True])
-async def test_connected_before_anything_is_written(conn, *, by_id):
-    await create(conn)
-    async with consume(conn) as events:
-        await conn.append("people", new_events(3))
-        for number in range(3):
-            event = await soon(events)
-            assert event.number == number
-            await events.ack(event.ack_id if by_id else event)
-        await assert_silent(events)
-
-
-async def test_retries_and_then_an_ack(conn):
+async def test_an_event_is_redelivered_until_it_is_acked(conn):
     await create(conn, 3)
     seen = []
     async with consume(conn, 1) as events:
@@ -157,7 +137,7 @@ async def test_retries_and_then_an_ack(conn):
     assert seen == [0, 0, 0, 1, 1, 1, 2, 2, 2]
 
 
-async def test_what_is_not_acked_in_time_comes_again(conn):
+async def test_an_unacked_event_is_redelivered_after_the_timeout(conn):
     await create(conn, 1, message_timeout=2.0)
     async with consume(conn) as events:
         start = trio.current_time()
@@ -166,7 +146,7 @@ async def test_what_is_not_acked_in_time_comes_again(conn):
         assert await conn.last_number(CHECKPOINTS) is None
 
 
-async def test_the_limit_of_retries_and_the_other_naks(conn):
+async def test_the_retry_limit_parks_but_skip_and_stop_do_not(conn):
     await create(conn, 4, max_retry_count=2)
     async with consume(conn, 1) as events:
         for _ in range(3):
@@ -179,14 +159,12 @@ async def test_the_limit_of_retries_and_the_other_naks(conn):
         assert event.number == 3
         await events.ack(event)
         await assert_silent(events)
-    assert await parked(conn) == [0]
+    assert await read_numbers(conn, PARKED) == [0]
 
 
-async def test_acks_as_fast_as_can_be_name_their_own_events(conn):
-    await create(conn, stream="people", message_timeout=30.0)
-    await create(conn, stream="places", message_timeout=30.0)
-    await conn.append("people", new_events(300))
-    await conn.append("places", new_events(300))
+async def test_acks_of_two_groups_are_not_mixed_up(conn):
+    for stream in ("people", "places"):
+        await create(conn, 300, stream, message_timeout=30.0)
 
     async def ack_all(stream):
         async with consume(conn, 7, stream) as events:
@@ -208,19 +186,19 @@ async def test_acks_as_fast_as_can_be_name_their_own_events(conn):
 # --- coming and going
 
 
-async def test_who_left_without_a_word_connects_again_and_is_not_one_too_many(node, conn):
+async def test_a_disconnected_consumer_does_not_count_towards_the_limit(node, conn):
     await create(conn, 3)
     async with consume(conn, 1) as events:
         await events.ack(await soon(events))
         assert await take(events, 1) == [1]
         node.faults.kill_connections()
-        heard = await hear(events, 2)
-        assert heard == [Reconnected(gap_possible=False), 1]
+        received = await hear(events, 2)
+        assert received == [Reconnected(gap_possible=False), 1]
     async with consume(conn) as events:
         assert await take(events, 2) == [1, 2]
 
 
-async def test_connecting_again_on_the_same_connection(conn):
+async def test_a_consumer_that_left_does_not_count_towards_the_limit(conn):
     await create(conn, 3)
     for _ in range(5):
         async with consume(conn) as events:
@@ -243,10 +221,10 @@ async def test_a_handler_that_fails_leaves_no_consumer_behind(conn):
     with pytest.raises(RuntimeError):
         await handle(on_error=NakAction.PARK)
     assert_nothing_left(conn)
-    assert await parked(conn) == [0]
+    assert await read_numbers(conn, PARKED) == [0]
 
 
-async def test_it_comes_back_after_a_reconnect(node, conn):
+async def test_a_reconnect_redelivers_events_and_ignores_old_acks(node, conn):
     await create(conn, 4)
     async with consume(conn, 2) as events:
         first = await soon(events)
@@ -275,7 +253,7 @@ async def test_an_update_connects_again_and_a_deletion_does_not(conn):
     assert_nothing_left(conn)
 
 
-async def test_a_group_that_is_not_there_and_one_that_is_full(node, conn):
+async def test_entering_a_missing_or_full_group_raises(node, conn):
     with pytest.raises(GroupNotFound):
         await consume(conn).__aenter__()
     await create(conn, 1)
@@ -287,7 +265,7 @@ async def test_a_group_that_is_not_there_and_one_that_is_full(node, conn):
     assert_nothing_left(conn)
 
 
-async def test_a_stream_that_is_deleted_for_ever(conn):
+async def test_a_hard_delete_ends_the_consumers(conn):
     await create(conn, 1)
     async with consume(conn) as events:
         await events.ack(await soon(events))
@@ -312,7 +290,7 @@ async def test_a_group_is_created_once_and_deleted_once(conn):
     assert await conn.ensure_persistent("people", "group")
 
 
-async def test_a_poison_event_is_told_by_its_retries_and_can_be_looked_at_and_replayed(node, conn):
+async def test_a_poison_event_is_retried_parked_and_replayed(node, conn):
     await create(conn, max_retry_count=3)
     await conn.append("people", [NewEvent("Bad"), NewEvent("Good")])
     retries = []
@@ -326,7 +304,7 @@ async def test_a_poison_event_is_told_by_its_retries_and_can_be_looked_at_and_re
     # 3.9 never reports it, and from 22.6 on servers leave out zeros.
     assert retries[1:] == ([None] * 3 if node.version == "3.9.4" else [1, 2, 3])
     assert not retries[0]
-    assert await parked(conn) == [0]
+    assert await read_numbers(conn, PARKED) == [0]
     async with open_admin(node.settings, connect=node.connect) as admin:
         await admin.replay_parked("people", "group")
     async with consume(conn) as events:
@@ -334,10 +312,10 @@ async def test_a_poison_event_is_told_by_its_retries_and_can_be_looked_at_and_re
         assert (event.number, event.type, event.retry_count or 0) == (0, "Bad", 0)
         await events.ack(event)
         await assert_silent(events)
-    assert await parked(conn) == []
+    assert await read_numbers(conn, PARKED) == []
 
 
-async def test_without_a_checkpoint_by_time_nothing_is_written_down(conn):
+async def test_checkpoint_after_time_zero_disables_timed_checkpoints(conn):
     await create(conn, 3, checkpoint_after_time=0.0)
     async with consume(conn) as events:
         await events.ack(*[await soon(events) for _ in range(3)])
@@ -348,43 +326,36 @@ async def test_without_a_checkpoint_by_time_nothing_is_written_down(conn):
 # --- categories
 
 
-@asynccontextmanager
-async def projecting():
-    async with (
-        open_node(port=None, projections=True) as node,
-        open_connection(node.settings, connect=node.connect) as conn,
-    ):
+@pytest.fixture
+async def category_conn(autojump_clock):
+    """A connection to a node that has a group on the category "people"."""
+    async with open_node(port=None, projections=True) as node, connected(node) as conn:
+        await create(conn, stream="$ce-people", resolve_link_tos=True)
         yield conn
-        assert_nothing_left(conn)
 
 
-async def test_a_category_is_acked_by_the_ids_of_its_links(autojump_clock):
-    async with projecting() as conn:
-        await create(conn, stream="$ce-people", resolve_link_tos=True)
-        async with consume(conn, 1, "$ce-people") as events:
-            for number in range(3):
-                await conn.append(f"people-{number}", new_events(1))
-            for number in range(3):
-                event = await soon(events)
-                assert (event.stream, event.number, event.checkpoint) == (f"people-{number}", 0, number)
-                assert event.link is not None
-                assert event.ack_id == event.link.id != event.id
-                await events.ack(event.ack_id if number == 1 else event)
-            await assert_silent(events)
+async def test_a_category_is_acked_by_the_ids_of_its_links(category_conn):
+    async with consume(category_conn, 1, "$ce-people") as events:
+        for number in range(3):
+            await category_conn.append(f"people-{number}", new_events(1))
+        for number in range(3):
+            event = await soon(events)
+            assert (event.stream, event.number, event.checkpoint) == (f"people-{number}", 0, number)
+            assert event.ack_id == event.link.id != event.id
+            await events.ack(event.ack_id if number == 1 else event)
+        await assert_silent(events)
 
 
-async def test_a_category_with_a_retry(autojump_clock):
-    async with projecting() as conn:
-        await create(conn, stream="$ce-people", resolve_link_tos=True)
-        seen = []
-        async with consume(conn, 1, "$ce-people") as events:
-            for number in range(2):
-                await conn.append(f"people-{number}", new_events(1))
-            for attempt in range(4):
-                event = await soon(events)
-                seen.append(event.checkpoint)
-                await (events.ack(event) if attempt % 2 else events.nak(event))
-        assert seen == [0, 0, 1, 1]
+async def test_a_nacked_link_is_redelivered(category_conn):
+    seen = []
+    async with consume(category_conn, 1, "$ce-people") as events:
+        for number in range(2):
+            await category_conn.append(f"people-{number}", new_events(1))
+        for attempt in range(4):
+            event = await soon(events)
+            seen.append(event.checkpoint)
+            await (events.ack(event) if attempt % 2 else events.nak(event))
+    assert seen == [0, 0, 1, 1]
 
 
 @pytest.mark.parametrize("strategy", ["RoundRobin", "DispatchToSingle", "Pinned", "PinnedByCorrelation"])
@@ -410,7 +381,7 @@ async def test_every_strategy_hands_out_everything(conn, strategy):
 
 
 @pytest.mark.parametrize("version", ["4.1.1", "5.0"])
-async def test_a_link_to_a_stream_with_an_at_sign_names_its_event(conn):
+async def test_a_link_to_a_stream_with_an_at_sign_is_unresolved(conn):
     """Groups do not resolve such links, although the event exists."""
     await create(conn, resolve_link_tos=True)
     await conn.append("jane@example.com", new_events(1))

@@ -26,11 +26,11 @@ PARKED, CHECKPOINTS = "$persistentsubscription-jobs::group-parked", "$persistent
 
 
 class Crash(Exception):
-    """Faults of consumers."""
+    """A consumer fails."""
 
 
-class Watch:
-    """The rules that a group of the node keeps; it knows one group."""
+class InvariantChecker:
+    """Checks the node's only group at each ack and push."""
 
     def __init__(self, monkeypatch):
         acked = set()
@@ -88,7 +88,7 @@ class Day:
             async with trio.open_nursery() as nursery:
                 for _ in range(self.random.randrange(1, 5)):
                     nursery.start_soon(self.work)
-                nursery.start_soon(self.fail, conn)
+                nursery.start_soon(self.inject_faults, conn)
                 await self.write(conn)
                 while len(self.handled | await self.parked(conn)) < self.count:  # noqa: ASYNC110 - events have no event
                     await trio.sleep(5)
@@ -133,7 +133,7 @@ class Day:
             self.handled.add(event.number)
             await events.ack(event)
 
-    async def fail(self, conn):
+    async def inject_faults(self, conn):
         faults, random = self.node.faults, self.random
         for _ in range(random.randrange(12)):
             await trio.sleep(random.uniform(0, 6))
@@ -167,17 +167,13 @@ class Day:
             await conn.delete_persistent("jobs", "group")
 
 
-async def live_through(seed, path):
+@pytest.mark.parametrize("seed", DAYS)
+async def test_nothing_is_lost(seed, tmp_path, monkeypatch, autojump_clock):
+    InvariantChecker(monkeypatch)
     random = Random(seed)
     version = random.choice(list(VERSIONS))
-    file = path / f"{seed}.db" if random.random() < 0.5 else None
+    file = tmp_path / f"{seed}.db" if random.random() < 0.5 else None
     async with open_node(port=None, version=version, path=file, run_sync=run_inline, random=random) as node:
         with trio.fail_after(LONG_ENOUGH):
             await Day(random, node).run()
         assert repr(node._service.groups) == "<Groups: 0 groups, 0 consumers>"
-
-
-@pytest.mark.parametrize("seed", DAYS)
-async def test_nothing_is_lost(seed, tmp_path, monkeypatch, autojump_clock):
-    Watch(monkeypatch)
-    await live_through(seed, tmp_path)

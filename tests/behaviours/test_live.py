@@ -6,27 +6,24 @@ import pytest
 import trio
 import trio.testing
 
-from tests.behaviours.consuming import assert_no_event, assert_server_pushes_nothing, hear, take, take_ours
+from tests.behaviours.consuming import (
+    assert_no_event,
+    assert_server_pushes_nothing,
+    connected,
+    hear,
+    take,
+    take_user_streams,
+)
 from tests.support.answers import Drop, confirm, dropped
 from tests.support.helpers import assert_nothing_left, new_events
-from tests.support.peer import Call, Peer, open_to
-from trio_extreme import (
-    ANY,
-    AccessDenied,
-    DropReason,
-    Reconnected,
-    StreamDeleted,
-    StreamNotFound,
-    SubscriptionDropped,
-    open_connection,
-)
+from tests.support.peer import Call, open_to
+from trio_extreme import ANY, AccessDenied, DropReason, Reconnected, StreamDeleted, StreamNotFound, SubscriptionDropped
 from trio_extreme.wire.commands import Command
 
 # --- from now on
 
 
-async def test_only_what_comes_after(conn):
-    await conn.append("people", new_events(3))
+async def test_only_new_events_arrive(conn, three_events):
     async with conn.subscribe_live("people") as events:
         await conn.append("people", new_events(1000))
         assert await take(events, 1000) == list(range(3, 1003))
@@ -34,21 +31,20 @@ async def test_only_what_comes_after(conn):
     assert_nothing_left(conn)
 
 
-async def test_a_missing_stream(conn):
+async def test_a_missing_stream_is_followed_until_the_block_is_left(conn):
     async with conn.subscribe_live("people") as events:
         await conn.append("people", new_events(2))
         assert await take(events, 2) == [0, 1]
+    await assert_server_pushes_nothing(conn)
 
 
-async def test_a_soft_deleted_stream(conn):
-    await conn.append("people", new_events(3))
-    await conn.delete_stream("people", expected=ANY)
+async def test_a_soft_deleted_stream_yields_only_new_events(conn, soft_deleted):
     async with conn.subscribe_live("people") as events:
         await conn.append("people", new_events(2))
         assert await take(events, 2) == [3, 4]
 
 
-async def test_soft_deleted_while_live(conn):
+async def test_a_soft_delete_does_not_end_the_subscription(conn):
     async with conn.subscribe_live("people") as events:
         await conn.append("people", new_events(2))
         assert await take(events, 2) == [0, 1]
@@ -60,7 +56,7 @@ async def test_soft_deleted_while_live(conn):
         assert await take(events, 1) == [2]
 
 
-async def test_hard_deleted_while_live(conn):
+async def test_a_hard_delete_ends_the_subscription(conn):
     async with conn.subscribe_live("people") as events:
         await conn.append("people", new_events(2))
         assert await take(events, 2) == [0, 1]
@@ -71,9 +67,7 @@ async def test_hard_deleted_while_live(conn):
     await conn.ping()
 
 
-async def test_a_hard_deleted_stream(conn):
-    await conn.append("people", new_events(2))
-    await conn.delete_stream("people", expected=ANY, hard=True)
+async def test_a_hard_deleted_stream_raises(conn, hard_deleted):
     with pytest.raises(StreamDeleted):
         async with conn.subscribe_live("people") as events:
             await anext(events)
@@ -84,9 +78,9 @@ async def test_a_hard_delete_does_not_end_a_subscription_to_all(conn):
     async with conn.subscribe_all_live() as events:
         await conn.append("places", new_events(1))
         await conn.delete_stream("places", expected=ANY, hard=True)
-        assert await take_ours(events, 2) == ["places", "places"]
+        assert await take_user_streams(events, 2) == ["places", "places"]
         await conn.append("people", new_events(1))
-        assert await take_ours(events, 1) == ["people"]
+        assert await take_user_streams(events, 1) == ["people"]
 
 
 async def test_pushed_events_are_like_read_ones(conn):
@@ -102,7 +96,7 @@ async def test_pushed_events_are_like_read_ones(conn):
 # --- consumers
 
 
-async def test_one_consumer_at_a_time(conn):
+async def test_a_second_consumer_is_refused(conn):
     async with conn.subscribe_live("people") as events, trio.open_nursery() as nursery:
         nursery.start_soon(assert_no_event, events)
         await trio.testing.wait_all_tasks_blocked()
@@ -114,16 +108,7 @@ async def test_one_consumer_at_a_time(conn):
 # --- how one ends
 
 
-async def test_nothing_after_leaving(conn):
-    async with conn.subscribe_live("people") as events:
-        await conn.append("people", new_events(3))
-        assert await take(events, 3) == [0, 1, 2]
-    await assert_server_pushes_nothing(conn)
-
-
-async def test_an_error_in_the_consumer_unsubscribes(autojump_clock, nursery):
-    peer = Peer()
-
+async def test_an_error_in_the_consumer_unsubscribes(peer, nursery):
     async def fail_in_a_subscription():
         async with conn.subscribe_live("s"):
             raise ZeroDivisionError
@@ -136,43 +121,36 @@ async def test_an_error_in_the_consumer_unsubscribes(autojump_clock, nursery):
         assert left.correlation == subscribed.correlation
 
 
-async def test_dropped_by_the_server(autojump_clock, nursery):
-    """Why is not known to us: no volatile subscription has a limit of consumers."""
-    peer = Peer()
-    async with open_to(peer) as conn:
-        nursery.start_soon(confirm, peer)
-        async with conn.subscribe_live("s") as events:
-            (request,) = [one for one in peer.log if one.command == Command.SUBSCRIBE_TO_STREAM]
-            peer.send(Command.SUBSCRIPTION_DROPPED, request.correlation, dropped(Drop.SubscriberMaxCountReached))
-            with pytest.raises(SubscriptionDropped) as info:
-                await anext(events)
-        assert info.value.reason is DropReason.OTHER
-        await conn.ping()
+async def test_a_drop_by_the_server_ends_only_the_subscription(peer, peer_conn, nursery):
+    """The reason is OTHER, because live subscriptions have no limit of consumers."""
+    nursery.start_soon(confirm, peer)
+    async with peer_conn.subscribe_live("s") as events:
+        (request,) = [one for one in peer.log if one.command == Command.SUBSCRIBE_TO_STREAM]
+        peer.send(Command.SUBSCRIPTION_DROPPED, request.correlation, dropped(Drop.SubscriberMaxCountReached))
+        with pytest.raises(SubscriptionDropped) as info:
+            await anext(events)
+    assert info.value.reason is DropReason.OTHER
+    await peer_conn.ping()
 
 
-async def test_dropped_by_a_server_that_stops(autojump_clock, nursery):
+async def test_a_drop_by_a_stopping_server_subscribes_again(peer, peer_conn, nursery):
     """It subscribes again while the connection is open."""
-    peer = Peer()
-    async with open_to(peer) as conn:
-        nursery.start_soon(confirm, peer)
-        async with conn.subscribe_live("s") as events:
-            (request,) = [one for one in peer.log if one.command == Command.SUBSCRIBE_TO_STREAM]
-            peer.send(Command.SUBSCRIPTION_DROPPED, request.correlation, dropped(Drop.Unsubscribed))
-            await confirm(peer, then=[7])
-            assert await hear(events, 2) == [Reconnected(gap_possible=True), 7]
+    nursery.start_soon(confirm, peer)
+    async with peer_conn.subscribe_live("s") as events:
+        (request,) = [one for one in peer.log if one.command == Command.SUBSCRIBE_TO_STREAM]
+        peer.send(Command.SUBSCRIPTION_DROPPED, request.correlation, dropped(Drop.Unsubscribed))
+        await confirm(peer, then=[7])
+        assert await hear(events, 2) == [Reconnected(gap_possible=True), 7]
 
 
-async def test_access_denied(node):
-    async with open_connection(node.settings.replace(username="", password=""), connect=node.connect) as conn:
+async def test_access_denied_is_raised_on_entering(node):
+    async with connected(node, username="", password="") as conn:
         with pytest.raises(AccessDenied):
             async with conn.subscribe_all_live():
                 pytest.fail("it was let in")
-        assert_nothing_left(conn)
 
 
-async def test_events_in_one_packet_with_the_confirmation(autojump_clock, nursery):
-    peer = Peer()
-    async with open_to(peer) as conn:
-        nursery.start_soon(partial(confirm, peer, then=[5, 6]))
-        async with conn.subscribe_live("s") as events:
-            assert await take(events, 2) == [5, 6]
+async def test_events_in_the_packet_of_the_confirmation_arrive(peer, peer_conn, nursery):
+    nursery.start_soon(partial(confirm, peer, then=[5, 6]))
+    async with peer_conn.subscribe_live("s") as events:
+        assert await take(events, 2) == [5, 6]

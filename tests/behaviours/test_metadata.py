@@ -5,6 +5,7 @@ from datetime import timedelta
 import pytest
 import trio
 
+from tests.behaviours.consuming import connected, read_numbers, take_until_caught_up
 from tests.support.helpers import new_events
 from trio_extreme import (
     ANY,
@@ -12,7 +13,6 @@ from trio_extreme import (
     NO_STREAM,
     AccessDenied,
     Acl,
-    CaughtUp,
     Credentials,
     DefaultAcl,
     MetadataUnreadable,
@@ -29,10 +29,6 @@ JANE = Credentials("jane", "secret")
 OPS = Credentials("ops", "changeit")
 
 
-async def numbers(conn, stream):
-    return [event.number async for event in conn.read_stream(stream)]
-
-
 # --- limits
 
 
@@ -43,42 +39,42 @@ async def test_metadata_is_written_and_read(conn):
     stored = await conn.get_metadata("persona")
     assert stored == StreamMetadata(max_count=2, custom={"owner": "Pera Perić"})
     assert stored.version == 0
-    assert await numbers(conn, "persona") == [1, 2]
+    assert await read_numbers(conn, "persona") == [1, 2]
 
 
-async def test_what_nobody_said(conn):
+async def test_missing_metadata_is_empty(conn):
     for stream in ("persona", "$ce-persona", "$all"):
         stored = await conn.get_metadata(stream)
         assert (stored, stored.version) == (StreamMetadata(), NO_STREAM)
-    # The same with a stream that is there, where servers say it in another way.
+    # Servers answer differently if the stream exists.
     await conn.append("persona", new_events(1))
     assert (await conn.get_metadata("persona")).version == NO_STREAM
 
 
-async def test_a_stream_that_is_not_there_yet(conn):
+async def test_metadata_can_be_set_before_the_first_event(conn):
     await conn.set_metadata("persona", StreamMetadata(max_count=2), expected=NO_STREAM)
     with pytest.raises(StreamNotFound):
-        await numbers(conn, "persona")
+        await read_numbers(conn, "persona")
     await conn.append("persona", new_events(3), expected=NO_STREAM)
-    assert await numbers(conn, "persona") == [1, 2]
+    assert await read_numbers(conn, "persona") == [1, 2]
 
 
-async def test_too_old(autojump_clock):
+async def test_max_age_hides_old_events(autojump_clock):
     now = lambda: 1_700_000_000 + trio.current_time()  # noqa: E731 - shorter than what it stands for
     async with open_node(port=None, now=now) as node, open_connection(node.settings, connect=node.connect) as conn:
         await conn.set_metadata("persona", StreamMetadata(max_age=timedelta(minutes=1)))
         await conn.append("persona", new_events(2))
         await trio.sleep(40)
         await conn.append("persona", new_events(2))
-        assert await numbers(conn, "persona") == [0, 1, 2, 3]
+        assert await read_numbers(conn, "persona") == [0, 1, 2, 3]
         await trio.sleep(40)
-        assert await numbers(conn, "persona") == [2, 3]
+        assert await read_numbers(conn, "persona") == [2, 3]
 
 
 # --- streams that were deleted
 
 
-async def test_a_stream_that_was_deleted_for_ever(conn):
+async def test_metadata_of_a_hard_deleted_stream_raises(conn):
     await conn.append("persona", new_events(1))
     await conn.set_metadata("persona", StreamMetadata(max_count=2))
     await conn.delete_stream("persona", expected=ANY, hard=True)
@@ -102,15 +98,15 @@ async def test_a_soft_delete_drops_the_metadata(conn, version):
     await conn.update_metadata("persona", truncate_before=None, max_count=5)
     stored = await conn.get_metadata("persona")
     assert (stored.max_count, stored.truncate_before) == (5, 2)
-    assert await numbers(conn, "persona") == []
+    assert await read_numbers(conn, "persona") == []
     await conn.append("persona", new_events(1))
-    assert await numbers(conn, "persona") == [2]
+    assert await read_numbers(conn, "persona") == [2]
 
 
 # --- changes
 
 
-async def test_what_is_not_given_stays(conn):
+async def test_an_update_keeps_the_other_fields(conn):
     await conn.set_metadata(
         "persona", StreamMetadata(max_count=2, acl=Acl(write="jane"), custom={"owner": "Pera", "$later": [1.5]})
     )
@@ -123,7 +119,7 @@ async def test_what_is_not_given_stays(conn):
     assert (await conn.update_metadata("persona", acl=None, max_count=None)).acl == Acl()
 
 
-async def test_where_nothing_changes_nothing_is_written(conn):
+async def test_an_update_without_a_change_writes_nothing(conn):
     await conn.update_metadata("persona", max_count=10, custom={"flag": True})
     assert (await conn.update_metadata("persona", max_count=10)).version == 0
     assert (await conn.update_metadata("persona")).version == 0
@@ -132,7 +128,7 @@ async def test_where_nothing_changes_nothing_is_written(conn):
     assert (await conn.update_metadata("persona", custom={"flag": 1})).version == 1
 
 
-async def test_many_change_it_at_once(conn):
+async def test_concurrent_updates_are_all_applied(conn):
     async def change(number):
         await conn.update_metadata("persona", custom={f"key-{number}": number})
 
@@ -153,34 +149,30 @@ async def test_many_change_it_at_once(conn):
     ],
     ids=["no json", "a wrong type", "not marked"],
 )
-async def test_what_cannot_be_read_is_not_destroyed(conn, event, problem):
+async def test_an_update_does_not_overwrite_unreadable_metadata(conn, event, problem):
     await conn.append("persona", new_events(5))
     await conn.append("$$persona", event)
     stored = await conn.get_metadata("persona")
-    assert stored.problem is not None
     assert stored.problem.startswith(problem)
     # Servers ignore it too.
-    assert await numbers(conn, "persona") == [0, 1, 2, 3, 4]
+    assert await read_numbers(conn, "persona") == [0, 1, 2, 3, 4]
     with pytest.raises(MetadataUnreadable) as info:
         await conn.update_metadata("persona", max_count=1)
     assert (info.value.stream, info.value.version, info.value.problem) == ("persona", 0, stored.problem)
     assert (await conn.read_event("$$persona", END)).id == event.id
-    # It is possible on purpose.
+    # `set_metadata` can replace it.
     await conn.set_metadata("persona", StreamMetadata(max_count=1), expected=info.value.version)
-    assert await numbers(conn, "persona") == [4]
+    assert await read_numbers(conn, "persona") == [4]
 
 
 # --- rights
 
 
 @pytest.fixture
-async def guarded(version, autojump_clock):
-    """A connection as admin to a node with a stream and a user of their own."""
+async def admin(version, autojump_clock):
+    """A connection as admin to a node with one stream and the user Jane."""
     users = {"jane": User("secret", ("staff",))}
-    async with (
-        open_node(port=None, version=version, users=users) as node,
-        open_connection(node.settings, connect=node.connect) as conn,
-    ):
+    async with open_node(port=None, version=version, users=users) as node, connected(node) as conn:
         await conn.append("persona", new_events(1))
         yield conn
 
@@ -203,28 +195,28 @@ async def use(conn, right):
 
 
 @pytest.mark.parametrize("given", KEYS)
-async def test_each_right_alone(guarded, given):
-    await guarded.set_metadata("persona", StreamMetadata(acl=Acl(**dict.fromkeys(KEYS, ()) | {given: "jane"})))
+async def test_each_right_allows_only_its_operation(admin, given):
+    await admin.set_metadata("persona", StreamMetadata(acl=Acl(**dict.fromkeys(KEYS, ()) | {given: "jane"})))
     for right, key in KEYS.items():
         if right != given:
             with pytest.raises(AccessDenied) as info:
-                await use(guarded, right)
+                await use(admin, right)
             assert (info.value.stream, info.value.right) == ("persona", key)
-    await use(guarded, given)
+    await use(admin, given)
 
 
 @pytest.mark.parametrize("roles", ["jane", "staff", "$all", ["others", "staff"]])
-async def test_a_right_is_given_to_users_and_groups(guarded, roles):
-    await guarded.set_metadata("persona", StreamMetadata(acl=Acl(read=roles)))
-    assert (await guarded.read_event("persona", END, credentials=JANE)).number == 0
+async def test_a_right_is_given_to_users_and_groups(admin, roles):
+    await admin.set_metadata("persona", StreamMetadata(acl=Acl(read=roles)))
+    assert (await admin.read_event("persona", END, credentials=JANE)).number == 0
     if roles != "$all":
         with pytest.raises(AccessDenied):
-            await guarded.read_event("persona", END, credentials=OPS)
+            await admin.read_event("persona", END, credentials=OPS)
     # Members of $admins always may.
-    assert (await guarded.read_event("persona", END)).number == 0
+    assert (await admin.read_event("persona", END)).number == 0
 
 
-async def test_a_right_that_goes_while_subscribed(version, autojump_clock):
+async def test_a_revoked_right_ends_a_subscription_only_at_a_reconnect(version, autojump_clock):
     """Servers check rights when a subscription is opened, which happens again in each session."""
     async with (
         open_node(port=None, version=version, users={"jane": User("secret")}) as node,
@@ -232,54 +224,52 @@ async def test_a_right_that_goes_while_subscribed(version, autojump_clock):
         conn.subscribe("persona", credentials=JANE) as events,
         conn.subscribe_live("persona", credentials=JANE) as live,
     ):
-        items = events.with_notices()
         await conn.append("persona", new_events(1))
-        while await anext(items) != CaughtUp():
-            pass
+        await take_until_caught_up(events)
         await conn.set_metadata("persona", StreamMetadata(acl=Acl(read=())))
         await conn.append("persona", new_events(1))
         assert (await anext(live)).number == 0
         assert [(await anext(events)).number, (await anext(live)).number] == [1, 1]
         node.faults.kill_connections()
-        for feed in (events, live):
+        for subscription in (events, live):
             with pytest.raises(AccessDenied):
-                await anext(feed)
+                await anext(subscription)
 
 
-async def test_default_rights(guarded):
-    assert await guarded.get_default_acl() == DefaultAcl()
+async def test_the_default_acl_is_stored_and_enforced(admin):
+    assert await admin.get_default_acl() == DefaultAcl()
     acl = DefaultAcl(user_streams=Acl(write="staff"), system_streams=Acl(read=("$admins", "jane")))
-    assert (await guarded.set_default_acl(acl, expected=NO_STREAM)).last == 0
-    stored = await guarded.get_default_acl()
+    assert (await admin.set_default_acl(acl, expected=NO_STREAM)).last == 0
+    stored = await admin.get_default_acl()
     assert (stored, stored.version) == (acl, 0)
-    await guarded.append("persona", new_events(1), credentials=JANE)
+    await admin.append("persona", new_events(1), credentials=JANE)
     with pytest.raises(AccessDenied, match=r"may not write to stream 'persona' \(the right \$w\)"):
-        await guarded.append("persona", new_events(1), credentials=OPS)
+        await admin.append("persona", new_events(1), credentials=OPS)
     # Jane can read system streams, and the log too. Rights that $settings leaves out are unchanged.
-    assert (await guarded.get_default_acl(credentials=JANE)) == acl
-    assert [event async for event in guarded.read_all(count=1, credentials=JANE)]
+    assert (await admin.get_default_acl(credentials=JANE)) == acl
+    assert [event async for event in admin.read_all(count=1, credentials=JANE)]
     with pytest.raises(AccessDenied):
-        await guarded.set_default_acl(DefaultAcl(), credentials=JANE)
+        await admin.set_default_acl(DefaultAcl(), credentials=JANE)
     with pytest.raises(WrongExpectedVersion):
-        await guarded.set_default_acl(DefaultAcl(), expected=NO_STREAM)
-    await guarded.set_default_acl(stored.replace(user_streams=Acl()), expected=stored.version)
-    await guarded.append("persona", new_events(1), credentials=OPS)
+        await admin.set_default_acl(DefaultAcl(), expected=NO_STREAM)
+    await admin.set_default_acl(stored.replace(user_streams=Acl()), expected=stored.version)
+    await admin.append("persona", new_events(1), credentials=OPS)
 
 
-async def test_default_rights_that_cannot_be_read(guarded):
-    await guarded.append("$settings", NewEvent("$settings", b"no"))
-    stored = await guarded.get_default_acl()
+async def test_an_unreadable_default_acl_reports_its_problem(admin):
+    await admin.append("$settings", NewEvent("$settings", b"no"))
+    stored = await admin.get_default_acl()
     assert (stored.user_streams, stored.version) == (Acl(), 0)
     assert stored.problem
 
 
-async def test_the_log_is_opened_to_others(guarded):
+async def test_an_acl_can_open_the_log_to_other_users(admin):
     with pytest.raises(AccessDenied, match="by default only members of"):
-        await guarded.head(credentials=JANE)
-    await guarded.update_metadata("$all", acl=Acl(read="staff"))
-    assert await guarded.head(credentials=JANE)
-    assert [event async for event in guarded.read_all(count=1, credentials=JANE)]
-    assert (await guarded.get_metadata("$all")).acl == Acl(read="staff")
+        await admin.head(credentials=JANE)
+    await admin.update_metadata("$all", acl=Acl(read="staff"))
+    assert await admin.head(credentials=JANE)
+    assert [event async for event in admin.read_all(count=1, credentials=JANE)]
+    assert (await admin.get_metadata("$all")).acl == Acl(read="staff")
     with pytest.raises(AccessDenied) as info:
-        await guarded.get_metadata("$all", credentials=JANE)
+        await admin.get_metadata("$all", credentials=JANE)
     assert (info.value.stream, info.value.right) == ("$all", "$mr")

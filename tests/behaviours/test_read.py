@@ -13,7 +13,6 @@ from trio_extreme import (
     EventNotFound,
     InvalidArgument,
     NewEvent,
-    StreamDeleted,
     StreamNotFound,
     messages,
     open_connection,
@@ -27,7 +26,7 @@ async def numbers(events):
 # --- streams
 
 
-async def test_an_answer_in_several_packets(node):
+async def test_an_answer_may_span_packets(node):
     async def connect_in_small_packets(host, port):
         """The node's bytes in portions of 7: no frame comes whole."""
         ours, between = trio.testing.memory_stream_pair()
@@ -51,37 +50,26 @@ async def pump(source, target, size):
     await target.aclose()
 
 
-async def test_a_missing_stream(conn):
+async def test_a_missing_stream_raises_unless_missing_ok(conn):
     reader = conn.read_stream("people")
     with pytest.raises(StreamNotFound) as info:
         await numbers(reader)
     assert info.value.stream == "people"
+    with pytest.raises(StreamNotFound):
+        await conn.read_event("people", 0)
     assert await numbers(conn.read_stream("people", missing_ok=True)) == []
     assert await conn.last_number("people") is None
 
 
-async def test_a_soft_deleted_stream(conn):
-    await conn.append("people", new_events(2))
-    await conn.delete_stream("people", expected=ANY)
-    with pytest.raises(StreamNotFound):
-        await numbers(conn.read_stream("people"))
-
-
-async def test_a_hard_deleted_stream(conn):
-    await conn.append("people", new_events(2))
-    await conn.delete_stream("people", expected=ANY, hard=True)
-    with pytest.raises(StreamDeleted):
-        await numbers(conn.read_stream("people"))
-
-
-async def test_backwards_from_the_end(conn):
+async def test_reading_backwards_starts_at_the_end(conn):
     await conn.append("people", new_events(2))
     reader = conn.read_stream("people", backwards=True, count=100)
     assert await numbers(reader) == [1, 0]
     assert reader.last_number == 1
+    assert await numbers(conn.read_stream("people", backwards=True, page_size=4096)) == [1, 0]
 
 
-async def test_one_event_backwards(conn):
+async def test_one_event_backwards_is_the_last(conn):
     await conn.append("people", new_events(2))
     reader = conn.read_stream("people", backwards=True, count=1)
     assert await numbers(reader) == [1]
@@ -92,19 +80,13 @@ async def test_one_event_backwards(conn):
     assert (reply.is_end_of_stream, reply.last_event_number, reply.next_event_number) == (False, 1, 0)
 
 
-async def test_backwards_in_the_largest_page(conn):
-    await conn.append("people", new_events(3))
-    assert await numbers(conn.read_stream("people", backwards=True, page_size=4096)) == [2, 1, 0]
-
-
-async def test_from_after_the_end(conn):
-    await conn.append("people", new_events(3))
+async def test_a_start_past_the_end_yields_nothing(conn, three_events):
     reader = conn.read_stream("people", start=10)
     assert await numbers(reader) == []
     assert reader.last_number == 2
 
 
-async def test_more_than_one_page(conn):
+async def test_count_may_exceed_the_largest_page(conn):
     await conn.append("people", new_events(5000))
     assert await numbers(conn.read_stream("people", count=4500)) == list(range(4500))
     with pytest.raises(InvalidArgument, match="page_size"):
@@ -123,19 +105,15 @@ async def test_reading_is_lazy(conn):
 # --- single events
 
 
-async def test_the_first_event(conn):
+async def test_read_event_returns_the_first_and_the_last(conn):
     events = new_events(2)
     await conn.append("people", events)
     event = await conn.read_event("people", 0)
     assert (event.number, event.id, event.data) == (0, events[0].id, events[0].data)
+    assert (await conn.read_event("people", END)).number == 1
 
 
-async def test_the_last_event(conn):
-    await conn.append("people", new_events(3))
-    assert (await conn.read_event("people", END)).number == 2
-
-
-async def test_an_event_after_the_last(conn):
+async def test_an_event_past_the_end_is_not_found(conn):
     await conn.append("people", new_events(2))
     with pytest.raises(EventNotFound) as info:
         await conn.read_event("people", 2)
@@ -149,31 +127,10 @@ async def test_an_impossible_number_is_not_sent(conn):
     assert conn.statistics().frames_sent == before
 
 
-async def test_an_event_of_a_missing_stream(conn):
-    with pytest.raises(StreamNotFound):
-        await conn.read_event("people", 0)
-
-
-async def test_an_event_of_a_soft_deleted_stream(conn):
-    await conn.append("people", new_events(2))
-    await conn.read_event("people", 0)
-    await conn.delete_stream("people", expected=ANY)
-    with pytest.raises(StreamNotFound):
-        await conn.read_event("people", 0)
-
-
-async def test_an_event_of_a_hard_deleted_stream(conn):
-    await conn.append("people", new_events(2))
-    await conn.read_event("people", 0)
-    await conn.delete_stream("people", expected=ANY, hard=True)
-    with pytest.raises(StreamDeleted):
-        await conn.read_event("people", 0)
-
-
 # --- links
 
 
-async def test_a_link_whose_target_is_gone(conn):
+async def test_a_link_to_a_deleted_event_is_unresolved(conn):
     await conn.append("people", new_events(1))
     target = await conn.read_event("people", 0)
     await conn.append("links", NewEvent.link(target), expected=NO_STREAM)
@@ -188,10 +145,10 @@ async def test_a_link_whose_target_is_gone(conn):
 # --- the log
 
 
-async def test_the_log_of_all_streams(conn):
+async def test_the_log_is_read_in_both_directions(conn):
     for stream in ("people", "places"):
         await conn.append(stream, new_events(2))
-    places = [(event.stream, event.number) async for event in conn.read_all() if not event.is_system]
-    assert places == [("people", 0), ("people", 1), ("places", 0), ("places", 1)]
+    forwards = [(event.stream, event.number) async for event in conn.read_all() if not event.is_system]
+    assert forwards == [("people", 0), ("people", 1), ("places", 0), ("places", 1)]
     backwards = [(event.stream, event.number) async for event in conn.read_all(backwards=True) if not event.is_system]
-    assert backwards == places[::-1]
+    assert backwards == forwards[::-1]

@@ -13,11 +13,12 @@ from tests.behaviours.consuming import (
     connected,
     hear,
     hear_until,
-    lost,
-    next_of,
+    next_number_in,
+    read_numbers,
     soon,
     take,
     take_until_caught_up,
+    wait_until_lost,
 )
 from tests.support.answers import event_read
 from tests.support.helpers import assert_nothing_left, new_events
@@ -54,7 +55,7 @@ NO_GAP = Reconnected(gap_possible=False)
 # --- calls
 
 
-async def test_pending_calls_go_on_in_the_next_session(conn, node, nursery):
+async def test_pending_calls_continue_in_the_next_session(conn, node, nursery):
     await conn.append("people", new_events(1))
     node.faults.drop_reply(count=3)
     calls = [
@@ -85,7 +86,7 @@ async def test_pending_calls_end_by_their_deadline(conn, node, nursery):
     assert_nothing_left(conn)
 
 
-async def test_an_append_to_a_dead_server(conn, node):
+async def test_an_append_to_a_dead_server_ends_in_time(conn, node):
     event = NewEvent("happened")
     with node.faults.refuse():
         node.faults.half_open()
@@ -98,15 +99,15 @@ async def test_an_append_to_a_dead_server(conn, node):
     assert info.value.event_ids == (event.id,)
 
 
-async def test_an_append_to_a_server_that_died_and_came_back(conn, node):
+async def test_an_append_survives_a_half_open_connection(conn, node):
     node.faults.half_open()
     with trio.fail_after(SILENCE + 1):
         assert (await conn.append("people", new_events(1), expected=NO_STREAM)).last == 0
         assert (await conn.append("people", new_events(1))).last == 1
 
 
-async def test_an_append_to_a_stream_that_was_deleted_before_it_could_be_repeated(conn, node):
-    """The server would number it on: there NO_STREAM protects nothing."""
+async def test_an_append_is_not_repeated_after_a_soft_delete(conn, node):
+    """NO_STREAM also matches a soft-deleted stream, so it does not make a retry safe."""
     node.faults.drop_reply(Command.WRITE_EVENTS)
     with node.faults.delay(1):
         async with trio.open_nursery() as nursery:
@@ -120,7 +121,7 @@ async def test_an_append_to_a_stream_that_was_deleted_before_it_could_be_repeate
     assert len(node.store.records("people")) == 1
 
 
-async def test_an_append_below_a_transaction_that_was_written_long_before(autojump_clock):
+async def test_an_append_is_found_before_an_older_transaction(autojump_clock):
     """Its events are older than the append but were committed after it, so the search must not stop at them."""
     ago = 600.0
     async with (
@@ -141,21 +142,20 @@ async def test_an_append_below_a_transaction_that_was_written_long_before(autoju
         assert len(node.store.records("people")) == 21
 
 
-async def test_metadata_that_was_set_by_somebody_else_before_it_could_be_set_again(conn, node):
+async def test_a_retried_set_metadata_notices_other_writers(conn, node):
     """Only the last metadata is visible. If it has the number that ours would have, ours was not written."""
     await conn.set_metadata("people", StreamMetadata(max_count=3))
-    for others, told in ((1, WrongExpectedVersion), (2, OutcomeUnknown)):
+    for others, error in ((1, WrongExpectedVersion), (2, OutcomeUnknown)):
         last = await conn.last_number("$$people")
-        assert last is not None
         node.faults.half_open()
         async with open_connection(node.settings, connect=node.connect) as other, trio.open_nursery() as nursery:
             call = Call(nursery, conn.set_metadata, "people", StreamMetadata(max_count=4), expected=last)
             for _ in range(others):
                 await other.set_metadata("people", StreamMetadata(max_count=5))
-            assert isinstance(await call.error(), told)
+            assert isinstance(await call.error(), error)
 
 
-async def test_a_broken_send(autojump_clock):
+async def test_a_failed_send_reconnects(autojump_clock):
     broken, whole = Peer(), Peer()
     whole.handlers[Command.READ_EVENT] = lambda request: whole.send(
         Command.READ_EVENT_COMPLETED, request.correlation, event_read(7)
@@ -172,11 +172,10 @@ async def test_a_broken_send(autojump_clock):
 
 
 @pytest.mark.parametrize("where", [1, 3, 4, 5, 21, 22, 30])
-async def test_half_a_frame_does_not_survive(where, conn, node):
-    await conn.append("people", new_events(3))
+async def test_half_a_frame_does_not_survive(where, conn, node, three_events):
     node.faults.cut_inside_frame(where)
     assert (await conn.append("people", new_events(1))).last == 3
-    assert [event.number async for event in conn.read_stream("people")] == [0, 1, 2, 3]
+    assert await read_numbers(conn) == [0, 1, 2, 3]
     async with conn.subscribe("people") as events:
         assert await take_until_caught_up(events) == [0, 1, 2, 3]
         node.faults.cut_inside_frame(where)
@@ -192,27 +191,27 @@ async def test_half_a_frame_does_not_survive(where, conn, node):
 async def test_a_half_open_connection_is_noticed(conn, node):
     await trio.sleep(60)
     node.faults.half_open()
-    assert isinstance(await lost(conn), ConnectionLost)
+    assert isinstance(await wait_until_lost(conn), ConnectionLost)
     assert trio.current_time() <= 60 + SILENCE
     await conn.ping()
 
 
-async def test_a_server_that_skips_heartbeats(conn, node):
+async def test_missing_heartbeats_end_the_session(conn, node):
     with node.faults.pause():
-        await lost(conn)
+        await wait_until_lost(conn)
         assert trio.current_time() <= SILENCE
     await conn.ping()
     assert conn.statistics().reconnects == 1
 
 
-async def test_a_server_that_skips_heartbeats_for_a_while(conn, node):
+async def test_a_short_silence_keeps_the_session(conn, node):
     node.faults.pause(SILENCE - 1)
     await trio.sleep(60)
     await conn.ping()
     assert conn.statistics().reconnects == 0
 
 
-async def test_a_machine_that_slept(conn, node, autojump_clock):
+async def test_subscriptions_resume_after_the_machine_slept(conn, node, autojump_clock):
     """The server has closed the connection, and could not say so."""
     async with conn.subscribe("people") as events, conn.subscribe_live("people") as live:
         assert await hear(events, 2) == [StreamMissing("people"), CaughtUp()]
@@ -226,7 +225,7 @@ async def test_a_machine_that_slept(conn, node, autojump_clock):
         assert await take(live, 1) == [3]
 
 
-async def test_only_this_program_stood_still(autojump_clock):
+async def test_a_blocked_event_loop_keeps_the_session(autojump_clock):
     """The server's data is waiting to be read."""
     peer = Peer(mute=[Command.HEARTBEAT_REQUEST])
     async with open_to(peer) as conn:
@@ -243,7 +242,7 @@ async def test_only_this_program_stood_still(autojump_clock):
 # --- subscriptions
 
 
-async def test_every_kind_of_subscription_goes_on(conn, node):
+async def test_every_kind_of_subscription_resumes(conn, node):
     async with (
         conn.subscribe("people") as events,
         conn.subscribe_live("people") as live,
@@ -255,13 +254,12 @@ async def test_every_kind_of_subscription_goes_on(conn, node):
             node.faults.kill_connections()
             assert (await conn.append("people", new_events(1))).last == number
             assert await take(events, 1) == await take(live, 1) == [number]
-            assert await next_of(log, "people") == await next_of(live_log, "people") == number
+            assert await next_number_in(log, "people") == await next_number_in(live_log, "people") == number
     assert conn.statistics().reconnects == 10
 
 
 @pytest.mark.parametrize("graceful", [False, True])
-async def test_the_server_is_down_for_long(graceful, conn, node):
-    await conn.append("people", new_events(3))
+async def test_subscriptions_survive_a_long_outage(graceful, conn, node, three_events):
     async with conn.subscribe("people") as events, conn.subscribe_live("people") as live:
         assert await take_until_caught_up(events) == [0, 1, 2]
         node.faults.restart(down=600, graceful=graceful)
@@ -283,7 +281,7 @@ async def test_a_consumer_waits_while_the_server_is_down(conn, node):
         assert trio.current_time() >= 90
 
 
-async def test_a_port_that_accepts_and_resets(node):
+async def test_resets_are_retried_with_backoff(node):
     """Like a load balancer without a server: the client retries with growing delays."""
     times = []
 
@@ -305,7 +303,7 @@ async def test_a_port_that_accepts_and_resets(node):
     assert 120 < len(times) < 480
 
 
-async def test_every_disconnect_is_told(conn, node):
+async def test_every_disconnect_is_reported(conn, node):
     changes = conn.changes()
     up = await soon(changes)
     await conn.append("people", new_events(1))
@@ -328,7 +326,7 @@ async def test_every_gap_is_logged(conn, node, caplog):
     assert len([record for record in caplog.records if "events may be missing" in record.message]) == 5
 
 
-async def test_what_was_buffered_does_not_come_again(conn, node):
+async def test_buffered_events_are_not_delivered_twice(conn, node):
     """Some in the consumer's hands, some in the mailbox, some never pushed."""
     async with conn.subscribe("people") as events:
         assert await take_until_caught_up(events) == []
@@ -345,7 +343,7 @@ async def test_what_was_buffered_does_not_come_again(conn, node):
 
 
 @pytest.mark.parametrize("hard", [False, True])
-async def test_deleted_while_the_connection_was_down(hard, conn, node):
+async def test_a_deletion_while_offline_is_reported(hard, conn, node):
     async with conn.subscribe("people") as events, conn.subscribe_live("people") as live:
         await conn.append("people", new_events(2))
         assert await take_until_caught_up(events) == await take(live, 2) == [0, 1]
@@ -365,7 +363,7 @@ async def test_deleted_while_the_connection_was_down(hard, conn, node):
             assert await take(events, 2) == await take(live, 2) == [2, 3]
 
 
-async def test_recreated_while_the_connection_was_down(conn, node):
+async def test_a_stream_recreated_while_offline_is_followed(conn, node):
     async with conn.subscribe("people") as events:
         await conn.append("people", new_events(2))
         assert await take_until_caught_up(events) == [0, 1]
@@ -378,7 +376,7 @@ async def test_recreated_while_the_connection_was_down(conn, node):
         assert await hear(events, 4) == [NO_GAP, 4, 5, CaughtUp()]
 
 
-async def test_when_attempts_run_out_everybody_is_told(node, nursery):
+async def test_all_calls_and_subscriptions_fail_after_the_last_attempt(node, nursery):
     async with connected(node, max_attempts=3) as conn:
         changes = conn.changes()
         async with conn.subscribe("people") as events, conn.subscribe_live("people") as live:
@@ -392,8 +390,8 @@ async def test_when_attempts_run_out_everybody_is_told(node, nursery):
             errors += [await Call(nursery, late).error() for late in (conn.ping, live.__anext__, events.__anext__)]
         assert {type(error) for error in errors} == {ConnectFailed}
         assert {len(error.attempts) for error in errors} == {3}
-        told = [type(change) async for change in changes]
-        assert told == [Connected, Lost, Reconnecting, Reconnecting, Reconnecting, Closed]
+        reported = [type(change) async for change in changes]
+        assert reported == [Connected, Lost, Reconnecting, Reconnecting, Reconnecting, Closed]
 
 
 # --- nothing is left
@@ -435,7 +433,7 @@ async def test_leaving_is_quick(fault, node, nursery):
     assert_nothing_left(conn)
 
 
-async def test_leaving_after_a_restart(node):
+async def test_leaving_after_a_restart_does_not_wait(node):
     async with (
         open_connection(node.settings, connect=node.connect) as conn,
         conn.subscribe("people") as events,
@@ -449,7 +447,7 @@ async def test_leaving_after_a_restart(node):
     assert_nothing_left(conn)
 
 
-async def test_an_append_with_one_event_twice_loses_its_answer(conn, node):
+async def test_an_append_with_a_duplicate_id_survives_a_lost_answer(conn, node):
     node.faults.drop_reply(Command.WRITE_EVENTS, kill=True)
     written = await conn.append("people", new_events(1) * 2)
     assert (written.first, written.last) == (0, 1)

@@ -23,7 +23,7 @@ from trio_extreme.wire.commands import Command
 # --- live
 
 
-async def test_a_live_consumer_takes_its_time(conn):
+async def test_a_slow_live_consumer_loses_nothing(conn):
     async with conn.subscribe_live("people") as events:
         await conn.append("people", new_events(2))
         assert await take_slowly(events, 2, 5.001) == [0, 1]
@@ -38,7 +38,7 @@ async def test_a_live_consumer_that_sleeps_keeps_the_connection(conn):
     assert conn.statistics().reconnects == 0
 
 
-async def test_what_waits_for_a_live_consumer_is_bounded_in_events(node):
+async def test_the_live_buffer_is_bounded_in_events(node):
     async with connected(node, live_buffer_events=10) as conn, conn.subscribe_live("people") as events:
         await write_singly(conn, 12)
         assert await take(events, 10) == list(range(10))
@@ -49,7 +49,7 @@ async def test_what_waits_for_a_live_consumer_is_bounded_in_events(node):
         await assert_server_pushes_nothing(conn)
 
 
-async def test_what_waits_for_a_live_consumer_is_bounded_in_bytes(node):
+async def test_the_live_buffer_is_bounded_in_bytes(node):
     large = [NewEvent("happened", bytes(1000)) for _ in range(12)]
     async with connected(node, live_buffer_bytes=10_000) as conn, conn.subscribe_live("people") as events:
         for event in large:
@@ -71,8 +71,8 @@ async def assert_overflowed(events):
 
 
 @pytest.mark.parametrize("setting", [{"buffer_events": 10}, {"buffer_bytes": 1000}])
-async def test_a_flood_waits_in_the_store(setting, node):
-    """A consumer asleep costs its buffer; awake, it gets each event."""
+async def test_the_catch_up_buffer_is_bounded_and_loses_nothing(setting, node):
+    """A sleeping consumer holds at most its buffer, and gets every event when it wakes up."""
     async with connected(node, **setting) as conn, conn.subscribe("people", page_size=10) as events:
         await take_until_caught_up(events)
         for _ in range(50):
@@ -81,16 +81,16 @@ async def test_a_flood_waits_in_the_store(setting, node):
             assert held.buffered_events <= 10
             assert held.buffered_bytes <= 1000
         await assert_server_pushes_nothing(conn, "places")
-        heard = await hear(events, 502)
-        assert [number for number in heard if isinstance(number, int)] == list(range(500))
-        assert FellBehind() in heard
-        assert heard[-1] == CaughtUp()
+        received = await hear(events, 502)
+        assert [number for number in received if isinstance(number, int)] == list(range(500))
+        assert FellBehind() in received
+        assert received[-1] == CaughtUp()
         # Then it is live again.
         await conn.append("people", new_events(1))
         assert await hear(events, 1) == [500]
 
 
-async def test_five_milliseconds_an_event_behind_a_fast_writer(node):
+async def test_a_consumer_slower_than_the_writer_loses_nothing(node):
     async with (
         connected(node, buffer_events=50) as conn,
         trio.open_nursery() as nursery,
@@ -118,7 +118,7 @@ async def test_a_consumer_that_sleeps_disturbs_nobody(node, nursery):
 # --- large events
 
 
-async def test_pages_larger_than_a_frame_may_be(node):
+async def test_pages_shrink_to_fit_the_frame_limit(node):
     async with connected(node) as writer:
         for _ in range(20):
             await writer.append("people", NewEvent("happened", bytes(20_000)))
@@ -129,7 +129,7 @@ async def test_pages_larger_than_a_frame_may_be(node):
             assert await take(events, 1) == [20]
 
 
-async def test_a_page_that_kills_the_connection_is_read_all_the_same(conn, node):
+async def test_a_page_that_kills_the_connection_is_retried(conn, node):
     await conn.append("people", new_events(2000))
     async with conn.subscribe("people", page_size=400) as events:
         assert await take(events, 500) == list(range(500))

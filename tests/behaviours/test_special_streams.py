@@ -9,8 +9,8 @@ import trio.testing
 
 from tests.behaviours.consuming import (
     assert_no_event,
-    break_each,
     connected,
+    disconnect_every,
     hear,
     soon,
     take,
@@ -20,16 +20,7 @@ from tests.behaviours.consuming import (
 )
 from tests.support.helpers import new_events
 from tests.support.peer import Call
-from trio_extreme import (
-    ANY,
-    END,
-    AccessDenied,
-    CaughtUp,
-    Credentials,
-    Event,
-    FrameTooLarge,
-    NewEvent,
-)
+from trio_extreme import ANY, END, AccessDenied, CaughtUp, Credentials, Event, FrameTooLarge, NewEvent
 
 # --- links
 
@@ -57,7 +48,7 @@ async def test_links_are_counted_by_their_own_numbers(conn):
         assert await take_until_caught_up(events) == [3, 4, 5]
 
 
-async def test_links_whose_targets_are_gone(conn, node):
+async def test_links_to_deleted_events_are_unresolved(conn, node):
     """Stored, pushed, and after a reconnect."""
     await link_people(conn, 3)
     gone = await conn.read_event("people", 0)
@@ -73,7 +64,7 @@ async def test_links_whose_targets_are_gone(conn, node):
         assert await take_until_caught_up(events) == []
 
 
-async def test_a_link_to_a_tombstone(conn):
+async def test_a_link_to_a_tombstone_does_not_end_a_subscription(conn):
     await conn.append("people", new_events(1))
     await conn.append("links", new_events(1))
     await conn.delete_stream("people", expected=ANY, hard=True)
@@ -89,7 +80,7 @@ async def test_a_link_to_a_tombstone(conn):
                 assert checkpoints[1] == checkpoints[0] + 1
 
 
-async def test_an_event_that_looks_like_a_tombstone(conn):
+async def test_an_event_with_the_type_of_a_tombstone_is_delivered(conn):
     """Any event can have this type. Only the event number marks a tombstone."""
     async with conn.subscribe("people") as events, conn.subscribe_live("people") as live:
         await take_until_caught_up(events)
@@ -102,7 +93,7 @@ async def test_an_event_that_looks_like_a_tombstone(conn):
 
 
 @pytest.mark.parametrize("metadata", [{"$maxCount": 3}, {"$tb": 7}])
-async def test_a_truncated_stream(metadata, conn):
+async def test_truncated_events_are_skipped(metadata, conn):
     await conn.append("$$people", NewEvent.json("$metadata", metadata))
     await conn.append("people", new_events(10))
     async with conn.subscribe("people", page_size=2) as events, conn.subscribe("people", after=1) as later:
@@ -111,7 +102,7 @@ async def test_a_truncated_stream(metadata, conn):
         assert await hear(events, 3) == await hear(later, 3) == [10, 11, 12]
 
 
-async def test_truncated_while_it_is_read(conn):
+async def test_a_truncation_between_pages_skips_ahead(conn):
     await conn.append("people", new_events(100))
     async with conn.subscribe("people", page_size=2) as events:
         assert await take(events, 1) == [0]
@@ -121,7 +112,7 @@ async def test_truncated_while_it_is_read(conn):
         assert len(numbers) < 10
 
 
-async def test_a_stream_that_keeps_one_event(node):
+async def test_max_count_one_does_not_stall_a_subscription(node):
     """Its consumer is slow. Events that were truncated before it read them are not a gap."""
     async with connected(node, buffer_events=3) as conn, trio.open_nursery() as nursery:
         await conn.append("$$people", NewEvent.json("$metadata", {"$maxCount": 1}))
@@ -135,8 +126,7 @@ async def test_a_stream_that_keeps_one_event(node):
             await assert_no_event(events)
 
 
-async def test_truncated_to_nothing(conn):
-    await conn.append("people", new_events(3))
+async def test_a_truncation_past_the_end_hides_new_events_too(conn, three_events):
     await conn.append("$$people", NewEvent.json("$metadata", {"$tb": 10}))
     async with conn.subscribe("people") as events, conn.subscribe("people", after=1) as later:
         assert await hear(events, 1) == await hear(later, 1) == [CaughtUp()]
@@ -150,30 +140,30 @@ async def test_truncated_to_nothing(conn):
 ADMIN = Credentials("admin", "changeit")
 
 
-async def test_rights_that_were_taken_meanwhile(conn, node):
+async def test_each_subscription_reconnects_with_its_own_credentials(conn, node):
     await conn.append("people", new_events(1))
     async with (
-        connected(node, username="ops") as anybody,
-        anybody.subscribe("people") as events,
-        anybody.subscribe_live("people") as live,
-        anybody.subscribe("people", credentials=ADMIN) as still,
-        anybody.subscribe_live("people", credentials=ADMIN) as still_live,
+        connected(node, username="ops") as ops,
+        ops.subscribe("people") as events,
+        ops.subscribe_live("people") as live,
+        ops.subscribe("people", credentials=ADMIN) as admin_events,
+        ops.subscribe_live("people", credentials=ADMIN) as admin_live,
     ):
-        assert await take_until_caught_up(events) == await take_until_caught_up(still) == [0]
+        assert await take_until_caught_up(events) == await take_until_caught_up(admin_events) == [0]
         await conn.append("$$people", NewEvent.json("$metadata", {"$acl": {"$r": "$admins"}}))
         node.faults.kill_connections()
         for each in (events, live):
             with pytest.raises(AccessDenied):
                 await soon(each)
         await conn.append("people", new_events(1))
-        assert await take(still, 1) == await take(still_live, 1) == [1]
+        assert await take(admin_events, 1) == await take(admin_live, 1) == [1]
 
 
 # --- large events
 
 
 @pytest.mark.parametrize("stored", [False, True])
-async def test_an_event_that_no_frame_can_hold(stored, node):
+async def test_an_event_above_the_frame_limit_raises(stored, node):
     large = NewEvent("happened", bytes(100_000))
     async with connected(node) as writer, connected(node, max_frame_size=65_536) as conn:
         await writer.append("people", new_events(2))
@@ -192,36 +182,35 @@ async def test_an_event_that_no_frame_can_hold(stored, node):
 # --- all of it at once
 
 
-async def test_caught_up_is_never_told_twice_in_a_row(node):
+async def test_caught_up_never_comes_twice_in_a_row(node):
     async with connected(node, buffer_events=5) as conn, connected(node) as writer, trio.open_nursery() as nursery:
         nursery.start_soon(partial(write_singly, writer, 300, pause=0.003))
-        nursery.start_soon(break_each, 0.11, node)
+        nursery.start_soon(disconnect_every, 0.11, node)
         async with conn.subscribe("people", page_size=5) as events, conn.subscribe_all(page_size=5) as log:
-            stories = [Call(nursery, listen, each, 299) for each in (events, log)]
-            for story in [await call.value() for call in stories]:
-                assert [pair for pair in pairwise(story) if pair[0] == pair[1]] == []
-                assert story.count(CaughtUp()) > 3
+            calls = [Call(nursery, record_items, each, 299) for each in (events, log)]
+            for items in [await call.value() for call in calls]:
+                assert [pair for pair in pairwise(items) if pair[0] == pair[1]] == []
+                assert items.count(CaughtUp()) > 3
             nursery.cancel_scope.cancel()
 
 
-async def listen(events, last):
+async def record_items(events, last):
     """Return checkpoints and notices up to this event number, pausing now and then."""
-    heard = []
+    received = []
     notices = events.with_notices()
     number = -1
     while number < last:
         item = await soon(notices)
-        heard.append(item.checkpoint if isinstance(item, Event) else item)
+        received.append(item.checkpoint if isinstance(item, Event) else item)
         if isinstance(item, Event) and item.stream == "people":
             number = item.number
             await trio.sleep(0.02 if number % 10 == 0 else 0)
-    return heard
+    return received
 
 
 @pytest.mark.parametrize("version", ["3.9.4", "4.1.1"])
-async def test_truncated_before_the_largest_number(conn):
+async def test_truncating_before_the_largest_number_empties_a_stream(conn, three_events):
     """From 4.1.1 on this means soft-deleted. 3.9.4 points to a next page that it cannot read."""
-    await conn.append("people", new_events(3))
     await conn.update_metadata("people", truncate_before=2**63 - 1)
     for backwards in (False, True):
         assert [event async for event in conn.read_stream("people", backwards=backwards, missing_ok=True)] == []

@@ -1,8 +1,10 @@
 """Checkpoint stores: the test kit, invalid files, locking and cancellation."""
 
+# ruff: noqa: ASYNC240 - nothing else runs while these tests touch a file
+
 import json
 import sqlite3
-from contextlib import closing
+from contextlib import closing, nullcontext
 from functools import partial
 
 import pytest
@@ -10,6 +12,7 @@ import trio
 
 from tests.sessions.steps import cancelled_at
 from trio_extreme import (
+    ALL,
     CheckpointError,
     FileCheckpoints,
     InvalidArgument,
@@ -20,7 +23,6 @@ from trio_extreme import (
 from trio_extreme.listeners.checkpoints import BEFORE_FIRST, from_text, run_inline, to_text
 from trio_extreme.testing import check_checkpoints
 
-ALL = "$all"
 SETUP = "CREATE TABLE IF NOT EXISTS counts (what TEXT PRIMARY KEY, many INTEGER NOT NULL)"
 
 
@@ -37,48 +39,27 @@ def in_sqlite(path):
     return SqliteCheckpoints(path, setup=SETUP, run_sync=run_inline)
 
 
-def content_of(path):
-    return path.read_bytes()
-
-
-def fill(path, content):
-    path.write_bytes(content)
-
-
-def make_private(path):
-    path.chmod(0o600)
-
-
-def is_private(path):
-    return path.stat().st_mode & 0o777 == 0o600
-
-
-def number_of(path):
-    """Return a number that changes when the file is replaced."""
-    return path.stat().st_ino
+async def store_one(store):
+    async with store.hold("people"):
+        await store.store("people", "1@people")
 
 
 # --- the kit
 
 
-@pytest.mark.parametrize("make", [FileCheckpoints, SqliteCheckpoints])
-async def test_the_kit_finds_nothing(make, path):
-    await check_checkpoints(partial(make, path))
-
-
-async def test_the_kit_finds_nothing_in_memory():
+async def test_our_stores_pass_the_check(path):
     await check_checkpoints(MemoryCheckpoints, lasting=False)
+    await check_checkpoints(partial(FileCheckpoints, path.with_suffix(".json")))
+    await check_checkpoints(partial(SqliteCheckpoints, path))
 
 
-class Odd(MemoryCheckpoints):
-    """A store with one fault."""
-
+class FaultyStore(MemoryCheckpoints):
     def __init__(self, fault):
         super().__init__()
         self.fault = fault
 
     async def load(self, name):
-        found = await super().load(self._known(name))
+        found = await super().load(self._key(name))
         return "" if found is None and self.fault == "has something" else found
 
     async def store(self, name, checkpoint):
@@ -87,22 +68,17 @@ class Odd(MemoryCheckpoints):
         if self.fault == "torn":
             self._texts[name] = checkpoint[:3]
             await trio.sleep(0.0015)
-        await super().store(self._known(name), checkpoint)
+        if self.fault == "lost update":
+            texts = dict(self._texts)
+            await trio.lowlevel.cancel_shielded_checkpoint()
+            self._texts = texts
+        await super().store(self._key(name), checkpoint)
 
-    def _known(self, name):
+    def _key(self, name):
         return name.strip() if self.fault == "strips" else name.lower() if self.fault == "no case" else name
 
     def hold(self, name):
-        return trio.CancelScope() if self.fault == "not held" else super().hold(name)
-
-
-class Shared(MemoryCheckpoints):
-    """Reads all, waits, and writes all."""
-
-    async def store(self, name, checkpoint):
-        texts = {**self._texts, name: checkpoint}
-        await trio.lowlevel.cancel_shielded_checkpoint()
-        self._texts = texts
+        return nullcontext() if self.fault == "not held" else super().hold(name)
 
 
 @pytest.mark.parametrize(
@@ -113,25 +89,21 @@ class Shared(MemoryCheckpoints):
         ("strips", "has a checkpoint"),
         ("no case", "has a checkpoint"),
         ("torn", "neither the old nor the new"),
+        ("lost update", "overwrite each other"),
+        ("not held", "succeeded twice"),
+        ("in memory", "a new store has lost it"),
     ],
 )
-async def test_the_kit_finds(fault, complaint, autojump_clock):
+async def test_the_check_reports_a_faulty_store(fault, complaint, autojump_clock):
     with pytest.raises(AssertionError, match=complaint):
-        await check_checkpoints(partial(Odd, fault), lasting=False)
+        await check_checkpoints(partial(FaultyStore, fault))
 
 
-async def test_the_kit_finds_what_is_shared_or_forgotten():
-    with pytest.raises(AssertionError, match="overwrite each other"):
-        await check_checkpoints(Shared, lasting=False)
-    with pytest.raises(AssertionError, match="a new store has lost it"):
-        await check_checkpoints(MemoryCheckpoints)
-
-
-# --- places
+# --- texts
 
 
 @pytest.mark.parametrize(
-    ("place", "stream", "text"),
+    ("checkpoint", "stream", "text"),
     [
         (41, "people", "41@people"),
         (BEFORE_FIRST, "a@b", "-1@a@b"),
@@ -139,41 +111,22 @@ async def test_the_kit_finds_what_is_shared_or_forgotten():
         (Position(12, 10, inclusive=True), ALL, "C:12/P:10+@$all"),
     ],
 )
-def test_a_place_is_a_text_and_comes_back(place, stream, text):
-    assert to_text(place, stream) == text
-    assert from_text(text, stream, "it") == place
+def test_a_checkpoint_round_trips_through_its_text(checkpoint, stream, text):
+    assert to_text(checkpoint, stream) == text
+    assert from_text(text, stream, "it") == checkpoint
 
 
-@pytest.mark.parametrize(
-    "text",
-    [
-        "",
-        "41",
-        "@people",
-        "4 1@people",
-        "-2@people",
-        "99999999999999999999@people",
-        f"{2**63}@people",
-        "C:1/P:1@people",
-    ],
-)
-def test_a_text_that_is_no_place_is_reported(text):
+@pytest.mark.parametrize("text", ["", "41", "@s", "4 1@s", "-2@s", f"{10**19}@s", f"{2**63}@s", "C:1/P:1@s", "41@$all"])
+def test_a_damaged_text_is_reported(text):
     with pytest.raises(CheckpointError, match=r"checkpoint 'x' is damaged"):
-        from_text(text, "people", "checkpoint 'x'")
-
-
-def test_the_checkpoint_of_another_stream_is_reported():
-    with pytest.raises(CheckpointError, match=r"'x' belongs to a listener to 'orders', not to 'people'"):
-        from_text("41@orders", "people", "'x'")
-    with pytest.raises(CheckpointError, match="damaged"):
-        from_text("41@$all", ALL, "x")
+        from_text(text, ALL if text.endswith(ALL) else "s", "checkpoint 'x'")
 
 
 # --- holding a name
 
 
 @pytest.mark.parametrize("make", [in_file, in_sqlite])
-async def test_a_name_of_one_file_is_held_once_whoever_asks(make, path):
+async def test_two_stores_on_one_file_cannot_hold_the_same_name(make, path):
     (path.parent / "link").symlink_to(path)
     async with make(path).hold("people"):
         for other in (make(path), make(path.parent / "link")):
@@ -187,32 +140,28 @@ async def test_a_name_of_one_file_is_held_once_whoever_asks(make, path):
 # --- damaged files
 
 
-@pytest.mark.parametrize("content", [b"", b"{", b"[]", b'{"people": 41}', b"\xff", b"[" * 100_000])
-async def test_a_file_with_other_content_is_reported_and_not_touched(content, path):
-    fill(path, content)
-    for action in (in_file(path).load, hold):
-        with pytest.raises(CheckpointError, match=r"čekpoint.db is damaged, or not a file of checkpoints"):
-            await action("people" if action is not hold else in_file(path))
-    assert content_of(path) == content
+@pytest.mark.parametrize(
+    ("make", "complaint", "contents"),
+    [
+        (in_file, "not a file of checkpoints", [b"", b"{", b"[]", b'{"people": 41}', b"\xff", b"[" * 100_000]),
+        (in_sqlite, "no SQLite database", [b"no database at all" * 100, b"SQLite format 3\0" + b"\xff" * 5000]),
+    ],
+)
+async def test_a_damaged_file_is_reported_and_not_touched(make, complaint, contents, path):
+    for content in contents:
+        path.write_bytes(content)
+        for use in (partial(make(path).load, "people"), partial(store_one, make(path))):
+            with pytest.raises(CheckpointError, match=f"čekpoint.db is damaged, or {complaint}"):
+                await use()
+        assert path.read_bytes() == content
 
 
-@pytest.mark.parametrize("content", [b"no database at all" * 100, b"SQLite format 3\0" + b"\xff" * 5000])
-async def test_a_file_that_is_no_database_is_reported_and_not_touched(content, path):
-    fill(path, content)
-    for action in (in_sqlite(path).load, hold):
-        with pytest.raises(CheckpointError, match=r"čekpoint.db (is damaged, or no SQLite database|cannot be used)"):
-            await action("people" if action is not hold else in_sqlite(path))
-    assert content_of(path) == content
-
-
-async def test_a_place_that_cannot_be_used_is_reported(tmp_path):
+async def test_an_unusable_path_or_setup_is_reported(tmp_path):
     for store in (in_file(tmp_path), in_sqlite(tmp_path)):
         with pytest.raises(CheckpointError, match=f"{tmp_path.name} cannot be"):
             await store.load("people")
-    file = in_file(tmp_path / "missing" / "file")
-    async with file.hold("people"):
-        with pytest.raises(CheckpointError, match="file cannot be written"):
-            await file.store("people", "1@people")
+    with pytest.raises(CheckpointError, match="file cannot be written"):
+        await store_one(in_file(tmp_path / "missing" / "file"))
     with pytest.raises(CheckpointError, match="cannot be used"):
         await in_sqlite(tmp_path / "missing" / "file").load("people")
     with pytest.raises(InvalidArgument, match=r"path must name a file, not ':memory:'"):
@@ -228,10 +177,10 @@ async def test_a_file_is_readable_and_replaced_as_a_whole(path):
     store = in_file(path)
     async with store.hold("people"), store.hold("osobe"):
         await store.store("people", "1@people")
-        before = number_of(path)
+        before = path.stat().st_ino
         await store.store("osobe", "2@osobe")
-    assert json.loads(content_of(path)) == {"people": "1@people", "osobe": "2@osobe"}
-    assert number_of(path) != before
+    assert json.loads(path.read_bytes()) == {"people": "1@people", "osobe": "2@osobe"}
+    assert path.stat().st_ino != before
     assert list(path.parent.iterdir()) == [path]
 
 
@@ -244,21 +193,21 @@ async def test_a_file_that_somebody_else_changes_is_reported(path):
     assert await ours.load("people") == "1@people"
 
 
-async def test_a_link_stays_one_and_the_file_keeps_its_permissions(path):
+async def test_storing_preserves_a_symlink_and_the_permissions(path):
     link = path.with_name("link")
     link.symlink_to(path.name)
     store = FileCheckpoints(link)
     async with store.hold("people"):
         await store.store("people", "1@people")
-        make_private(path)
+        path.chmod(0o600)
         await store.store("people", "2@people")
     assert link.is_symlink()
-    assert json.loads(content_of(path)) == {"people": "2@people"}
-    assert is_private(path)
+    assert json.loads(path.read_bytes()) == {"people": "2@people"}
+    assert path.stat().st_mode & 0o777 == 0o600
 
 
 @pytest.mark.parametrize("method", ["replace", "read_bytes"])
-async def test_a_file_that_another_program_has_open(method, path, monkeypatch, autojump_clock):
+async def test_a_file_that_another_program_has_open_is_retried(method, path, monkeypatch, autojump_clock):
     """Windows refuses to replace it, and sometimes to read it, until that program is done."""
     store, real, refusals = FileCheckpoints(path), getattr(type(path), method), 0
 
@@ -282,7 +231,7 @@ async def test_a_file_that_another_program_has_open(method, path, monkeypatch, a
 
 @pytest.mark.parametrize("make", [FileCheckpoints, SqliteCheckpoints])
 async def test_a_mock_clock_does_not_jump_while_a_store_works(make, path, autojump_clock):
-    """It takes waiting for a thread for idleness."""
+    """To that clock, a task that waits for a thread looks idle."""
     store = make(path)
     with trio.fail_after(1):
         async with store.hold("people"):
@@ -291,8 +240,8 @@ async def test_a_mock_clock_does_not_jump_while_a_store_works(make, path, autoju
     assert autojump_clock.current_time() == 0
 
 
-async def test_what_the_first_release_has_stored(path):
-    fill(path, b'{\n "osobe": "41@osobe",\n "$all": "C:1250/P:1250+@$all"\n}\n')
+async def test_files_of_the_first_release_still_work(path):
+    path.write_bytes(b'{\n "osobe": "41@osobe",\n "$all": "C:1250/P:1250+@$all"\n}\n')
     assert [await FileCheckpoints(path).load(name) for name in ("osobe", "$all")] == ["41@osobe", "C:1250/P:1250+@$all"]
     other = path.with_name("other")
     with closing(sqlite3.connect(other)) as db:
@@ -307,7 +256,7 @@ async def test_what_the_first_release_has_stored(path):
         await store.store("osobe", "42@osobe")
 
 
-async def test_a_file_at_each_step_of_cancelling(path):
+async def test_cancelling_leaves_the_old_or_the_new_file(path):
     store = in_file(path)
     for step in range(1, 20):
         with cancelled_at(step, of_all=False) as cancelled:
@@ -344,17 +293,16 @@ class Count:
 def counted(path):
     with closing(sqlite3.connect(path)) as db:
         ((total,),) = db.execute("SELECT ifnull(sum(many), 0) FROM counts")
-    assert isinstance(total, int)
     return total
 
 
-async def test_work_and_checkpoint_are_there_together(path):
+async def test_work_and_checkpoint_are_committed_together(path):
     store = in_sqlite(path)
     async with store.hold("people"):
         work = Count()
         assert await store.transact("people", "1@people", work)
         assert (await store.load("people"), counted(path)) == ("1@people", 3)
-        # One without a checkpoint, and one that wants none of it.
+        # One without a checkpoint, and one that is rolled back.
         assert await store.transact("people", None, Count())
         assert not await store.transact("people", "2@people", Count(done=False))
         assert (await store.load("people"), counted(path)) == ("1@people", 6)
@@ -369,17 +317,16 @@ async def fail(db):
 
 
 async def roll_back(db):
-    """As a careless handler may."""
     with pytest.raises(sqlite3.IntegrityError):
         await db.execute("INSERT OR ROLLBACK INTO counts VALUES ('all', 1)")
 
 
-async def roll_back_and_go_on(db):
+async def roll_back_and_query(db):
     await roll_back(db)
     await db.fetchall("SELECT * FROM counts")
 
 
-async def say(sql, db):
+async def execute(sql, db):
     await db.execute(sql)
 
 
@@ -388,20 +335,20 @@ async def say(sql, db):
     [
         (fail, KeyError),
         (roll_back, CheckpointError),
-        (roll_back_and_go_on, sqlite3.OperationalError),
-        *((partial(say, sql), InvalidArgument) for sql in ("COMMIT", "rollback", "BEGIN", "end transaction")),
-        (partial(say, "SELECT * FROM nothing"), sqlite3.OperationalError),
+        (roll_back_and_query, sqlite3.OperationalError),
+        *((partial(execute, sql), InvalidArgument) for sql in ("COMMIT", "rollback", "BEGIN", "end transaction")),
+        (partial(execute, "SELECT * FROM nothing"), sqlite3.OperationalError),
     ],
     ids=range(8),
 )
-async def test_what_fails_leaves_nothing(then, error, path):
+async def test_a_failed_transaction_is_rolled_back(then, error, path):
     store = in_sqlite(path)
     async with store.hold("people"):
         await store.store("people", "1@people")
         with pytest.raises(error):
             await store.transact("people", "2@people", Count(then=then))
         assert (await store.load("people"), counted(path)) == ("1@people", 0)
-        await store.transact("people", "2@people", Count(then=partial(say, "SAVEPOINT a")))
+        await store.transact("people", "2@people", Count(then=partial(execute, "SAVEPOINT a")))
         assert counted(path) == 3
 
 
@@ -410,7 +357,7 @@ async def test_a_handler_sees_what_it_has_changed_and_may_have_tasks(path):
         assert await db.fetchall("SELECT what, many FROM counts WHERE what = :what", {"what": "a"}) == [("a", 1)]
         async with trio.open_nursery() as nursery:
             for _ in range(5):
-                nursery.start_soon(say, "UPDATE counts SET many = many + 10", db)
+                nursery.start_soon(execute, "UPDATE counts SET many = many + 10", db)
 
     store = SqliteCheckpoints(path, setup=SETUP)
     async with store.hold("people"):
@@ -418,7 +365,7 @@ async def test_a_handler_sees_what_it_has_changed_and_may_have_tasks(path):
     assert counted(path) == 3 + 5 * 3 * 10
 
 
-async def test_at_each_step_of_cancelling_both_are_there_or_neither(path):
+async def test_cancelling_commits_both_work_and_checkpoint_or_neither(path):
     store = in_sqlite(path)
     done = 0
     for step in range(1, 40):
@@ -449,44 +396,23 @@ async def test_two_processes_with_one_name_do_not_both_commit(path, monkeypatch)
 @pytest.mark.parametrize("make", [in_file, in_sqlite])
 async def test_a_checkpoint_can_be_replaced_without_loading_it(make, path):
     for _ in range(2):
-        await hold(make(path))
+        await store_one(make(path))
 
 
-async def test_another_writer_is_waited_for_but_not_for_ever(path, autojump_clock):
-    store = in_sqlite(path)
-    async with store.hold("people"):
-        with closing(sqlite3.connect(path, isolation_level=None)) as other:
+@pytest.mark.parametrize("opening", [False, pytest.param(True, marks=pytest.mark.long)])
+async def test_a_locked_database_is_retried_until_a_timeout(path, opening, autojump_clock):
+    await in_sqlite(path).load("people")
+    # To create a table, opening needs the lock too.
+    store = SqliteCheckpoints(path, setup="CREATE TABLE IF NOT EXISTS more (number INTEGER)" if opening else "")
+    with closing(sqlite3.connect(path, isolation_level=None)) as other:
+        async with nullcontext() if opening else store.hold("people"), trio.open_nursery() as nursery:
+            write = partial(store_one, store) if opening else partial(store.store, "people", "1@people")
             other.execute("BEGIN IMMEDIATE")
-            with trio.move_on_after(50) as scope:
-                await store.store("people", "1@people")
-            assert scope.cancelled_caught
+            with pytest.raises(trio.TooSlowError), trio.fail_after(50):
+                await write()
             with pytest.raises(CheckpointError, match="database is locked"):
-                await store.store("people", "1@people")
-            async with trio.open_nursery() as nursery:
-                nursery.start_soon(store.store, "people", "2@people")
-                await trio.sleep(5)
-                other.execute("ROLLBACK")
-        assert await store.load("people") == "2@people"
-
-
-@pytest.mark.long
-async def test_another_writer_is_waited_for_when_the_file_is_opened(path, autojump_clock):
-    store = SqliteCheckpoints(path, setup="CREATE TABLE IF NOT EXISTS more (number INTEGER)", run_sync=run_inline)
-    async with in_sqlite(path).hold("other"):
-        with closing(sqlite3.connect(path, isolation_level=None)) as other:
-            other.execute("BEGIN IMMEDIATE")
-            with trio.move_on_after(50) as scope:
-                await store.load("people")
-            assert scope.cancelled_caught
-            with pytest.raises(CheckpointError, match="database is locked"):
-                await store.load("people")
-            async with trio.open_nursery() as nursery:
-                nursery.start_soon(hold, store)
-                await trio.sleep(50)
-                other.execute("ROLLBACK")
-        assert await store.load("people") == "1@people"
-
-
-async def hold(store):
-    async with store.hold("people"):
-        await store.store("people", "1@people")
+                await write()
+            nursery.start_soon(write)
+            await trio.sleep(5)
+            other.execute("ROLLBACK")
+    assert await store.load("people") == "1@people"

@@ -1,50 +1,25 @@
 """`FanoutListener`, which gets new events and has no checkpoint."""
 
-from itertools import count
-from typing import Any
-
 import pytest
 import trio
-import trio.testing
 
-from tests.sessions.steps import cancelled_at
-from tests.sessions.story import client_tasks
-from tests.support.helpers import assert_nothing_left, new_events
+from tests.support.helpers import new_events
 from tests.support.listening import Seen, running
-from trio_extreme import (
-    ALL,
-    STOP,
-    FanoutListener,
-    StreamDeleted,
-    SubscriptionDropped,
-    open_connection,
-)
-from trio_extreme.embedded import open_node
+from trio_extreme import ALL, ANY, STOP, DropReason, FanoutListener, StreamDeleted, SubscriptionDropped, open_connection
 
 
-async def test_fanout_at_each_step(version, autojump_clock):
-    async with (
-        open_node(port=None, version=version) as node,
-        open_connection(node.settings, connect=node.connect) as conn,
-    ):
-        tasks = client_tasks()
-        for step in count(1):
-            seen = Seen()
-            with cancelled_at(step, of_all=True) as cancelled:
-                async with running(FanoutListener(conn, "people", seen)):
-                    await conn.append("people", new_events(1))
-                    await seen.come_to(1)
-            await trio.testing.wait_all_tasks_blocked()
-            assert_nothing_left(conn)
-            assert client_tasks() == tasks, step
-            if not cancelled.reached:
-                break
-            assert step < 500
-        assert step > 10
+async def test_cancelling_at_any_step_leaves_nothing(conn, cancel_at_each_step):
+    async def scenario():
+        seen = Seen()
+        async with running(FanoutListener(conn, "people", seen)):
+            await conn.append("people", new_events(1))
+            await seen.wait_for(1)
+
+    assert await cancel_at_each_step(scenario, of_all=True) > 10
 
 
-async def test_fanout_that_was_too_slow_comes_back_and_says_so(node, caplog):
-    seen, gaps = Seen(seconds=lambda event: 1), list[int]()
+async def test_a_slow_listener_subscribes_again_and_reports_the_gap(node, caplog):
+    seen, gaps = Seen(seconds=lambda event: 1), []
 
     async def gap():
         gaps.append(len(seen.places))
@@ -63,26 +38,26 @@ async def test_fanout_that_was_too_slow_comes_back_and_says_so(node, caplog):
         assert "was too slow, and was dropped: events may be missing" in caplog.text
 
 
-async def test_fanout_raises_what_does_not_pass(conn):
-    seen = Seen()
-    seen.errors = {0: [SubscriptionDropped("of the handler", Any)]}
+async def test_handler_errors_and_stream_deleted_are_raised(conn, seen):
+    seen.errors = {0: [SubscriptionDropped("of the handler", DropReason.OVERFLOW)]}
     with pytest.RaisesGroup(pytest.RaisesExc(SubscriptionDropped, match="of the handler")):
         async with trio.open_nursery() as nursery:
             await nursery.start(FanoutListener(conn, "people", seen).run)
             await conn.append("people", new_events(1))
-    await conn.delete_stream("people", expected=-2, hard=True)
+    await conn.delete_stream("people", expected=ANY, hard=True)
     with pytest.raises(StreamDeleted):
         await FanoutListener(conn, "people", seen).run()
-    log, stop = Seen(), FanoutListener(conn, ALL, Seen())
-    assert repr(stop) == "<FanoutListener to '$all': stopped, 0 events handled>"
-    assert stop.handled == 0
 
-    async def first(event):
-        await log(event)
+
+async def test_stop_ends_a_listener_to_the_log(conn, seen):
+    async def handle(event):
+        await seen(event)
         return STOP
 
+    listener = FanoutListener(conn, ALL, handle)
     async with trio.open_nursery() as nursery:
-        await nursery.start(FanoutListener(conn, ALL, first).run)
+        await nursery.start(listener.run)
         written = await conn.append("other", new_events(3))
-    assert len(log.places) == 1
-    assert log.places[0] <= written.position
+    (position,) = seen.places
+    assert position <= written.position
+    assert (listener.handled, repr(listener)) == (0, "<FanoutListener to '$all': stopped, 0 events handled>")

@@ -1,4 +1,4 @@
-"""The proof, at the end of every test, that no task of this library and no socket is left."""
+"""The check, at the end of every test, that no task of this library and no socket is left."""
 
 from functools import partial
 from pathlib import Path
@@ -9,7 +9,7 @@ FILE_DESCRIPTORS = Path("/proc/self/fd")
 
 
 def run_watched(test, **options):
-    """`trio.run` that fails where something is left."""
+    """Like `trio.run`, but fail if a task or a socket is left."""
     before = open_sockets()
     trio.run(partial(run_and_count_tasks, test), **options)
     left = open_sockets() - before

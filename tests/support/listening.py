@@ -15,7 +15,7 @@ class Seen:
         self._seconds = seconds
         self._moved = trio.lowlevel.ParkingLot()
         self.stop_at = stop_at
-        #: The checkpoints that are not handled: each time they are given, one of these errors is raised.
+        #: Errors by checkpoint. Each call for that event raises the next one.
         self.errors = {}
 
     async def __call__(self, event, *_):
@@ -29,9 +29,9 @@ class Seen:
         self._moved.unpark_all()
         return None
 
-    async def come_to(self, count):
+    async def wait_for(self, count):
         """Return all events, once there are this many."""
-        with trio.fail_after(100):  # noqa: ASYNC912 - it waits where there are too few
+        with trio.fail_after(100):  # noqa: ASYNC912 - it waits if there are too few
             while len(self.places) < count:
                 await self._moved.park()
         return self.places
@@ -39,12 +39,17 @@ class Seen:
 
 @asynccontextmanager
 async def running(listener):
-    """A listener that runs while the block does."""
+    """Run a listener during the block."""
     async with trio.open_nursery() as nursery:
         with trio.fail_after(1000):  # noqa: ASYNC100 - the test waits
             await nursery.start(listener.run)
             yield nursery
         nursery.cancel_scope.cancel()
+
+
+async def run_for(listener, seconds=10):
+    with trio.move_on_after(seconds):
+        await listener.run()
 
 
 def listen(conn, handle, stream="people", **options):

@@ -16,11 +16,7 @@ class Recorder:
         self._exporter = InMemorySpanExporter()
         self.provider = TracerProvider(shutdown_on_exit=False)
         self.provider.add_span_processor(SimpleSpanProcessor(self._exporter))
-
-    @property
-    def tracer(self):
-        """A tracer for the user's own spans."""
-        return self.provider.get_tracer("user")
+        self.tracer = self.provider.get_tracer("user")
 
     def take(self):
         """Return the spans that have ended since the last call."""

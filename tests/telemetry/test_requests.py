@@ -31,21 +31,13 @@ from trio_extreme.telemetry import instrument
 COMMON = {"db.system": "kurrentdb", "db.user": "admin", "server.address": "in-memory.invalid", "server.port": 1113}
 
 
-async def test_an_append_is_a_span_that_its_events_name(traced, spans):
+async def test_an_append_adds_its_span_context_to_its_events(traced, spans):
     with spans.tracer.start_as_current_span("mine"):
         await traced.append("people", [NewEvent.json("PersonCreated", {}, {"by": "anna"}), NewEvent("PersonCreated")])
     append, mine = spans.take()
-    assert (append.name, append.kind, append.status.status_code) == (
-        "streams.append",
-        SpanKind.PRODUCER,
-        StatusCode.UNSET,
-    )
-    assert dict(append.attributes or {}) == {
-        **COMMON,
-        "db.operation": "streams.append",
-        "db.kurrentdb.stream": "people",
-    }
-    assert append.parent is not None
+    assert (append.name, append.kind) == ("streams.append", SpanKind.PRODUCER)
+    assert append.status.status_code is StatusCode.UNSET
+    assert dict(append.attributes) == {**COMMON, "db.operation": "streams.append", "db.kurrentdb.stream": "people"}
     assert append.parent.span_id == mine.context.span_id
     named = f'"$traceId":"{append.context.trace_id:032x}","$spanId":"{append.context.span_id:016x}"}}'.encode()
     stored = [event.metadata async for event in traced.read_stream("people")]
@@ -75,28 +67,30 @@ CALLS = {
 
 
 async def test_every_call_is_a_span(traced, spans):
-    verbs = {name for name, verb in inspect.getmembers(Connection, inspect.iscoroutinefunction) if name[0] != "_"}
-    assert verbs == CALLS.keys()
-    for verb, (name, stream, arguments, options) in CALLS.items():
-        # Some need rights that `ops` has not.
+    methods = {name for name, method in inspect.getmembers(Connection, inspect.iscoroutinefunction) if name[0] != "_"}
+    assert methods == CALLS.keys()
+    for method, (name, stream, arguments, options) in CALLS.items():
+        # Some need rights that `ops` lacks.
         with suppress(TrioExtremeError):
-            await getattr(traced, verb)(*arguments, **options, credentials=OPS)
+            await getattr(traced, method)(*arguments, **options, credentials=OPS)
         (span,) = spans.take()
-        attributes = dict(span.attributes or {})
-        assert (span.name, attributes.get("db.kurrentdb.stream"), attributes["db.user"]) == (name, stream, "ops"), verb
+        attributes = dict(span.attributes)
+        assert (span.name, attributes.get("db.kurrentdb.stream"), attributes["db.user"]) == (name, stream, "ops"), (
+            method
+        )
 
 
-async def test_an_error_is_told_by_its_kind_alone(traced, spans):
+async def test_only_the_type_of_an_error_is_recorded(traced, spans):
     with pytest.raises(WrongExpectedVersion):
         await traced.append("people", new_events(1), expected=7)
     (span,) = spans.take()
     assert (span.status.status_code, span.status.description) == (StatusCode.ERROR, None)
-    assert (span.attributes or {})["error.type"] == "trio_extreme.errors.WrongExpectedVersion"
-    ((name, attributes),) = [(event.name, dict(event.attributes or {})) for event in span.events]
+    assert span.attributes["error.type"] == "trio_extreme.errors.WrongExpectedVersion"
+    ((name, attributes),) = [(event.name, dict(event.attributes)) for event in span.events]
     assert (name, attributes) == ("exception", {"exception.type": "trio_extreme.errors.WrongExpectedVersion"})
 
 
-async def test_who_is_cancelled_did_not_fail(traced, spans):
+async def test_cancellation_is_not_an_error(traced, spans):
     with trio.CancelScope() as scope:
         scope.cancel()
         await traced.append("people", new_events(1))
@@ -108,7 +102,6 @@ async def test_who_is_cancelled_did_not_fail(traced, spans):
 
 async def test_each_page_is_a_span(traced, spans):
     await traced.append("people", new_events(5))
-    spans.take()
     readers = {
         "people": traced.read_stream("people", page_size=2),
         "$all": traced.read_all(start=await traced.head(), backwards=True, count=5, page_size=2),
@@ -118,7 +111,7 @@ async def test_each_page_is_a_span(traced, spans):
         assert len([event async for event in reader]) == 5
         pages = spans.take()
         assert [span.name for span in pages] == 3 * ["streams.read"]
-        assert {(span.attributes or {})["db.kurrentdb.stream"] for span in pages} == {stream}
+        assert {span.attributes["db.kurrentdb.stream"] for span in pages} == {stream}
     async with traced.read_all(filter=Filter.by_stream("people"), page_size=1000) as filtered:
         assert len([event async for event in filtered]) == 5
     assert {span.name for span in spans.take()} == {"streams.read"}
@@ -132,8 +125,8 @@ async def test_a_transaction_is_a_span_for_each_request(traced, spans):
     async with traced.transaction("people", expected=NO_STREAM) as tx:
         await tx.write(new_events(2))
         await tx.write(NewEvent("PersonCreated"))
-    told = [(span.name, span.kind, (span.attributes or {})["db.kurrentdb.stream"]) for span in spans.take()]
-    assert told == [
+    recorded = [(span.name, span.kind, span.attributes["db.kurrentdb.stream"]) for span in spans.take()]
+    assert recorded == [
         ("transactions.start", SpanKind.CLIENT, "people"),
         ("transactions.write", SpanKind.PRODUCER, "people"),
         ("transactions.write", SpanKind.PRODUCER, "people"),
@@ -142,16 +135,16 @@ async def test_a_transaction_is_a_span_for_each_request(traced, spans):
     assert b"$traceId" in (await traced.read_event("people", 2)).metadata
 
 
-async def test_spans_tell_the_node_that_is_connected(event_store, spans, autojump_clock):
+async def test_spans_have_the_address_of_the_connected_node(event_store, spans, autojump_clock):
     settings = event_store.settings.replace(host="elsewhere", username="", password="")
     async with open_connection(settings, connect=event_store.connect) as conn:
         await instrument(conn, tracer_provider=spans.provider).ping()
     (span,) = spans.take()
-    assert "db.user" not in (span.attributes or {})
-    assert (span.attributes or {})["server.address"] == "elsewhere"
+    assert "db.user" not in span.attributes
+    assert span.attributes["server.address"] == "elsewhere"
 
 
-async def test_what_is_not_traced_is_what_it_was(event_store_connection, traced):
+async def test_the_original_connection_stays_untraced(event_store_connection, traced):
     conn = event_store_connection
     assert type(conn.subscribe("people")) is CatchUpSubscription
     await conn.append("people", new_events(1))
@@ -166,7 +159,7 @@ async def test_without_a_provider_nothing_is_recorded_or_carried(event_store_con
         assert (await anext(events)).metadata == b""
 
 
-def test_without_opentelemetry_it_says_what_to_install(monkeypatch):
+def test_the_import_error_says_what_to_install(monkeypatch):
     monkeypatch.setitem(sys.modules, "opentelemetry.trace", None)
     monkeypatch.delitem(sys.modules, "trio_extreme.telemetry")
     with pytest.raises(ImportError, match="pip install opentelemetry-api"):

@@ -12,7 +12,7 @@ from trio_extreme.embedded import User
 from trio_extreme.testing.threaded import serve_event_store
 
 
-async def test_in_memory_no_time_passes(event_store, event_store_connection, autojump_clock):
+async def test_the_node_runs_in_memory_under_a_mock_clock(event_store, event_store_connection, autojump_clock):
     event_store.faults.restart(down=20)
     await event_store_connection.append("people", NewEvent("PersonCreated"))
     assert trio.current_time() > 20
@@ -21,7 +21,7 @@ async def test_in_memory_no_time_passes(event_store, event_store_connection, aut
     assert event_store.port == 1113
 
 
-async def test_over_sockets_others_connect_too(event_store, event_store_connection):
+async def test_the_node_listens_on_a_free_port_under_a_real_clock(event_store, event_store_connection):
     assert event_store.port not in (0, 1113)
     await event_store_connection.append("people", NewEvent("PersonCreated"))
     async with open_connection(event_store.settings) as other:
@@ -29,7 +29,7 @@ async def test_over_sockets_others_connect_too(event_store, event_store_connecti
 
 
 @pytest.mark.parametrize("event_store_options", [{"version": "20.10"}, {"version": "3.9.4"}], ids=["20.10", "3.9.4"])
-async def test_a_parameter_is_another_server(event_store, event_store_options, autojump_clock):
+async def test_options_can_be_parametrized(event_store, event_store_options, autojump_clock):
     assert event_store.version.startswith(event_store_options["version"])
 
 
@@ -60,22 +60,22 @@ def run(source, folder, *arguments):
 
 
 @pytest.mark.long
-def test_the_test_of_the_page_passes_where_it_is_pasted(tmp_path):
+def test_the_documented_tests_pass_in_another_project(tmp_path):
     page = (Path(__file__).parents[2] / "docs" / "testing.md").read_text()
     first, several, *_ = re.findall(r"```python\n(.+?)```", page, re.DOTALL)
     done = run(first + "\n\n" + several, tmp_path, "-o", "trio_mode=true")
     assert "3 passed" in done.stdout, done.stdout + done.stderr
 
 
-def test_without_pytest_trio_it_says_what_to_install_and_costs_nothing(tmp_path):
-    # Nor the plugins of others, which import Trio too.
+def test_without_pytest_trio_the_plugin_says_what_to_install_and_imports_nothing(tmp_path):
+    # The other two plugins would import Trio too.
     others = [argument for name in ("trio", "hypothesispytest", "anyio") for argument in ("-p", f"no:{name}")]
     done = run("def test_me(event_store_connection):\n    pass\n", tmp_path, *others)
     assert "needs pytest-trio, which runs tests under Trio: pip install pytest-trio" in done.stdout, done.stderr
     assert done.stdout.splitlines()[-1] == "imported"
 
 
-def test_a_test_that_does_not_run_under_trio_is_told_how_to(request, event_store_options):
+def test_a_test_without_trio_fails_with_a_remedy(request, event_store_options):
     with pytest.raises(pytest.fail.Exception, match=r"write `async def`, and `@pytest.mark.trio` above it"):
         request.getfixturevalue("event_store")
     assert event_store_options == {}

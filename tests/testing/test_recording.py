@@ -9,8 +9,8 @@ from trio_extreme.testing import recorded
 ID = UUID(int=7)
 
 
-def seen(event):
-    """All that a handler can ask of it, but when it was written."""
+def attributes(event):
+    """Return everything that a handler can see, except `created`."""
     link = event.link
     return [
         *(type(event), event.stream, event.number, event.type, event.data, event.metadata, event.id, event.is_json),
@@ -19,29 +19,29 @@ def seen(event):
     ]
 
 
-def pera(**arguments):
+def person_created(**arguments):
     return recorded(
         "PersonCreated", {"name": "Pera Perić"}, stream="people", metadata={"by": "anna"}, id=ID, **arguments
     )
 
 
-async def test_it_is_what_a_read_gives(event_store_connection, autojump_clock):
+async def test_a_recorded_event_equals_one_that_was_read(event_store_connection, autojump_clock):
     conn = event_store_connection
     await conn.append("people", NewEvent.json("PersonCreated", {"name": "Pera Perić"}, {"by": "anna"}, id=ID))
     stored = await conn.read_event("people", 0)
-    assert seen(pera()) == seen(stored)
+    assert attributes(person_created()) == attributes(stored)
 
     await conn.append("links", [NewEvent("Other"), NewEvent.link(stored)])
     linked = await conn.read_event("links", 1)
-    assert seen(pera(link=("links", 1))) == seen(linked)
+    assert attributes(person_created(link=("links", 1))) == attributes(linked)
     assert linked.checkpoint == 1
 
     (in_log,) = [event async for event in conn.read_all() if event.stream == "people"]
-    assert seen(pera(position=in_log.position)) == seen(in_log)
+    assert attributes(person_created(position=in_log.position)) == attributes(in_log)
     assert type(in_log) is LogEvent
 
 
-def test_what_nobody_gives_is_made_up():
+def test_everything_but_the_type_has_a_default():
     before = datetime.now(UTC)
     event = recorded("PersonCreated")
     assert (event.stream, event.number, event.data, event.metadata, event.is_json) == ("test-1", 0, b"", b"", False)
@@ -49,21 +49,16 @@ def test_what_nobody_gives_is_made_up():
     assert event.id != recorded("PersonCreated").id
 
 
-def test_it_was_written_when_it_is_said():
+def test_bytes_and_creation_time_are_kept():
     when = datetime(2020, 2, 29, 12, 30, 15, 123456, tzinfo=UTC)
-    assert recorded("PersonCreated", created=when).created == when
+    event = recorded("PersonCreated", b"\x00\xff", metadata=b"\x01", created=when)
+    assert (event.data, event.metadata, event.is_json, event.created) == (b"\x00\xff", b"\x01", False, when)
 
 
-def test_bytes_are_data_as_they_are():
-    event = recorded("PersonCreated", b"\x00\xff", metadata=b"\x01")
-    assert (event.data, event.metadata, event.is_json) == (b"\x00\xff", b"\x01", False)
-
-
-def test_an_event_of_a_group_is_told_apart():
+def test_retry_count_makes_a_persistent_event():
     event = recorded("PersonCreated", {"name": "Pera"}, number=3, retry_count=2, link=("$ce-person", 41))
     assert isinstance(event, PersistentEvent)
     assert (event.number, event.checkpoint, event.retry_count, event.position) == (3, 41, 2, None)
-    assert event.link is not None
     assert event.ack_id == event.link.id
 
 
@@ -81,7 +76,7 @@ def test_an_event_of_a_group_is_told_apart():
     ],
     ids=["type", "number", "stream", "data", "metadata", "link", "created", "position"],
 )
-def test_what_no_server_would_send_is_refused(arguments, complaint):
+def test_invalid_arguments_are_refused(arguments, complaint):
     with pytest.raises(InvalidArgument) as caught:
         recorded(**{"type": "PersonCreated", **arguments})
     assert complaint in str(caught.value)
