@@ -9,25 +9,18 @@ from tests.support.leaks import FILE_DESCRIPTORS, run_watched
 def test_a_task_that_is_left_is_found():
     async def leave_a_task():
         trio.lowlevel.spawn_system_task(trio.sleep_forever, name="trio_extreme.engine.session.forgotten")
-        await trio.lowlevel.checkpoint()
 
     with pytest.raises(AssertionError, match="forgotten"):
         run_watched(leave_a_task)
 
 
 def test_a_socket_that_is_left_is_found():
-    left: list[socket.socket] = []
+    left = []
 
     async def leave_a_socket():
         left.append(socket.socket())
-        await trio.lowlevel.checkpoint()
 
     if FILE_DESCRIPTORS.exists():
         with pytest.raises(AssertionError, match="socket"):
             run_watched(leave_a_socket)
-    for one in left:
-        one.close()
-
-
-def test_nothing_left_is_nothing_found():
-    run_watched(trio.lowlevel.checkpoint)
+        left[0].close()

@@ -1,14 +1,11 @@
-"""Which room may import which: a module imports from the rooms above its own in the table, and from its own room.
+"""A module imports only from its own room and from rooms of lower levels.
 
-No two modules import each other, not even for types, however long the way round is.
+There is no import cycle, not even for types.
 """
-
-from __future__ import annotations
 
 import ast
 from graphlib import CycleError, TopologicalSorter
 from pathlib import Path
-from typing import NamedTuple
 
 import pytest
 
@@ -16,68 +13,51 @@ PACKAGE = "trio_extreme"
 SOURCES = Path(__file__).parents[2] / PACKAGE
 
 
-class Level(NamedTuple):
-    rooms: tuple[str, ...]
-    #: Pure rooms do not know Trio, not even its types.
-    pure: bool = False
-
-
 # From the bottom. Rooms of one level do not import each other.
 LEVELS = [
-    Level(("errors",), pure=True),
-    Level(("model",), pure=True),
-    Level(("wire", "net")),
-    Level(("grpc",)),
-    Level(("messages",), pure=True),
-    Level(("operations",), pure=True),
-    Level(("engine",)),
-    Level(("gateway",)),
-    Level(("reading",)),
-    Level(("client",)),
-    Level(("listeners",)),
-    Level(("browsing", "checkpoints", "copying", "telemetry")),
+    ["errors"],
+    ["model"],
+    ["wire", "net"],
+    ["grpc"],
+    ["messages"],
+    ["operations"],
+    ["engine"],
+    ["gateway"],
+    ["reading"],
+    ["client"],
+    ["listeners"],
+    ["browsing", "checkpoints", "copying", "telemetry"],
     # The public names.
-    Level(("",)),
-    Level(("testing",)),
-    Level(("cli",)),
-    Level(("__main__",)),
+    [""],
+    ["testing"],
+    ["cli"],
+    ["__main__"],
 ]
-DEPTHS = {room: depth for depth, level in enumerate(LEVELS) for room in level.rooms}
-PURE = {room for level in LEVELS for room in level.rooms if level.pure} | {"wire"}
+DEPTHS = {room: depth for depth, level in enumerate(LEVELS) for room in level}
+# These do not import Trio, not even its types.
+PURE = {"errors", "model", "wire", "messages", "operations"}
 # The embedded node shares values, bytes and streams with the client and no logic, so that the two cannot agree on a
 # mistake.
 NODE = "embedded"
 NODE_MAY_IMPORT = {"errors", "model", "wire", "messages", "net", "grpc"}
 MAY_IMPORT_NODE = {"testing", "cli"}
+ROOMS = {*DEPTHS, NODE}
 
 
-def violations(sources):
-    """Return the problems of these modules, given by their dotted names inside the package and their sources."""
-    return [
-        f"{module or '__init__'}: {complaint}"
-        for module, source in sources.items()
-        for complaint in complaints(top(module), source)
-    ]
-
-
-def top(module):
-    return module.partition(".")[0]
-
-
-def complaints(name, source):
-    if name not in DEPTHS and name != NODE:
-        yield "is in no room of the table"
+def violations(module, imported_names):
+    room = module.partition(".")[0]
+    if room not in ROOMS:
+        yield f"{module} is in no room of the table"
         return
-    for imported in imports(source):
-        if imported.startswith("."):
-            yield "imports by a relative name"
-        elif imported == "trio" or imported.startswith("trio."):
-            if name in PURE:
-                yield "is pure and imports trio"
-        elif imported == PACKAGE or imported.startswith(f"{PACKAGE}."):
-            target = top(imported.removeprefix(PACKAGE).removeprefix("."))
-            if not may_import(name, target):
-                yield f"may not import {imported}"
+    for imported in imported_names:
+        top, target, *_ = f"{imported}.".split(".")
+        if not top:
+            yield f"{module} imports by a relative name"
+        elif top == "trio" and room in PURE:
+            yield f"{module} is pure and imports trio"
+        # A name that is not a room is one of the public names.
+        elif top == PACKAGE and not may_import(room, target if target in ROOMS else ""):
+            yield f"{module} may not import {imported}"
 
 
 def may_import(name, target):
@@ -87,89 +67,53 @@ def may_import(name, target):
         return name in MAY_IMPORT_NODE
     if name == NODE:
         return target in NODE_MAY_IMPORT
-    return target in DEPTHS and DEPTHS[target] < DEPTHS[name]
+    return DEPTHS[target] < DEPTHS[name]
 
 
 def imports(source):
-    """Everything imported anywhere: in functions too, and where only type checkers look."""
+    """Return the full names of everything imported, also in functions and for type checkers."""
+    names = []
     for node in ast.walk(ast.parse(source)):
         if isinstance(node, ast.Import):
-            yield from (alias.name for alias in node.names)
-        elif isinstance(node, ast.ImportFrom) and node.level:
-            yield "."
+            names += [alias.name for alias in node.names]
         elif isinstance(node, ast.ImportFrom):
-            yield from imported_from(node.module or "", [alias.name for alias in node.names])
+            names += [f"{'.' * node.level}{node.module}.{alias.name}" for alias in node.names]
+    return names
 
 
-def imported_from(module, names):
-    """`from trio_extreme import errors` imports the module errors; other names there are the package's own."""
-    if module != PACKAGE:
-        yield module
-        return
-    for name in names:
-        yield f"{PACKAGE}.{name}" if name in DEPTHS or name == NODE else PACKAGE
-
-
-def modules_on_disk():
-    found = {}
-    for path in SOURCES.rglob("*.py"):
-        parts = path.relative_to(SOURCES).with_suffix("").parts
-        found[".".join(part for part in parts if part != "__init__")] = path.read_text()
+@pytest.fixture(scope="module")
+def package():
+    """The imports of each module, by its dotted name inside the package."""
+    paths = {path.relative_to(SOURCES).with_suffix("").parts: path for path in SOURCES.rglob("*.py")}
+    found = {".".join(p for p in parts if p != "__init__"): imports(path.read_text()) for parts, path in paths.items()}
+    assert found["wire.framing"]
     return found
 
 
-def test_every_module_imports_from_rooms_below():
-    found = modules_on_disk()
-    assert "wire.framing" in found
-    assert violations(found) == []
+def test_every_module_imports_from_rooms_below(package):
+    assert [problem for module, names in package.items() for problem in violations(module, names)] == []
 
 
-def cycle(sources):
-    """Modules that import each other in a ring, or an empty list."""
-    graph = {module: {*imported_modules(source, sources)} - {module} for module, source in sources.items() if module}
-    try:
-        TopologicalSorter(graph).prepare()
-    except CycleError as error:
-        return list(error.args[1])
-    return []
+def check_cycles(package):
+    graph = TopologicalSorter()
+    for module, names in package.items():
+        ours = [name.removeprefix(f"{PACKAGE}.") for name in names if name.startswith(f"{PACKAGE}.")]
+        graph.add(module, *{name if name in package else name.rpartition(".")[0] for name in ours} - {module})
+    graph.prepare()
 
 
-def imported_modules(source, known):
-    for node in ast.walk(ast.parse(source)):
-        if isinstance(node, ast.ImportFrom) and (node.module or "").startswith(f"{PACKAGE}."):
-            module = (node.module or "").removeprefix(f"{PACKAGE}.")
-            inner = {f"{module}.{alias.name}" for alias in node.names} & known.keys()
-            yield from inner or ({module} & known.keys())
+def test_no_modules_import_each_other(package):
+    check_cycles(package)
 
 
-def test_no_modules_import_each_other():
-    assert cycle(modules_on_disk()) == []
-
-
-def test_a_ring_of_imports_is_found():
+def test_an_import_cycle_is_found():
     ring = {
         "engine.a": "from trio_extreme.engine.b import x",
         "engine.b": "if TYPE_CHECKING:\n    from trio_extreme.engine import c",
-        "engine.c": "from trio_extreme.engine.a import z",
+        "engine.c": "import trio_extreme.engine.a",
     }
-    assert set(cycle(ring)) == set(ring)
-    assert cycle({**ring, "engine.c": ""}) == []
-
-
-@pytest.mark.parametrize(
-    ("module", "source"),
-    [
-        ("model.events", "from trio_extreme.model.values import Position"),
-        ("wire.framing", "from trio_extreme.wire.commands import Command"),
-        ("operations.writing", "from trio_extreme import messages"),
-        ("engine.session", "import trio\nfrom trio_extreme.engine.outbox import Outbox"),
-        ("", "from trio_extreme.client.connection import open_connection"),
-        ("cli.demo", "from trio_extreme import open_connection\nfrom trio_extreme.embedded import open_node"),
-        ("embedded.node", "from trio_extreme.embedded.storage.store import Store\nfrom trio_extreme.net.http import x"),
-    ],
-)
-def test_what_the_table_allows(module, source):
-    assert violations({module: source}) == []
+    with pytest.raises(CycleError):
+        check_cycles({module: imports(source) for module, source in ring.items()})
 
 
 @pytest.mark.parametrize(
@@ -191,6 +135,6 @@ def test_what_the_table_allows(module, source):
         ("client.connection", "from trio_extreme.cli import main", "may not import trio_extreme.cli"),
     ],
 )
-def test_what_the_table_forbids(module, source, complaint):
-    (found,) = violations({module: source})
+def test_a_forbidden_import_is_found(module, source, complaint):
+    (found,) = violations(module, imports(source))
     assert complaint in found

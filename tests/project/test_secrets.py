@@ -3,7 +3,7 @@
 import logging
 import traceback
 from base64 import b64encode
-from typing import Any
+from contextlib import contextmanager
 
 import pytest
 import trio
@@ -16,13 +16,11 @@ from trio_extreme import Credentials, NewEvent, Settings, TrioExtremeError, open
 from trio_extreme.embedded import open_node
 from trio_extreme.wire.commands import Command
 
-# Marked, and of a form that nothing else has.
+# Texts that appear nowhere else.
 PASSWORD, TOKEN = "pa55-W0RD-zq", "t0ken-ZZ-4711"
 MARKS = [PASSWORD, TOKEN, PASSWORD.encode().hex(), b64encode(f"admin:{PASSWORD}".encode()).decode()]
 LOGIN = {"username": "admin", "password": PASSWORD}
 BEARER = {"token": TOKEN}
-
-Trouble = dict[str, Any]
 
 
 class Record:
@@ -36,16 +34,14 @@ class Record:
         for thing in things:
             self.texts += [str(thing), repr(thing)]
 
-    def failed(self, error):
-        self.failures += 1
-        self.add(error, vars(error), *error.args)
-        self.texts += traceback.format_exception(error)
-        for inner in getattr(error, "attempts", ()):
-            self.add(inner)
-
-    def check(self, logged):
-        shown = "\n".join([*self.texts, logged])
-        assert [mark for mark in MARKS if mark in shown] == []
+    @contextmanager
+    def errors(self):
+        try:
+            yield
+        except TrioExtremeError as error:
+            self.failures += 1
+            self.add(error, vars(error), *error.args, *getattr(error, "attempts", ()))
+            self.texts += traceback.format_exception(error)
 
 
 @pytest.fixture
@@ -54,31 +50,29 @@ def record(caplog):
     with caplog.at_level(logging.DEBUG):
         yield found
     # Not `caplog.text`, which at this point has only what was logged during the teardown.
-    found.check("\n".join(map(caplog.handler.format, caplog.get_records("call"))))
+    printed = "\n".join([*found.texts, *map(caplog.handler.format, caplog.get_records("call"))])
+    assert [mark for mark in MARKS if mark in printed] == []
     assert found.failures
 
 
 async def fail(record, settings, connect):
     """Open a connection, and if that goes well, use it."""
     record.add(settings)
-    try:
-        with trio.fail_after(600):
-            async with open_connection(settings, connect=connect) as conn:
-                record.add(conn, conn._engine, conn._engine.requests, conn._engine._nodes, conn.statistics())
-                changes = conn.changes()
-                record.add(await anext(changes))
-                await conn.append("orders", NewEvent("OrderPlaced"), credentials=Credentials("other", PASSWORD))
-    except TrioExtremeError as error:
-        record.failed(error)
+    with record.errors(), trio.fail_after(600):
+        async with open_connection(settings, connect=connect) as conn:
+            record.add(conn, conn._engine, conn._engine.requests, conn._engine._nodes, conn.statistics())
+            changes = conn.changes()
+            record.add(await anext(changes))
+            await conn.append("orders", NewEvent("OrderPlaced"), credentials=Credentials("other", PASSWORD))
 
 
-@pytest.mark.parametrize("who", [LOGIN, BEARER], ids=["password", "token"])
-async def test_one_node(autojump_clock, record, nursery, who):
-    settings = Settings(host="h", first_attempts=2, operation_timeout=3, **who)
+@pytest.mark.parametrize("login", [LOGIN, BEARER], ids=["password", "token"])
+async def test_failures_of_a_single_node_hide_secrets(autojump_clock, record, nursery, login):
+    settings = Settings(host="h", first_attempts=2, operation_timeout=3, **login)
     closing, garbage, silent = Peer(), Peer(), Peer()
     closing.handlers[Command.WRITE_EVENTS] = lambda _request: closing.hang_up()
     garbage.handlers[Command.WRITE_EVENTS] = lambda request: garbage.send(0x83, request.correlation, b"\xff" * 9)
-    troubles = [
+    networks = [
         Network(OSError("refused")),
         Network(None),
         Network(refusing()),
@@ -89,18 +83,18 @@ async def test_one_node(autojump_clock, record, nursery, who):
         Network(silent),
         Network(Peer(mute=[Command.PING, Command.IDENTIFY_CLIENT])),
     ]
-    for trouble in troubles:
-        await fail(record, settings, trouble.connect)
+    for network in networks:
+        await fail(record, settings, network.connect)
     for certificate in (CA.issue_cert("elsewhere"), STRANGER.issue_cert("h")):
         await fail(record, settings.replace(tls=client()), listening(server(certificate), nursery))
-    assert record.failures == len(troubles) + 2
+    assert record.failures == len(networks) + 2
 
 
-@pytest.mark.parametrize("who", [LOGIN, BEARER], ids=["password", "token"])
-async def test_a_cluster(autojump_clock, record, nursery, who):
-    settings = Settings(nodes=["s"], first_attempts=2, operation_timeout=3, **who)
-    for said, _ in HOSTILE.values():
-        await fail(record, settings, Web(nursery, {"s": said}).connect)
+@pytest.mark.parametrize("login", [LOGIN, BEARER], ids=["password", "token"])
+async def test_failures_of_a_cluster_hide_secrets(autojump_clock, record, nursery, login):
+    settings = Settings(nodes=["s"], first_attempts=2, operation_timeout=3, **login)
+    for response, _ in HOSTILE.values():
+        await fail(record, settings, Web(nursery, {"s": response}).connect)
     slave = answer(gossip(("Slave", "n1", 1113)))
     for node in (
         OSError("gone"),
@@ -109,24 +103,22 @@ async def test_a_cluster(autojump_clock, record, nursery, who):
     ):
         await fail(record, settings, Web(nursery, {"s": slave}, {"n1": node}).connect)
     trio.socket.set_custom_hostname_resolver(Names(OSError("no resolver"), ["10.0.0.1"]))
-    await fail(record, Settings(cluster_dns="es", first_attempts=2, **who), Web(nursery, {}).connect)
+    await fail(record, Settings(cluster_dns="es", first_attempts=2, **login), Web(nursery, {}).connect)
     assert record.failures == len(HOSTILE) + 4
 
 
-async def test_a_real_node(autojump_clock, record):
+async def test_refused_credentials_stay_hidden(autojump_clock, record):
     async with open_node(port=None, version="3.9.4") as node:
-        for who in (LOGIN, BEARER):
-            await fail(record, Settings(host="h", first_attempts=1, **who), node.connect)
-        try:
+        for login in (LOGIN, BEARER):
+            await fail(record, Settings(host="h", first_attempts=1, **login), node.connect)
+        with record.errors():
             async with open_admin(Settings(host="h", **LOGIN), connect=node.connect) as admin:
                 record.add(admin)
                 await admin.disable_user("nobody")
-        except TrioExtremeError as error:
-            record.failed(error)
     assert record.failures == 3
 
 
-def test_settings(record):
+def test_settings_and_their_errors_hide_secrets(record):
     for form in (
         f"redis://u:{PASSWORD}@h",
         f"eventstore://u:{PASSWORD}@h:x",
@@ -145,14 +137,10 @@ def test_settings(record):
         f"HeartbeatTimeout={PASSWORD}",
         f"Password={PASSWORD}",
     ):
-        try:
+        with record.errors():
             record.add(Settings.from_url(form))
-        except TrioExtremeError as error:
-            record.failed(error)
     for variables in ({"TRIO_EXTREME_PASSWORD": PASSWORD}, {"TRIO_EXTREME_PASSWROD": PASSWORD}):
-        try:
+        with record.errors():
             record.add(Settings.from_env(variables))
-        except TrioExtremeError as error:
-            record.failed(error)
     record.add(Settings(**LOGIN), Settings(nodes=["h"], **BEARER), Settings(**LOGIN).credentials)
     assert record.failures >= 15
