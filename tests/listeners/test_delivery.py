@@ -191,6 +191,18 @@ async def test_the_checkpoint_never_passes_an_unfinished_event(conn, store):
     assert store.stored[-1] == "7"
 
 
+async def test_a_filter_checkpoint_waits_for_unfinished_events(conn, store):
+    await conn.append("order-1", new_events(1))
+    noise = await conn.append("noise", new_events(1))
+    slow = Seen(seconds=lambda event: 10)
+    listener = listen(conn, slow, ALL, checkpoints=store, filter=Filter.by_stream("order-"), concurrency=2)
+    async with running(listener):
+        await trio.sleep(5)
+        assert store.stored == []
+        assert await listener.pause() >= noise.position
+    assert listener.status.handled == 1
+
+
 async def test_stop_from_one_concurrent_handler_ends_the_listener(conn, store):
     """Running handlers finish, no others start, and all events from the stopped one on are delivered again."""
     seen = Seen(seconds=lambda event: 9 - event.number, stop_at=1)
