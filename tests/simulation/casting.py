@@ -15,7 +15,7 @@ from tests.simulation.competing import Team, Worker, settings_of
 from tests.simulation.consumers import Consumer
 from tests.simulation.determinism import chance
 from tests.simulation.followers import CatchUp, Filtered, Live
-from tests.simulation.readers import FilteredReader, Pinger, Reader
+from tests.simulation.readers import Pinger, Reader
 from tests.simulation.workloads import Stage, Workload
 from tests.simulation.writers import (
     Bookkeeper,
@@ -111,7 +111,7 @@ class _Casting:
         elif stream == "trimmed":
             found.append(Trimmer(self._on_stage("trimmer"), stream))
         elif stream == "links":
-            found.append(Linker(self._on_stage("linker"), stream, ["sole", "shared", "doomed"]))
+            found.append(Linker(self._on_stage("linker"), stream, 15))
         else:
             found += self._bookkeepers(stream)
         return found
@@ -156,5 +156,4 @@ class _Casting:
                 yield team, [Worker(stage, team) for stage, _ in self._stages(f"worker {stream}", (1, 2, 3, 4))]
 
     def filtered_reader(self) -> Workload:
-        """Return the workloads that read a stream."""
-        return FilteredReader(self._on_stage("filtered reader"), self.draw("filtered reader").choice(CHOICES), 5)
+        return Reader(self._on_stage("filtered reader"), ALL, 5, self.draw("filtered reader").choice(CHOICES))

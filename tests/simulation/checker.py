@@ -34,9 +34,7 @@ _MOST_NAMED = 5
 def check_everything(ledger: Ledger, consumers: Iterable[Consumer], store: Store, trace: Trace) -> None:
     """Put everything into the trace that is wrong at the end of a run."""
     truth = Truth(store)
-    for problem in check_appends(ledger, truth):
-        trace.problem(problem)
-    for problem in check_deletes(ledger, truth):
+    for problem in (*check_appends(ledger, truth), *check_deletes(ledger, truth)):
         trace.problem(problem)
     for consumer in consumers:
         for problem in check_consumer(consumer, truth):
@@ -49,8 +47,9 @@ def check_appends(ledger: Ledger, truth: Truth) -> Iterator[str]:
     for record in truth.log():
         where.setdefault(record.id, []).append(record)
     wanted: dict[tuple[bytes, ...], list[Call]] = {}
-    for call in ledger.appends():
-        wanted.setdefault(call.ids, []).append(call)
+    for call in ledger.calls:
+        if call.verb == "append":
+            wanted.setdefault(call.ids, []).append(call)
     for ids, calls in wanted.items():
         # The same events may have been appended by several calls, one after another.
         copies = [where.pop(event_id, []) for event_id in ids]

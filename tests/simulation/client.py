@@ -10,7 +10,7 @@ from random import Random
 import trio
 
 from tests.simulation.determinism import Stalls
-from tests.simulation.ledger import Ledger, Told, in_words
+from tests.simulation.ledger import Ledger, in_words
 from tests.simulation.network import Network
 from tests.simulation.trace import Trace
 from tests.simulation.wire import Wire
@@ -117,29 +117,13 @@ class Client:
         """`Connection.append`, written down."""
         with self.in_time("append"):
             call = self.ledger.begin(self.name, "append", stream, expected, events)
-            told: Told = None
-            try:
-                told = result = await self.conn.append(stream, events, expected=expected)
-            except BaseException as error:
-                told = error
-                raise
-            finally:
-                self.ledger.end(call, told)
-            return result
+            return await self.ledger.record(call, self.conn.append(stream, events, expected=expected))
 
     async def delete(self, stream: str, *, hard: bool = False) -> DeleteResult:
         """`Connection.delete_stream` with ANY, written down."""
         with self.in_time("delete"):
             call = self.ledger.begin(self.name, "bury" if hard else "delete", stream, ANY)
-            told: Told = None
-            try:
-                told = result = await self.conn.delete_stream(stream, expected=ANY, hard=hard)
-            except BaseException as error:
-                told = error
-                raise
-            finally:
-                self.ledger.end(call, told)
-            return result
+            return await self.ledger.record(call, self.conn.delete_stream(stream, expected=ANY, hard=hard))
 
     async def ping(self) -> None:
         """`Connection.ping`."""

@@ -121,7 +121,7 @@ class Worker(Workload):
             try:
                 await self._consume()
             except _Falls:
-                self._note("falls down")
+                self.note("falls down")
             await trio.sleep(0.2)
 
     async def _ensure(self) -> None:
@@ -144,9 +144,9 @@ class Worker(Workload):
                 while True:
                     await self._take(events)
         except TrioExtremeError as error:
-            self._note(f"ended with {in_words(error)}")
+            self.note(f"ended with {in_words(error)}")
             if inside or not isinstance(error, BAD_LUCK):
-                self.client.trace.problem(f"{self!r} ended with {in_words(error)}")
+                self.problem(f"ended with {in_words(error)}")
 
     async def _take(self, events: PersistentSubscription) -> None:
         event: PersistentEvent | None = None
@@ -179,15 +179,12 @@ class Worker(Workload):
                 self._team.handled.add(event.ack_id_bytes)
             await events.nak(event, action=what, message="too weak")
 
-    def _note(self, what: str) -> None:
-        self.client.trace.note(self.client.name, f"{self!r}: {what}")
-
     def check_said(self) -> None:
         """Check that acks on a living connection were sent."""
         wire = self.client.wire
         lost = [event_id.hex()[:8] for event_id, end in self._said if not end.is_closed and event_id not in wire.said]
         if lost:
-            self.client.trace.problem(f"{self!r} acked {lost}, and that was never sent")
+            self.problem(f"acked {lost}, and that was never sent")
 
 
 class _Falls(Exception):

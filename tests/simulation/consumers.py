@@ -97,7 +97,7 @@ class Consumer(Workload):
             self.note("has enough of it")
         except StreamDeleted as error:
             if not self.truth.is_buried(self.stream):
-                self.client.trace.problem(f"{self!r} ended with {in_words(error)}, which is not true")
+                self.problem(f"ended with {in_words(error)}, which is not true")
             self._is_over = True
             if self.periods:
                 self.periods[-1].error = error
@@ -111,7 +111,7 @@ class Consumer(Workload):
         if isinstance(error, SubscriptionDropped) and error.reason is DropReason.OVERFLOW and self.may_overflow:
             self.periods[-1].error = error
         elif inside or not isinstance(error, BAD_LUCK):
-            self.client.trace.problem(f"{self!r} ended with {in_words(error)}")
+            self.problem(f"ended with {in_words(error)}")
 
     @abstractmethod
     def open(self) -> Any:
@@ -161,10 +161,6 @@ class Consumer(Workload):
     def note_due(self) -> None:
         """Note that nothing breaks from here on: missing events must arrive in time."""
         self.due = self.missing(self.periods[-1]) if self.periods else []
-
-    def note(self, what: str) -> None:
-        """Put it into the trace."""
-        self.client.trace.note(self.client.name, f"{self!r}: {what}")
 
     async def follow(self, events: Any) -> None:
         """Receive events until this is cancelled, or the subscription raises."""

@@ -13,9 +13,8 @@ from random import Random
 import trio
 from trio.testing import MockClock
 
-# Private to trio, and what its own plugin for Hypothesis sets. test_determinism.py says so when they vanish.
 # Private to Trio. test_determinism.py fails if they vanish.
-_SCHEDULER = trio._core._run  # type: ignore[attr-defined]
+_SCHEDULER = trio._core._run
 
 
 def chance(seed: int, name: str, *, of: str = "") -> Random:

@@ -5,12 +5,9 @@ Every append and delete of the workloads goes through here.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Awaitable, Sequence
 from dataclasses import dataclass
-from math import inf
-from typing import Literal, TypeAlias
-
-import trio
+from typing import Any, Literal, TypeAlias
 
 from tests.simulation.trace import Trace
 from trio_extreme import DeleteResult, NewEvent, OutcomeUnknown, TrioExtremeError, WriteResult
@@ -32,8 +29,6 @@ class Call:
     expected: int
     #: Of the events to append.
     ids: tuple[bytes, ...] = ()
-    began: float = 0.0
-    ended: float = inf
     told: Told = None
     #: Whether the server was asked to do it. Events of a transaction must not appear before its commit.
     is_asked: bool = True
@@ -68,11 +63,21 @@ class Ledger:
     def begin(self, client: str, verb: str, stream: str, expected: int, events: Sequence[NewEvent] = ()) -> Call:
         """A call begins."""
         ids = tuple(event.id_bytes for event in events)
-        call = Call(len(self.calls) + 1, client, verb, stream, expected, ids, trio.current_time())
+        call = Call(len(self.calls) + 1, client, verb, stream, expected, ids)
         self.calls.append(call)
         self._waiting |= dict.fromkeys(ids, call)
         self._trace.note(client, str(call))
         return call
+
+    async def record(self, call: Call, work: Awaitable[Any]) -> Any:
+        """Await the work of a call, and end the call with its result or error."""
+        try:
+            result = await work
+        except BaseException as error:
+            self.end(call, error)
+            raise
+        self.end(call, result)
+        return result
 
     def leave_out(self, call: Call, events: Sequence[NewEvent]) -> None:
         """These are known not to be there, and the call goes on without them."""
@@ -83,7 +88,7 @@ class Ledger:
 
     def end(self, call: Call, told: Told) -> None:
         """It ended, one way or another."""
-        call.told, call.ended = told, trio.current_time()
+        call.told = told
         for event_id in call.ids:
             del self._waiting[event_id]
         self._trace.note(call.client, f"call {call.number}: {call.verdict}: {in_words(told)}")
@@ -101,14 +106,6 @@ class Ledger:
         """Return whether the request arrived on a connection after it had arrived on a later one."""
         arrived = self._arrived.get(event_id, [])
         return arrived != sorted(arrived)
-
-    def appends(self) -> Iterator[Call]:
-        """The calls that append."""
-        return (call for call in self.calls if call.verb == "append")
-
-    def deletes(self, stream: str) -> list[Call]:
-        """The soft deletes of a stream."""
-        return [call for call in self.calls if call.verb == "delete" and call.stream == stream]
 
 
 def in_words(told: object) -> str:

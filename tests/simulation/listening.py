@@ -7,7 +7,6 @@ handled at least once and in order, and in SQLite exactly once.
 from __future__ import annotations
 
 import sqlite3
-import traceback
 from collections import defaultdict
 from collections.abc import Iterator
 from contextlib import closing
@@ -15,24 +14,21 @@ from functools import partial
 from pathlib import Path
 from random import Random
 from tempfile import TemporaryDirectory
-from typing import Any, NamedTuple
+from typing import Any
 
 import trio
-from trio.testing import MockClock
 
-from tests.simulation.determinism import Livelock, chance, run_deterministically
-from tests.simulation.trace import Trace, log_into
+from tests.simulation.client import BAD_LUCK
+from tests.simulation.day import Day, wall_clock
+from tests.simulation.trace import Trace
+from tests.soak.consumers import until
 from trio_extreme import (
     Checkpoints,
     Connection,
-    ConnectionLost,
     Event,
     Filter,
     Listener,
     NewEvent,
-    NotReady,
-    OperationTimedOut,
-    OutcomeUnknown,
     SqliteCheckpoints,
     SqliteTransaction,
 )
@@ -42,40 +38,17 @@ from trio_extreme.engine.engine import Engine
 from trio_extreme.listeners.checkpoints import run_inline
 from trio_extreme.model.values import ALL
 
-EVENTS, STORM, PATIENCE, TOO_LONG = 150, 12.0, 60.0, 300.0
-"""How many events there are, in so many seconds of bad luck; until all are handled; after which a run hangs."""
+EVENTS = 150
+STORM, PATIENCE = 12.0, 60.0
+"""Seconds of faults, and then the most seconds until all events are handled."""
 JOBS, KEYS = "jobs", 3
-_EPOCH = 1_700_000_000
 _SETUP = "CREATE TABLE IF NOT EXISTS done (number INTEGER)"
 
 
-class ListeningOutcome(NamedTuple):
-    """How a day went."""
-
-    seed: int
-    problems: list[str]
-    trace: Trace
-    lives: int
-    #: How many events were handled more than once, where that is allowed.
-    again: int
-
-    @property
-    def kind(self) -> str:
-        """The option of the command line for such days."""
-        return "listen"
-
-
-def simulate_listeners(seed: int) -> ListeningOutcome:
-    """Run the day of this seed."""
+def simulate_listeners(seed: int) -> Day:
+    """Run the day of this seed. It counts the lives of processes, and events that were handled again."""
     with TemporaryDirectory() as folder:
-        day = _Day(seed, Path(folder) / "model.db")
-        with log_into(day.trace):
-            try:
-                run_deterministically(seed, day.clock, day.run)
-            except Exception:  # noqa: BLE001 - whatever it is, it is this seed's
-                day.trace.problems.append(f"the run ended with\n{traceback.format_exc()}")
-        again = sum(len(part.numbers()) - len(set(part.numbers())) for part in day.parts)
-    return ListeningOutcome(seed, day.trace.problems, day.trace, sum(part.lives for part in day.parts), again)
+        return _ListenersDay(seed, Path(folder) / "model.db").run()
 
 
 class Mortal(Checkpoints):
@@ -98,12 +71,13 @@ class Mortal(Checkpoints):
 class _Part:
     """One listener over several lives, and the events that its handler received."""
 
-    #: Return whether an event may be handled again after a death.
+    #: True if an event may be handled again after a death.
     may_repeat = True
 
-    def __init__(self, name: str, **options: Any) -> None:
+    def __init__(self, name: str, stream: str = JOBS, **options: Any) -> None:
         self.name = name
-        self.options = {"name": name} | options
+        self.stream = stream
+        self.options = options
         self.disk: dict[str, str] = {}
         self.lives = 0
         #: Life, key and number of each event that was handled, in this order.
@@ -127,10 +101,7 @@ class _Part:
             await trio.sleep(random.choice((0, 0, 0.01, 0.1)))
             self.take(event)
 
-        return Listener(conn, self.options.get("stream", JOBS), handle, checkpoints=store, **self._how())
-
-    def _how(self) -> dict[str, Any]:
-        return {key: value for key, value in self.options.items() if key != "stream"}
+        return Listener(conn, self.stream, handle, checkpoints=store, name=self.name, **self.options)
 
     def take(self, event: Event) -> None:
         key, number = event.json()
@@ -147,9 +118,6 @@ class _Part:
             yield f"{self.name}: {len(missing)} events were not handled, the first {min(missing)}"
         if len(done) > len(set(done)) and not self.may_repeat:
             yield f"{self.name}: {len(done) - len(set(done))} events count twice"
-        yield from self._out_of_order()
-
-    def _out_of_order(self) -> Iterator[str]:
         order: dict[tuple[int, int], list[int]] = defaultdict(list)
         for life, key, number in self.handled:
             order[life, key].append(number)
@@ -182,11 +150,9 @@ class _ExactPart(_Part):
             return [number for (number,) in db.execute("SELECT number FROM done ORDER BY rowid")]
 
 
-class _Day:
+class _ListenersDay(Day):
     def __init__(self, seed: int, path: Path) -> None:
-        self._seed = seed
-        self.trace = Trace()
-        self.clock = MockClock()
+        super().__init__(seed, "listen")
         self.parts = [
             _Part("plain"),
             _Part("seldom", checkpoint_events=10),
@@ -195,55 +161,39 @@ class _Day:
             _ExactPart("exact", path),
         ]
 
-    async def run(self) -> None:
-        with trio.move_on_after(TOO_LONG) as scope:
-            livelock = Livelock(scope)
-            trio.lowlevel.add_instrument(livelock)
-            await self._play()
-        if scope.cancelled_caught:
-            self.trace.problem("tasks run on and on, and no time passes" if livelock.found else "it hangs")
-
-    async def _play(self) -> None:
-        version = chance(self._seed, "version").choice(list(VERSIONS))
-        async with open_node(port=None, version=version, random=chance(self._seed, "node"), now=self._now) as node:
+    async def play(self) -> None:
+        version = self.chance("version").choice(list(VERSIONS))
+        async with open_node(port=None, version=version, random=self.chance("node"), now=wall_clock) as node:
             settings = node.settings.replace(reconnect_delay=0.05, max_reconnect_delay=1, attempt_timeout=3)
-            engine = Engine(settings, node.connect, rng=chance(self._seed, "client"), now=self._now)
+            engine = Engine(settings, node.connect, rng=self.chance("client"), now=wall_clock)
             async with open_engine(engine) as conn, trio.open_nursery() as nursery:
                 for part in self.parts:
-                    nursery.start_soon(part.live, conn, chance(self._seed, "deaths", of=part.name), self.trace)
+                    nursery.start_soon(part.live, conn, self.chance("deaths", of=part.name), self.trace)
                 async with trio.open_nursery() as storm:
                     storm.start_soon(self._write, conn)
-                    storm.start_soon(partial(node.faults.play, chance(self._seed, "weather"), seconds=STORM, rate=0.5))
-                await self._come_right()
+                    storm.start_soon(partial(node.faults.play, self.chance("weather"), seconds=STORM, rate=0.5))
+                with trio.move_on_after(PATIENCE):
+                    await until(lambda: all(len(set(part.numbers())) == EVENTS for part in self.parts), 0.5)
                 nursery.cancel_scope.cancel()
         for part in self.parts:
+            self.counts.update(lives=part.lives, again=len(part.numbers()) - len(set(part.numbers())))
             for complaint in part.complaints():
                 self.trace.problem(complaint)
 
-    def _now(self) -> float:
-        return _EPOCH + trio.current_time()
-
     async def _write(self, conn: Connection) -> None:
         """One event after another, each with the number that it has."""
-        random = chance(self._seed, "writer")
+        random = self.chance("writer")
         for number in range(EVENTS):
             event = NewEvent.json("Given", [random.randrange(KEYS), number])
             await trio.sleep(random.uniform(0, 2 * STORM / EVENTS))
             while not await _appended(conn, event, number - 1):  # noqa: ASYNC110 - what is waited for has no event
                 await trio.sleep(0.1)
 
-    async def _come_right(self) -> None:
-        with trio.move_on_after(PATIENCE):
-            while True:
-                await trio.sleep(0.5)
-                if not any(set(range(EVENTS)) - set(part.numbers()) for part in self.parts):
-                    return
-
 
 async def _appended(conn: Connection, event: NewEvent, expected: int) -> bool:
     try:
         await conn.append(JOBS, event, expected=expected)
-    except (OutcomeUnknown, ConnectionLost, OperationTimedOut, NotReady):
+    except BAD_LUCK:
         # The same event at the same number is written once.
         return False
     return True

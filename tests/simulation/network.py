@@ -36,7 +36,6 @@ class Network:
         self._weather = weather
         self._trace = trace
         self._nursery: trio.Nursery
-        self.links: list[Link] = []
 
     @asynccontextmanager
     async def running(self) -> AsyncIterator[trio.Nursery]:
@@ -64,18 +63,12 @@ class Network:
 
         return connect
 
-    def strike_all(self, blow: Blow) -> None:
-        """Let the same befall every connection."""
-        for link in self.links:
-            link.strike(blow)
-
     async def _connect(self, wire: Wire, weather: Weather, host: str, port: int) -> trio.abc.Stream:
         label = f"{wire.client}{len(wire.ends) + 1}"
         wire.connecting(label)
         await self._knock(label, weather)
         stream = await self._node(host, port)
         link = Link(label, stream, wire, weather, self._trace, grpc=port == HTTP_PORT)
-        self.links.append(link)
         self._nursery.start_soon(link.run)
         self._trace.note(label, "connected")
         return link.client_end
@@ -119,11 +112,11 @@ class ClientEnd(Wrapped):
 
     async def receive_some(self, max_bytes: int | None = None) -> bytes | bytearray:
         if self._wire is not None:
-            self._wire.asks_for_more(self.label)
+            self._wire.asks_for_more()
         chunk = await self.inner.receive_some(max_bytes)
         self._check()
         if self._wire is not None:
-            self._wire.receives(self.label, bytes(chunk))
+            self._wire.receives(bytes(chunk))
         return chunk
 
     async def aclose(self) -> None:

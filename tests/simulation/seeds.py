@@ -61,5 +61,5 @@ FOUND_BY = {
 }
 """The seed that finds each planted bug."""
 
-UNLUCKY_DAYS = (0, 16, 25, 78)
-"""On these days together all happens that has to."""
+COVERING_DAYS = (0, 16, 25, 78)
+"""Together these days have all of `SITUATIONS`."""

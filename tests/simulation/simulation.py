@@ -27,15 +27,13 @@ ledger knows its events. If that changes the days of the seeds, run `python -m t
 from __future__ import annotations
 
 import traceback
-from collections.abc import AsyncIterator, Iterator
-from contextlib import AbstractAsyncContextManager, AsyncExitStack, ExitStack, asynccontextmanager, contextmanager
+from collections.abc import AsyncIterator
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, ExitStack, asynccontextmanager
 from functools import partial
 from random import Random
-from typing import NamedTuple
 from unittest.mock import patch
 
 import trio
-from trio.testing import MockClock
 
 from tests.simulation.casting import cast
 from tests.simulation.checker import check_everything, check_nothing_is_left
@@ -43,14 +41,14 @@ from tests.simulation.choices import EVENTS
 from tests.simulation.client import Client
 from tests.simulation.competing import Team
 from tests.simulation.consumers import Consumer
-from tests.simulation.determinism import Livelock, Stalls, chance, run_deterministically
+from tests.simulation.day import Day, wall_clock
+from tests.simulation.determinism import Stalls
 from tests.simulation.disk import Disk, file
 from tests.simulation.ledger import Ledger
 from tests.simulation.network import Network
 from tests.simulation.overseer import Overseer
 from tests.simulation.plan import make_plan, over_grpc
 from tests.simulation.readers import Watcher
-from tests.simulation.trace import Trace, log_into
 from tests.simulation.truth import Truth
 from tests.simulation.weather import Weather
 from tests.simulation.workloads import Stage, Workload
@@ -60,55 +58,29 @@ from trio_extreme.embedded import Node, open_node
 from trio_extreme.embedded.faults import PLAYED
 from trio_extreme.wire.commands import Command
 
-_EPOCH = 1_700_000_000
 _MORE_OFTEN = ("restart", "drop_reply", "drop_reply", "restart", "kill_connections", "answer_late")
 """Faults that are worth more than one in a dozen: those by which it is not known what was done."""
-_TOO_LONG = 1000.0
-"""Seconds after which a run is taken for one that hangs."""
 _QUIET = 10.0
 """Seconds at the end in which nothing more may happen: what is sent twice would come now."""
 
 
-class Outcome(NamedTuple):
-    """How a run went."""
-
-    seed: int
-    problems: list[str]
-    trace: Trace
-    #: The command-line option for such days.
-    kind: str
-
-
-def simulate(seed: int, *, persists: bool = False, grpc: bool = False) -> Outcome:
-    """Run the day of this seed; with a node that keeps its log in a file, or over gRPC, it is another day."""
-    simulation = Simulation(seed, persists=persists, grpc=grpc)
-    with log_into(simulation.trace), _places_told_often(), Overseer(simulation.trace).watching():
-        try:
-            run_deterministically(seed, simulation.clock, simulation.run)
-        except Exception:  # noqa: BLE001 - whatever it is, it is this seed's
-            simulation.trace.problems.append(f"the run ended with\n{traceback.format_exc()}")
-    kind = "persist" if persists else "grpc" if grpc else ""
-    return Outcome(seed, simulation.trace.problems, simulation.trace, kind)
-
-
-@contextmanager
-def _places_told_often() -> Iterator[None]:
+def simulate(seed: int, *, persists: bool = False, grpc: bool = False) -> Day:
+    """Run the day of this seed. With a node that keeps its log in a file, or over gRPC, it is another day."""
+    day = NodeDay(seed, "persist" if persists else "grpc" if grpc else "")
     with (
         patch("trio_extreme.operations.filtering.CHECKPOINT_INTERVAL", EVENTS),
         patch("trio_extreme.reading.filtered.CHECKPOINT_INTERVAL", EVENTS),
+        Overseer(day.trace).watching(),
     ):
-        yield
+        return day.run()
 
 
-class Simulation:
-    """The parts of one run."""
+class NodeDay(Day):
+    timeout = 1000.0
 
-    def __init__(self, seed: int, *, persists: bool, grpc: bool) -> None:
-        self._seed = seed
-        self._persists = persists
-        self._plan = over_grpc(make_plan(seed)) if grpc else make_plan(seed)
-        self.trace = Trace()
-        self.clock = MockClock()
+    def __init__(self, seed: int, kind: str) -> None:
+        super().__init__(seed, kind)
+        self._plan = over_grpc(make_plan(seed)) if kind == "grpc" else make_plan(seed)
         self._stalls = Stalls(self.clock)
         self._ledger = Ledger(self.trace)
         self._names = iter("ABCDEFGHIJ")
@@ -120,18 +92,9 @@ class Simulation:
         # For tasks that outlive the workload that started them.
         self._helpers: trio.Nursery
 
-    async def run(self) -> None:
-        """All of it."""
-        with trio.move_on_after(_TOO_LONG) as scope:
-            livelock = Livelock(scope)
-            trio.lowlevel.add_instrument(livelock)
-            await self._play()
-        if scope.cancelled_caught:
-            self.trace.problem("tasks run on and on, and no time passes" if livelock.found else "it hangs")
-
-    async def _play(self) -> None:
+    async def play(self) -> None:
         async with self._open_node() as self._node:
-            weather = Weather(partial(chance, self._seed, of="weather"), self._plan.calm_at)
+            weather = Weather(partial(self.chance, of="weather"), self._plan.calm_at)
             self._network = Network(self._node.connect, weather, self.trace)
             async with self._network.running() as nursery, AsyncExitStack() as connections:
                 if self._plan.fault_rate:
@@ -151,18 +114,18 @@ class Simulation:
             async with open_node(
                 port=None,
                 version=self._plan.version,
-                path=stack.enter_context(file()) if self._persists else None,
-                now=_calendar,
-                random=chance(self._seed, "node"),
-                run_sync=Disk(chance(self._seed, "disk"), self._plan.calm_at),
+                path=stack.enter_context(file()) if self.kind == "persist" else None,
+                now=wall_clock,
+                random=self.chance("node"),
+                run_sync=Disk(self.chance("disk"), self._plan.calm_at),
             ) as node:
                 yield node
 
     async def _act(self) -> None:
         async with trio.open_nursery() as self._helpers:
-            writers, self._consumers, self._teams, workers = cast(self._seed, self._node.store.version, self._stage)
+            writers, self._consumers, self._teams, workers = cast(self.seed, self._node.store.version, self._stage)
             for client in self._clients:
-                watcher = Watcher(self._stage(chance(self._seed, "watcher"), client), "changes")
+                watcher = Watcher(self._stage(self.chance("watcher"), client), "changes")
                 self._helpers.start_soon(self._guard, watcher)
             async with trio.open_nursery() as consuming:
                 for consumer in (*self._consumers, *workers):
@@ -187,7 +150,7 @@ class Simulation:
         )
 
     def _connected(self, client: Client) -> AbstractAsyncContextManager[Client]:
-        return client.connected(self._network, chance(self._seed, f"client {client.name}"), _calendar)
+        return client.connected(self._network, self.chance(f"client {client.name}"), wall_clock)
 
     def _visit(self, random: Random) -> AbstractAsyncContextManager[Client]:
         return self._connected(self._client(random.choice(self._plan.settings)))
@@ -221,7 +184,7 @@ class Simulation:
 
     async def _break_node(self) -> None:
         await self._node.faults.play(
-            chance(self._seed, "faults"),
+            self.chance("faults"),
             seconds=self._plan.calm_at,
             rate=self._plan.fault_rate,
             longest=self._plan.longest_fault,
@@ -230,7 +193,7 @@ class Simulation:
 
     async def _ambush(self, command: Command) -> None:
         """Let the node carry out a request, lose its answer, and crash soon after."""
-        random, faults = chance(self._seed, "ambush"), self._node.faults
+        random, faults = self.chance("ambush"), self._node.faults
         with trio.move_on_at(self._plan.calm_at):
             while True:
                 await trio.sleep(random.expovariate(0.5))
@@ -242,7 +205,7 @@ class Simulation:
 
     async def _stand_still(self) -> None:
         """The program does not let its tasks run for some seconds, now and then."""
-        random = chance(self._seed, "stalls")
+        random = self.chance("stalls")
         while True:
             await trio.sleep(random.expovariate(self._plan.stall_rate))
             seconds = random.uniform(0, 6)
@@ -261,7 +224,7 @@ class Simulation:
         truth = Truth(self._node.store)
         for stream in streams:
             if stream.isalpha() and not truth.is_buried(stream):
-                await self._guard(Curtain(self._stage(chance(self._seed, f"curtain {stream}")), stream))
+                await self._guard(Curtain(self._stage(self.chance(f"curtain {stream}")), stream))
         await self._wait_for_consumers(at_the_end=True)
         await trio.sleep(_QUIET)
 
@@ -279,8 +242,3 @@ class Simulation:
         return any(consumer.is_behind(at_the_end=at_the_end) for consumer in self._consumers) or any(
             team.is_busy(self._node) or team.missing(self._node.store) for team in self._teams
         )
-
-
-def _calendar() -> float:
-    """Return the wall clock's time, in seconds since 1970."""
-    return _EPOCH + trio.current_time()

@@ -7,7 +7,7 @@ import pytest
 
 from tests.simulation.bugs import planted
 from tests.simulation.bugs_clusters import master_not_followed
-from tests.simulation.clusters import simulate_cluster
+from tests.simulation.clusters import FAULTS, simulate_cluster
 
 FEW, MANY = range(3), range(100)
 
@@ -16,11 +16,11 @@ FEW, MANY = range(3), range(100)
 def test_whatever_befalls_its_nodes_it_comes_right(seeds):
     days = [simulate_cluster(seed) for seed in seeds]
     assert {day.seed: day.problems for day in days if day.problems} == {}
-    luck = sum((Counter(day.luck) for day in days), Counter[str]())
-    # The days are unlucky, and yet something gets done in them.
-    assert all(luck[kind] >= len(days) // 2 for kind in luck)
-    assert min(day.acknowledged for day in days) > 300
-    assert max(day.redirects for day in days) > 5
+    counts = sum((day.counts for day in days), Counter())
+    # It did not pass because nothing happened.
+    assert all(counts[fault] >= len(days) // 2 for fault in FAULTS)
+    assert min(day.counts["acknowledged"] for day in days) > 300
+    assert max(day.counts["redirects"] for day in days) > 5
 
 
 @pytest.mark.long
@@ -33,7 +33,7 @@ def test_whatever_befalls_its_nodes_it_comes_right(seeds):
     ],
 )
 def test_a_planted_bug_is_found(plant, seed):
-    with plant():  # type: ignore[operator]
+    with plant():
         assert simulate_cluster(seed).problems
     if seed not in FEW:
         assert simulate_cluster(seed).problems == []

@@ -13,15 +13,15 @@ def test_whenever_a_process_dies_each_event_is_handled(seeds):
     days = [simulate_listeners(seed) for seed in seeds]
     assert {day.seed: day.problems for day in days if day.problems} == {}
     # They die often enough, and between handler and checkpoint too.
-    assert min(day.lives for day in days) > 20
-    assert min(day.again for day in days) > 5
+    assert min(day.counts["lives"] for day in days) > 20
+    assert min(day.counts["again"] for day in days) > 5
 
 
 @pytest.mark.long
 def test_a_seed_is_the_same_day_each_time():
     one, again = simulate_listeners(1), simulate_listeners(1)
     assert one.trace.digest() == again.trace.digest()
-    assert (one.lives, one.again) == (again.lives, again.again)
+    assert one.counts == again.counts
 
 
 @pytest.mark.long

@@ -3,10 +3,9 @@
 import pytest
 
 from tests.simulation.__main__ import main
-from tests.simulation.report import report
-from tests.simulation.seeds import DAYS, DAYS_WITH_A_FILE, FAILED, FOUND_BY, UNLUCKY_DAYS
+from tests.simulation.seeds import COVERING_DAYS, DAYS, DAYS_WITH_A_FILE, FAILED, FOUND_BY
 from tests.simulation.simulation import simulate
-from tests.simulation.unlucky import UNLUCKY, happened
+from tests.simulation.unlucky import SITUATIONS, situations_of
 
 BUG = "unbounded_mailbox"
 
@@ -34,13 +33,12 @@ def test_what_failed_once_does_not_fail_again(seed):
 
 def must_be_good(outcome):
     if outcome.problems:
-        pytest.fail("\n".join(report(outcome)), pytrace=False)
+        pytest.fail("\n".join(outcome.report()), pytrace=False)
 
 
 @pytest.mark.long
-def test_the_days_are_unlucky_enough():
-    told = "\n".join(simulate(seed).trace.headlines() for seed in UNLUCKY_DAYS)
-    assert set(UNLUCKY) - happened(told) == set()
+def test_every_situation_occurs():
+    assert set().union(*map(situations_of, COVERING_DAYS)) == set(SITUATIONS)
 
 
 def test_a_failure_shows_its_frames_and_what_repeats_it(capsys):

@@ -12,7 +12,7 @@ from typing import NamedTuple
 import trio
 
 from tests.simulation.client import BAD_LUCK, Client
-from tests.simulation.ledger import Call, Told
+from tests.simulation.ledger import Call
 from trio_extreme import InvalidTransaction, NewEvent, OutcomeUnknown, Transaction, WriteResult
 
 
@@ -37,15 +37,7 @@ async def transact(stream: str, batches: Sequence[Sequence[NewEvent]], expected:
     with first.in_time("transaction", calls=len(batches) + 2, hands=manner.hands):
         call = first.ledger.begin(first.name, "append", stream, expected, [one for batch in batches for one in batch])
         call.is_asked = False
-        told: Told = None
-        try:
-            told = result = await _Work(call, manner).do(batches)
-        except BaseException as error:
-            told = error
-            raise
-        finally:
-            first.ledger.end(call, told)
-        return result
+        return await first.ledger.record(call, _Work(call, manner).do(batches))
 
 
 class _Work:

@@ -1,10 +1,8 @@
-"""Kinds of faults that must occur, recognised in a trace. `seeds` lists days that cover them."""
+"""Situations that the simulation must produce, each with the text that shows it in a trace."""
 
-from __future__ import annotations
+from tests.simulation.simulation import simulate
 
-from collections.abc import Mapping
-
-UNLUCKY = {
+SITUATIONS = {
     "frames cut apart": "struck: reset",
     "silence": "struck: silence",
     "a stall of the program": "the program stands still",
@@ -36,6 +34,6 @@ UNLUCKY = {
 }
 
 
-def happened(headlines: str, wanted: Mapping[str, str] = UNLUCKY) -> set[str]:
-    """Which of these things a trace tells of."""
-    return {name for name, text in wanted.items() if text in headlines}
+def situations_of(seed: int) -> set[str]:
+    headlines = simulate(seed).trace.headlines()
+    return {name for name, text in SITUATIONS.items() if text in headlines}

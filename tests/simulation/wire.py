@@ -11,22 +11,16 @@ Rule 6: buffers stay within their limits after each chunk.
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Callable, Sequence
 from math import inf
-from typing import TYPE_CHECKING
 
 import trio
 
-from tests.simulation.trace import Cutter
+from tests.simulation.ledger import Call, Ledger
+from tests.simulation.trace import Cutter, Frame, Trace
 from trio_extreme.wire import schema
 from trio_extreme.wire.commands import Command, command_name
 from trio_extreme.wire.framing import NO_CORRELATION
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
-
-    from tests.simulation.ledger import Call, Ledger
-    from tests.simulation.network import ClientEnd
-    from tests.simulation.trace import Frame, Trace
 
 _SAID = (Command.PERSISTENT_SUBSCRIPTION_ACK_EVENTS, Command.PERSISTENT_SUBSCRIPTION_NAK_EVENTS)
 """What is said of a group's events."""
@@ -50,7 +44,8 @@ class Wire:
 
     def __init__(self, client: str, attempt_timeout: float, ledger: Ledger, trace: Trace) -> None:
         self.client = client
-        self.ends: list[ClientEnd] = []
+        #: A `ClientEnd` for each connection.
+        self.ends = []
         #: Looks at the client's buffers; set once there is a connection to look at.
         self.look: Callable[[], None] = lambda: None
         #: The ids of the events of groups of which something was said.
@@ -72,7 +67,7 @@ class Wire:
         self._asked.clear()
         self._owed.clear()
 
-    def receives(self, label: str, chunk: bytes) -> None:
+    def receives(self, chunk: bytes) -> None:
         """The client has received data."""
         frames = self._incoming.feed(chunk)
         for frame in frames:
@@ -81,7 +76,7 @@ class Wire:
             elif frame.command in (Command.NOT_HANDLED, Command.WRITE_EVENTS_COMPLETED):
                 self._order.answered(frame.correlation)
 
-    def asks_for_more(self, label: str) -> None:
+    def asks_for_more(self) -> None:
         """The client has dispatched all received frames."""
         self._owed += self._asked
         self._asked.clear()
@@ -95,11 +90,7 @@ class Wire:
             if frame.command in (Command.WRITE_EVENTS, Command.TRANSACTION_WRITE):
                 self._check_caller(label, frame)
             elif frame.command in _SAID:
-                message = frame.message
-                assert isinstance(
-                    message, schema.PersistentSubscriptionAckEvents | schema.PersistentSubscriptionNakEvents
-                )
-                self.said.update(message.processed_event_ids)
+                self.said.update(frame.message.processed_event_ids)
         # A session that has just ended has nothing to send.
         if frames:
             self._check_lanes(label, frames)
@@ -109,12 +100,10 @@ class Wire:
         """The node receives a frame, perhaps long after the client has closed that connection."""
         if frame.command == Command.WRITE_EVENTS:
             message = frame.message
-            assert isinstance(message, schema.WriteEvents)
             self._ledger.arrived([event.event_id for event in message.events], int(label.removeprefix(self.client)))
 
     def _check_caller(self, label: str, frame: Frame) -> None:
         message = frame.message
-        assert isinstance(message, schema.WriteEvents | schema.TransactionWrite)
         calls = [self._ledger.waiting_for(event.event_id) for event in message.events]
         if None in calls:
             ids = ", ".join(event.event_id.hex()[:8] for event in message.events)

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import AbstractAsyncContextManager, contextmanager
+from contextlib import AbstractAsyncContextManager, contextmanager, suppress
 from random import Random
 from typing import NamedTuple
 from uuid import UUID
 
 import trio
 
-from tests.simulation.client import Client
+from tests.simulation.client import BAD_LUCK, REFUSALS, Client
 from trio_extreme import NewEvent
 from trio_extreme.embedded.storage.store import Store
 
@@ -85,7 +85,35 @@ class Workload(ABC):
     def event(self) -> NewEvent:
         """A new event."""
         data = bytes(self.random.choice(_SIZES))
-        return NewEvent("happened", data, id=UUID(int=self.random.getrandbits(128) | 1))
+        return NewEvent("happened", data, id=self.new_id())
+
+    def new_id(self) -> UUID:
+        return UUID(int=self.random.getrandbits(128) | 1)
+
+    def note(self, text: str) -> None:
+        self.client.trace.note(self.client.name, f"{self!r}: {text}")
+
+    def problem(self, text: str) -> None:
+        self.client.trace.problem(f"{self!r} {text}")
+
+
+class Repeating(Workload):
+    """Repeats one step, which may fail or be cancelled."""
+
+    tolerated: tuple[type[Exception], ...] = (*BAD_LUCK, *REFUSALS)
+
+    def __init__(self, stage: Stage, stream: str, times: int) -> None:
+        super().__init__(stage, stream)
+        self._times = times
+
+    @abstractmethod
+    async def step(self) -> None: ...
+
+    async def run(self) -> None:
+        for _ in range(self._times):
+            with suppress(*self.tolerated), self.impatience():
+                await self.step()
+            await self.pause()
 
 
 async def _cancel_after_turns(scope: trio.CancelScope, turns: int) -> None:

@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 from contextlib import suppress
-from uuid import UUID
 
 import trio
 
 from tests.simulation.client import BAD_LUCK, REFUSALS, Client
 from tests.simulation.transacting import Manner, transact
-from tests.simulation.workloads import Stage, Workload
+from tests.simulation.workloads import Repeating, Stage, Workload
 from trio_extreme import (
     ANY,
     NO_STREAM,
@@ -48,7 +47,7 @@ class SoleWriter(Workload):
                 result = await self.client.append(self.stream, events, last)
                 return result.last
         except WrongExpectedVersion as error:
-            self.client.trace.problem(f"{self!r} is the only one, and was told: {error}")
+            self.problem(f"is the only one, and was told: {error}")
             raise
         except BAD_LUCK:
             pass
@@ -56,28 +55,19 @@ class SoleWriter(Workload):
         return None
 
 
-class Contender(Workload):
+class Contender(Repeating):
     """One of several writers of a stream, with every kind of expected version. It does not repeat an append."""
 
-    def __init__(self, stage: Stage, stream: str, appends: int) -> None:
-        super().__init__(stage, stream)
-        self._appends = appends
-        self._guess = int(NO_STREAM)
+    _guess = int(NO_STREAM)
 
-    async def run(self) -> None:
-        for _ in range(self._appends):
-            with suppress(*BAD_LUCK, *REFUSALS), self.impatience():
-                await self._append()
-            await self.pause()
-
-    async def _append(self) -> None:
+    async def step(self) -> None:
         try:
             result = await self.client.append(self.stream, self.events(), self._expected())
             self._guess = result.last
         except WrongExpectedVersion as error:
             self._guess = self._guess + 1 if error.actual is None else error.actual
             if (error.actual is None) is self.stage.store.version.says_current_version:
-                self.client.trace.problem(f"{self!r} was told: {error}, which is not what this server says")
+                self.problem(f"was told: {error}, which is not what this server says")
             raise
 
     def _expected(self) -> int:
@@ -127,36 +117,24 @@ class Pipeline(Workload):
             await self.client.append(self.stream, self.events(1), number)
 
 
-class Bookkeeper(Workload):
+class Bookkeeper(Repeating):
     """Writes in explicit transactions, in several steps, and sometimes abandons one or lets others continue it by
     its id.
     """
 
-    def __init__(self, stage: Stage, stream: str, transactions: int) -> None:
-        super().__init__(stage, stream)
-        self._transactions = transactions
-        self._guess = int(NO_STREAM)
+    _guess = int(NO_STREAM)
 
-    async def run(self) -> None:
-        for _ in range(self._transactions):
-            with suppress(*BAD_LUCK, *REFUSALS), self.impatience():
-                await self._enter()
-            await self.pause()
-
-    async def _enter(self) -> None:
+    async def step(self) -> None:
         batches = [self.events() for _ in range(self.random.randint(0, 3))]
         expected = self.random.choice((ANY, ANY, NO_STREAM, self._guess, self._guess))
-        wrong: WrongExpectedVersion | None = None
         try:
             result = await transact(self.stream, batches, expected, self._manner())
             self._guess = result.last
-        except WrongExpectedVersion as error:
-            wrong = error
-        if wrong is not None:
-            # Of a transaction no server says where the stream is.
+        except WrongExpectedVersion:
+            # No server reports the current version for a transaction.
             last = await self.client.last_number(self.stream)
             self._guess = NO_STREAM if last is None else last
-            raise wrong
+            raise
 
     def _manner(self) -> Manner:
         others = [self.random.choice(self.stage.clients) for _ in range(self.random.choice((0, 0, 0, 1, 2)))]
@@ -167,20 +145,10 @@ class Bookkeeper(Workload):
         )
 
 
-class Rebirth(Workload):
+class Rebirth(Repeating):
     """Deletes its stream softly, now and then, and appends to it again."""
 
-    def __init__(self, stage: Stage, stream: str, appends: int) -> None:
-        super().__init__(stage, stream)
-        self._appends = appends
-
-    async def run(self) -> None:
-        for _ in range(self._appends):
-            with suppress(*BAD_LUCK, *REFUSALS), self.impatience():
-                await self._act()
-            await self.pause()
-
-    async def _act(self) -> None:
+    async def step(self) -> None:
         if self.random.random() < 0.4:
             await self.client.delete(self.stream)
         else:
@@ -200,7 +168,7 @@ class Trimmer(Workload):
     def _metadata(self) -> NewEvent:
         last = self.stage.store.last_number(self.stream)
         bound = max(0, last - self.random.randrange(8))
-        return NewEvent.json("$metadata", {"$tb": bound}, id=UUID(int=self.random.getrandbits(128) | 1))
+        return NewEvent.json("$metadata", {"$tb": bound}, id=self.new_id())
 
 
 class Undertaker(Workload):
@@ -219,23 +187,13 @@ class Undertaker(Workload):
                 return
 
 
-class Linker(Workload):
-    """Appends links to events of others."""
+class Linker(Repeating):
+    """Appends links to events of other streams."""
 
-    def __init__(self, stage: Stage, stream: str, targets: list[str]) -> None:
-        super().__init__(stage, stream)
-        self._targets = targets
-
-    async def run(self) -> None:
-        for _ in range(15):
-            with suppress(*BAD_LUCK, *REFUSALS), self.impatience():
-                await self.client.append(self.stream, [self._link()], ANY)
-            await self.pause()
-
-    def _link(self) -> NewEvent:
-        target = self.random.choice(self._targets)
+    async def step(self) -> None:
+        target = self.random.choice(("sole", "shared", "doomed"))
         number = self.random.randrange(len(self.stage.store.records(target)) + 1)
-        return NewEvent("$>", f"{number}@{target}".encode(), id=UUID(int=self.random.getrandbits(128) | 1))
+        await self.client.append(self.stream, [NewEvent("$>", f"{number}@{target}".encode(), id=self.new_id())])
 
 
 class Visitor(Workload):

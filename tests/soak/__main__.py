@@ -14,7 +14,7 @@ from random import SystemRandom
 
 import trio
 
-from tests.soak.node import LONGEST, RATE
+from tests.soak.processes import log_to_stderr
 from tests.soak.soak import Outcome, Plan, run_soak
 
 _MEGABYTE = 1_000_000
@@ -49,30 +49,25 @@ def _counts(counts: dict[str, int]) -> str:
     return ", ".join(f"{name} {count:,}" for name, count in counts.items())
 
 
-def _set_up_logging(*, verbose: bool) -> None:
-    """Each attempt to connect that fails is logged as a warning: here that is the rule."""
-    level = logging.INFO if verbose else logging.ERROR
-    logging.basicConfig(level=level, format="%(asctime)s.%(msecs)03d %(message)s", datefmt="%H:%M:%S")
-
-
 def _main(arguments: Sequence[str] | None = None) -> int:
     parser = argparse.ArgumentParser(prog="python -m tests.soak", description=__doc__)
     parser.add_argument("--minutes", type=float, default=1)
     parser.add_argument("--seed", type=int, help="of the faults and of the load; by default a new one")
     parser.add_argument("--version", default="4.1.1", help="the server that the node is (default %(default)s)")
-    parser.add_argument("--rate", type=float, default=RATE, help="faults a second, of network and node each")
-    parser.add_argument("--longest", type=float, default=LONGEST, help="seconds a fault lasts at most")
+    parser.add_argument("--rate", type=float, default=1.0, help="faults a second, of network and node each")
+    parser.add_argument("--longest", type=float, default=2.0, help="seconds a fault lasts at most")
     parser.add_argument("--json", action="store_true", help="print all figures as JSON, the table on standard error")
     parser.add_argument("--verbose", action="store_true", help="tell each fault and each attempt on standard error")
     parsed = parser.parse_args(arguments)
-    _set_up_logging(verbose=parsed.verbose)
+    # Failed attempts to connect are logged as warnings, and here they are normal.
+    log_to_stderr(logging.INFO if parsed.verbose else logging.ERROR)
     seed = SystemRandom().getrandbits(32) if parsed.seed is None else parsed.seed
     plan = Plan(seed, parsed.minutes * 60, parsed.version, parsed.rate, parsed.longest, parsed.verbose)
     outcome = trio.run(run_soak, plan)
     table = "\n".join(f"{name:26}{value!s:>14}" for name, value in _rows(outcome))
     print(table, file=sys.stderr if parsed.json else sys.stdout)
     if parsed.json:
-        print(json.dumps(outcome.to_json(), indent=2))  # noqa: T201 - as above
+        print(json.dumps(outcome.to_json(), indent=2))
     return 0 if outcome.faultless else 1
 
 

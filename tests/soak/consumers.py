@@ -5,43 +5,36 @@ Each way of reading gets a subscription and `take`, which records an event, so i
 
 from __future__ import annotations
 
+from array import array
 from collections import Counter
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from random import Random
 from typing import Any, TypeAlias
 
 import trio
 
 from tests.soak.ledger import Ledger, LogTrail, Trail
-from trio_extreme import CaughtUp, Event, LogEvent, Reconnected
+from trio_extreme import CaughtUp, Connection, Event, Reconnected
 
 Take: TypeAlias = Callable[[Any], None]
 Way: TypeAlias = Callable[[Any, Take], Awaitable[None]]
-
-OURS = "soak-"
-"""What the names of all streams of a soak begin with: the log has others too."""
 
 NAP = 2.0
 """Seconds that a drowsy consumer sleeps at most."""
 
 
-def into(trail: Trail) -> Take:
-    """Files the events of a stream."""
-
-    def take(event: Event) -> None:
-        trail.saw(event.number, event.id.int)
-
-    return take
+async def until(condition: Callable[[], bool], pause: float = 0.1) -> None:
+    await trio.lowlevel.checkpoint()
+    while not condition():  # noqa: ASYNC110 - many consumers decide together, so there is no event
+        await trio.sleep(pause)
 
 
-def into_log(trail: LogTrail) -> Take:
-    """Files the events of the log."""
-
-    def take(event: LogEvent) -> None:
-        if event.stream.startswith(OURS):
-            trail.saw(event.stream, event.number, event.id.int, event.position)
-
-    return take
+async def read_codes(conn: Connection, streams: Sequence[str]) -> dict[str, array[int]]:
+    """Return the codes of each stream's stored events."""
+    return {
+        stream: array("Q", [event.id.int async for event in conn.read_stream(stream, missing_ok=True)])
+        for stream in streams
+    }
 
 
 async def follow(subscription: Any, take: Take) -> None:

@@ -10,27 +10,14 @@ from typing import Any
 
 import trio
 
-from tests.soak.consumers import (
-    OURS,
-    Consumer,
-    NoticeFollower,
-    Take,
-    Way,
-    follow,
-    follow_batches,
-    follow_drowsily,
-    into,
-    into_log,
-)
-from tests.soak.ledger import Ledger, LogTrail, Trail
+from tests.soak.cluster_load import CAREFUL, RIVALS, SHARED
+from tests.soak.consumers import Consumer, NoticeFollower, Way, follow, follow_batches, follow_drowsily
+from tests.soak.ledger import OURS, Ledger, LogTrail, Trail
 from tests.soak.writers import CarefulWriter, CarelessWriter, Founder, ImpatientWriter, RivalWriter, Writer
 from trio_extreme import Connection
 
 LOG = "the log"
-SHARED = OURS + "shared"
-CAREFUL = OURS + "careful"
 CAREFUL_TOO = OURS + "careful-too"
-RIVALS = OURS + "rivals"
 FOUNDED = [f"{OURS}founded-{number:02}" for number in range(40)]
 STREAMS = [SHARED, CAREFUL, CAREFUL_TOO, RIVALS, *FOUNDED]
 
@@ -112,7 +99,7 @@ class Crew:
             self._hire_watcher(self._wide, stream, f"{stream}, live")
 
     def _hire(self, way: Way, conn: Connection, stream: str, name: str) -> Consumer:
-        consumer = Consumer(way, partial(_subscribe, conn, stream), _into(self._trail(stream, name)))
+        consumer = Consumer(way, partial(_subscribe, conn, stream), self._trail(stream, name).take)
         self._consumers.append(consumer)
         return consumer
 
@@ -125,7 +112,7 @@ class Crew:
         trail = self._trail(stream, name, live=True)
         self._live_trails.append(trail.trail(SHARED) if isinstance(trail, LogTrail) else trail)
         subscription = conn.subscribe_all_live() if stream == LOG else conn.subscribe_live(stream)
-        self._watchers.append(partial(self._listener(name, trail).follow, subscription, _into(trail)))
+        self._watchers.append(partial(self._listener(name, trail).follow, subscription, trail.take))
 
     def _trail(self, stream: str, name: str, *, live: bool = False) -> Trail | LogTrail:
         if stream != LOG:
@@ -139,7 +126,3 @@ class Crew:
 
 def _subscribe(conn: Connection, stream: str, after: Any = None) -> Any:
     return conn.subscribe_all(after=after) if stream == LOG else conn.subscribe(stream, after=after)
-
-
-def _into(trail: Trail | LogTrail) -> Take:
-    return into_log(trail) if isinstance(trail, LogTrail) else into(trail)

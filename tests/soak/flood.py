@@ -1,24 +1,18 @@
-"""`python -m tests.soak.flood`: a peer that pushes a million live events at whoever subscribes to `flood`.
+"""A child process that pushes live events to a subscriber of `flood`, as fast as the socket takes them.
 
-It does so as fast as they are taken, and does not hear that somebody unsubscribes: all were written before. Between
-every `BLOCK` of them it pushes one event of the stream `pace`, and now and then it asks for a sign of life. When all is
-pushed and answered, it prints what it measured. It is no server: it stores nothing and believes every password.
+It ignores an unsubscribe, as if all events had been sent before. After each `BLOCK` it pushes one event of the stream
+`pace`, and sometimes a heartbeat. It prints its port, and its measurements when everything is pushed and answered.
 """
 
 from __future__ import annotations
 
-import argparse
-import json
-import subprocess
 import sys
-from collections.abc import Iterator
-from contextlib import contextmanager
 from functools import partial
 from math import ceil
-from typing import IO, Any
 
 import trio
 
+from tests.soak.processes import answer, run_child
 from trio_extreme.wire import schema
 from trio_extreme.wire.commands import Command
 from trio_extreme.wire.framing import AUTHENTICATED, FrameBuffer, decode_credentials, encode_frame
@@ -60,8 +54,8 @@ class Flood:
         self._frames = bytearray(frame * BLOCK)
         self._put(0, bytes(number % 128 | _MORE for number in range(BLOCK)))
 
-    def _put(self, place: int, values: bytes) -> None:
-        self._frames[self._at + place :: self._stride] = values
+    def _put(self, offset: int, values: bytes) -> None:
+        self._frames[self._at + offset :: self._stride] = values
 
     def block(self, index: int) -> bytearray:
         """The events from `index * BLOCK` on; valid until the next call."""
@@ -120,8 +114,8 @@ class Session:
         elif command in _ANSWERS:
             if command == Command.SUBSCRIBE_TO_STREAM:
                 self._subscribed[schema.SubscribeToStream.FromString(payload).event_stream_id] = correlation
-            answer, body = _ANSWERS[Command(command)]
-            await self._send(encode_frame(answer, correlation, body))
+            reply, body = _ANSWERS[Command(command)]
+            await self._send(encode_frame(reply, correlation, body))
 
     async def _send(self, data: bytes | bytearray) -> None:
         async with self._lock:
@@ -134,13 +128,13 @@ class Session:
             await self._send(flood.block(index))
             await self._send(encode_event(PACE, index, self._subscribed[PACE]))
             if index % _BLOCKS_A_HEARTBEAT == 0:
-                await self._ask_for_sign_of_life(index)
+                await self._send_heartbeat(index)
         took = trio.current_time() - began
         await self._all_answered.wait()
-        report = {"events": self._blocks * BLOCK, "seconds": took, "heartbeat_delays": self._delays}
-        print(json.dumps(report), flush=True)  # noqa: T201 - to the process that started this one
+        heartbeats = {"heartbeats": len(self._delays), "longest_heartbeat": max(self._delays)}
+        answer({"events": self._blocks * BLOCK, "seconds": took, **heartbeats})
 
-    async def _ask_for_sign_of_life(self, index: int) -> None:
+    async def _send_heartbeat(self, index: int) -> None:
         correlation = index.to_bytes(16, "little")
         self._asked[correlation] = trio.current_time()
         self._all_answered = trio.Event()
@@ -157,44 +151,11 @@ async def _serve(events: int) -> None:
 
     async with trio.open_nursery() as nursery:
         (listener,) = await nursery.start(partial(trio.serve_tcp, serve, 0, host="127.0.0.1"))
-        print(listener.socket.getsockname()[1], flush=True)  # noqa: T201 - to the process that started this one
+        answer(listener.socket.getsockname()[1])
         # The parent process holds the other end, so this one ends with it.
         await trio.to_thread.run_sync(sys.stdin.read, abandon_on_cancel=True)
         nursery.cancel_scope.cancel()
 
 
-class FloodProcess:
-    """The process, from outside."""
-
-    def __init__(self, output: IO[bytes]) -> None:
-        self._output = output
-        self.port = int(output.readline())
-
-    async def report(self) -> dict[str, Any]:
-        """Return the measurements after everything was pushed."""
-        line = await trio.to_thread.run_sync(self._output.readline, abandon_on_cancel=True)
-        report: dict[str, Any] = json.loads(line)
-        return report
-
-
-@contextmanager
-def running_flood(events: int) -> Iterator[FloodProcess]:
-    """The peer in a process of its own."""
-    command = [sys.executable, "-m", "tests.soak.flood", f"--events={events}"]
-    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
-        assert process.stdin is not None
-        assert process.stdout is not None
-        try:
-            yield FloodProcess(process.stdout)
-        finally:
-            process.stdin.close()
-
-
-def _main() -> None:
-    parser = argparse.ArgumentParser(prog="python -m tests.soak.flood", description=__doc__)
-    parser.add_argument("--events", type=int, required=True)
-    trio.run(_serve, parser.parse_args().events)
-
-
 if __name__ == "__main__":
-    _main()
+    run_child(_serve)

@@ -13,8 +13,10 @@ from dataclasses import dataclass
 from itertools import chain, pairwise
 from uuid import UUID
 
-from trio_extreme import NewEvent, Position
+from trio_extreme import Event, LogEvent, NewEvent, Position
 
+OURS = "soak-"
+"""The prefix of the soak's streams. The log has others too."""
 _WRITER_SHIFT = 40
 
 
@@ -51,7 +53,7 @@ class Ledger:
     """Everything known of the events. `complain` gets each problem in words, when it is noticed."""
 
     def __init__(self, complain: Callable[[str], None]) -> None:
-        self._complain = complain
+        self.complain = complain
         self._known: dict[str, array[int]] = defaultdict(lambda: array("Q"))
         self._doubtful = array("Q")
         self._refused = array("Q")
@@ -70,7 +72,7 @@ class Ledger:
         """These events have the numbers from `first` on."""
         self.acknowledged_events += len(codes)
         for number, code in enumerate(codes, first):
-            self._learn(stream, number, code, "a writer was told")
+            self.learn(stream, number, code, "a writer was told")
 
     def doubtful(self, codes: Iterable[int]) -> None:
         """These are in the store, or they are not."""
@@ -88,10 +90,6 @@ class Ledger:
         self._trails.append(trail)
         return trail
 
-    def saw(self, stream: str, number: int, code: int, name: str) -> None:
-        """A consumer of this name saw this event."""
-        self._learn(stream, number, code, f"{name} saw")
-
     def length(self, stream: str) -> int:
         """Return how many events the stream has, as far as is known."""
         return len(self._known[stream])
@@ -106,12 +104,9 @@ class Ledger:
 
     def is_strange(self, text: str) -> None:
         self.strange += 1
-        self._complain(text)
+        self.complain(text)
 
-    def complain(self, text: str) -> None:
-        self._complain(text)
-
-    def _learn(self, stream: str, number: int, code: int, who: str) -> None:
+    def learn(self, stream: str, number: int, code: int, who: str) -> None:
         """Check that everybody reports the same event at a number."""
         known = self._known[stream]
         if number >= len(known):
@@ -145,14 +140,14 @@ class Ledger:
                 self.is_strange(f"{stream}/{number}: stored is {_describe(there)}, but it was {_describe(code)}")
         missing = len(known) - len(stored)
         if missing > 0:
-            self._complain(f"{stream}: {missing} events are not in the store that were acknowledged or seen")
+            self.complain(f"{stream}: {missing} events are not in the store that were acknowledged or seen")
         return max(0, missing)
 
     def _stored_twice(self, stored: Mapping[str, Sequence[int]]) -> int:
         codes = sorted(chain.from_iterable(stored.values()))
         twice = [code for code, following in pairwise(codes) if code == following]
         for code in twice:
-            self._complain(f"{_describe(code)} is in the store twice")
+            self.complain(f"{_describe(code)} is in the store twice")
         return len(twice)
 
     def _find_ghosts(self, stored: Mapping[str, Sequence[int]]) -> None:
@@ -174,46 +169,45 @@ class Trail:
         self._name = name
         self.stream = stream
         self._may_skip = live
-        self._next = 0
+        #: The number of the event that should come next.
+        self.reached = 0
         self._missing: set[int] = set()
         self.delivered = 0
         self.doubled = 0
         self.out_of_order = 0
 
-    @property
-    def reached(self) -> int:
-        """The number of the event that should come next."""
-        return self._next
-
     def __str__(self) -> str:
-        return f"{self._name} is at {self._next} of {self.stream}"
+        return f"{self._name} is at {self.reached} of {self.stream}"
 
     def lacks(self, total: int) -> int:
         """Return how many events should have come since the last one; below 0 there were too many."""
-        return 0 if self._may_skip else total - self._next
+        return 0 if self._may_skip else total - self.reached
 
     def gap_told(self) -> None:
         """The consumer was told that events may be missing before the next."""
         self._may_skip = True
 
+    def take(self, event: Event) -> None:
+        self.saw(event.number, event.id.int)
+
     def saw(self, number: int, code: int) -> bool:
         """Take down an event; returns whether it was the one that had to come."""
         self.delivered += 1
-        self._ledger.saw(self.stream, number, code, self._name)
-        if self._may_skip and number > self._next:
-            self._next = number
+        self._ledger.learn(self.stream, number, code, f"{self._name} saw")
+        if self._may_skip and number > self.reached:
+            self.reached = number
         self._may_skip = False
-        if number == self._next:
-            self._next += 1
+        if number == self.reached:
+            self.reached += 1
             return True
         self._take_down_wrong(number)
         return False
 
     def _take_down_wrong(self, number: int) -> None:
-        where = f"{self._name}: {self.stream}/{number} came, where {self._next} was to come"
-        if number > self._next:
-            self._missing.update(range(self._next, number))
-            self._next = number + 1
+        where = f"{self._name}: {self.stream}/{number} came, where {self.reached} was to come"
+        if number > self.reached:
+            self._missing.update(range(self.reached, number))
+            self.reached = number + 1
         elif number in self._missing:
             self._missing.discard(number)
             self.out_of_order += 1
@@ -230,12 +224,9 @@ class Trail:
             self._ledger.is_strange(f"{self._name}: saw {-behind} events of {self.stream} that are not in the store")
         lost = len(self._missing) + max(0, behind)
         if lost:
-            self._ledger.complain(f"{self._name}: {lost} events of {self.stream} never came, the first {self._first}")
+            first = min(self._missing, default=self.reached)
+            self._ledger.complain(f"{self._name}: {lost} events of {self.stream} never came, the first {first}")
         return lost
-
-    @property
-    def _first(self) -> int:
-        return min(self._missing, default=self._next)
 
 
 class LogTrail:
@@ -258,6 +249,10 @@ class LogTrail:
     def gap_told(self) -> None:
         for trail in self._trails.values():
             trail.gap_told()
+
+    def take(self, event: LogEvent) -> None:
+        if event.stream.startswith(OURS):
+            self.saw(event.stream, event.number, event.id.int, event.position)
 
     def saw(self, stream: str, number: int, code: int, position: Position) -> None:
         trail = self.trail(stream)

@@ -1,4 +1,4 @@
-"""A TCP proxy that is as unkind as networks are: it cuts, resets, stalls, swallows and splits, in both directions."""
+"""A TCP proxy that cuts, resets and stalls connections, drops their data, and splits it, in both directions."""
 
 from __future__ import annotations
 
@@ -7,19 +7,17 @@ import socket
 import struct
 from collections.abc import Iterator
 from random import Random
-from typing import Literal, TypeAlias
 
 import trio
 
-Direction: TypeAlias = Literal["up", "down"]
-"""Up is from the client to the node."""
+FAULTS = ("cut", "reset", "cut inside", "stall", "half-open", "refuse")
 
 _PORTS = range(20_000, 30_000)
 _READ_SIZE = 65_536
-_CRUMB = 40
-"""Bytes of a crumb at most: less than most frames, often less than a frame's head."""
-_BREATH = 0.001
-"""Seconds between crumbs, so that they are read one by one."""
+_FRAGMENT = 40
+"""Bytes of a fragment at most: less than most frames, often less than a frame's head."""
+_PAUSE = 0.001
+"""Seconds between fragments, so that they are read one by one."""
 _RESET = struct.pack("ii", 1, 0)
 """SO_LINGER: closing sends RST, and throws away what was not sent."""
 _BROKEN = (trio.BrokenResourceError, trio.ClosedResourceError)
@@ -65,8 +63,8 @@ class _Lane:
                 await self._pass_on(piece)
                 if self.allowance == 0:
                     return
-                if len(piece) <= _CRUMB:
-                    await trio.sleep(_BREATH)
+                if len(piece) <= _FRAGMENT:
+                    await trio.sleep(_PAUSE)
 
     async def _pass_on(self, piece: bytes) -> None:
         if self.allowance is not None:
@@ -76,8 +74,8 @@ class _Lane:
             await self._sink.send_all(piece)
 
     def _pieces(self, chunk: bytes) -> Iterator[bytes]:
-        """Most chunks as they are, some in two or three pieces, some beginning with crumbs: a reader must not care."""
-        largest, count = self._random.choices([(0, 0), (len(chunk), 2), (_CRUMB, 20)], [7, 2, 1])[0]
+        """Most chunks as they are, some in two or three pieces, some beginning with fragments."""
+        largest, count = self._random.choices([(0, 0), (len(chunk), 2), (_FRAGMENT, 20)], [7, 2, 1])[0]
         for _ in range(self._random.randint(0, count)):
             size = self._random.randint(1, largest)
             yield chunk[:size]
@@ -92,7 +90,7 @@ class _Link:
 
     def __init__(self, client: trio.SocketStream, node: trio.SocketStream, random: Random) -> None:
         self._streams = client, node
-        self.lanes: dict[Direction, _Lane] = {"up": _Lane(client, node, random), "down": _Lane(node, client, random)}
+        self.lanes = _Lane(client, node, random), _Lane(node, client, random)
         self._scope = trio.CancelScope()
         #: It ends with RST rather than FIN.
         self.resets = False
@@ -101,7 +99,7 @@ class _Link:
         try:
             with self._scope:
                 async with trio.open_nursery() as nursery:
-                    for lane in self.lanes.values():
+                    for lane in self.lanes:
                         nursery.start_soon(self._pump, lane)
         finally:
             for stream in self._streams:
@@ -127,38 +125,27 @@ def _close(stream: trio.SocketStream, *, reset: bool) -> None:
 
 
 class Proxy:
-    """Listens on loopback and passes everything on to a node, in other pieces than it came in.
-
-    Each fault is a method. Those that are about links hit all of them, or a random choice: `share` is how many of the
-    links, from 0 to 1, but one at least.
-    """
+    """Listens on loopback and forwards everything to a node, split into other pieces."""
 
     def __init__(self, node_port: int, random: Random) -> None:
         self._node_port = node_port
         self._random = random
         self._links: dict[_Link, None] = {}
         self._listening = trio.CancelScope()
-        self._welcome = trio.Event()
-        self._welcome.set()
-        #: The port it listens on, or 0 before it does.
-        self.port = 0
+        self._accepting = trio.Event()
+        self._accepting.set()
 
-    @property
-    def links(self) -> int:
-        """The number of connected clients."""
-        return len(self._links)
-
-    async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+    async def run(self, *, task_status: trio.TaskStatus[int]) -> None:
         async with trio.open_nursery() as nursery:
             listener = await listen(self._random)
-            self.port = listener.socket.getsockname()[1]
-            task_status.started()
+            port = listener.socket.getsockname()[1]
+            task_status.started(port)
             while True:
                 with trio.CancelScope() as self._listening:
                     await trio.serve_listeners(self._serve, [listener], handler_nursery=nursery)
-                while not self._welcome.is_set():
-                    await self._welcome.wait()
-                listener = await listen_again(self.port)
+                while not self._accepting.is_set():
+                    await self._accepting.wait()
+                listener = await listen_again(port)
 
     async def _serve(self, client: trio.SocketStream) -> None:
         try:
@@ -173,40 +160,28 @@ class Proxy:
         finally:
             del self._links[link]
 
-    def _hit(self, share: float) -> list[_Link]:
-        links = list(self._links)
-        return self._random.sample(links, min(max(1, round(share * len(links))), len(links)))
-
-    # --- faults
-
-    def cut(self, *, reset: bool, share: float = 1) -> None:
-        """End links by FIN or RST. Data on its way is lost."""
-        for link in self._hit(share):
-            link.end(reset=reset)
-
-    def cut_after(self, size: int, direction: Direction, *, reset: bool, share: float = 1) -> None:
-        """End links after this many more bytes in that direction, anywhere in a frame."""
-        for link in self._hit(share):
-            link.lanes[direction].allowance = size
-            link.resets = reset
-
-    def stall(self, seconds: float, *directions: Direction, share: float = 1) -> None:
-        """Hold data back, and forward it later."""
-        for link in self._hit(share):
-            for direction in directions:
-                link.lanes[direction].stalled_until = trio.current_time() + seconds
-
-    def swallow(self, *directions: Direction, share: float = 1) -> None:
-        """Pass nothing on any more, not even the end: half-open links, which only their silence gives away."""
-        for link in self._hit(share):
-            for direction in directions:
-                link.lanes[direction].swallows = True
-
-    def refuse(self) -> None:
-        """Listen no more, until `accept`; the links stay."""
-        self._welcome = trio.Event()
-        self._listening.cancel()
-
-    def accept(self) -> None:
-        """Listen again."""
-        self._welcome.set()
+    async def apply(self, fault: str, seconds: float) -> None:
+        """Apply one of `FAULTS` to some of the links, in one direction or both."""
+        random, links = self._random, list(self._links)
+        random.shuffle(links)
+        for link in links[: max(1, round(random.choice((0.3, 0.7, 1)) * len(links)))]:
+            lanes = random.sample(link.lanes, random.choice((1, 1, 2)))
+            if fault in ("stall", "half-open"):
+                for lane in lanes:
+                    if fault == "stall":
+                        lane.stalled_until = trio.current_time() + seconds
+                    else:
+                        lane.swallows = True
+            elif fault == "cut inside":
+                lanes[0].allowance = random.randint(1, random.choice((100, 20_000)))
+                link.resets = random.random() < 0.5
+            else:
+                # Also for "refuse": only a client that has to connect notices it.
+                link.end(reset=fault == "reset")
+        if fault == "refuse":
+            self._accepting = trio.Event()
+            self._listening.cancel()
+            try:
+                await trio.sleep(seconds)
+            finally:
+                self._accepting.set()

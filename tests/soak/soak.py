@@ -4,9 +4,7 @@ from __future__ import annotations
 
 import sys
 import time
-from array import array
 from collections import Counter
-from collections.abc import Callable
 from dataclasses import asdict, dataclass
 from random import Random
 from typing import Any
@@ -14,10 +12,11 @@ from typing import Any
 import trio
 
 from tests.soak.census import Census, take_census
+from tests.soak.consumers import read_codes, until
 from tests.soak.crew import SHARED, STREAMS, Crew
 from tests.soak.ledger import Ledger, Verdict
-from tests.soak.node import LONGEST, RATE, NodeProcess, running_node
-from tests.soak.onlookers import LOOK_PAUSE, Onlooker
+from tests.soak.onlookers import Onlooker
+from tests.soak.processes import Child, open_child
 from tests.soak.writers import CarelessWriter
 from trio_extreme import Connection, Settings, open_connection
 
@@ -55,14 +54,10 @@ class Plan:
 
     seed: int
     seconds: float
-    version: str = "4.1.1"
-    rate: float = RATE
-    longest: float = LONGEST
-    verbose: bool = False
-
-    def node_options(self) -> list[str]:
-        options = [f"--{name}={getattr(self, name)}" for name in ("seed", "version", "rate", "longest")]
-        return [*options, "--verbose"] if self.verbose else options
+    version: str
+    rate: float
+    longest: float
+    verbose: bool
 
 
 @dataclass(frozen=True)
@@ -96,53 +91,28 @@ class Outcome:
 
 def tell(text: str) -> None:
     """On standard error, with the time of day, as the node's process does."""
-    print(f"{time.strftime('%H:%M:%S')} {text}", file=sys.stderr, flush=True)  # noqa: T201 - its only log
+    print(f"{time.strftime('%H:%M:%S')} {text}", file=sys.stderr, flush=True)
 
 
 async def run_soak(plan: Plan) -> Outcome:
     """Run everything. Problems are printed to standard error when they are noticed."""
     ledger = Ledger(tell)
     with trio.fail_after(plan.seconds + 3 * PATIENCE):
-        return await _run_soak(plan, ledger)
-
-
-async def _run_soak(plan: Plan, ledger: Ledger) -> Outcome:
-    async with running_node(*plan.node_options()) as node:
-        settings = WIDE.replace(host="127.0.0.1", port=node.port)
-        before = take_census()
-        async with (
-            open_connection(settings) as wide,
-            open_connection(settings.replace(**NARROW)) as narrow,
-        ):
-            soak = Soak(plan, node, ledger, (wide, narrow))
-            await soak.run()
-        after = take_census()
-        stored = await read_store(settings)
-    return soak.outcome(ledger.judge(stored), before, after)
-
-
-async def read_store(settings: Settings) -> dict[str, array[int]]:
-    """The codes of all events of all streams."""
-    stored = {}
-    async with open_connection(settings) as conn:
-        for stream in STREAMS:
-            codes = array("Q")
-            async for page in conn.read_stream(stream, missing_ok=True).pages():
-                codes.extend([event.id.int for event in page])
-            stored[stream] = codes
-    return stored
-
-
-async def _until(condition: Callable[[], bool]) -> None:
-    # Polled, because twenty consumers decide together when the waiting ends.
-    while not condition():  # noqa: ASYNC110 - what is waited for has no event
-        await trio.sleep(LOOK_PAUSE)
+        async with open_child("supervisor", **asdict(plan)) as node:
+            settings = WIDE.replace(host="127.0.0.1", port=await node.receive())
+            before = take_census()
+            async with open_connection(settings) as wide, open_connection(settings.replace(**NARROW)) as narrow:
+                soak = Soak(plan, node, ledger, (wide, narrow))
+                await soak.run()
+            after = take_census()
+            async with open_connection(settings) as conn:
+                return soak.outcome(ledger.judge(await read_codes(conn, STREAMS)), before, after)
 
 
 class Soak:
     """One run, from open connections to a calm end."""
 
-    def __init__(self, plan: Plan, node: NodeProcess, ledger: Ledger, conns: tuple[Connection, Connection]) -> None:
+    def __init__(self, plan: Plan, node: Child, ledger: Ledger, conns: tuple[Connection, Connection]) -> None:
         random = Random(plan.seed)
         wide, narrow = conns
         self._plan = plan
@@ -174,20 +144,19 @@ class Soak:
                 await self._weather_a_storm(part * self._plan.seconds)
                 await self._settle()
                 self._marks.append((take_census(), self._reconnects))
-            self._faults = (await self._node.tell("report"))["faults"]
             nursery.cancel_scope.cancel()
 
     async def _weather_a_storm(self, seconds: float) -> None:
         """Write while everything breaks; returns in calm, when all writers know as much as they ever will."""
         enough = trio.Event()
-        await self._node.tell("storm")
+        await self._node.send("storm")
         async with trio.open_nursery() as writers:
             for writer in self._crew.writers:
                 writers.start_soon(writer.run, enough)
             with trio.move_on_after(seconds):
                 await self._crew.disturb()
             enough.set()
-            await self._node.tell("calm")
+            self._faults = await self._node.ask("calm")
             self._calm_since = trio.current_time()
 
     async def _settle(self) -> None:
@@ -203,14 +172,14 @@ class Soak:
                 self._ledger.is_strange(f"after {PATIENCE} s of calm {straggler}")
 
     async def _catch_up(self) -> None:
-        await _until(lambda: not self._ledger.behind())
+        await until(lambda: not self._ledger.behind())
 
     async def _go_live(self) -> None:
         """Append until the live consumers receive it. They may miss events before they are back."""
         while True:
             await self._tail_writer.write()
             with trio.move_on_after(1):
-                await _until(lambda: self._crew.is_live)
+                await until(lambda: self._crew.is_live)
                 return
 
     async def _tell_progress(self) -> None:

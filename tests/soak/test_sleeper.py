@@ -12,16 +12,16 @@ MEGABYTE = 1_000_000
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("way", ["subscribe", "subscribe_live"])
-def test_a_consumer_that_sleeps_for_ever_behind_a_million_live_events(way):
+@pytest.mark.parametrize("method", ["subscribe", "subscribe_live"])
+def test_a_sleeping_consumer_disturbs_nothing_and_uses_bounded_memory(method):
     # In a process of its own, so that the memory is only the client's.
-    command = [sys.executable, "-m", "tests.soak.sleeper", way]
+    command = [sys.executable, "-m", "tests.soak.sleeper", method]
 
     figures = json.loads(subprocess.run(command, cwd=ROOT, check=True, stdout=subprocess.PIPE).stdout)
 
     assert figures["events"] >= 1_000_000
     assert figures["memory_growth"] < 64 * MEGABYTE
-    assert figures["kept_pace"] == figures["pace"] > 900
+    assert figures["paced"] > 900
     assert figures["heartbeats"] > 10
     # Hundredths of a second, on a machine that has nothing else to do.
     assert max(figures["pace_lag"], figures["longest_heartbeat"], figures["longest_ping"]) < 3
