@@ -25,7 +25,7 @@ def make_events(first, count):
     return [NewEvent("told", b"%d" % number * 5) for number in range(first, first + count)]
 
 
-class Story:
+class Scenario:
     """The calls of a session on its own stream, and their results so far."""
 
     def __init__(self, stream):
@@ -33,32 +33,32 @@ class Story:
         self.first = make_events(0, 3)
         self.second = make_events(3, 2)
         #: The results, in order.
-        self.told = []
+        self.results = []
         self.error = None
 
-    async def tell(self, conn):
+    async def run(self, conn):
         """Append, read, subscribe live, append, receive, subscribe from the start, and ping."""
         written = await conn.append(self.stream, self.first, expected=NO_STREAM)
-        self.told.append(("appended", written.first, written.last))
-        self.told.append(
+        self.results.append(("appended", written.first, written.last))
+        self.results.append(
             ("read", [(event.number, event.data) async for event in conn.read_stream(self.stream, page_size=2)])
         )
         async with conn.subscribe_live(self.stream) as events:
             written = await conn.append(self.stream, self.second, expected=written.last)
-            self.told.append(("appended", written.first, written.last))
+            self.results.append(("appended", written.first, written.last))
             with trio.move_on_after(60):  # noqa: ASYNC100 - anext waits
-                self.told.append(("pushed", [((await anext(events)).number) for _ in self.second]))
+                self.results.append(("pushed", [((await anext(events)).number) for _ in self.second]))
         async with conn.subscribe(self.stream) as events:
             # A request that arrives damaged may have written to another stream, or follow another.
             with trio.move_on_after(120):  # noqa: ASYNC100 - anext waits
-                self.told.append(("followed", [((await anext(events)).number) for _ in self.first + self.second]))
+                self.results.append(("followed", [((await anext(events)).number) for _ in self.first + self.second]))
         await conn.ping()
-        self.told.append("pinged")
+        self.results.append("pinged")
 
     @property
     def appended(self):
         """The number of acknowledged appends."""
-        return sum(isinstance(entry, tuple) and entry[0] == "appended" for entry in self.told)
+        return sum(isinstance(entry, tuple) and entry[0] == "appended" for entry in self.results)
 
     @property
     def whole(self):
@@ -70,32 +70,32 @@ class Story:
     @property
     def is_complete(self):
         """True if all results are there. A lost session may only lose the events of the live subscription."""
-        return self.told in (self.whole, [entry for entry in self.whole if entry != PUSHED])
+        return self.results in (self.whole, [entry for entry in self.whole if entry != PUSHED])
 
 
-async def tell_story(stream, settings, connect):
+async def run_scenario(stream, settings, connect):
     """Run a session. Check that it ends, raises only the library's errors, and leaves no task."""
     before = client_tasks()
-    story = Story(stream)
+    scenario = Scenario(stream)
     with trio.fail_after(LONG_ENOUGH):  # noqa: ASYNC912 - opening a connection waits
         try:
             async with open_connection(settings, connect=connect) as conn:
-                await story.tell(conn)
+                await scenario.run(conn)
         except TrioExtremeError as error:
-            story.error = error
+            scenario.error = error
     assert client_tasks() == before
-    return story
+    return scenario
 
 
-async def check_against_store(story, node):
+async def check_against_store(scenario, node):
     """Check that the stream has each acknowledged event once, and otherwise only events with an unknown outcome."""
     async with open_connection(node.settings, connect=node.connect) as conn:
-        stored = [event.id async for event in conn.read_stream(story.stream, missing_ok=True)]
-    batches = [story.first, story.second][: story.appended]
+        stored = [event.id async for event in conn.read_stream(scenario.stream, missing_ok=True)]
+    batches = [scenario.first, scenario.second][: scenario.appended]
     acknowledged = [event.id for batch in batches for event in batch]
     possible = [acknowledged]
-    if isinstance(story.error, OutcomeUnknown):
-        possible.append(acknowledged + list(story.error.event_ids))
+    if isinstance(scenario.error, OutcomeUnknown):
+        possible.append(acknowledged + list(scenario.error.event_ids))
     assert stored in possible
 
 

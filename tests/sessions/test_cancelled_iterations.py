@@ -28,7 +28,6 @@ from trio_extreme.embedded import open_node
 pytestmark = pytest.mark.usefixtures("autojump_clock")
 
 STORED, SIZE = 6, 12
-BACK = Reconnected(gap_possible=False)
 
 each_way = pytest.mark.parametrize(
     "way",
@@ -82,7 +81,7 @@ async def collect(items, step, *, of_all, last=SIZE - 1):
 
 
 def unpack(item):
-    """An event or a notice, or the events of a list, by their places."""
+    """Return a list with the notice, or with the checkpoints of the events."""
     single = isinstance(item, Notice) or hasattr(item, "number")
     return [place_of(item)] if single else [event.number for event in item]
 
@@ -154,9 +153,9 @@ async def test_reading_and_catching_up_with_a_filter(version, step, of_all):
         reader = conn.read_all(filter=Filter.by_stream("s"), page_size=2)
         assert await collect(reader, step, of_all=of_all, last=stored[-1]) == stored
         async with conn.subscribe_all(filter=Filter.by_stream("s"), page_size=2) as events:
-            *seen, place, _ = await collect(events.with_notices(), step, of_all=of_all, last=CaughtUp())
+            *seen, checkpoint, _ = await collect(events.with_notices(), step, of_all=of_all, last=CaughtUp())
     assert seen == stored
-    assert isinstance(place, Checkpoint)
+    assert isinstance(checkpoint, Checkpoint)
 
 
 @each_step
@@ -204,7 +203,7 @@ async def test_across_reconnects(version, way, step, of_all):
 
 
 @each_step
-async def test_a_gap_of_a_live_one_is_reported(version, step, of_all):
+async def test_a_live_subscription_reports_its_gap(version, step, of_all):
     async with opened(version) as (node, conn), conn.subscribe_live("s") as events, trio.open_nursery() as nursery:
 
         async def break_it():

@@ -56,7 +56,7 @@ async def write(settings, counted):
         assert_nothing_left(conn)
 
 
-async def test_at_each_step_of_opening(autojump_clock):
+async def test_cancelled_discovery_closes_all_streams(autojump_clock):
     async with open_cluster(3, port=None, tls=server(), http_tls=server()) as cluster:
         await cluster.wait_for_master()
         settings = settings_of(cluster, tls=client(), tls_server_name="localhost")
@@ -65,20 +65,20 @@ async def test_at_each_step_of_opening(autojump_clock):
         await at_each_step(counted, partial(write, settings, counted), stride=5)
 
 
-async def test_at_each_step_of_a_move(autojump_clock):
+async def test_a_cancelled_redirect_closes_all_streams(autojump_clock):
     async with open_cluster(3, port=None) as cluster:
         master = await cluster.wait_for_master()
         slave = cluster.replicas[0]
         # Only the first address is mapped to a slave, so the redirect leads to the master.
-        told = [(slave.host, slave.port)]
+        first_address = [(slave.host, slave.port)]
 
         def first_the_slave(host, port):
-            return told.pop() if told else (host, port)
+            return first_address.pop() if first_address else (host, port)
 
         counted = Counted(cluster)
 
         async def moved():
-            told[:] = [(slave.host, slave.port)]
+            first_address[:] = [(slave.host, slave.port)]
             await write(settings_of(cluster, endpoint_map=first_the_slave), counted)
 
         await at_each_step(counted, moved)

@@ -1,6 +1,6 @@
 """Whole sessions with the network cut, in any frame, either way.
 
-Cut once, it is as if it had not been. Cut for ever, there are the same results or a documented error, and no hang.
+One cut changes no result. A lasting cut gives the same results or a documented error, and never a hang.
 """
 
 from random import Random
@@ -8,7 +8,7 @@ from types import NoneType
 
 import pytest
 
-from tests.sessions.story import BROKEN_NETWORK, check_against_store, tell_story
+from tests.sessions.story import BROKEN_NETWORK, check_against_store, run_scenario
 from tests.sessions.streams import (
     HEAD,
     LAST_BYTE,
@@ -44,9 +44,9 @@ async def record(node):
         streams.append(Recorder(await node.connect(host, port)))
         return streams[-1]
 
-    story = await tell_story("recorded", node.settings, connect)
-    assert story.error is None
-    assert story.told == story.whole
+    scenario = await run_scenario("recorded", node.settings, connect)
+    assert scenario.error is None
+    assert scenario.results == scenario.whole
     [stream] = streams
     return stream
 
@@ -72,52 +72,52 @@ class Network:
         return CutSending(inner, self._point, self._then)
 
 
-async def tell_over(node, stream, network, settings):
+async def run_over(node, stream, network, settings):
     """Run a session over this network, and check its results against the store."""
-    story = await tell_story(stream, settings, network.connect)
-    if story.error is not None:
-        assert isinstance(story.error, BROKEN_NETWORK)
-        assert story.told == story.whole[: len(story.told)]
-    await check_against_store(story, node)
-    return story
+    scenario = await run_scenario(stream, settings, network.connect)
+    if scenario.error is not None:
+        assert isinstance(scenario.error, BROKEN_NETWORK)
+        assert scenario.results == scenario.whole[: len(scenario.results)]
+    await check_against_store(scenario, node)
+    return scenario
 
 
-async def tell_with_cuts(direction, then, points, *, once):
+async def run_with_cuts(direction, then, points, *, once):
     async with open_node(port=None) as node:
         settings = node.settings if once else node.settings.replace(first_attempts=1, max_attempts=1)
-        stories = []
+        scenarios = []
         for number, point in enumerate(points):
             network = Network(node, direction, point, then, once=once)
             try:
-                stories.append(await tell_over(node, f"story-{number}", network, settings))
+                scenarios.append(await run_over(node, f"story-{number}", network, settings))
                 # The program does not notice a single cut.
-                assert stories[-1].is_complete or not once
+                assert scenarios[-1].is_complete or not once
             except BaseException as error:
                 error.add_note(f"{direction} cut at {point}, then {then}")
                 raise
-        return stories
+        return scenarios
 
 
 @each_fault
 @pytest.mark.parametrize("offset", OFFSETS)
-async def test_cut_in_each_frame(direction, then, offset, autojump_clock):
+async def test_a_cut_in_any_frame_is_recovered_from(direction, then, offset, autojump_clock):
     """The session continues over the next connection."""
     frames = await recorded_frames(direction)
     points = [CutPoint(offset, frame) for frame in range(frames)]
-    stories = await tell_with_cuts(direction, then, points, once=True)
-    assert all(story.error is None for story in stories)
+    scenarios = await run_with_cuts(direction, then, points, once=True)
+    assert all(scenario.error is None for scenario in scenarios)
     # Most cuts cost nothing at all.
-    assert len([story for story in stories if story.told == story.whole]) > frames / 2
+    assert len([scenario for scenario in scenarios if scenario.results == scenario.whole]) > frames / 2
 
 
 @each_fault
 @pytest.mark.parametrize("offset", OFFSETS)
-async def test_cut_for_ever_in_each_frame(direction, then, offset, autojump_clock):
+async def test_a_lasting_cut_raises_a_documented_error(direction, then, offset, autojump_clock):
     """No connection follows: the same results or a documented error."""
     points = [CutPoint(offset, frame) for frame in range(await recorded_frames(direction))]
-    stories = await tell_with_cuts(direction, then, points, once=False)
-    ends = [type(story.error) for story in stories]
-    # Identifying and the first ping; then every frame of the session but the last words matters.
+    scenarios = await run_with_cuts(direction, then, points, once=False)
+    ends = [type(scenario.error) for scenario in scenarios]
+    # The first two frames are the handshake.
     assert ends[0] is ends[1] is ConnectFailed
     assert ends[2] is not NoneType
     assert OutcomeUnknown in ends
@@ -132,18 +132,18 @@ async def recorded_frames(direction):
 
 @each_fault
 @pytest.mark.parametrize("once", [True, False])
-async def test_cut_anywhere(direction, then, once, autojump_clock):
+async def test_cuts_at_random_offsets(direction, then, once, autojump_clock):
     size = await recorded_size(direction)
     random = Random(f"{direction}{then}")
-    await tell_with_cuts(direction, then, [CutPoint(random.randrange(size)) for _ in range(8)], once=once)
+    await run_with_cuts(direction, then, [CutPoint(random.randrange(size)) for _ in range(8)], once=once)
 
 
 @pytest.mark.long
 @each_fault
 @pytest.mark.parametrize("once", [True, False])
-async def test_cut_everywhere(direction, then, once, autojump_clock):
+async def test_cuts_at_every_offset(direction, then, once, autojump_clock):
     points = [CutPoint(offset) for offset in range(await recorded_size(direction))]
-    await tell_with_cuts(direction, then, points, once=once)
+    await run_with_cuts(direction, then, points, once=once)
 
 
 async def recorded_size(direction):
@@ -157,7 +157,7 @@ async def test_single_bytes_both_ways(autojump_clock):
         async def connect(host, port):
             return ByteByByte(await node.connect(host, port))
 
-        story = await tell_story("bytes", node.settings, connect)
-        assert story.error is None
-        assert story.told == story.whole
-        await check_against_store(story, node)
+        scenario = await run_scenario("bytes", node.settings, connect)
+        assert scenario.error is None
+        assert scenario.results == scenario.whole
+        await check_against_store(scenario, node)

@@ -13,7 +13,7 @@ BODY = 2e-6
 
 @pytest.mark.long
 async def test_a_flood_of_small_events_loses_none(autojump_clock):
-    """The stream always has more, and brings thousands of events at each turn that the consumer gives away."""
+    """Thousands of events arrive each time the consumer yields to the scheduler."""
     peer = Peer()
     numbers = []
 

@@ -7,7 +7,7 @@ from random import Random
 import pytest
 
 from tests.sessions.steps import GRPC, TCP
-from tests.sessions.story import tell_story
+from tests.sessions.story import run_scenario
 from tests.sessions.streams import Mutating
 from trio_extreme import InvalidArgument, TrioExtremeError
 from trio_extreme.embedded import open_node
@@ -17,7 +17,7 @@ MEMORY = 4 * 1024 * 1024
 LIMIT = 64 * 1024
 
 
-async def tell_damaged(node, seed, *, of_client=False):
+async def run_damaged(node, seed, *, of_client=False):
     random = Random(seed)
     # From one damaged chunk in the session to nearly all of them.
     rate = random.choice([0.05, 0.2, 0.5, 0.9])
@@ -28,23 +28,23 @@ async def tell_damaged(node, seed, *, of_client=False):
 
     settings = node.settings.replace(first_attempts=2, max_frame_size=LIMIT)
     try:
-        story = await tell_story(f"story-{seed}", settings, connect)
+        scenario = await run_scenario(f"story-{seed}", settings, connect)
     except BaseException as error:
         error.add_note(f"seed {seed}")
         raise
-    assert story.error is None or isinstance(story.error, TrioExtremeError)
+    assert scenario.error is None or isinstance(scenario.error, TrioExtremeError)
     # Nothing that we sent was wrong.
-    assert not isinstance(story.error, InvalidArgument)
-    return story
+    assert not isinstance(scenario.error, InvalidArgument)
+    return scenario
 
 
-async def tell_many(seeds, *, of_client, version=TCP):
+async def run_many(seeds, *, of_client, version=TCP):
     async with open_node(port=None, version=version) as node:
-        stories = [await tell_damaged(node, seed, of_client=of_client) for seed in seeds]
+        scenarios = [await run_damaged(node, seed, of_client=of_client) for seed in seeds]
         # The node served all of them, and still works.
-        story = await tell_story("after all", node.settings, node.connect)
-        assert story.told == story.whole
-        return stories
+        scenario = await run_scenario("after all", node.settings, node.connect)
+        assert scenario.results == scenario.whole
+        return scenarios
 
 
 each_side = pytest.mark.parametrize("of_client", [False, True], ids=["server's bytes", "client's bytes"])
@@ -52,34 +52,34 @@ each_side = pytest.mark.parametrize("of_client", [False, True], ids=["server's b
 
 @each_side
 async def test_damaged_sessions(*, of_client, autojump_clock):
-    stories = await tell_many(range(100), of_client=of_client)
-    # The damage is neither so little that all is well nor so much that nothing is tried.
-    assert {type(story.error).__name__ for story in stories} >= {"NoneType", "ConnectFailed", "OutcomeUnknown"}
+    scenarios = await run_many(range(100), of_client=of_client)
+    # Some sessions succeed, and others fail early or late.
+    assert {type(scenario.error).__name__ for scenario in scenarios} >= {"NoneType", "ConnectFailed", "OutcomeUnknown"}
     # The exact progress varies, because Trio schedules tasks in random order.
-    assert len({len(story.told) for story in stories}) >= 4
+    assert len({len(scenario.results) for scenario in scenarios}) >= 4
 
 
 @pytest.mark.long
 @each_side
 async def test_many_damaged_sessions(*, of_client, autojump_clock):
-    await tell_many(range(100, 5000), of_client=of_client)
+    await run_many(range(100, 5000), of_client=of_client)
 
 
 @each_side
 @pytest.mark.long
 async def test_damaged_sessions_over_grpc(*, of_client, autojump_clock):
-    await tell_many(range(150), of_client=of_client, version=GRPC)
+    await run_many(range(150), of_client=of_client, version=GRPC)
 
 
 async def test_memory_of_damaged_sessions(autojump_clock):
-    """Lengths among the damage promise up to 2 GB."""
+    """Damaged length fields announce up to 2 GB."""
     async with open_node(port=None) as node:
-        await tell_damaged(node, 0)
+        await run_damaged(node, 0)
         gc.collect()
         tracemalloc.start()
         try:
             for seed in range(1, 20):
-                await tell_damaged(node, seed)
+                await run_damaged(node, seed)
             _, peak = tracemalloc.get_traced_memory()
         finally:
             tracemalloc.stop()

@@ -5,14 +5,14 @@ import struct
 import pytest
 import trio
 
-from tests.sessions.played import (
+from tests.sessions.scripted import (
+    answer_read,
     answered,
     check_alive,
     cut,
     garbage,
-    play_in_turn,
+    open_in_turn,
     raw,
-    read_what_was_asked,
     reply_to,
     stop_talking,
 )
@@ -20,22 +20,17 @@ from tests.support.answers import log_page, written
 from tests.support.kinds import NO_STREAM_YET, READ_BACKWARD
 from tests.support.lost import answer_all
 from tests.support.peer import Peer, encode
-from trio_extreme import (
-    ConnectionLost,
-    NewEvent,
-    OutcomeUnknown,
-    ProtocolError,
-)
+from trio_extreme import ConnectionLost, NewEvent, OutcomeUnknown, ProtocolError
 from trio_extreme.wire.commands import Command
 from trio_extreme.wire.framing import NO_CORRELATION
 
 # Invalid answers: the call raises, and is not retried.
-NO_ANSWERS = [
+INVALID = [
     pytest.param(garbage, "1 bytes", id="garbage payload"),
     pytest.param(answered(Command.PONG), "PONG came as the answer to", id="answer of the wrong type"),
     pytest.param(answered(0x99), "0x99 came as the answer to", id="unknown command"),
 ]
-each_no_answer = pytest.mark.parametrize(("reply", "text"), NO_ANSWERS)
+each_invalid = pytest.mark.parametrize(("reply", "text"), INVALID)
 
 # These end the session, and pending requests are retried.
 FATAL = [
@@ -62,29 +57,29 @@ FATAL = [
 each_fatal = pytest.mark.parametrize(("reply", "error", "text"), FATAL)
 
 
-def playing(command, reply):
-    """A server that answers this command so, and finds nothing in any stream."""
+def scripted(command, reply):
+    """Return a server that uses this reply for the command, and whose streams are empty."""
     peer = Peer()
     answer_all(peer, READ_BACKWARD, NO_STREAM_YET)
     reply_to(peer, command, reply)
     return peer
 
 
-@each_no_answer
-async def test_no_answer_to_a_read(reply, text, autojump_clock):
+@each_invalid
+async def test_an_invalid_answer_to_a_read_raises_protocol_error(reply, text, autojump_clock):
     good = Peer()
-    async with play_in_turn(playing(Command.READ_EVENT, reply), good) as conn:
+    async with open_in_turn(scripted(Command.READ_EVENT, reply), good) as conn:
         with trio.fail_after(1), pytest.raises(ProtocolError, match=text):
             await conn.read_event("s", 0)
         await check_alive(conn, good)
     assert good.commands() == [Command.READ_EVENT]
 
 
-@each_no_answer
-async def test_no_answer_to_a_write(reply, text, autojump_clock):
-    """It was done or refused, and the next server would not tell which."""
+@each_invalid
+async def test_an_invalid_answer_to_a_write_raises_outcome_unknown(reply, text, autojump_clock):
+    """The next server could not say whether the write succeeded."""
     good, event = Peer(), NewEvent("t")
-    async with play_in_turn(playing(Command.WRITE_EVENTS, reply), good) as conn:
+    async with open_in_turn(scripted(Command.WRITE_EVENTS, reply), good) as conn:
         with trio.fail_after(1), pytest.raises(OutcomeUnknown, match=text) as caught:
             await conn.append("s", event)
         assert caught.value.event_ids == (event.id,)
@@ -94,17 +89,17 @@ async def test_no_answer_to_a_write(reply, text, autojump_clock):
 
 
 @each_fatal
-async def test_a_read_that_one_session_dies_of(reply, error, text, autojump_clock):
-    good = playing(Command.READ_EVENT, read_what_was_asked)
-    async with play_in_turn(playing(Command.READ_EVENT, reply), good) as conn:
+async def test_a_read_that_ends_one_session_is_retried(reply, error, text, autojump_clock):
+    good = scripted(Command.READ_EVENT, answer_read)
+    async with open_in_turn(scripted(Command.READ_EVENT, reply), good) as conn:
         assert (await conn.read_event("s", 7)).number == 7
 
 
 @each_fatal
-async def test_a_read_that_two_sessions_die_of(reply, error, text, autojump_clock):
+async def test_a_read_that_ends_two_sessions_fails(reply, error, text, autojump_clock):
     good = Peer()
-    bad = [playing(Command.READ_EVENT, reply) for _ in range(2)]
-    async with play_in_turn(*bad, good) as conn:
+    bad = [scripted(Command.READ_EVENT, reply) for _ in range(2)]
+    async with open_in_turn(*bad, good) as conn:
         with trio.fail_after(20), pytest.raises(error, match=text):
             await conn.read_event("s", 0)
         await check_alive(conn, good)
@@ -112,11 +107,11 @@ async def test_a_read_that_two_sessions_die_of(reply, error, text, autojump_cloc
 
 
 @each_fatal
-async def test_a_write_that_two_sessions_die_of(reply, error, text, autojump_clock):
+async def test_a_write_that_ends_two_sessions_raises_outcome_unknown(reply, error, text, autojump_clock):
     """The outcome is unknown, regardless of the cause."""
     good, event = Peer(), NewEvent("t")
-    bad = [playing(Command.WRITE_EVENTS, reply) for _ in range(2)]
-    async with play_in_turn(*bad, good) as conn:
+    bad = [scripted(Command.WRITE_EVENTS, reply) for _ in range(2)]
+    async with open_in_turn(*bad, good) as conn:
         with trio.fail_after(20), pytest.raises(OutcomeUnknown, match=text) as caught:
             await conn.append("s", event)
         assert caught.value.event_ids == (event.id,)
@@ -125,7 +120,7 @@ async def test_a_write_that_two_sessions_die_of(reply, error, text, autojump_clo
     assert good.commands() == [Command.READ_EVENT]
 
 
-async def test_a_fatal_answer_reaches_everybody_who_waits(autojump_clock):
+async def test_each_waiting_call_gets_its_own_error(autojump_clock):
     errors = []
 
     async def ask(conn):
@@ -134,7 +129,7 @@ async def test_a_fatal_answer_reaches_everybody_who_waits(autojump_clock):
         errors.append(caught.value)
 
     *bad, good = Peer(), Peer(), Peer()
-    async with play_in_turn(*bad, good) as conn, trio.open_nursery() as nursery:
+    async with open_in_turn(*bad, good) as conn, trio.open_nursery() as nursery:
         for _ in range(5):
             nursery.start_soon(ask, conn)
         for peer in bad:
@@ -152,14 +147,14 @@ async def test_an_answer_before_garbage_counts(autojump_clock):
         peer.send_bytes(encode(Command.WRITE_EVENTS_COMPLETED, request.correlation, written(7, 7)) + bytes(4))
 
     good = Peer()
-    async with play_in_turn(playing(Command.WRITE_EVENTS, answer_and_break), good) as conn:
+    async with open_in_turn(scripted(Command.WRITE_EVENTS, answer_and_break), good) as conn:
         assert (await conn.append("s", NewEvent("t"))).last == 7
         await check_alive(conn, good)
 
 
 @pytest.mark.parametrize("backwards", [False, True])
-async def test_a_log_that_goes_in_a_circle(*, backwards, autojump_clock):
-    """A reader would never end, and hand out the same events over and over."""
+async def test_a_page_without_progress_raises_protocol_error(*, backwards, autojump_clock):
+    """Otherwise a reader would return the same events forever."""
 
     def same_page(peer, request):
         at, following = (51, 49) if backwards else (49, 51)
@@ -167,7 +162,7 @@ async def test_a_log_that_goes_in_a_circle(*, backwards, autojump_clock):
 
     command = Command.READ_ALL_EVENTS_BACKWARD if backwards else Command.READ_ALL_EVENTS_FORWARD
     good = Peer()
-    async with play_in_turn(playing(command, same_page), good) as conn:
+    async with open_in_turn(scripted(command, same_page), good) as conn:
         events = conn.read_all(backwards=backwards)
         assert (await anext(events)).position.commit == 50
         with pytest.raises(ProtocolError, match="which is no progress"):
@@ -175,11 +170,11 @@ async def test_a_log_that_goes_in_a_circle(*, backwards, autojump_clock):
         await check_alive(conn, good)
 
 
-async def test_a_page_with_more_than_was_asked_for(autojump_clock):
+async def test_a_page_with_too_many_events_raises_protocol_error(autojump_clock):
     """Events of two bytes, millions in one frame."""
     good = Peer()
     too_many = answered(0xB3, b"\x0a\x00" * 100_000)
-    async with play_in_turn(playing(Command.READ_STREAM_EVENTS_FORWARD, too_many), good) as conn:
+    async with open_in_turn(scripted(Command.READ_STREAM_EVENTS_FORWARD, too_many), good) as conn:
         with pytest.raises(ProtocolError, match="a page of 100,000 events, but "):
             await anext(conn.read_stream("s"))
         await check_alive(conn, good)

@@ -4,14 +4,7 @@ import pytest
 import trio
 from trio.testing import wait_all_tasks_blocked
 
-from tests.sessions.played import (
-    NOBODY,
-    PLAYED,
-    answered,
-    check_alive,
-    open_played,
-    reply_to,
-)
+from tests.sessions.scripted import SETTINGS, UNKNOWN_ID, answered, check_alive, open_scripted, reply_to
 from tests.sessions.story import client_tasks
 from tests.support.peer import ANONYMOUS, ANSWERS, Network, Peer, encode
 from trio_extreme import (
@@ -32,10 +25,12 @@ from trio_extreme.wire.framing import NO_CORRELATION
 # Opening.
 
 
-each_login = pytest.mark.parametrize("settings", [PLAYED, ANONYMOUS.replace(first_attempts=1)], ids=["admin", "nobody"])
+each_login = pytest.mark.parametrize(
+    "settings", [SETTINGS, ANONYMOUS.replace(first_attempts=1)], ids=["admin", "nobody"]
+)
 
 
-async def fail_to_open(peer, settings=PLAYED):
+async def fail_to_open(peer, settings=SETTINGS):
     with trio.fail_after(20), pytest.raises(ConnectFailed) as caught:
         async with open_connection(settings, connect=peer.connect):
             pytest.fail("that was no server")
@@ -54,7 +49,7 @@ async def fail_to_open(peer, settings=PLAYED):
         (b"", "before it sent anything"),
     ],
 )
-async def test_a_peer_that_is_no_event_store(data, text, autojump_clock):
+async def test_connecting_to_another_service_says_what_it_is(data, text, autojump_clock):
     peer = Peer()
     peer.send_bytes(data)
     peer.hang_up()
@@ -62,13 +57,13 @@ async def test_a_peer_that_is_no_event_store(data, text, autojump_clock):
 
 
 @each_login
-async def test_a_peer_that_says_nothing(settings, autojump_clock):
+async def test_connecting_to_a_silent_peer_fails(settings, autojump_clock):
     await fail_to_open(Peer(mute=ANSWERS), settings)
 
 
 @each_login
 @pytest.mark.parametrize("mute", [[Command.PING], [Command.IDENTIFY_CLIENT, Command.PING]], ids=["ping", "both"])
-async def test_a_peer_that_only_lives(settings, mute, autojump_clock):
+async def test_connecting_fails_if_only_heartbeats_are_answered(settings, mute, autojump_clock):
     """It answers heartbeats and no ping: no server is that old."""
     error = await fail_to_open(Peer(mute=mute), settings)
     assert isinstance(error.attempts[0], OperationTimedOut)
@@ -82,10 +77,10 @@ async def test_a_peer_that_only_lives(settings, mute, autojump_clock):
         (answered(Command.PONG + 100), ProtocolError),
     ],
 )
-async def test_a_peer_that_gives_no_answer_to_the_ping(reply, kind, autojump_clock):
+async def test_connecting_fails_after_an_invalid_pong(reply, kind, autojump_clock):
     peer = Peer()
     reply_to(peer, Command.PING, reply)
-    error = await fail_to_open(peer, PLAYED.replace(max_frame_size=4096))
+    error = await fail_to_open(peer, SETTINGS.replace(max_frame_size=4096))
     assert isinstance(error.attempts[0], kind)
     assert str(error).isprintable()
 
@@ -95,7 +90,7 @@ async def test_a_wrong_password_is_reported_soon(autojump_clock):
     reply_to(peer, Command.PING, answered(Command.NOT_AUTHENTICATED, b"Not Authenticated"))
     network = Network(peer)
     with pytest.raises(NotAuthenticated):
-        async with open_connection(PLAYED.replace(first_attempts=5), connect=network.connect):
+        async with open_connection(SETTINGS.replace(first_attempts=5), connect=network.connect):
             pytest.fail("the password is wrong")
     assert network.times == [0]
     assert trio.current_time() < 2
@@ -106,7 +101,7 @@ async def test_servers_before_3_9_4_do_not_know_identify(reply, autojump_clock):
     """Pitfall 6."""
     peer = Peer()
     reply_to(peer, Command.IDENTIFY_CLIENT, reply)
-    async with open_connection(PLAYED, connect=peer.connect) as conn:
+    async with open_connection(SETTINGS, connect=peer.connect) as conn:
         await check_alive(conn, peer)
 
 
@@ -124,11 +119,11 @@ async def test_leaving_takes_less_than_a_second_though_the_peer_is_dead(*, size,
 
     async with trio.open_nursery() as calls:
         with trio.CancelScope() as scope:
-            async with open_played() as (conn, peer):
+            async with open_scripted() as (conn, peer):
                 peer.hold()
                 calls.start_soon(append, conn)
                 await wait_all_tasks_blocked()
-                peer.send(Command.STREAM_EVENT_APPEARED, NOBODY, bytes(100_000))
+                peer.send(Command.STREAM_EVENT_APPEARED, UNKNOWN_ID, bytes(100_000))
                 left_at = trio.current_time()
                 if hurry:
                     scope.cancel()

@@ -4,25 +4,12 @@ import pytest
 import trio
 from trio.testing import wait_all_tasks_blocked
 
-from tests.sessions.played import (
-    PLAYED,
-    answered,
-    check_alive,
-    open_played,
-    play_in_turn,
-    reply_to,
-)
+from tests.sessions.scripted import SETTINGS, answered, check_alive, open_in_turn, open_scripted, reply_to
 from tests.support.answers import Drop, appeared, dropped, pushed
 from tests.support.helpers import assert_nothing_left
 from tests.support.lost import asked
 from tests.support.peer import Peer, encode
-from trio_extreme import (
-    AccessDenied,
-    DropReason,
-    FrameTooLarge,
-    ProtocolError,
-    SubscriptionDropped,
-)
+from trio_extreme import AccessDenied, DropReason, FrameTooLarge, ProtocolError, SubscriptionDropped
 from trio_extreme.wire.commands import Command
 
 
@@ -49,10 +36,10 @@ def confirm_each(peer):
         (Command.SUBSCRIPTION_DROPPED, b"\xff", "no SubscriptionDropped"),
     ],
 )
-async def test_odd_pushes(command, payload, text, autojump_clock):
+async def test_an_invalid_push_raises_protocol_error(command, payload, text, autojump_clock):
     """They end the subscription, and the session with it; the next one does not open it again."""
     peer, good = Peer(), Peer()
-    async with play_in_turn(peer, good) as conn:
+    async with open_in_turn(peer, good) as conn:
         requests = confirm_each(peer)
         async with conn.subscribe_live("s") as events:
             [request] = requests
@@ -70,9 +57,9 @@ async def test_odd_pushes(command, payload, text, autojump_clock):
     ("reason", "error"),
     [(Drop.AccessDenied, AccessDenied), (Drop.NotFound, SubscriptionDropped), (99, SubscriptionDropped)],
 )
-async def test_odd_ends(reason, error, autojump_clock):
+async def test_a_drop_ends_only_its_subscription(reason, error, autojump_clock):
     """They end the subscription alone."""
-    async with open_played() as (conn, peer):
+    async with open_scripted() as (conn, peer):
         requests = confirm_each(peer)
         async with conn.subscribe_live("s") as events:
             [request] = requests
@@ -90,20 +77,20 @@ async def test_a_session_that_ends_with_its_handshake_leaves_subscriptions_to_th
     reply_to(
         broken, Command.PING, lambda peer, ping: peer.send_bytes(encode(Command.PONG, ping.correlation) + bytes(4))
     )
-    async with play_in_turn(first, broken, good) as conn, conn.subscribe_live("s"):
+    async with open_in_turn(first, broken, good) as conn, conn.subscribe_live("s"):
         first.hang_up()
         await trio.sleep(10)
         assert len(requests) == 1
 
 
-async def test_a_confirmation_that_comes_twice(autojump_clock):
+async def test_a_second_confirmation_is_ignored(autojump_clock):
     """It means nothing the second time: in one chunk with the first, and apart."""
 
     def confirm_twice(peer, request):
         confirmation = encode(Command.SUBSCRIPTION_CONFIRMATION, request.correlation)
         peer.send_bytes(confirmation * 2 + pushed(request, 0))
 
-    async with open_played() as (conn, peer):
+    async with open_scripted() as (conn, peer):
         reply_to(peer, Command.SUBSCRIBE_TO_STREAM, confirm_twice)
         async with conn.subscribe_live("s") as events:
             assert (await anext(events)).number == 0
@@ -122,7 +109,7 @@ async def test_a_confirmation_that_comes_twice(autojump_clock):
 async def test_good_events_in_one_chunk_with_garbage(bad, autojump_clock):
     """The events before the garbage are delivered, and those after it are not."""
     peer, good = Peer(), Peer()
-    async with play_in_turn(peer, good) as conn:
+    async with open_in_turn(peer, good) as conn:
         requests = confirm_each(peer)
         async with conn.subscribe_live("s") as events:
             [request] = requests
@@ -139,7 +126,7 @@ async def test_good_events_in_one_chunk_with_garbage(bad, autojump_clock):
 @pytest.mark.parametrize("pieces", [1, 2, 100])
 async def test_a_push_too_large_ends_its_subscription_alone(pieces, autojump_clock):
     """The events before it are delivered, and other requests continue."""
-    async with open_played(PLAYED.replace(max_frame_size=4096)) as (conn, peer):
+    async with open_scripted(SETTINGS.replace(max_frame_size=4096)) as (conn, peer):
         requests = confirm_each(peer)
         async with conn.subscribe_live("s") as events:
             [request] = requests
@@ -158,8 +145,8 @@ async def test_a_push_too_large_ends_its_subscription_alone(pieces, autojump_clo
             await check_alive(conn, peer)
 
 
-async def test_a_confirmation_too_large(autojump_clock):
-    async with open_played(PLAYED.replace(max_frame_size=4096)) as (conn, peer):
+async def test_an_oversized_confirmation_fails_only_its_subscription(autojump_clock):
+    async with open_scripted(SETTINGS.replace(max_frame_size=4096)) as (conn, peer):
         reply_to(peer, Command.SUBSCRIBE_TO_STREAM, answered(Command.SUBSCRIPTION_CONFIRMATION, bytes(10_000)))
         with pytest.raises(FrameTooLarge):
             await conn.subscribe_live("s").__aenter__()
@@ -176,7 +163,7 @@ async def test_events_in_one_chunk_with_the_confirmation(autojump_clock):
             peer.send(Command.STREAM_EVENT_APPEARED, request.correlation, appeared(number))
         peer.send(Command.SUBSCRIPTION_DROPPED, request.correlation, dropped(Drop.NotFound))
 
-    async with open_played() as (conn, peer):
+    async with open_scripted() as (conn, peer):
         reply_to(peer, Command.SUBSCRIBE_TO_STREAM, confirm_and_push)
         async with conn.subscribe_live("s") as events:
             assert [(await anext(events)).number for _ in range(3)] == [0, 1, 2]
@@ -187,7 +174,7 @@ async def test_events_in_one_chunk_with_the_confirmation(autojump_clock):
 
 async def test_events_after_leaving_are_dropped(autojump_clock):
     """Pitfall 11."""
-    async with open_played() as (conn, peer):
+    async with open_scripted() as (conn, peer):
         requests = confirm_each(peer)
         async with conn.subscribe_live("s"):
             pass
@@ -199,8 +186,8 @@ async def test_events_after_leaving_are_dropped(autojump_clock):
         assert conn.statistics().stray_frames == 2
 
 
-async def test_a_subscription_cancelled_before_its_confirmation_is_given_back(autojump_clock):
-    async with open_played() as (conn, peer):
+async def test_cancelling_before_the_confirmation_unsubscribes(autojump_clock):
+    async with open_scripted() as (conn, peer):
         with trio.move_on_after(1):
             async with conn.subscribe_live("s"):
                 pytest.fail("nobody confirmed")

@@ -7,18 +7,12 @@ from typing import Any, NamedTuple
 
 import pytest
 
-from trio_extreme.wire.framing import (
-    AUTHENTICATED,
-    FrameBuffer,
-    decode_credentials,
-    encode_credentials,
-    encode_head,
-)
+from trio_extreme.wire.framing import AUTHENTICATED, FrameBuffer, decode_credentials, encode_credentials, encode_head
 
 RECORDINGS = Path(__file__).parents[1] / "conformance" / "recordings"
 
 
-class Spoken(NamedTuple):
+class Recorded(NamedTuple):
     """One recorded frame: its bytes and its decoded fields."""
 
     frame: bytes
@@ -27,10 +21,10 @@ class Spoken(NamedTuple):
 
 @cache
 def conversation(path, direction):
-    """All that was said one way. Frames above 20,000 bytes were not recorded."""
+    """Return the frames of one direction. Frames above 20,000 bytes were not recorded."""
     lines = [json.loads(line) for line in path.read_text().splitlines()]
     said = [line for line in lines if line.get("dir") == direction and "frame" in line]
-    return tuple(Spoken(bytes.fromhex(line["frame"]), line) for line in said)
+    return tuple(Recorded(bytes.fromhex(line["frame"]), line) for line in said)
 
 
 def every_conversation():
@@ -56,10 +50,10 @@ def test_there_are_recordings():
 
 @each_conversation
 def test_frames_are_read_as_they_were_recorded(path, direction):
-    spoken = conversation(path, direction)
-    frames = feed(b"".join(each.frame for each in spoken))
-    assert len(frames) == len(spoken)
-    for (command, flags, correlation, body), (frame, read) in zip(frames, spoken, strict=True):
+    recorded = conversation(path, direction)
+    frames = feed(b"".join(each.frame for each in recorded))
+    assert len(frames) == len(recorded)
+    for (command, flags, correlation, body), (frame, read) in zip(frames, recorded, strict=True):
         assert (command, flags) == (int(read["code"], 16), read["flags"])
         header, payload = b"", body
         if flags & AUTHENTICATED:
@@ -72,17 +66,17 @@ def test_frames_are_read_as_they_were_recorded(path, direction):
 
 @each_conversation
 def test_byte_by_byte(path, direction):
-    data = b"".join(spoken.frame for spoken in conversation(path, direction))
+    data = b"".join(recorded.frame for recorded in conversation(path, direction))
     assert feed(*(data[at : at + 1] for at in range(len(data)))) == feed(data)
 
 
 @pytest.mark.long
 @each_conversation
 def test_split_and_cut_at_every_offset(path, direction):
-    spoken = conversation(path, direction)
-    data = b"".join(each.frame for each in spoken)
+    recorded = conversation(path, direction)
+    data = b"".join(each.frame for each in recorded)
     whole = feed(data)
-    ends = [sum(len(each.frame) for each in spoken[: count + 1]) for count in range(len(spoken))]
+    ends = [sum(len(each.frame) for each in recorded[: count + 1]) for count in range(len(recorded))]
     complete = 0
     for at in range(len(data) + 1):
         if complete < len(ends) and ends[complete] <= at:

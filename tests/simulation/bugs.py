@@ -1,11 +1,11 @@
-"""Planted bugs: each breaks the library in one place while it lasts, as others were broken, or this one was before.
+"""Planted bugs: each patches a mistake into the library that it or another client once had.
 
-They show that the simulation sees. Each has a seed that finds it, and that finds nothing without it.
+They show that the simulation can find bugs. Each has a seed that finds it, and that finds nothing without it.
 """
 
 from __future__ import annotations
 
-# Each of these puts its own among the others.
+# Importing these registers their bugs.
 from tests.simulation import bugs_groups, bugs_sessions, bugs_subscribing, bugs_writing
 from tests.simulation.planting import BUGS, WITH_A_FILE, planted
 

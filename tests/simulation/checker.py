@@ -17,11 +17,11 @@ from itertools import pairwise
 import trio
 
 from tests.sessions.story import client_tasks
-from tests.simulation.consumers import Consumer, Heard, Period, Seen
-from tests.simulation.followers import CatchUp
-from tests.simulation.ledger import Call, Ledger, in_words
+from tests.simulation.consumers import Consumer, Noticed, Period, Seen
+from tests.simulation.ledger import Call, Ledger, summarize
+from tests.simulation.oracle import Offset, Oracle
+from tests.simulation.subscribers import CatchUp
 from tests.simulation.trace import Trace
-from tests.simulation.truth import Place, Truth
 from trio_extreme import NO_STREAM, DeleteResult, WriteResult
 from trio_extreme.embedded import Node
 from trio_extreme.embedded.storage.records import Record
@@ -32,19 +32,18 @@ _MOST_NAMED = 5
 
 
 def check_everything(ledger: Ledger, consumers: Iterable[Consumer], store: Store, trace: Trace) -> None:
-    """Put everything into the trace that is wrong at the end of a run."""
-    truth = Truth(store)
-    for problem in (*check_appends(ledger, truth), *check_deletes(ledger, truth)):
+    """Add the problems that can be found at the end of a run to the trace."""
+    oracle = Oracle(store)
+    for problem in (*check_appends(ledger, oracle), *check_deletes(ledger, oracle)):
         trace.problem(problem)
     for consumer in consumers:
-        for problem in check_consumer(consumer, truth):
+        for problem in check_consumer(consumer, oracle):
             trace.problem(f"{consumer!r} {problem}")
 
 
-def check_appends(ledger: Ledger, truth: Truth) -> Iterator[str]:
-    """Yield problems with appended events."""
+def check_appends(ledger: Ledger, oracle: Oracle) -> Iterator[str]:
     where: dict[bytes, list[Record]] = {}
-    for record in truth.log():
+    for record in oracle.log():
         where.setdefault(record.id, []).append(record)
     wanted: dict[tuple[bytes, ...], list[Call]] = {}
     for call in ledger.calls:
@@ -57,11 +56,11 @@ def check_appends(ledger: Ledger, truth: Truth) -> Iterator[str]:
             # A request that stayed in the network until its stream was soft-deleted is written too. No client can
             # prevent that (docs/sending-twice.md).
             copies = [records[:1] for records in copies]
-        yield from _check_batch(calls, copies, truth)
-    yield from _check_strangers(where)
+        yield from _check_batch(calls, copies, oracle)
+    yield from _check_unknown_events(where)
 
 
-def _check_batch(calls: list[Call], copies: list[list[Record]], truth: Truth) -> Iterator[str]:
+def _check_batch(calls: list[Call], copies: list[list[Record]], oracle: Oracle) -> Iterator[str]:
     call = calls[-1]
     if any(len(records) > 1 for records in copies):
         yield f"written twice: {call}: {copies}"
@@ -70,10 +69,10 @@ def _check_batch(calls: list[Call], copies: list[list[Record]], truth: Truth) ->
     if found and not _is_whole(call, found):
         yield f"written in part, or apart: {call}: {found}"
     for one in calls:
-        if isinstance(one.told, WriteResult):
-            yield from _check_result(one, one.told, found, truth)
+        if isinstance(one.reported, WriteResult):
+            yield from _check_result(one, one.reported, found, oracle)
     if found and all(one.verdict == "not done" for one in calls):
-        yield f"written, though the caller was told that it was not: {call}: {in_words(call.told)}, {found}"
+        yield f"written, though the caller was told that it was not: {call}: {summarize(call.reported)}, {found}"
 
 
 def _is_whole(call: Call, found: list[Record]) -> bool:
@@ -82,104 +81,106 @@ def _is_whole(call: Call, found: list[Record]) -> bool:
     return [(record.stream, record.number) for record in found] == wanted
 
 
-def _check_result(call: Call, told: WriteResult, found: list[Record], truth: Truth) -> Iterator[str]:
-    if told.last - told.first + 1 != len(call.ids):
-        yield f"acknowledged with a wrong number of events: {call}: {told}"
-    elif call.ids and (not found or (found[0].stream, found[0].number) != (call.stream, told.first)):
-        yield f"acknowledged and not there: {call}: {told}, {found}"
-    elif found and told.position is not None and told.position.commit not in truth.ends(found[-1]):
-        yield f"acknowledged with a wrong position: {call}: {told}, {found[-1]}"
-    if call.expected >= 0 and told.first != call.expected + 1:
-        yield f"acknowledged after another number than was expected: {call}: {told}"
+def _check_result(call: Call, reported: WriteResult, found: list[Record], oracle: Oracle) -> Iterator[str]:
+    if reported.last - reported.first + 1 != len(call.ids):
+        yield f"acknowledged with a wrong number of events: {call}: {reported}"
+    elif call.ids and (not found or (found[0].stream, found[0].number) != (call.stream, reported.first)):
+        yield f"acknowledged and not there: {call}: {reported}, {found}"
+    elif found and reported.position is not None and reported.position.commit not in oracle.ends(found[-1]):
+        yield f"acknowledged with a wrong position: {call}: {reported}, {found[-1]}"
+    if call.expected >= 0 and reported.first != call.expected + 1:
+        yield f"acknowledged after another number than was expected: {call}: {reported}"
 
 
-def _check_strangers(where: dict[bytes, list[Record]]) -> Iterator[str]:
+def _check_unknown_events(where: dict[bytes, list[Record]]) -> Iterator[str]:
     """Other events are only those that the node writes itself, for deletes and groups."""
     for records in where.values():
         if records[0].type not in ("$metadata", "$streamDeleted") and not records[0].stream.startswith("$persistent"):
             yield f"nobody appended {records}"
 
 
-def check_deletes(ledger: Ledger, truth: Truth) -> Iterator[str]:
+def check_deletes(ledger: Ledger, oracle: Oracle) -> Iterator[str]:
     """Yield problems with deletes.
 
     Each deletion on the log was requested, and each acknowledged one is there. Metadata that trims a stream was
     appended, and a deleted stream comes back only through an append.
     """
-    positions = {record.position for record in truth.log()}
+    positions = {record.position for record in oracle.log()}
     for call in ledger.calls:
-        if isinstance(call.told, DeleteResult) and call.told.position is None:
-            if call.verb == "delete" and not truth.may_find_nothing:
+        if isinstance(call.reported, DeleteResult) and call.reported.position is None:
+            if call.verb == "delete" and not oracle.may_find_nothing:
                 yield f"acknowledged as if there had been nothing to delete: {call}"
-        elif isinstance(call.told, DeleteResult) and call.told.position is not None:
-            if call.told.position.commit not in positions:
-                yield f"acknowledged and not there: {call}: {call.told}"
-            positions.discard(call.told.position.commit)
+        elif isinstance(call.reported, DeleteResult) and call.reported.position is not None:
+            if call.reported.position.commit not in positions:
+                yield f"acknowledged and not there: {call}: {call.reported}"
+            positions.discard(call.reported.position.commit)
 
 
-def check_consumer(consumer: Consumer, truth: Truth) -> Iterator[str]:
+def check_consumer(consumer: Consumer, oracle: Oracle) -> Iterator[str]:
     """Yield problems with the events that one consumer received."""
-    stored = {fact.place: fact.id for fact in consumer.facts()}
+    stored = {event.offset: event.id for event in consumer.stored()}
     for period in consumer.periods:
         yield from _check_events(period, stored)
         yield from _check_notices(consumer, period)
-        yield from _check_places(period, stored)
+        yield from _check_checkpoints(period, stored)
         if missing := consumer.missing(period):
             yield f"never came: {_some(missing)}"
-    if truth.is_buried(consumer.stream) and consumer.is_mourning:
-        yield "was not told that its stream was deleted for ever"
+    if oracle.is_hard_deleted(consumer.stream) and consumer.expects_stream_deleted:
+        yield "got no StreamDeleted"
     if isinstance(consumer, CatchUp):
         yield from _check_in_time(consumer)
 
 
-def _check_events(period: Period, stored: dict[Place, bytes]) -> Iterator[str]:
+def _check_events(period: Period, stored: dict[Offset, bytes]) -> Iterator[str]:
     seen = period.seen
-    if wrong := [entry.place for entry in seen if stored.get(entry.place) != entry.id]:
+    if wrong := [entry.offset for entry in seen if stored.get(entry.offset) != entry.id]:
         yield f"saw what is not there: {_some(wrong)}"
-    if wrong := [after.place for before, after in pairwise(seen) if after.place <= before.place]:
+    if wrong := [after.offset for before, after in pairwise(seen) if after.offset <= before.offset]:
         yield f"saw twice, or out of order: {_some(wrong)}"
-    if wrong := [entry.place for entry in seen if entry.place < period.first_allowed]:
+    if wrong := [entry.offset for entry in seen if entry.offset < period.first_allowed]:
         yield f"saw what was before its start: {_some(wrong)}"
 
 
 def _check_notices(consumer: Consumer, period: Period) -> Iterator[str]:
-    notices = [entry.notice if isinstance(entry, Heard) else None for entry in period.history]
+    notices = [entry.notice if isinstance(entry, Noticed) else None for entry in period.history]
     if any(isinstance(before, CaughtUp) and isinstance(after, CaughtUp) for before, after in pairwise(notices)):
         yield "caught up twice in a row"
     if isinstance(consumer, CatchUp):
         if Reconnected(gap_possible=True) in notices:
             yield "catches up, and was told of a possible gap"
-        if consumer.hears and period.error is None and not _is_caught_up(period):
-            yield "has all there is, and was not told that it has caught up"
+        if consumer.wants_notices and period.error is None and not _is_caught_up(period):
+            yield "has all events, but got no CaughtUp"
 
 
-def _check_places(period: Period, stored: dict[Place, bytes]) -> Iterator[str]:
-    """A place between events: all that is chosen before it was seen before it was told, and it is no way back."""
-    seen: list[Place] = []
+def _check_checkpoints(period: Period, stored: dict[Offset, bytes]) -> Iterator[str]:
+    """Each `Checkpoint` must follow all matching events before it, and never go backwards."""
+    seen: list[Offset] = []
     for entry in period.history:
         if isinstance(entry, Seen):
-            seen.append(entry.place)
+            seen.append(entry.offset)
         elif isinstance(entry.notice, Checkpoint):
-            told = entry.notice.position
-            before = {place for place in stored if period.first_wanted <= place < told}
+            reported = entry.notice.position
+            before = {offset for offset in stored if period.first_wanted <= offset < reported}
             if missing := sorted(before - set(seen)):
-                yield f"was told {told}, and had not seen {_some(missing)}"
-            if seen and told <= seen[-1]:
-                yield f"was told {told} after {seen[-1]}"
+                yield f"got the checkpoint {reported}, and had not seen {_some(missing)}"
+            if seen and reported <= seen[-1]:
+                yield f"got the checkpoint {reported} after {seen[-1]}"
 
 
 def _is_caught_up(period: Period) -> bool:
-    """Return whether the consumer was told so since it last had to catch up."""
-    told = False
+    """Return whether `CaughtUp` came after the consumer last fell behind."""
+    reported = False
     for entry in period.history:
-        if isinstance(entry, Heard):
-            told = isinstance(entry.notice, CaughtUp) or (told and isinstance(entry.notice, StreamMissing | Checkpoint))
-    return told
+        if isinstance(entry, Noticed):
+            reported = isinstance(entry.notice, CaughtUp) or (
+                reported and isinstance(entry.notice, StreamMissing | Checkpoint)
+            )
+    return reported
 
 
 def _check_in_time(consumer: CatchUp) -> Iterator[str]:
     """Yield events that were missing after the last fault and came too late. The consumer's own pauses do not count."""
-    came = [entry.time for period in consumer.periods for entry in period.seen if entry.place in consumer.due]
+    came = [entry.time for period in consumer.periods for entry in period.seen if entry.offset in consumer.due]
     if came:
         calm_at = consumer.client.calm_at
         took = max(came) - calm_at - consumer.busy(calm_at, max(came))
@@ -188,16 +189,16 @@ def _check_in_time(consumer: CatchUp) -> Iterator[str]:
 
 
 async def check_nothing_is_left(node: Node, trace: Trace) -> None:
-    """Every connection's block was left: the client has no task any more, and the node soon has no connection."""
+    """After all connections are closed, the client must have no task and the node no connection."""
     if left := client_tasks():
         trace.problem(f"tasks are left: {left}")
-    # A client that was not told, because the network was silent, finds out by its heartbeats.
+    # If the network was silent, the node finds out by its heartbeats.
     await trio.sleep(5)
     if node._connections:
         trace.problem(f"the node has still {node!r}")
 
 
-def _some(places: Iterable[object]) -> str:
-    texts = [str(place) for place in places]
+def _some(offsets: Iterable[object]) -> str:
+    texts = [str(offset) for offset in offsets]
     more = f", and {len(texts) - _MOST_NAMED} more" if len(texts) > _MOST_NAMED else ""
     return ", ".join(texts[:_MOST_NAMED]) + more

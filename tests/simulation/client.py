@@ -1,4 +1,4 @@
-"""A connection of the simulation: the library's, with every call written down and timed."""
+"""Wraps the library's connection, to record and time every call."""
 
 from __future__ import annotations
 
@@ -10,10 +10,10 @@ from random import Random
 import trio
 
 from tests.simulation.determinism import Stalls
-from tests.simulation.ledger import Ledger, in_words
+from tests.simulation.frame_checker import FrameChecker
+from tests.simulation.ledger import Ledger, summarize
 from tests.simulation.network import Network
 from tests.simulation.trace import Trace
-from tests.simulation.wire import Wire
 from trio_extreme import (
     ANY,
     Connection,
@@ -35,20 +35,20 @@ from trio_extreme.client.connection import open_engine
 from trio_extreme.engine.engine import Engine, Translate
 from trio_extreme.gateway.gateway import open_gateway
 
-BAD_LUCK = (ConnectionLost, OperationTimedOut, OutcomeUnknown, NotReady)
-"""What a network that breaks, or a node that restarts, may lead to; nothing of it may come after the calm."""
+TRANSIENT_ERRORS = (ConnectionLost, OperationTimedOut, OutcomeUnknown, NotReady)
+"""Errors that faults may cause. None may be raised after the faults have ended."""
 
 REFUSALS = (WrongExpectedVersion, StreamDeleted, StreamNotFound, InvalidTransaction)
-"""What the state of a stream may lead to, or that somebody changed their mind."""
+"""Errors that the state of a stream or an abandoned transaction may cause."""
 
 _PAGE = 0.5
 """Seconds that one page takes at most."""
 
 _OWN = 20
-"""Requests that the client makes for itself and that pass the door: to introduce itself, look, subscribe again."""
+"""Allowance for requests that bypass the limiter: handshake, lookups and resubscribing."""
 
-_GRAIN = 0.05
-"""Seconds by which the library may look late whether a call is out of time."""
+_TOLERANCE = 0.05
+"""Seconds by which the library may be late with a timeout."""
 
 
 class Client:
@@ -62,7 +62,7 @@ class Client:
         self.settings = settings
         self.calm_at = calm_at
         self.trace = trace
-        self.wire = Wire(name, settings.attempt_timeout, ledger, trace)
+        self.wire = FrameChecker(name, settings.attempt_timeout, ledger, trace)
         self.conn: Connection
         self._is_open = True
         #: The limits of each stream's subscriptions, in events and in bytes.
@@ -71,16 +71,15 @@ class Client:
 
     @asynccontextmanager
     async def connected(self, network: Network, random: Random, now: Callable[[], float]) -> AsyncIterator[Client]:
-        """The connection is open while the body runs."""
         leaves_at = inf
         try:
             async with (
                 self._gateway(network) as translate,
                 open_engine(
-                    Engine(self.settings, network.way(self.wire), rng=random, now=now, translate=translate)
+                    Engine(self.settings, network.connector(self.wire), rng=random, now=now, translate=translate)
                 ) as self.conn,
             ):
-                self.wire.look = self._check_bounds
+                self.wire.check_buffers = self._check_bounds
                 try:
                     yield self
                 finally:
@@ -88,7 +87,7 @@ class Client:
                     leaves_at = trio.current_time()
         finally:
             took = trio.current_time() - leaves_at - self.stalls.between(leaves_at, trio.current_time())
-            if took > self.settings.close_timeout + _GRAIN:
+            if took > self.settings.close_timeout + _TOLERANCE:
                 self.trace.problem(f"{self.name}: it took {took:.3f} s to leave")
 
     @asynccontextmanager
@@ -101,7 +100,7 @@ class Client:
 
     @property
     def bound(self) -> float:
-        """Seconds within which everything must have come right after the last fault."""
+        """Seconds within which everything must recover after the last fault."""
         settings = self.settings
         return (
             settings.max_reconnect_delay
@@ -114,41 +113,37 @@ class Client:
         )
 
     async def append(self, stream: str, events: Sequence[NewEvent], expected: int = ANY) -> WriteResult:
-        """`Connection.append`, written down."""
         with self.in_time("append"):
             call = self.ledger.begin(self.name, "append", stream, expected, events)
             return await self.ledger.record(call, self.conn.append(stream, events, expected=expected))
 
     async def delete(self, stream: str, *, hard: bool = False) -> DeleteResult:
-        """`Connection.delete_stream` with ANY, written down."""
         with self.in_time("delete"):
-            call = self.ledger.begin(self.name, "bury" if hard else "delete", stream, ANY)
+            call = self.ledger.begin(self.name, "hard delete" if hard else "delete", stream, ANY)
             return await self.ledger.record(call, self.conn.delete_stream(stream, expected=ANY, hard=hard))
 
     async def ping(self) -> None:
-        """`Connection.ping`."""
         with self.in_time("ping"):
             await self.conn.ping()
 
     async def last_number(self, stream: str) -> int | None:
-        """`Connection.last_number`."""
         with self.in_time("last_number"):
             return await self.conn.last_number(stream)
 
-    def grant(self, source: str, events: int, size: int) -> None:
-        """Say how much a subscription to this may hold."""
+    def set_limits(self, source: str, events: int, size: int) -> None:
+        """Set the buffer limits to check for subscriptions to this source."""
         most = self.bounds.get(source, (0, 0))
         self.bounds[source] = max(most[0], events), max(most[1], size)
 
     @contextmanager
-    def in_time(self, verb: str, calls: int = 1, hands: Sequence[Client] = ()) -> Iterator[None]:
+    def in_time(self, verb: str, calls: int = 1, clients: Sequence[Client] = ()) -> Iterator[None]:
         """Check that a call ends within `operation_timeout`, with a result or an expected error."""
-        began, hands = trio.current_time(), hands or (self,)
+        began, clients = trio.current_time(), clients or (self,)
         try:
             yield
-        except (*BAD_LUCK, *REFUSALS) as error:
-            if began > self.calm_at + max(hand.bound for hand in hands) and isinstance(error, BAD_LUCK):
-                self.trace.problem(f"{self.name}: {verb} failed in the calm: {in_words(error)}")
+        except (*TRANSIENT_ERRORS, *REFUSALS) as error:
+            if began > self.calm_at + max(client.bound for client in clients) and isinstance(error, TRANSIENT_ERRORS):
+                self.trace.problem(f"{self.name}: {verb} failed in the calm: {summarize(error)}")
             raise
         except trio.Cancelled:
             raise
@@ -156,11 +151,11 @@ class Client:
         except Exception as error:
             if not self._is_open and isinstance(error, ConnectionClosed):
                 raise
-            self.trace.problem(f"{self.name}: {verb} raised {in_words(error)}, which it never should")
+            self.trace.problem(f"{self.name}: {verb} raised {summarize(error)}, which it never should")
             raise
         finally:
             took = trio.current_time() - began - self.stalls.between(began, trio.current_time())
-            if took > calls * (max(hand.settings.operation_timeout for hand in hands) + _GRAIN):
+            if took > calls * (max(client.settings.operation_timeout for client in clients) + _TOLERANCE):
                 self.trace.problem(f"{self.name}: {verb} took {took} s")
 
     def _check_bounds(self) -> None:
@@ -176,4 +171,4 @@ class Client:
         """Check that nothing is in use after all workloads have ended."""
         now = self.conn.statistics()
         if (now.in_flight, now.waiting, now.queued_bytes, now.subscriptions) != (0, 0, 0, ()):
-            self.trace.problem(f"{self.name}: nobody asks for anything any more, and there is left: {now}")
+            self.trace.problem(f"{self.name}: all calls have ended, but it still has: {now}")

@@ -25,7 +25,7 @@ from trio_extreme.engine.engine import Engine
 
 STORM, PATIENCE = 15.0, 60.0
 """Seconds of faults, and then the most seconds until everything has recovered."""
-FAULTS = ("kill", "pause", "isolate", "cut off", "lag", "bury")
+FAULTS = ("kill", "pause", "isolate", "cut off", "lag", "destroy")
 
 
 def simulate_cluster(seed: int) -> Day:
@@ -40,10 +40,10 @@ class _ClusterDay(Day):
         self._cluster: Cluster
         # Nodes that no client reaches, and the one that never comes back.
         self._cut_off: dict[Node, None] = {}
-        self._buried: Node | None = None
+        self._dead: Node | None = None
 
     async def play(self) -> None:
-        random = self.chance("cluster")
+        random = self.random_source("cluster")
         async with open_cluster(3, port=None, random=random, now=wall_clock) as self._cluster:
             async with self._connected("write") as writing, self._connected("read") as reading:
                 await self._write_and_consume(writing, reading)
@@ -71,7 +71,7 @@ class _ClusterDay(Day):
             attempt_timeout=3,
             operation_timeout=20,
         )
-        engine = Engine(settings, self._connect, rng=self.chance("client", of=mode), now=wall_clock)
+        engine = Engine(settings, self._connect, rng=self.random_source("client", of=mode), now=wall_clock)
         async with open_engine(engine) as conn:
             yield conn
 
@@ -83,7 +83,7 @@ class _ClusterDay(Day):
 
     async def _write_and_consume(self, writing: Connection, reading: Connection) -> None:
         """Run the writers during the storm, and the consumers until they have received everything."""
-        writers, enough = make_writers(writing, self.ledger, self.chance("writers")), trio.Event()
+        writers, enough = make_writers(writing, self.ledger, self.random_source("writers")), trio.Event()
         async with trio.open_nursery() as consuming:
             consuming.start_soon(self._count_redirects, writing)
             start_consumers(consuming, self.ledger, STREAMS, master=writing, replica=reading)
@@ -107,7 +107,7 @@ class _ClusterDay(Day):
 
     async def _storm(self) -> None:
         """Start one fault after another, some of which overlap, and wait until all have ended."""
-        random = self.chance("weather")
+        random = self.random_source("weather")
         ends = trio.current_time() + STORM
         async with trio.open_nursery() as nursery:
             while trio.current_time() < ends:
@@ -116,7 +116,7 @@ class _ClusterDay(Day):
                 node = self._cluster.master if random.random() < 0.7 else None
                 node = node or random.choice(self._cluster.nodes)
                 kind = random.choice(FAULTS)
-                if self._buried is not None and (kind == "bury" or node is self._buried):
+                if self._dead is not None and (kind == "destroy" or node is self._dead):
                     continue
                 self.counts[kind] += 1
                 self.trace.note("weather", f"{kind} {node.port}")
@@ -127,10 +127,10 @@ class _ClusterDay(Day):
         if kind == "kill":
             cluster.kill(node)
             await trio.sleep(seconds)
-            if node is not self._buried:
+            if node is not self._dead:
                 cluster.start(node)
-        elif kind == "bury":
-            self._buried = node
+        elif kind == "destroy":
+            self._dead = node
             cluster.kill(node)
         elif kind == "pause":
             with faults.pause():

@@ -11,25 +11,25 @@ from typing import Any, NamedTuple
 
 import trio
 
-from tests.simulation.client import BAD_LUCK
-from tests.simulation.ledger import in_words
-from tests.simulation.truth import Fact, Place, Truth
-from tests.simulation.workloads import Stage, Workload
+from tests.simulation.client import TRANSIENT_ERRORS
+from tests.simulation.ledger import summarize
+from tests.simulation.oracle import Offset, Oracle, Stored
+from tests.simulation.workloads import Context, Workload
 from trio_extreme import DropReason, Event, StreamDeleted, SubscriptionDropped, TrioExtremeError
 from trio_extreme.model.notices import Notice
 from trio_extreme.model.values import ALL
 
 
 class Seen(NamedTuple):
-    """An event that was handed out."""
+    """A delivered event."""
 
     time: float
-    place: Place
+    offset: Offset
     id: bytes
 
 
-class Heard(NamedTuple):
-    """A notice, or None: from here on it is another subscription that goes on where the last one ended."""
+class Noticed(NamedTuple):
+    """A notice, or None where a new subscription continues the previous one."""
 
     time: float
     notice: Notice | None
@@ -39,32 +39,31 @@ class Heard(NamedTuple):
 class Period:
     """One subscription, or several that continue each other."""
 
-    #: Nothing before the one may be seen; everything from the other on must be.
-    first_allowed: Place
-    first_wanted: Place
-    history: list[Seen | Heard] = field(default_factory=list)
+    #: No event before the first may be delivered. Every event from the second on must be.
+    first_allowed: Offset
+    first_wanted: Offset
+    history: list[Seen | Noticed] = field(default_factory=list)
     #: The error that ended it.
     error: TrioExtremeError | None = None
 
     @property
     def seen(self) -> list[Seen]:
-        """The events alone."""
         return [entry for entry in self.history if isinstance(entry, Seen)]
 
 
-class Enough(Exception):
-    """A consumer leaves its subscription, to go on with another."""
+class Resubscribe(Exception):
+    """A consumer leaves its subscription, to resume with a new one."""
 
 
 class Consumer(Workload):
     """Follows a stream, or the log, at a pace of its own."""
 
-    def __init__(self, stage: Stage, source: str) -> None:
-        super().__init__(stage, source)
-        self.truth = Truth(stage.store)
+    def __init__(self, context: Context, source: str) -> None:
+        super().__init__(context, source)
+        self.oracle = Oracle(context.store)
         self.periods: list[Period] = []
         #: The events that were missing after the last fault.
-        self.due: list[Place] = []
+        self.due: list[Offset] = []
         self._is_over = False
         #: When it was busy with an event, and for how long.
         self._busy: list[tuple[float, float]] = []
@@ -72,12 +71,11 @@ class Consumer(Workload):
         self._naps = self.random.choice((0.0, 0.0, 0.02))
         self.style = self.random.choice(("notices", "notices", "events", "batches"))
 
-    #: Return whether the subscription may be dropped for being too slow.
+    #: True if the subscription may be dropped for being too slow.
     may_overflow = False
 
     @property
-    def hears(self) -> bool:
-        """Return whether it asks for notices."""
+    def wants_notices(self) -> bool:
         return self.style == "notices"
 
     async def run(self) -> None:
@@ -86,18 +84,17 @@ class Consumer(Workload):
             await self._subscribe()
 
     async def _subscribe(self) -> None:
-        """One subscription, from its beginning to its end."""
         inside = False
         try:
             async with self.open() as events:
                 inside = True
                 self.entered()
                 await self.follow(events)
-        except Enough:
-            self.note("has enough of it")
+        except Resubscribe:
+            self.note("leaves to resubscribe")
         except StreamDeleted as error:
-            if not self.truth.is_buried(self.stream):
-                self.problem(f"ended with {in_words(error)}, which is not true")
+            if not self.oracle.is_hard_deleted(self.stream):
+                self.problem(f"ended with {summarize(error)}, which is not true")
             self._is_over = True
             if self.periods:
                 self.periods[-1].error = error
@@ -106,12 +103,12 @@ class Consumer(Workload):
             await trio.sleep(0.5)
 
     def _ended(self, error: TrioExtremeError, *, inside: bool) -> None:
-        """Entering may fail for want of luck, where it asks the server. Being inside may not."""
-        self.note(f"ended with {in_words(error)}")
+        """Faults may make entering a subscription fail, but must not end an open one."""
+        self.note(f"ended with {summarize(error)}")
         if isinstance(error, SubscriptionDropped) and error.reason is DropReason.OVERFLOW and self.may_overflow:
             self.periods[-1].error = error
-        elif inside or not isinstance(error, BAD_LUCK):
-            self.problem(f"ended with {in_words(error)}")
+        elif inside or not isinstance(error, TRANSIENT_ERRORS):
+            self.problem(f"ended with {summarize(error)}")
 
     @abstractmethod
     def open(self) -> Any:
@@ -119,34 +116,33 @@ class Consumer(Workload):
 
     @abstractmethod
     def entered(self) -> None:
-        """Its block was entered."""
+        """Note that the subscription is open."""
 
     @abstractmethod
-    def missing(self, period: Period) -> list[Place]:
+    def missing(self, period: Period) -> list[Offset]:
         """Return the events that it should have received by now, and has not."""
 
     def busy(self, start: float, end: float) -> float:
         """Seconds between these moments in which it was busy with events, and did not ask for more."""
         return sum(seconds for began, seconds in self._busy if start <= began + seconds and began <= end)
 
-    def facts(self) -> list[Fact]:
+    def stored(self) -> list[Stored]:
         """Return the events that it can receive at this moment."""
-        return self.truth.facts(self.stream)
+        return self.oracle.stored(self.stream)
 
-    def wanted(self, period: Period) -> list[Fact]:
-        """Return the events that are missing."""
-        seen = {entry.place for entry in period.history if isinstance(entry, Seen)}
-        facts = self.facts()
+    def wanted(self, period: Period) -> list[Stored]:
+        seen = {entry.offset for entry in period.history if isinstance(entry, Seen)}
+        stored = self.stored()
         if isinstance(period.error, StreamDeleted):
             # After a delete nothing more can be read.
-            last = period.seen[-1].place if period.seen else None
-            facts = [fact for fact in facts if last is not None and fact.place <= last]
-        return [fact for fact in facts if fact.place >= period.first_wanted and fact.place not in seen]
+            last = period.seen[-1].offset if period.seen else None
+            stored = [event for event in stored if last is not None and event.offset <= last]
+        return [event for event in stored if event.offset >= period.first_wanted and event.offset not in seen]
 
     def is_behind(self, *, at_the_end: bool) -> bool:
         """Return whether an event is still to come, which at the end is the last event."""
-        if self.truth.is_buried(self.stream):
-            return self.is_mourning
+        if self.oracle.is_hard_deleted(self.stream):
+            return self.expects_stream_deleted
         return not self.periods or self.is_waiting(self.periods[-1], at_the_end=at_the_end)
 
     @abstractmethod
@@ -154,7 +150,7 @@ class Consumer(Workload):
         """Return whether an event of this period is still to come."""
 
     @property
-    def is_mourning(self) -> bool:
+    def expects_stream_deleted(self) -> bool:
         """Return whether StreamDeleted is still to be raised."""
         return False
 
@@ -166,7 +162,7 @@ class Consumer(Workload):
         """Receive events until this is cancelled, or the subscription raises."""
         items = {"notices": events.with_notices, "events": events.__aiter__, "batches": events.batches}[self.style]()
         while True:
-            with self.impatience():
+            with self.maybe_cancelled():
                 self._take(await anext(items))
             await self.work()
 
@@ -177,8 +173,8 @@ class Consumer(Workload):
                 stored = one.link or one
                 history.append(Seen(trio.current_time(), one.checkpoint, stored.id.bytes_le))
             else:
-                history.append(Heard(trio.current_time(), one))
-                self.note(in_words(one))
+                history.append(Noticed(trio.current_time(), one))
+                self.note(summarize(one))
 
     async def work(self) -> None:
         """Pause, as a program does that handles the event."""
@@ -189,6 +185,5 @@ class Consumer(Workload):
             self._busy.append((trio.current_time(), seconds))
             await trio.sleep(seconds)
 
-    def grant(self, events: int, size: int) -> None:
-        """Say how much the subscription may hold."""
-        self.client.grant("" if self.stream == ALL else self.stream, events, size)
+    def set_limits(self, events: int, size: int) -> None:
+        self.client.set_limits("" if self.stream == ALL else self.stream, events, size)

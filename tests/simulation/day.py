@@ -8,7 +8,7 @@ from random import Random
 import trio
 from trio.testing import MockClock
 
-from tests.simulation.determinism import Livelock, chance, run_deterministically
+from tests.simulation.determinism import Livelock, random_source, run_deterministically
 from tests.simulation.trace import Trace, log_into
 
 _BEFORE, _AFTER = 300, 30
@@ -44,8 +44,8 @@ class Day:
     async def play(self) -> None:
         raise NotImplementedError
 
-    def chance(self, name: str, *, of: str = "") -> Random:
-        return chance(self.seed, name, of=of)
+    def random_source(self, name: str, *, of: str = "") -> Random:
+        return random_source(self.seed, name, of=of)
 
     def run(self) -> "Day":
         """Play the day. A hang or an exception is recorded as a problem."""

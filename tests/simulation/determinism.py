@@ -17,8 +17,8 @@ from trio.testing import MockClock
 _SCHEDULER = trio._core._run
 
 
-def chance(seed: int, name: str, *, of: str = "") -> Random:
-    """The source of one kind of choice. Seeded with a text, which `Random` hashes alike in each process."""
+def random_source(seed: int, name: str, *, of: str = "") -> Random:
+    """Return the random source for one kind of choice. A text seeds `Random` the same way in every process."""
     return Random(f"{seed}: {of}: {name}" if of else f"{seed}: {name}")
 
 
@@ -31,7 +31,7 @@ def run_deterministically(seed: int, clock: MockClock, main: Callable[[], Awaita
 
 @contextmanager
 def scheduled_by(seed: int) -> Iterator[None]:
-    """Have trio shuffle the tasks that are ready by the seed; otherwise it does so as it likes."""
+    """Make Trio's order of ready tasks depend on the seed."""
     before = _SCHEDULER._r.getstate(), _SCHEDULER._ALLOW_DETERMINISTIC_SCHEDULING
     _SCHEDULER._r.seed(seed)
     _SCHEDULER._ALLOW_DETERMINISTIC_SCHEDULING = True
@@ -43,7 +43,7 @@ def scheduled_by(seed: int) -> Iterator[None]:
 
 
 class Livelock(trio.abc.Instrument):
-    """Cancels a scope when tasks run on and on while the clock stands still: nothing else would ever end such a run."""
+    """Cancels a scope if tasks keep running while no time passes, which no timeout would notice."""
 
     LIMIT = 20_000
 
@@ -64,17 +64,17 @@ class Livelock(trio.abc.Instrument):
 
 
 class Stalls:
-    """Return for how long the whole program stood still."""
+    """Blocks the whole program, and remembers when."""
 
     def __init__(self, clock: MockClock) -> None:
         self._clock = clock
         self._stalls: list[tuple[float, float]] = []
 
     def stall(self, seconds: float) -> None:
-        """Let the time pass at once, and no task run meanwhile."""
+        """Advance the clock without running any task."""
         self._stalls.append((trio.current_time(), seconds))
         self._clock.jump(seconds)
 
     def between(self, began: float, ended: float) -> float:
-        """Seconds in which nothing moved, of those between two moments."""
+        """Return for how many seconds the program was blocked between two moments."""
         return sum(seconds for at, seconds in self._stalls if began <= at + seconds and at <= ended)

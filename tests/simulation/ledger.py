@@ -12,8 +12,8 @@ from typing import Any, Literal, TypeAlias
 from tests.simulation.trace import Trace
 from trio_extreme import DeleteResult, NewEvent, OutcomeUnknown, TrioExtremeError, WriteResult
 
-Told: TypeAlias = WriteResult | DeleteResult | BaseException | None
-"""What a call ended with; None while it lasts."""
+Ending: TypeAlias = WriteResult | DeleteResult | BaseException | None
+"""The result or error of a call, or None while it runs."""
 
 Verdict: TypeAlias = Literal["done", "not done", "unknown"]
 
@@ -29,18 +29,18 @@ class Call:
     expected: int
     #: Of the events to append.
     ids: tuple[bytes, ...] = ()
-    told: Told = None
+    reported: Ending = None
     #: Whether the server was asked to do it. Events of a transaction must not appear before its commit.
     is_asked: bool = True
 
     @property
     def verdict(self) -> Verdict:
         """The result that the caller can rely on. A cancelled caller knows as little as one that got OutcomeUnknown."""
-        if isinstance(self.told, WriteResult | DeleteResult):
+        if isinstance(self.reported, WriteResult | DeleteResult):
             return "done"
         if not self.is_asked:
             return "not done"
-        if isinstance(self.told, TrioExtremeError) and not isinstance(self.told, OutcomeUnknown):
+        if isinstance(self.reported, TrioExtremeError) and not isinstance(self.reported, OutcomeUnknown):
             return "not done"
         return "unknown"
 
@@ -57,11 +57,10 @@ class Ledger:
         self.calls: list[Call] = []
         # Callers that wait for this event. No two append the same event at once.
         self._waiting: dict[bytes, Call] = {}
-        # Of each event the numbers of the connections over which it came to the node, in this order.
+        # For each event, the connections on which it reached the node, in order.
         self._arrived: dict[bytes, list[int]] = {}
 
     def begin(self, client: str, verb: str, stream: str, expected: int, events: Sequence[NewEvent] = ()) -> Call:
-        """A call begins."""
         ids = tuple(event.id_bytes for event in events)
         call = Call(len(self.calls) + 1, client, verb, stream, expected, ids)
         self.calls.append(call)
@@ -80,25 +79,23 @@ class Ledger:
         return result
 
     def leave_out(self, call: Call, events: Sequence[NewEvent]) -> None:
-        """These are known not to be there, and the call goes on without them."""
+        """Remove events that were certainly not written from a call that continues."""
         rest = self.begin(call.client, call.verb, call.stream, call.expected, events)
         rest.is_asked = False
         call.ids = tuple(event_id for event_id in call.ids if event_id not in rest.ids)
         self.end(rest, None)
 
-    def end(self, call: Call, told: Told) -> None:
-        """It ended, one way or another."""
-        call.told = told
+    def end(self, call: Call, reported: Ending) -> None:
+        call.reported = reported
         for event_id in call.ids:
             del self._waiting[event_id]
-        self._trace.note(call.client, f"call {call.number}: {call.verdict}: {in_words(told)}")
+        self._trace.note(call.client, f"call {call.number}: {call.verdict}: {summarize(reported)}")
 
     def waiting_for(self, event_id: bytes) -> Call | None:
         """The call that waits for this event to be written."""
         return self._waiting.get(event_id)
 
     def arrived(self, event_ids: Sequence[bytes], connection: int) -> None:
-        """The node was asked to append these."""
         for event_id in event_ids:
             self._arrived.setdefault(event_id, []).append(connection)
 
@@ -108,8 +105,8 @@ class Ledger:
         return arrived != sorted(arrived)
 
 
-def in_words(told: object) -> str:
+def summarize(reported: object) -> str:
     """Write a result or an error in one line, without the details that differ between two runs."""
-    if isinstance(told, TrioExtremeError):
-        return f"{type(told).__name__}: {told}"
-    return type(told).__name__ if isinstance(told, BaseException) else str(told)
+    if isinstance(reported, TrioExtremeError):
+        return f"{type(reported).__name__}: {reported}"
+    return type(reported).__name__ if isinstance(reported, BaseException) else str(reported)

@@ -18,7 +18,7 @@ from typing import Any
 
 import trio
 
-from tests.simulation.client import BAD_LUCK
+from tests.simulation.client import TRANSIENT_ERRORS
 from tests.simulation.day import Day, wall_clock
 from tests.simulation.trace import Trace
 from tests.soak.consumers import until
@@ -51,7 +51,7 @@ def simulate_listeners(seed: int) -> Day:
         return _ListenersDay(seed, Path(folder) / "model.db").run()
 
 
-class Mortal(Checkpoints):
+class DyingStore(Checkpoints):
     """A store that accepts nothing after its process has died."""
 
     def __init__(self, disk: dict[str, str]) -> None:
@@ -68,7 +68,7 @@ class Mortal(Checkpoints):
             self._disk[name] = checkpoint
 
 
-class _Part:
+class _ListenerRun:
     """One listener over several lives, and the events that its handler received."""
 
     #: True if an event may be handled again after a death.
@@ -87,7 +87,7 @@ class _Part:
         """One process after another, each of which dies."""
         while True:
             self.lives += 1
-            store = Mortal(self.disk)
+            store = DyingStore(self.disk)
             listener = self.listener(conn, store, random)
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(listener.run)
@@ -96,7 +96,7 @@ class _Part:
                 store.is_alive = False
                 nursery.cancel_scope.cancel()
 
-    def listener(self, conn: Connection, store: Mortal, random: Random) -> Listener:
+    def listener(self, conn: Connection, store: DyingStore, random: Random) -> Listener:
         async def handle(event: Event) -> None:
             await trio.sleep(random.choice((0, 0, 0.01, 0.1)))
             self.take(event)
@@ -108,10 +108,9 @@ class _Part:
         self.handled.append((self.lives, key, number))
 
     def numbers(self) -> list[int]:
-        """Return all handled events."""
         return [number for _, _, number in self.handled]
 
-    def complaints(self) -> Iterator[str]:
+    def problems(self) -> Iterator[str]:
         """Yield problems at the end of the run."""
         done = self.numbers()
         if missing := set(range(EVENTS)) - set(done):
@@ -126,7 +125,7 @@ class _Part:
                 yield f"{self.name}: in life {life} events of key {key} came in the order {numbers}"
 
 
-class _ExactPart(_Part):
+class _SqliteListenerRun(_ListenerRun):
     """A listener whose handler writes to the database that holds the checkpoint."""
 
     may_repeat = False
@@ -135,7 +134,7 @@ class _ExactPart(_Part):
         super().__init__(name)
         self._path = path
 
-    def listener(self, conn: Connection, store: Mortal, random: Random) -> Listener:
+    def listener(self, conn: Connection, store: DyingStore, random: Random) -> Listener:
         async def count(event: Event, db: SqliteTransaction) -> None:
             _, number = event.json()
             await db.execute("INSERT INTO done VALUES (?)", [number])
@@ -153,36 +152,36 @@ class _ExactPart(_Part):
 class _ListenersDay(Day):
     def __init__(self, seed: int, path: Path) -> None:
         super().__init__(seed, "listen")
-        self.parts = [
-            _Part("plain"),
-            _Part("seldom", checkpoint_events=10),
-            _Part("many", concurrency=4, key=lambda event: event.json()[0]),
-            _Part("log", stream=ALL, filter=Filter.by_stream(JOBS)),
-            _ExactPart("exact", path),
+        self.runs = [
+            _ListenerRun("plain"),
+            _ListenerRun("seldom", checkpoint_events=10),
+            _ListenerRun("many", concurrency=4, key=lambda event: event.json()[0]),
+            _ListenerRun("log", stream=ALL, filter=Filter.by_stream(JOBS)),
+            _SqliteListenerRun("exact", path),
         ]
 
     async def play(self) -> None:
-        version = self.chance("version").choice(list(VERSIONS))
-        async with open_node(port=None, version=version, random=self.chance("node"), now=wall_clock) as node:
+        version = self.random_source("version").choice(list(VERSIONS))
+        async with open_node(port=None, version=version, random=self.random_source("node"), now=wall_clock) as node:
             settings = node.settings.replace(reconnect_delay=0.05, max_reconnect_delay=1, attempt_timeout=3)
-            engine = Engine(settings, node.connect, rng=self.chance("client"), now=wall_clock)
+            engine = Engine(settings, node.connect, rng=self.random_source("client"), now=wall_clock)
             async with open_engine(engine) as conn, trio.open_nursery() as nursery:
-                for part in self.parts:
-                    nursery.start_soon(part.live, conn, self.chance("deaths", of=part.name), self.trace)
+                for run in self.runs:
+                    nursery.start_soon(run.live, conn, self.random_source("deaths", of=run.name), self.trace)
                 async with trio.open_nursery() as storm:
                     storm.start_soon(self._write, conn)
-                    storm.start_soon(partial(node.faults.play, self.chance("weather"), seconds=STORM, rate=0.5))
+                    storm.start_soon(partial(node.faults.play, self.random_source("weather"), seconds=STORM, rate=0.5))
                 with trio.move_on_after(PATIENCE):
-                    await until(lambda: all(len(set(part.numbers())) == EVENTS for part in self.parts), 0.5)
+                    await until(lambda: all(len(set(run.numbers())) == EVENTS for run in self.runs), 0.5)
                 nursery.cancel_scope.cancel()
-        for part in self.parts:
-            self.counts.update(lives=part.lives, again=len(part.numbers()) - len(set(part.numbers())))
-            for complaint in part.complaints():
-                self.trace.problem(complaint)
+        for run in self.runs:
+            self.counts.update(lives=run.lives, again=len(run.numbers()) - len(set(run.numbers())))
+            for problem in run.problems():
+                self.trace.problem(problem)
 
     async def _write(self, conn: Connection) -> None:
-        """One event after another, each with the number that it has."""
-        random = self.chance("writer")
+        """Append the events one at a time. Each contains its own event number."""
+        random = self.random_source("writer")
         for number in range(EVENTS):
             event = NewEvent.json("Given", [random.randrange(KEYS), number])
             await trio.sleep(random.uniform(0, 2 * STORM / EVENTS))
@@ -193,7 +192,7 @@ class _ListenersDay(Day):
 async def _appended(conn: Connection, event: NewEvent, expected: int) -> bool:
     try:
         await conn.append(JOBS, event, expected=expected)
-    except BAD_LUCK:
+    except TRANSIENT_ERRORS:
         # The same event at the same number is written once.
         return False
     return True

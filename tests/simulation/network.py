@@ -1,7 +1,7 @@
-"""The network between clients and the node: it delays, tears apart, cuts, and goes silent, as the weather says.
+"""The network between clients and the node: it delays and splits data, and cuts or silences connections.
 
 Each connection is two pipes in memory, bounded as sockets are, with a task for each direction in between. To the node
-it is a client like any other; the client gets it through the seam it opens all its connections by.
+it is a client like any other; the client gets it from its `connect` function.
 """
 
 from __future__ import annotations
@@ -13,9 +13,9 @@ from itertools import count
 import trio
 
 from tests.sessions.streams import Wrapped
-from tests.simulation.trace import Cutter, Frame, Trace
-from tests.simulation.weather import Blow, Fate, Weather
-from tests.simulation.wire import Wire
+from tests.simulation.frame_checker import FrameChecker
+from tests.simulation.network_faults import Fault, NetworkFaults, PlannedFault
+from tests.simulation.trace import Frame, FrameSplitter, Trace
 from trio_extreme.embedded.network.memory import memory_connection
 from trio_extreme.engine.engine import Translate
 from trio_extreme.gateway.session import GrpcSession
@@ -25,15 +25,15 @@ _READ_SIZE = 65_536
 
 HTTP_PORT = 2113
 _TO_NODE = "⇒"
-"""In a trace, what arrives at the node."""
+"""Marks frames that reach the node in a trace."""
 
 
 class Network:
-    """All connections of a simulation. `way` gives a client its `connect`."""
+    """All connections of a simulation. `connector` gives a client its `connect`."""
 
-    def __init__(self, node: Connect, weather: Weather, trace: Trace) -> None:
+    def __init__(self, node: Connect, faults: NetworkFaults, trace: Trace) -> None:
         self._node = node
-        self._weather = weather
+        self._faults = faults
         self._trace = trace
         self._nursery: trio.Nursery
 
@@ -44,7 +44,7 @@ class Network:
             yield self._nursery
             self._nursery.cancel_scope.cancel()
 
-    def translated(self, wire: Wire, translate: Translate) -> Translate:
+    def translated(self, wire: FrameChecker, translate: Translate) -> Translate:
         """Record the frames of a client over gRPC, which are between its engine and what translates them."""
 
         async def translated(stream: trio.abc.Stream, address: Address) -> trio.abc.Stream:
@@ -52,36 +52,36 @@ class Network:
 
         return translated
 
-    def way(self, wire: Wire) -> Connect:
-        """Connect a client."""
+    def connector(self, wire: FrameChecker) -> Connect:
+        """Return a client's `connect` function."""
 
         attempts = count(1)
 
         async def connect(host: str, port: int) -> trio.abc.Stream:
-            weather = self._weather.over(f"{wire.client}{next(attempts)}")
-            return await self._connect(wire, weather, host, port)
+            faults = self._faults.over(f"{wire.client}{next(attempts)}")
+            return await self._connect(wire, faults, host, port)
 
         return connect
 
-    async def _connect(self, wire: Wire, weather: Weather, host: str, port: int) -> trio.abc.Stream:
+    async def _connect(self, wire: FrameChecker, faults: NetworkFaults, host: str, port: int) -> trio.abc.Stream:
         label = f"{wire.client}{len(wire.ends) + 1}"
         wire.connecting(label)
-        await self._knock(label, weather)
+        await self._delay_or_refuse(label, faults)
         stream = await self._node(host, port)
-        link = Link(label, stream, wire, weather, self._trace, grpc=port == HTTP_PORT)
+        link = Link(label, stream, wire, faults, self._trace, grpc=port == HTTP_PORT)
         self._nursery.start_soon(link.run)
         self._trace.note(label, "connected")
         return link.client_end
 
-    async def _knock(self, label: str, weather: Weather) -> None:
-        welcome = weather.welcome()
-        if welcome == "accept":
+    async def _delay_or_refuse(self, label: str, faults: NetworkFaults) -> None:
+        connect_result = faults.connect_result()
+        if connect_result == "accept":
             return
-        self._trace.note(label, f"connecting: {welcome}")
-        if welcome == "refuse":
+        self._trace.note(label, f"connecting: {connect_result}")
+        if connect_result == "refuse":
             await trio.lowlevel.checkpoint()
             raise ConnectionRefusedError
-        if welcome == "ignore":
+        if connect_result == "ignore":
             await trio.sleep_forever()
         await trio.sleep(1)
 
@@ -89,19 +89,19 @@ class Network:
 class ClientEnd(Wrapped):
     """The client's end of a connection, which records sent and received data, if it is given a `wire`."""
 
-    def __init__(self, inner: trio.abc.Stream, label: str, wire: Wire | None) -> None:
+    def __init__(self, inner: trio.abc.Stream, label: str, wire: FrameChecker | None) -> None:
         super().__init__(inner)
         self.label = label
         self.was_reset = False
         self.is_closed = False
         self._wire = wire
-        self._cutter = Cutter()
+        self._splitter = FrameSplitter()
         if wire is not None:
             wire.ends.append(self)
 
     async def send_all(self, data: bytes | bytearray | memoryview) -> None:
         if self._wire is not None:
-            frames = self._cutter.feed(bytes(data))
+            frames = self._splitter.feed(bytes(data))
             self._wire.sends(self.label, frames)
             if isinstance(self.inner, GrpcSession):
                 # The node gets them as calls.
@@ -132,78 +132,79 @@ class Link:
     """One connection, from the client's end to the node's."""
 
     def __init__(
-        self, label: str, node: trio.abc.Stream, wire: Wire, weather: Weather, trace: Trace, *, grpc: bool
+        self, label: str, node: trio.abc.Stream, wire: FrameChecker, faults: NetworkFaults, trace: Trace, *, grpc: bool
     ) -> None:
-        end, near = memory_connection(weather.capacity())
+        end, near = memory_connection(faults.capacity())
         self.client_end = ClientEnd(end, label, None if grpc else wire)
         self.has_frames = not grpc
         self._label = label
         self._wire = wire
-        self.weather = weather
+        self.faults = faults
         self._trace = trace
-        self._fate = weather.fate()
+        self._planned_fault = faults.planned_fault()
         self._scope = trio.CancelScope()
         self._ends = near, node
-        latency = weather.latency()
-        self._there = Way(self, _TO_NODE, source=near, target=node, latency=latency)
-        self._back = Way(self, "⇐", source=node, target=near, latency=latency)
+        latency = faults.latency()
+        self._there = Direction(self, _TO_NODE, source=near, target=node, latency=latency)
+        self._back = Direction(self, "⇐", source=node, target=near, latency=latency)
 
     def __repr__(self) -> str:
         return f"<Link {self._label}>"
 
     async def run(self) -> None:
-        """Carry in both directions until both have ended, or a blow ends them."""
+        """Forward data until both directions have ended, or a fault ends them."""
         with self._scope:
             async with trio.open_nursery() as nursery:
-                if self._fate is not None:
-                    self._arm(self._fate, nursery)
-                async with trio.open_nursery() as ways:
-                    ways.start_soon(self._there.carry)
-                    ways.start_soon(self._back.carry)
+                if self._planned_fault is not None:
+                    self._arm(self._planned_fault, nursery)
+                async with trio.open_nursery() as directions:
+                    directions.start_soon(self._there.carry)
+                    directions.start_soon(self._back.carry)
                 nursery.cancel_scope.cancel()
         with trio.CancelScope(shield=True):  # noqa: ASYNC912 - there are two
             for end in self._ends:
                 await trio.aclose_forcefully(end)
 
-    def _arm(self, fate: Fate, nursery: trio.Nursery) -> None:
-        self._there.fuse, self._back.fuse = fate.bytes_there, fate.bytes_back
-        if fate.seconds is not None:
-            nursery.start_soon(self._strike_later, fate.seconds, fate.blow)
+    def _arm(self, planned_fault: PlannedFault, nursery: trio.Nursery) -> None:
+        self._there.bytes_until_fault, self._back.bytes_until_fault = (
+            planned_fault.bytes_there,
+            planned_fault.bytes_back,
+        )
+        if planned_fault.seconds is not None:
+            nursery.start_soon(self._apply_later, planned_fault.seconds, planned_fault.fault)
 
-    async def _strike_later(self, seconds: float, blow: Blow) -> None:
+    async def _apply_later(self, seconds: float, fault: Fault) -> None:
         await trio.sleep(seconds)
-        self.strike(blow)
+        self.apply(fault)
 
-    def burn_down(self) -> None:
-        """One direction has carried as many bytes as were granted to it."""
-        assert self._fate is not None
-        self.strike(self._fate.blow)
+    def trigger(self) -> None:
+        """Apply the planned fault, because its number of bytes has passed."""
+        assert self._planned_fault is not None
+        self.apply(self._planned_fault.fault)
 
-    def strike(self, blow: Blow) -> None:
-        """Let this befall the connection now, unless the storm is over."""
-        if self.weather.is_calm or self.client_end.is_closed:
+    def apply(self, fault: Fault) -> None:
+        """Apply a fault, unless the storm is over."""
+        if self.faults.is_calm or self.client_end.is_closed:
             return
-        self.note("", f"struck: {blow}")
-        if blow in ("stall", "stall there"):
-            self._there.stalled_until = self.weather.stall_end()
-            self._back.stalled_until = self._there.stalled_until if blow == "stall" else 0.0
-        elif blow in ("close", "reset"):
-            self.client_end.was_reset = blow == "reset"
+        self.note("", f"struck: {fault}")
+        if fault in ("stall", "stall there"):
+            self._there.stalled_until = self.faults.stall_end()
+            self._back.stalled_until = self._there.stalled_until if fault == "stall" else 0.0
+        elif fault in ("close", "reset"):
+            self.client_end.was_reset = fault == "reset"
             self._scope.cancel()
         else:
-            self._there.is_silent |= blow != "silence back"
-            self._back.is_silent |= blow != "silence there"
+            self._there.is_silent |= fault != "silence back"
+            self._back.is_silent |= fault != "silence there"
 
     def note(self, arrow: str, what: str | Frame) -> None:
-        """Put something about this connection into the trace."""
         self._trace.note(f"{self._label} {arrow}", what)
 
     def arrives(self, frame: Frame) -> None:
-        """The node gets this."""
         self._wire.arrives(self._label, frame)
 
 
-class Way:
+class Direction:
     """One direction of a connection: it delivers data later and in pieces."""
 
     def __init__(
@@ -214,9 +215,8 @@ class Way:
         self._source = source
         self._target = target
         self._latency = latency
-        self._cutter = Cutter()
-        #: Bytes until the blow falls; None for never.
-        self.fuse: int | None = None
+        self._splitter = FrameSplitter()
+        self.bytes_until_fault: int | None = None
         self.is_silent = False
         self.stalled_until = 0.0
 
@@ -224,7 +224,7 @@ class Way:
         """Deliver data until one of the ends is closed."""
         try:
             while chunk := await self._source.receive_some(_READ_SIZE):
-                for piece in self._link.weather.pieces(bytes(chunk)):
+                for piece in self._link.faults.pieces(bytes(chunk)):
                     await self._travel()
                     await self._deliver(piece)
             await self._travel()
@@ -233,27 +233,27 @@ class Way:
             pass
 
     async def _travel(self) -> None:
-        if delay := self._link.weather.delay(self._latency):
+        if delay := self._link.faults.delay(self._latency):
             await trio.sleep(delay)
         await trio.sleep_until(self.stalled_until)
         if self.is_silent:
             await trio.sleep_forever()
 
     async def _deliver(self, piece: bytes) -> None:
-        if self.fuse is not None and len(piece) >= self.fuse:
-            piece, rest, self.fuse = piece[: self.fuse], piece[self.fuse :], None
+        if self.bytes_until_fault is not None and len(piece) >= self.bytes_until_fault:
+            piece, rest, self.bytes_until_fault = piece[: self.bytes_until_fault], piece[self.bytes_until_fault :], None
             await self._hand_over(piece)
-            self._link.burn_down()
+            self._link.trigger()
             # A stall or a silence holds back the rest.
             await self._travel()
             piece = rest
-        elif self.fuse is not None:
-            self.fuse -= len(piece)
+        elif self.bytes_until_fault is not None:
+            self.bytes_until_fault -= len(piece)
         await self._hand_over(piece)
 
     async def _hand_over(self, piece: bytes) -> None:
         await self._target.send_all(piece)
-        for frame in self._cutter.feed(piece) if self._link.has_frames else ():
+        for frame in self._splitter.feed(piece) if self._link.has_frames else ():
             self._link.note(self._arrow, frame)
             if self._arrow == _TO_NODE:
                 self._link.arrives(frame)

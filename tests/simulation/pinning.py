@@ -13,7 +13,7 @@ from pathlib import Path
 
 from tests.simulation.bugs import BUGS, WITH_A_FILE, planted
 from tests.simulation.simulation import simulate
-from tests.simulation.unlucky import SITUATIONS, situations_of
+from tests.simulation.situations import SITUATIONS, situations_of
 
 _ENOUGH = 2000
 """Seeds that are tried. A bug that none of them finds is one that the simulation does not see."""

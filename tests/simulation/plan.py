@@ -1,11 +1,11 @@
-"""The plan of a seed: which server, how patient clients, and how many faults."""
+"""The plan of a seed: the server version, the clients' settings, and the rate of faults."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 from typing import NamedTuple, TypeVar
 
-from tests.simulation.determinism import chance
+from tests.simulation.determinism import random_source
 from trio_extreme import Settings
 from trio_extreme.embedded.versions import VERSIONS
 from trio_extreme.wire.commands import Command
@@ -16,7 +16,7 @@ _MIB = 1024 * 1024
 
 
 class Plan(NamedTuple):
-    """One unlucky day. Times are in seconds."""
+    """Times are in seconds."""
 
     version: str
     #: One for each client.
@@ -28,15 +28,15 @@ class Plan(NamedTuple):
     longest_fault: float
     #: How often a second the whole program stands still for a while.
     stall_rate: float
-    #: Actions that the node is likely to take, and not to answer, before a restart.
-    ambush: Command | None
+    #: The node often carries out this command without answering, and then restarts.
+    crash_on: Command | None
 
 
 def make_plan(seed: int) -> Plan:
     """The plan of a seed. Each part of it is drawn from a source of its own."""
 
     def draw(name: str, choices: Sequence[T]) -> T:
-        return chance(seed, name, of="plan").choice(choices)
+        return random_source(seed, name, of="plan").choice(choices)
 
     return Plan(
         version=draw("version", list(VERSIONS)),
@@ -45,7 +45,7 @@ def make_plan(seed: int) -> Plan:
         fault_rate=draw("fault rate", (0.0, 0.1, 0.3, 0.6)),
         longest_fault=draw("longest fault", (1.0, 5.0)),
         stall_rate=draw("stall rate", (0.0, 0.0, 0.05)),
-        ambush=draw("ambush", (None, Command.WRITE_EVENTS, Command.TRANSACTION_COMMIT)),
+        crash_on=draw("ambush", (None, Command.WRITE_EVENTS, Command.TRANSACTION_COMMIT)),
     )
 
 
@@ -55,7 +55,7 @@ def over_grpc(plan: Plan) -> Plan:
     return plan._replace(version="26.1", settings=settings)
 
 
-_PATIENCE: dict[str, Sequence[object]] = {
+_SETTINGS: dict[str, Sequence[object]] = {
     "connect_timeout": (0.5, 1.5, 3.0),
     "identify_timeout": (0.5, 2.0),
     "reconnect_delay": (0.01, 0.1, 0.5),
@@ -72,11 +72,13 @@ _PATIENCE: dict[str, Sequence[object]] = {
     "live_buffer_bytes": (5000, 32 * _MIB),
     "page_size": (1, 2, 10, 500),
 }
-"""A client that is quick to despair, and has little room: what takes long or much elsewhere happens here soon."""
+"""Short timeouts and small limits make rare situations frequent."""
 
 
 def _settings(seed: int, number: int) -> Settings:
-    drawn = {name: chance(seed, name, of=f"settings {number}").choice(choices) for name, choices in _PATIENCE.items()}
+    drawn = {
+        name: random_source(seed, name, of=f"settings {number}").choice(choices) for name, choices in _SETTINGS.items()
+    }
     return Settings(
         host="node",
         username="admin",

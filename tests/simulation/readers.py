@@ -6,10 +6,10 @@ from contextlib import nullcontext
 
 import trio
 
-from tests.simulation.choices import Choice
-from tests.simulation.client import BAD_LUCK
-from tests.simulation.truth import Fact, Truth
-from tests.simulation.workloads import Repeating, Stage, Workload
+from tests.simulation.client import TRANSIENT_ERRORS
+from tests.simulation.filters import FilterCase
+from tests.simulation.oracle import Oracle, Stored
+from tests.simulation.workloads import Context, Repeating, Workload
 from trio_extreme.model.notices import Change, Closed, Connected, Lost, Reconnecting
 from trio_extreme.model.values import ALL
 
@@ -32,18 +32,18 @@ class Poller(Repeating):
 class Reader(Poller):
     """Reads a stream or the log in either direction, perhaps with a filter. The stream never loses events."""
 
-    def __init__(self, stage: Stage, source: str, times: int, choice: Choice | None = None) -> None:
-        super().__init__(stage, source, times)
-        self._truth = Truth(stage.store)
+    def __init__(self, context: Context, source: str, times: int, choice: FilterCase | None = None) -> None:
+        super().__init__(context, source, times)
+        self._oracle = Oracle(context.store)
         self._choice = choice
 
-    def _facts(self) -> list[Fact]:
-        return self._truth.chosen(self._choice.chooses) if self._choice else self._truth.facts(self.stream)
+    def _stored(self) -> list[Stored]:
+        return self._oracle.matching(self._choice.matches) if self._choice else self._oracle.stored(self.stream)
 
     async def step(self) -> None:
         """Check that a read returns all older events, in order and without a gap."""
         backwards, ahead = self.random.random() < 0.3, self.random.random() < 0.3
-        before = set(self._facts()) & set(self._truth.sure_facts(self.stream))
+        before = set(self._stored()) & set(self._oracle.durable(self.stream))
         options = {"backwards": backwards, "page_size": self.random.choice((1, 3, 500))}
         if self.stream == ALL:
             reader = self.client.conn.read_all(filter=self._choice and self._choice.filter, **options)
@@ -53,23 +53,23 @@ class Reader(Poller):
             read = [(event.checkpoint, event.id.bytes_le) async for event in reader]
         if backwards:
             read.reverse()
-        after = self._facts()
-        if len(read) < len(before) or read != [(fact.place, fact.id) for fact in after[: len(read)]]:
+        after = self._stored()
+        if len(read) < len(before) or read != [(event.offset, event.id) for event in after[: len(read)]]:
             self.problem(f"read {len(read)} of {len(before)} to {len(after)} events, or wrong ones")
 
 
 class Pinger(Poller):
-    """Asks for a sign of life, and for single events and numbers."""
+    """Pings, and asks for the last event number."""
 
-    tolerated = BAD_LUCK
+    tolerated = TRANSIENT_ERRORS
 
     async def step(self) -> None:
         if self.random.random() < 0.5:
             await self.client.ping()
             return
-        before = len(Truth(self.stage.store).sure_facts(self.stream))
+        before = len(Oracle(self.context.store).durable(self.stream))
         last = await self.client.last_number(self.stream)
-        if not before - 1 <= (-1 if last is None else last) < len(self.stage.store.records(self.stream)):
+        if not before - 1 <= (-1 if last is None else last) < len(self.context.store.records(self.stream)):
             self.problem(f"was told that the last number is {last}")
 
 

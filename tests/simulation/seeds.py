@@ -10,13 +10,13 @@ DAYS, DAYS_WITH_A_FILE = 8, 3
 """How many of the first seeds are run each time, with a node in memory and with one that has a file."""
 
 FAILED = {
-    301307: "an append was told that it was refused, while its first attempt still lay in the server",
-    33: "a live subscription that had to wait was queued twice, and the server would have pushed everything twice",
-    43: "an append with NO_STREAM was written twice: it was sent again after its stream had been deleted softly",
-    114: "a live subscription that waited at the door when its session ended was never opened again",
-    1601835: "an append with NO_STREAM was told that it was refused; its first attempt came late, after a soft delete",
-    2006273: "of what a session left unanswered, what it had sent again came last: behind a look for what came later",
-    1202281: "a subscription ended because two sessions in a row had died while it asked for one event, by chance",
+    301307: "an append was reported as refused while its first attempt was still queued in the server",
+    33: "a waiting live subscription was queued twice, so every event would have been pushed twice",
+    43: "an append with NO_STREAM was written twice, because it was sent again after a soft delete",
+    114: "a live subscription was never reopened if it waited in the limiter when its session ended",
+    1601835: "an append with NO_STREAM was reported as refused, but its first attempt arrived after a soft delete",
+    2006273: "after a reconnect, a repeated request was sent after the lookup of a later one",
+    1202281: "a subscription ended because two sessions in a row happened to die while it read one event",
 }
 """Seeds that ever failed, and why."""
 

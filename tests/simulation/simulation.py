@@ -6,21 +6,21 @@ must recover in time, and by checks against the node's events. All of it runs in
 | module | contents |
 |---|---|
 | `determinism` | Trio's order of tasks and all random choices, from the seed |
-| `plan`, `casting` | the server, the settings, the faults, and the workloads |
-| `weather`, `network` | which faults hit connections, and how |
-| `client`, `wire`, `ledger` | calls, frames and results of the library's connection |
-| `workloads`, `writers`, `transacting`, `readers` | workloads that end |
-| `consumers`, `followers`, `choices`, `competing` | subscriptions, their filters, and consumers of a group |
-| `overseer`, `truth`, `checker` | the node's groups and events, and the checks |
-| `trace`, `report` | the log of a run, and the report of a failed seed |
+| `plan`, `selection` | the server, the settings, the faults, and the workloads |
+| `network_faults`, `network` | which faults hit connections, and how |
+| `client`, `frame_checker`, `ledger` | calls, frames and results of the library's connection |
+| `workloads`, `writers`, `transactions`, `readers` | workloads that end |
+| `consumers`, `subscribers`, `filters`, `group_consumers` | subscriptions, their filters, and consumers of a group |
+| `group_checker`, `oracle`, `checker` | the node's groups and events, and the checks |
+| `trace`, `day` | the log of a run, and the report of a failed seed |
 | `clusters`, `listening`, `disk` | days of a cluster, of listeners, and of a node with a file |
-| `planting`, `bugs_*`, `seeds`, `pinning`, `unlucky` | planted bugs, and the seeds that find them |
+| `planting`, `bugs_*`, `seeds`, `pinning`, `situations` | planted bugs, and the seeds that find them |
 
 If a seed fails, `python -m tests.simulation --seed N` shows the frames around the problem, and `--trace` the whole day.
 In a trace `A3 →` is a frame that client A sends on its third connection, `A3 ⇒` one that reaches the node, and `A3 ⇐`
 one that arrives at the client. `!!!` marks a problem. After the fix, add the seed to `seeds`, and a bug to `bugs_*`.
 
-A new workload is a class with a `run` method, which `casting.cast` includes. It writes through `Client`, so that the
+A new workload is a class with a `run` method, added in `selection`. It writes through `Client`, so that the
 ledger knows its events. If that changes the days of the seeds, run `python -m tests.simulation --pin`.
 """
 
@@ -35,33 +35,33 @@ from unittest.mock import patch
 
 import trio
 
-from tests.simulation.casting import cast
 from tests.simulation.checker import check_everything, check_nothing_is_left
-from tests.simulation.choices import EVENTS
 from tests.simulation.client import Client
-from tests.simulation.competing import Team
 from tests.simulation.consumers import Consumer
 from tests.simulation.day import Day, wall_clock
 from tests.simulation.determinism import Stalls
 from tests.simulation.disk import Disk, file
+from tests.simulation.filters import EVENTS
+from tests.simulation.group_checker import GroupChecker
+from tests.simulation.group_consumers import Team
 from tests.simulation.ledger import Ledger
 from tests.simulation.network import Network
-from tests.simulation.overseer import Overseer
+from tests.simulation.network_faults import NetworkFaults
+from tests.simulation.oracle import Oracle
 from tests.simulation.plan import make_plan, over_grpc
 from tests.simulation.readers import Watcher
-from tests.simulation.truth import Truth
-from tests.simulation.weather import Weather
-from tests.simulation.workloads import Stage, Workload
-from tests.simulation.writers import Curtain
+from tests.simulation.selection import select_workloads
+from tests.simulation.workloads import Context, Workload
+from tests.simulation.writers import LastAppend
 from trio_extreme import Settings
 from trio_extreme.embedded import Node, open_node
 from trio_extreme.embedded.faults import PLAYED
 from trio_extreme.wire.commands import Command
 
 _MORE_OFTEN = ("restart", "drop_reply", "drop_reply", "restart", "kill_connections", "answer_late")
-"""Faults that are worth more than one in a dozen: those by which it is not known what was done."""
+"""These faults are drawn more often, because they leave outcomes unknown."""
 _QUIET = 10.0
-"""Seconds at the end in which nothing more may happen: what is sent twice would come now."""
+"""Seconds to wait at the end, so that late duplicates show."""
 
 
 def simulate(seed: int, *, persists: bool = False, grpc: bool = False) -> Day:
@@ -70,7 +70,7 @@ def simulate(seed: int, *, persists: bool = False, grpc: bool = False) -> Day:
     with (
         patch("trio_extreme.operations.filtering.CHECKPOINT_INTERVAL", EVENTS),
         patch("trio_extreme.reading.filtered.CHECKPOINT_INTERVAL", EVENTS),
-        Overseer(day.trace).watching(),
+        GroupChecker(day.trace).watching(),
     ):
         return day.run()
 
@@ -94,8 +94,8 @@ class NodeDay(Day):
 
     async def play(self) -> None:
         async with self._open_node() as self._node:
-            weather = Weather(partial(self.chance, of="weather"), self._plan.calm_at)
-            self._network = Network(self._node.connect, weather, self.trace)
+            faults = NetworkFaults(partial(self.random_source, of="weather"), self._plan.calm_at)
+            self._network = Network(self._node.connect, faults, self.trace)
             async with self._network.running() as nursery, AsyncExitStack() as connections:
                 if self._plan.fault_rate:
                     nursery.start_soon(self._break_node)
@@ -116,16 +116,18 @@ class NodeDay(Day):
                 version=self._plan.version,
                 path=stack.enter_context(file()) if self.kind == "persist" else None,
                 now=wall_clock,
-                random=self.chance("node"),
-                run_sync=Disk(self.chance("disk"), self._plan.calm_at),
+                random=self.random_source("node"),
+                run_sync=Disk(self.random_source("disk"), self._plan.calm_at),
             ) as node:
                 yield node
 
     async def _act(self) -> None:
         async with trio.open_nursery() as self._helpers:
-            writers, self._consumers, self._teams, workers = cast(self.seed, self._node.store.version, self._stage)
+            writers, self._consumers, self._teams, workers = select_workloads(
+                self.seed, self._node.store.version, self._context
+            )
             for client in self._clients:
-                watcher = Watcher(self._stage(self.chance("watcher"), client), "changes")
+                watcher = Watcher(self._context(self.random_source("watcher"), client), "changes")
                 self._helpers.start_soon(self._guard, watcher)
             async with trio.open_nursery() as consuming:
                 for consumer in (*self._consumers, *workers):
@@ -134,7 +136,7 @@ class NodeDay(Day):
                 await self._calm()
                 consuming.cancel_scope.cancel()
             for worker in workers:
-                worker.check_said()
+                worker.check_acks_sent()
             for problem in (problem for team in self._teams for problem in team.problems(self._node)):
                 self.trace.problem(problem)
             self._helpers.cancel_scope.cancel()
@@ -150,17 +152,19 @@ class NodeDay(Day):
         )
 
     def _connected(self, client: Client) -> AbstractAsyncContextManager[Client]:
-        return client.connected(self._network, self.chance(f"client {client.name}"), wall_clock)
+        return client.connected(self._network, self.random_source(f"client {client.name}"), wall_clock)
 
-    def _visit(self, random: Random) -> AbstractAsyncContextManager[Client]:
+    def _open_client(self, random: Random) -> AbstractAsyncContextManager[Client]:
         return self._connected(self._client(random.choice(self._plan.settings)))
 
-    def _stage(self, random: Random, client: Client | None = None) -> Stage:
+    def _context(self, random: Random, client: Client | None = None) -> Context:
         client = client or random.choice(self._clients)
-        return Stage(client, self._clients, random, self._helpers, self._node.store, self._plan.calm_at, self._visit)
+        return Context(
+            client, self._clients, random, self._helpers, self._node.store, self._plan.calm_at, self._open_client
+        )
 
     async def _guard(self, workload: Workload) -> None:
-        """Run a workload. An error of it is a problem, but not the end of all others."""
+        """Run a workload. If it fails, record that and let the others continue."""
         try:
             await workload.run()
         except Exception:  # noqa: BLE001 - whatever it is, it is reported with its seed
@@ -169,14 +173,14 @@ class NodeDay(Day):
     # --- the storm
 
     async def _storm(self, writers: list[Workload]) -> None:
-        """Everything breaks, until it is over and the writers have done their share."""
+        """Wait until the faults have ended and the writers have finished."""
         async with trio.open_nursery() as nursery:
             for writer in writers:
                 nursery.start_soon(self._guard, writer)
             if self._plan.stall_rate:
                 nursery.start_soon(self._stand_still)
-            if self._plan.ambush is not None:
-                nursery.start_soon(self._ambush, self._plan.ambush)
+            if self._plan.crash_on is not None:
+                nursery.start_soon(self._crash_on, self._plan.crash_on)
             await trio.sleep_until(self._plan.calm_at)
             self.trace.note("", "calm")
             for consumer in self._consumers:
@@ -184,16 +188,16 @@ class NodeDay(Day):
 
     async def _break_node(self) -> None:
         await self._node.faults.play(
-            self.chance("faults"),
+            self.random_source("faults"),
             seconds=self._plan.calm_at,
             rate=self._plan.fault_rate,
             longest=self._plan.longest_fault,
             names=(*PLAYED, *_MORE_OFTEN),
         )
 
-    async def _ambush(self, command: Command) -> None:
+    async def _crash_on(self, command: Command) -> None:
         """Let the node carry out a request, lose its answer, and crash soon after."""
-        random, faults = self.chance("ambush"), self._node.faults
+        random, faults = self.random_source("ambush"), self._node.faults
         with trio.move_on_at(self._plan.calm_at):
             while True:
                 await trio.sleep(random.expovariate(0.5))
@@ -204,8 +208,8 @@ class NodeDay(Day):
         faults.clear()
 
     async def _stand_still(self) -> None:
-        """The program does not let its tasks run for some seconds, now and then."""
-        random = self.chance("stalls")
+        """Block the event loop for some seconds, now and then."""
+        random = self.random_source("stalls")
         while True:
             await trio.sleep(random.expovariate(self._plan.stall_rate))
             seconds = random.uniform(0, 6)
@@ -217,14 +221,14 @@ class NodeDay(Day):
     # --- the calm
 
     async def _calm(self) -> None:
-        """Everybody catches up, and then sees one event more; then nothing happens."""
+        """Let the consumers catch up, and check that each receives one more event."""
         await self._wait_for_consumers(at_the_end=False)
         await trio.sleep_until(self._plan.calm_at + max(client.bound for client in self._clients))
         streams = dict.fromkeys(["sole", *(consumer.stream for consumer in self._consumers)])
-        truth = Truth(self._node.store)
+        oracle = Oracle(self._node.store)
         for stream in streams:
-            if stream.isalpha() and not truth.is_buried(stream):
-                await self._guard(Curtain(self._stage(self.chance(f"curtain {stream}")), stream))
+            if stream.isalpha() and not oracle.is_hard_deleted(stream):
+                await self._guard(LastAppend(self._context(self.random_source(f"curtain {stream}")), stream))
         await self._wait_for_consumers(at_the_end=True)
         await trio.sleep(_QUIET)
 

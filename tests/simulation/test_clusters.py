@@ -13,7 +13,7 @@ FEW, MANY = range(3), range(100)
 
 
 @pytest.mark.parametrize("seeds", [FEW, pytest.param(MANY, marks=pytest.mark.long)], ids=len)
-def test_whatever_befalls_its_nodes_it_comes_right(seeds):
+def test_clients_recover_from_every_fault_of_a_node(seeds):
     days = [simulate_cluster(seed) for seed in seeds]
     assert {day.seed: day.problems for day in days if day.problems} == {}
     counts = sum((day.counts for day in days), Counter())

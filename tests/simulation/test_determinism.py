@@ -1,4 +1,4 @@
-"""That a seed is a day, and the same day each time: in this process, after others, and in another process."""
+"""A seed always gives the same day: after other days, and in another process."""
 
 import os
 import subprocess
@@ -11,7 +11,7 @@ import trio
 from trio.testing import MockClock
 
 from tests.simulation.clusters import simulate_cluster
-from tests.simulation.determinism import chance, run_deterministically
+from tests.simulation.determinism import random_source, run_deterministically
 from tests.simulation.simulation import simulate
 
 ROOT = Path(__file__).parents[2]
@@ -19,7 +19,7 @@ FEW, MANY = range(1, 2), range(20)
 
 
 def test_trio_still_has_what_makes_its_order_repeatable():
-    # Private names, which trio's own plugin for Hypothesis uses. Should they vanish, no seed means anything any more.
+    # Seeds mean nothing without these private names, which Trio's own plugin for Hypothesis uses too.
     scheduler = trio._core._run
     assert isinstance(scheduler._ALLOW_DETERMINISTIC_SCHEDULING, bool)
     assert scheduler._r.getstate()
@@ -47,7 +47,7 @@ def test_the_order_of_tasks_comes_from_the_seed():
     assert order_of_tasks(1) != order_of_tasks(2)
 
 
-def test_trio_is_as_it_was_afterwards():
+def test_the_scheduler_is_restored():
     scheduler = trio._core._run
     before = scheduler._ALLOW_DETERMINISTIC_SCHEDULING, scheduler._r.getstate()
     order_of_tasks(1)
@@ -55,8 +55,17 @@ def test_trio_is_as_it_was_afterwards():
 
 
 def test_each_kind_of_choice_has_a_source_of_its_own():
-    assert chance(1, "weather").random() == chance(1, "weather").random()
-    assert len({chance(1, "weather").random(), chance(2, "weather").random(), chance(1, "plan").random()}) == 3
+    assert random_source(1, "weather").random() == random_source(1, "weather").random()
+    assert (
+        len(
+            {
+                random_source(1, "weather").random(),
+                random_source(2, "weather").random(),
+                random_source(1, "plan").random(),
+            }
+        )
+        == 3
+    )
 
 
 @pytest.mark.long
@@ -90,7 +99,7 @@ def test_two_processes_with_other_hashes_do_the_same(kind, seeds):
 def test_nothing_in_a_run_comes_from_outside(seed, monkeypatch):
     # A use of the wall clock or the system's random numbers is found here.
     def refuse(*_):
-        message = "a simulation asks nobody but its seed"
+        message = "a simulation may depend only on its seed"
         raise AssertionError(message)
 
     before = simulate(seed).trace.digest()

@@ -1,4 +1,4 @@
-"""That the simulation sees: each planted bug is found, by its seed and within a thousand."""
+"""The simulation finds each planted bug: with its pinned seed, and within a thousand others."""
 
 import pytest
 

@@ -5,33 +5,33 @@ import pytest
 from tests.simulation.__main__ import main
 from tests.simulation.seeds import COVERING_DAYS, DAYS, DAYS_WITH_A_FILE, FAILED, FOUND_BY
 from tests.simulation.simulation import simulate
-from tests.simulation.unlucky import SITUATIONS, situations_of
+from tests.simulation.situations import SITUATIONS, situations_of
 
 BUG = "unbounded_mailbox"
 
 
 @pytest.mark.parametrize("seed", range(DAYS))
 def test_a_day_in_memory(seed):
-    must_be_good(simulate(seed))
+    assert_no_problems(simulate(seed))
 
 
 @pytest.mark.parametrize("seed", range(DAYS_WITH_A_FILE))
 def test_a_day_with_a_file(seed):
-    must_be_good(simulate(seed, persists=True))
+    assert_no_problems(simulate(seed, persists=True))
 
 
 @pytest.mark.parametrize("seed", range(4))
 def test_a_day_over_grpc(seed):
-    must_be_good(simulate(seed, grpc=True))
+    assert_no_problems(simulate(seed, grpc=True))
 
 
 @pytest.mark.parametrize("seed", FAILED)
 @pytest.mark.long
-def test_what_failed_once_does_not_fail_again(seed):
-    must_be_good(simulate(seed))
+def test_seeds_that_once_failed_pass(seed):
+    assert_no_problems(simulate(seed))
 
 
-def must_be_good(outcome):
+def assert_no_problems(outcome):
     if outcome.problems:
         pytest.fail("\n".join(outcome.report()), pytrace=False)
 

@@ -46,7 +46,7 @@ class Frame(NamedTuple):
             return None
 
 
-class Cutter:
+class FrameSplitter:
     """Cuts data into frames. It does not use the library's code, which may be wrong."""
 
     def __init__(self) -> None:
@@ -54,7 +54,6 @@ class Cutter:
         self.rest = b""
 
     def feed(self, data: bytes) -> list[Frame]:
-        """The frames that this completes."""
         data = self.rest + data
         frames, start = [], 0
         while len(data) - start >= _HEAD_SIZE:
@@ -94,7 +93,6 @@ class Trace:
         return len(self._entries)
 
     def note(self, who: str, what: str | Frame) -> None:
-        """Add an entry, now."""
         self._entries.append(Entry(trio.current_time(), who, what))
 
     def problem(self, what: str) -> None:
@@ -105,7 +103,6 @@ class Trace:
         self.note("!!!", what)
 
     def lines(self, start: int = 0, end: int | None = None) -> Iterator[str]:
-        """The entries as text."""
         return map(str, self._entries[start:end])
 
     def headlines(self) -> str:
@@ -113,7 +110,7 @@ class Trace:
         return "\n".join(what if isinstance(what, str) else command_name(what.command) for _, _, what in self._entries)
 
     def digest(self) -> str:
-        """A text that differs where anything in two runs does, down to each byte of each frame."""
+        """Return a hash of all entries, with every byte of every frame."""
         digest = sha256()
         for entry in self._entries:
             digest.update(repr(entry).encode())
@@ -128,7 +125,6 @@ class LogHandler(logging.Handler):
         self._trace = trace
 
     def emit(self, record: logging.LogRecord) -> None:
-        """Add one record."""
         message = record.getMessage()
         if record.levelno >= logging.WARNING:
             self._trace.warnings.append(message)
@@ -181,9 +177,9 @@ def _new(events: Sequence[schema.NewEvent]) -> str:
 
 
 def _stored(events: Sequence[schema.ResolvedEvent] | Sequence[schema.ResolvedIndexedEvent]) -> str:
-    return ", ".join(_place(event) for event in events)
+    return ", ".join(_offset(event) for event in events)
 
 
-def _place(resolved: schema.ResolvedEvent | schema.ResolvedIndexedEvent) -> str:
+def _offset(resolved: schema.ResolvedEvent | schema.ResolvedIndexedEvent) -> str:
     record = resolved.link if resolved.HasField("link") else resolved.event
     return f"{record.event_number}@{record.event_stream_id}"

@@ -1,4 +1,4 @@
-"""What all workloads share: the connection, their pauses, and their events."""
+"""The base of all workloads: their connection, pauses, cancellations and events."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from uuid import UUID
 
 import trio
 
-from tests.simulation.client import BAD_LUCK, REFUSALS, Client
+from tests.simulation.client import REFUSALS, TRANSIENT_ERRORS, Client
 from trio_extreme import NewEvent
 from trio_extreme.embedded.storage.store import Store
 
@@ -22,13 +22,12 @@ _COUNTS = (0, 1, 1, 1, 1, 2, 3, 7)
 """Events of an append."""
 
 
-class Stage(NamedTuple):
-    """What a workload needs from the run."""
+class Context(NamedTuple):
+    """The parts of the run that a workload uses."""
 
     client: Client
-    #: All workloads that last until the end.
+    #: All clients that stay connected until the end.
     clients: Sequence[Client]
-    #: Its own source of chance.
     random: Random
     #: For tasks that outlive a call by some turns.
     nursery: trio.Nursery
@@ -36,19 +35,19 @@ class Stage(NamedTuple):
     store: Store
     calm_at: float
     #: Opens a connection for this workload alone.
-    visit: Callable[[Random], AbstractAsyncContextManager[Client]]
+    open_client: Callable[[Random], AbstractAsyncContextManager[Client]]
 
 
 class Workload(ABC):
-    """Something that a program does with a connection. How hasty it is, the seed says."""
+    """A task that uses a connection. The seed decides how often it pauses and cancels its calls."""
 
-    def __init__(self, stage: Stage, stream: str) -> None:
-        self.stage = stage
+    def __init__(self, context: Context, stream: str) -> None:
+        self.context = context
         self.stream = stream
-        self.client = stage.client
-        self.random = stage.random
-        self._impatience = stage.random.choice((0.0, 0.0, 0.2, 0.5))
-        self._pause = stage.random.choice((0.0, 0.05, 0.5, 2.0))
+        self.client = context.client
+        self.random = context.random
+        self._cancel_rate = context.random.choice((0.0, 0.0, 0.2, 0.5))
+        self._pause = context.random.choice((0.0, 0.05, 0.5, 2.0))
 
     def __repr__(self) -> str:
         return f"{type(self).__name__} of {self.stream!r} by {self.client.name}"
@@ -56,34 +55,31 @@ class Workload(ABC):
     @property
     def is_calm(self) -> bool:
         """Return whether the calm has begun, in which no workload cancels or pauses."""
-        return trio.current_time() >= self.stage.calm_at
+        return trio.current_time() >= self.context.calm_at
 
     @abstractmethod
     async def run(self) -> None:
-        """Do it to the end."""
+        """Run until finished or cancelled."""
 
     async def pause(self) -> None:
-        """Do nothing for a while."""
         if self._pause and not self.is_calm:
             await trio.sleep(self.random.expovariate(1 / self._pause))
 
     @contextmanager
-    def impatience(self) -> Iterator[trio.CancelScope]:
-        """Sometimes give the body up: after a time, or after some turns of the scheduler, in which no time passes."""
+    def maybe_cancelled(self) -> Iterator[trio.CancelScope]:
+        """Sometimes cancel the body: after a timeout, or after some turns of the scheduler."""
         with trio.CancelScope() as scope:
-            if not self.is_calm and self.random.random() < self._impatience:
+            if not self.is_calm and self.random.random() < self._cancel_rate:
                 if self.random.random() < 0.5:
                     scope.deadline = trio.current_time() + self.random.uniform(0, 1)
                 else:
-                    self.stage.nursery.start_soon(_cancel_after_turns, scope, self.random.randrange(15))
+                    self.context.nursery.start_soon(_cancel_after_turns, scope, self.random.randrange(15))
             yield scope
 
     def events(self, count: int | None = None) -> list[NewEvent]:
-        """New events, as many as the seed says."""
         return [self.event() for _ in range(self.random.choice(_COUNTS) if count is None else count)]
 
     def event(self) -> NewEvent:
-        """A new event."""
         data = bytes(self.random.choice(_SIZES))
         return NewEvent("happened", data, id=self.new_id())
 
@@ -100,10 +96,10 @@ class Workload(ABC):
 class Repeating(Workload):
     """Repeats one step, which may fail or be cancelled."""
 
-    tolerated: tuple[type[Exception], ...] = (*BAD_LUCK, *REFUSALS)
+    tolerated: tuple[type[Exception], ...] = (*TRANSIENT_ERRORS, *REFUSALS)
 
-    def __init__(self, stage: Stage, stream: str, times: int) -> None:
-        super().__init__(stage, stream)
+    def __init__(self, context: Context, stream: str, times: int) -> None:
+        super().__init__(context, stream)
         self._times = times
 
     @abstractmethod
@@ -111,7 +107,7 @@ class Repeating(Workload):
 
     async def run(self) -> None:
         for _ in range(self._times):
-            with suppress(*self.tolerated), self.impatience():
+            with suppress(*self.tolerated), self.maybe_cancelled():
                 await self.step()
             await self.pause()
 

@@ -1,4 +1,4 @@
-"""Workloads that change streams. Each is one task, knows one stream, and ends when it has done its share."""
+"""Workloads that change streams. Each uses one stream, and ends by itself."""
 
 from __future__ import annotations
 
@@ -6,18 +6,10 @@ from contextlib import suppress
 
 import trio
 
-from tests.simulation.client import BAD_LUCK, REFUSALS, Client
-from tests.simulation.transacting import Manner, transact
-from tests.simulation.workloads import Repeating, Stage, Workload
-from trio_extreme import (
-    ANY,
-    NO_STREAM,
-    STREAM_EXISTS,
-    ConnectionClosed,
-    NewEvent,
-    StreamDeleted,
-    WrongExpectedVersion,
-)
+from tests.simulation.client import REFUSALS, TRANSIENT_ERRORS, Client
+from tests.simulation.transactions import TransactionPlan, transact
+from tests.simulation.workloads import Context, Repeating, Workload
+from trio_extreme import ANY, NO_STREAM, STREAM_EXISTS, ConnectionClosed, NewEvent, StreamDeleted, WrongExpectedVersion
 
 
 class SoleWriter(Workload):
@@ -27,8 +19,8 @@ class SoleWriter(Workload):
     bug.
     """
 
-    def __init__(self, stage: Stage, stream: str, appends: int) -> None:
-        super().__init__(stage, stream)
+    def __init__(self, context: Context, stream: str, appends: int) -> None:
+        super().__init__(context, stream)
         self._appends = appends
 
     async def run(self) -> None:
@@ -43,13 +35,13 @@ class SoleWriter(Workload):
 
     async def _append(self, events: list[NewEvent], last: int) -> int | None:
         try:
-            with self.impatience():
+            with self.maybe_cancelled():
                 result = await self.client.append(self.stream, events, last)
                 return result.last
         except WrongExpectedVersion as error:
             self.problem(f"is the only one, and was told: {error}")
             raise
-        except BAD_LUCK:
+        except TRANSIENT_ERRORS:
             pass
         await trio.sleep(self.random.uniform(0, 0.5))
         return None
@@ -66,7 +58,7 @@ class Contender(Repeating):
             self._guess = result.last
         except WrongExpectedVersion as error:
             self._guess = self._guess + 1 if error.actual is None else error.actual
-            if (error.actual is None) is self.stage.store.version.says_current_version:
+            if (error.actual is None) is self.context.store.version.says_current_version:
                 self.problem(f"was told: {error}, which is not what this server says")
             raise
 
@@ -74,11 +66,11 @@ class Contender(Repeating):
         return self.random.choice((ANY, ANY, ANY, NO_STREAM, STREAM_EXISTS, self._guess, self._guess, self._guess))
 
 
-class Crowd(Workload):
+class ConcurrentAppends(Workload):
     """Many appends at once."""
 
-    def __init__(self, stage: Stage, stream: str, size: int) -> None:
-        super().__init__(stage, stream)
+    def __init__(self, context: Context, stream: str, size: int) -> None:
+        super().__init__(context, stream)
         self._size = size
 
     async def run(self) -> None:
@@ -88,7 +80,7 @@ class Crowd(Workload):
                 nursery.start_soon(self._append)
 
     async def _append(self) -> None:
-        with suppress(*BAD_LUCK, *REFUSALS), self.impatience():
+        with suppress(*TRANSIENT_ERRORS, *REFUSALS), self.maybe_cancelled():
             await self.client.append(self.stream, self.events(1), self.random.choice((ANY, STREAM_EXISTS)))
 
 
@@ -100,7 +92,7 @@ class Pipeline(Workload):
 
     async def run(self) -> None:
         for _ in range(5):
-            with suppress(*BAD_LUCK, *REFUSALS):
+            with suppress(*TRANSIENT_ERRORS, *REFUSALS):
                 last = await self.client.last_number(self.stream)
                 await self._burst(NO_STREAM if last is None else last)
             await self.pause()
@@ -108,19 +100,17 @@ class Pipeline(Workload):
     async def _burst(self, last: int) -> None:
         async with trio.open_nursery() as nursery:
             for number in range(last, last + self.random.randint(2, 8)):
-                # Each has sent its request, or waits at the door, when the next begins.
+                # Each request is sent or queued before the next one starts.
                 await nursery.start(self._append, number)
 
     async def _append(self, number: int, *, task_status: trio.TaskStatus[None]) -> None:
         task_status.started()
-        with suppress(*BAD_LUCK, *REFUSALS), self.impatience():
+        with suppress(*TRANSIENT_ERRORS, *REFUSALS), self.maybe_cancelled():
             await self.client.append(self.stream, self.events(1), number)
 
 
-class Bookkeeper(Repeating):
-    """Writes in explicit transactions, in several steps, and sometimes abandons one or lets others continue it by
-    its id.
-    """
+class TransactionWriter(Repeating):
+    """Writes in explicit transactions. Some are abandoned, and some are continued by other clients."""
 
     _guess = int(NO_STREAM)
 
@@ -128,7 +118,7 @@ class Bookkeeper(Repeating):
         batches = [self.events() for _ in range(self.random.randint(0, 3))]
         expected = self.random.choice((ANY, ANY, NO_STREAM, self._guess, self._guess))
         try:
-            result = await transact(self.stream, batches, expected, self._manner())
+            result = await transact(self.stream, batches, expected, self._plan())
             self._guess = result.last
         except WrongExpectedVersion:
             # No server reports the current version for a transaction.
@@ -136,17 +126,17 @@ class Bookkeeper(Repeating):
             self._guess = NO_STREAM if last is None else last
             raise
 
-    def _manner(self) -> Manner:
-        others = [self.random.choice(self.stage.clients) for _ in range(self.random.choice((0, 0, 0, 1, 2)))]
-        return Manner(
-            hands=[self.client, *others],
+    def _plan(self) -> TransactionPlan:
+        others = [self.random.choice(self.context.clients) for _ in range(self.random.choice((0, 0, 0, 1, 2)))]
+        return TransactionPlan(
+            clients=[self.client, *others],
             commits=self.random.random() < 0.8,
-            haste=self.impatience if self.random.random() < 0.5 else None,
+            cancelling=self.maybe_cancelled if self.random.random() < 0.5 else None,
         )
 
 
-class Rebirth(Repeating):
-    """Deletes its stream softly, now and then, and appends to it again."""
+class SoftDeleter(Repeating):
+    """Soft-deletes its stream now and then, and appends to it again."""
 
     async def step(self) -> None:
         if self.random.random() < 0.4:
@@ -156,32 +146,32 @@ class Rebirth(Repeating):
             await self.client.append(self.stream, self.events(), expected)
 
 
-class Trimmer(Workload):
-    """Lets its stream forget its oldest events, now and then, by writing its metadata as `$$stream`'s next event."""
+class Truncator(Workload):
+    """Truncates its stream now and then, by appending to its metadata stream."""
 
     async def run(self) -> None:
         for _ in range(4):
             await self.pause()
-            with suppress(*BAD_LUCK, *REFUSALS), self.impatience():
+            with suppress(*TRANSIENT_ERRORS, *REFUSALS), self.maybe_cancelled():
                 await self.client.append(f"$${self.stream}", [self._metadata()], ANY)
 
     def _metadata(self) -> NewEvent:
-        last = self.stage.store.last_number(self.stream)
+        last = self.context.store.last_number(self.stream)
         bound = max(0, last - self.random.randrange(8))
         return NewEvent.json("$metadata", {"$tb": bound}, id=self.new_id())
 
 
-class Undertaker(Workload):
-    """Deletes its stream for ever, after a while, and does not rest until it is sure."""
+class HardDeleter(Workload):
+    """Hard-deletes its stream after a while, and retries until the outcome is known."""
 
     async def run(self) -> None:
-        await trio.sleep(self.random.uniform(0, self.stage.calm_at))
+        await trio.sleep(self.random.uniform(0, self.context.calm_at))
         while True:
             try:
                 await self.client.delete(self.stream, hard=True)
             except StreamDeleted:
                 return
-            except BAD_LUCK:
+            except TRANSIENT_ERRORS:
                 await trio.sleep(0.5)
             else:
                 return
@@ -192,11 +182,11 @@ class Linker(Repeating):
 
     async def step(self) -> None:
         target = self.random.choice(("sole", "shared", "doomed"))
-        number = self.random.randrange(len(self.stage.store.records(target)) + 1)
+        number = self.random.randrange(len(self.context.store.records(target)) + 1)
         await self.client.append(self.stream, [NewEvent("$>", f"{number}@{target}".encode(), id=self.new_id())])
 
 
-class Visitor(Workload):
+class ShortConnection(Workload):
     """Opens a connection of its own, appends with many tasks at once, and leaves in the middle of it.
 
     It leaves one way or another, and the tasks outlive the connection.
@@ -206,7 +196,7 @@ class Visitor(Workload):
         await self.pause()
         async with trio.open_nursery() as nursery:
             with trio.move_on_after(self.random.uniform(0, 6)), suppress(_Leaves):
-                async with self.stage.visit(self.random) as client:
+                async with self.context.open_client(self.random) as client:
                     for _ in range(self.random.randint(1, 12)):
                         nursery.start_soon(self._append, client)
                     await trio.sleep(self.random.choice((0, 0, 0.01, 0.5)))
@@ -214,16 +204,16 @@ class Visitor(Workload):
                         raise _Leaves
 
     async def _append(self, client: Client) -> None:
-        with suppress(*BAD_LUCK, *REFUSALS, ConnectionClosed):
+        with suppress(*TRANSIENT_ERRORS, *REFUSALS, ConnectionClosed):
             await client.append(self.stream, self.events(), self.random.choice((ANY, NO_STREAM, STREAM_EXISTS)))
 
 
 class _Leaves(Exception):
-    """A visitor has enough."""
+    """Leaves a connection's block with an error."""
 
 
-class Curtain(Workload):
-    """The last event of a stream: a consumer that does not see it has gone deaf."""
+class LastAppend(Workload):
+    """Appends a last event, which shows whether each consumer still receives events."""
 
     async def run(self) -> None:
         await self.client.append(self.stream, self.events(1))

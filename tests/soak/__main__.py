@@ -1,6 +1,6 @@
 """`python -m tests.soak`: a client over real sockets, while its node and the network between break again and again.
 
-Exits with 1 where anything was lost, doubled, out of order, strange or leaked.
+Exits with 1 if anything was lost, doubled, out of order, strange or leaked.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ def _rows(outcome: Outcome) -> list[tuple[str, object]]:
         ("reconnects", f"{outcome.reconnects:,}"),
         ("caught up again after", f"{outcome.caught_up_after:.1f} s"),
         ("longest ping", f"{outcome.longest_ping:.1f} s"),
-        ("told", _counts(outcome.told)),
+        ("notices", _counts(outcome.notices)),
         ("lost", verdict.lost),
         ("doubled", verdict.doubled),
         ("out of order", verdict.out_of_order),
@@ -57,7 +57,7 @@ def _main(arguments: Sequence[str] | None = None) -> int:
     parser.add_argument("--rate", type=float, default=1.0, help="faults a second, of network and node each")
     parser.add_argument("--longest", type=float, default=2.0, help="seconds a fault lasts at most")
     parser.add_argument("--json", action="store_true", help="print all figures as JSON, the table on standard error")
-    parser.add_argument("--verbose", action="store_true", help="tell each fault and each attempt on standard error")
+    parser.add_argument("--verbose", action="store_true", help="log each fault and each attempt on standard error")
     parsed = parser.parse_args(arguments)
     # Failed attempts to connect are logged as warnings, and here they are normal.
     log_to_stderr(logging.INFO if parsed.verbose else logging.ERROR)

@@ -15,7 +15,7 @@ from tests.support.leaks import FILE_DESCRIPTORS, tasks_below
 
 STATUS = Path("/proc/self/status")
 ROUNDS = 3
-"""Collections until nothing is left that waits for one: what ends frees others."""
+"""One garbage collection can free objects for the next one."""
 
 
 @dataclass(frozen=True)
@@ -33,7 +33,7 @@ class Census:
 
 
 def take_census() -> Census:
-    """Count all there is in this process; to be called within Trio."""
+    """Count everything in this process. Call it within Trio."""
     for _ in range(ROUNDS):
         gc.collect()
     root = trio.lowlevel.current_root_task()

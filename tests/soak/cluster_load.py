@@ -7,7 +7,7 @@ import trio
 
 from tests.soak.consumers import follow, follow_batches
 from tests.soak.ledger import OURS, Ledger, LogTrail
-from tests.soak.writers import CarefulWriter, CarelessWriter, RivalWriter, Writer
+from tests.soak.writers import AnyVersionWriter, CompetingWriter, SoleWriter, Writer
 from trio_extreme import Connection, Settings
 from trio_extreme.embedded import Cluster
 
@@ -20,7 +20,7 @@ def settings_of(cluster: Cluster, **options: object) -> Settings:
 
 
 def make_writers(conn: Connection, ledger: Ledger, random: Random) -> list[Writer]:
-    kinds = [(CarelessWriter, SHARED)] * 2 + [(CarefulWriter, CAREFUL)] + [(RivalWriter, RIVALS)] * 2
+    kinds = [(AnyVersionWriter, SHARED)] * 2 + [(SoleWriter, CAREFUL)] + [(CompetingWriter, RIVALS)] * 2
     return [kind(conn, ledger, stream, number, random) for number, (kind, stream) in enumerate(kinds, 1)]
 
 

@@ -17,10 +17,10 @@ from tests.soak.ledger import Ledger, LogTrail, Trail
 from trio_extreme import CaughtUp, Connection, Event, Reconnected
 
 Take: TypeAlias = Callable[[Any], None]
-Way: TypeAlias = Callable[[Any, Take], Awaitable[None]]
+Follow: TypeAlias = Callable[[Any, Take], Awaitable[None]]
 
 NAP = 2.0
-"""Seconds that a drowsy consumer sleeps at most."""
+"""The longest pause of a slow consumer, in seconds."""
 
 
 async def until(condition: Callable[[], bool], pause: float = 0.1) -> None:
@@ -38,22 +38,20 @@ async def read_codes(conn: Connection, streams: Sequence[str]) -> dict[str, arra
 
 
 async def follow(subscription: Any, take: Take) -> None:
-    """Event by event, as fast as they come."""
     async with subscription as events:
         async for event in events:
             take(event)
 
 
 async def follow_batches(subscription: Any, take: Take) -> None:
-    """In lists."""
     async with subscription as events:
         async for batch in events.batches():
             for event in batch:
                 take(event)
 
 
-async def follow_drowsily(subscription: Any, take: Take, random: Random) -> None:
-    """With a nap every few seconds, long enough to fall behind a small buffer."""
+async def follow_slowly(subscription: Any, take: Take, random: Random) -> None:
+    """Pause every few seconds, long enough to overflow a small buffer."""
     awake_until = 0.0
     async with subscription as events:
         async for event in events:
@@ -71,7 +69,7 @@ class NoticeFollower:
         self._name = name
         self._trail = trail
         #: How often each notice came.
-        self.told: Counter[str] = Counter()
+        self.notices: Counter[str] = Counter()
 
     async def follow(self, subscription: Any, take: Take) -> None:
         caught_up = False
@@ -82,22 +80,22 @@ class NoticeFollower:
                 else:
                     self._hear(item)
                 if caught_up and item == CaughtUp():
-                    self._ledger.is_strange(f"{self._name}: CaughtUp twice in a row")
+                    self._ledger.report_strange(f"{self._name}: CaughtUp twice in a row")
                 caught_up = item == CaughtUp()
 
     def _hear(self, notice: object) -> None:
-        self.told[type(notice).__name__] += 1
+        self.notices[type(notice).__name__] += 1
         if isinstance(notice, Reconnected) and notice.gap_possible:
             if self._trail is None:
-                self._ledger.is_strange(f"{self._name}: a catch-up subscription was told of a gap")
+                self._ledger.report_strange(f"{self._name}: a catch-up subscription was told of a gap")
             else:
-                self._trail.gap_told()
+                self._trail.gap_reported()
 
 
 class Consumer:
-    """Reads in one of these ways, and where `leave` is called goes on in another block after its last checkpoint."""
+    """Consumes with one of the functions above. After `leave`, it subscribes again from its last checkpoint."""
 
-    def __init__(self, way: Way, subscribe: Callable[[Any], Any], take: Take) -> None:
+    def __init__(self, way: Follow, subscribe: Callable[[Any], Any], take: Take) -> None:
         self._way = way
         self._subscribe = subscribe
         self._take = take

@@ -1,4 +1,4 @@
-"""What was written and what each consumer saw, counted while it happens and held against the store at the end. Pure.
+"""Records written and delivered events, and compares them with the store at the end.
 
 An event is known by one number, its `code`, which is also its id. Codes are kept in arrays, eight bytes an event, so
 that hours of them neither hide the growth of the process nor keep the garbage collector busy.
@@ -75,7 +75,7 @@ class Ledger:
             self.learn(stream, number, code, "a writer was told")
 
     def doubtful(self, codes: Iterable[int]) -> None:
-        """These are in the store, or they are not."""
+        """Note events with an unknown outcome."""
         self._doubtful.extend(codes)
 
     def refused(self, codes: Iterable[int]) -> None:
@@ -95,14 +95,14 @@ class Ledger:
         return len(self._known[stream])
 
     def behind(self) -> list[str]:
-        """Which consumers have not seen all of that, though they should."""
+        """Describe the consumers that have not received all known events."""
         return [str(trail) for trail in self._trails if trail.lacks(len(self._known[trail.stream]))]
 
     def delivered(self) -> int:
         """Return how many events all consumers have received."""
         return sum([trail.delivered for trail in self._trails])
 
-    def is_strange(self, text: str) -> None:
+    def report_strange(self, text: str) -> None:
         self.strange += 1
         self.complain(text)
 
@@ -113,17 +113,17 @@ class Ledger:
             known.extend([0] * (number + 1 - len(known)))
         if known[number] not in (0, code):
             other = _describe(known[number])
-            self.is_strange(f"{stream}/{number}: {who} {_describe(code)}, but it was {other}")
+            self.report_strange(f"{stream}/{number}: {who} {_describe(code)}, but it was {other}")
         known[number] = code
 
     # --- events in the store
 
     def judge(self, stored: Mapping[str, Sequence[int]]) -> Verdict:
-        """Hold everything against the codes of each stream's events, as they are stored."""
+        """Compare all records with the codes of each stream's stored events."""
         lost = sum([self._missing_from_store(stream, stored.get(stream, ())) for stream in self._known])
         lost += sum([trail.lost(len(stored.get(trail.stream, ()))) for trail in self._trails])
         doubled = self._stored_twice(stored) + sum([trail.doubled for trail in self._trails])
-        self._find_ghosts(stored)
+        self._find_refused_events(stored)
         return Verdict(
             written=sum(map(len, stored.values())),
             delivered=self.delivered(),
@@ -137,7 +137,7 @@ class Ledger:
         known = self._known[stream]
         for number, (code, there) in enumerate(zip(known, stored, strict=False)):
             if code not in (0, there):
-                self.is_strange(f"{stream}/{number}: stored is {_describe(there)}, but it was {_describe(code)}")
+                self.report_strange(f"{stream}/{number}: stored is {_describe(there)}, but it was {_describe(code)}")
         missing = len(known) - len(stored)
         if missing > 0:
             self.complain(f"{stream}: {missing} events are not in the store that were acknowledged or seen")
@@ -150,11 +150,11 @@ class Ledger:
             self.complain(f"{_describe(code)} is in the store twice")
         return len(twice)
 
-    def _find_ghosts(self, stored: Mapping[str, Sequence[int]]) -> None:
+    def _find_refused_events(self, stored: Mapping[str, Sequence[int]]) -> None:
         refused = set(self._refused) - set(self._doubtful)
         for code in chain.from_iterable(stored.values()):
             if code in refused:
-                self.is_strange(f"{_describe(code)} is in the store, and its writer was told that it is not")
+                self.report_strange(f"{_describe(code)} is in the store, and its writer was told that it is not")
 
 
 class Trail:
@@ -183,15 +183,15 @@ class Trail:
         """Return how many events should have come since the last one; below 0 there were too many."""
         return 0 if self._may_skip else total - self.reached
 
-    def gap_told(self) -> None:
-        """The consumer was told that events may be missing before the next."""
+    def gap_reported(self) -> None:
+        """Note a reported gap before the next event."""
         self._may_skip = True
 
     def take(self, event: Event) -> None:
         self.saw(event.number, event.id.int)
 
     def saw(self, number: int, code: int) -> bool:
-        """Take down an event; returns whether it was the one that had to come."""
+        """Record an event, and return whether it was the expected one."""
         self.delivered += 1
         self._ledger.learn(self.stream, number, code, f"{self._name} saw")
         if self._may_skip and number > self.reached:
@@ -200,10 +200,10 @@ class Trail:
         if number == self.reached:
             self.reached += 1
             return True
-        self._take_down_wrong(number)
+        self._record_unexpected(number)
         return False
 
-    def _take_down_wrong(self, number: int) -> None:
+    def _record_unexpected(self, number: int) -> None:
         where = f"{self._name}: {self.stream}/{number} came, where {self.reached} was to come"
         if number > self.reached:
             self._missing.update(range(self.reached, number))
@@ -221,7 +221,9 @@ class Trail:
         """Return how many events never came."""
         behind = self.lacks(total)
         if behind < 0:
-            self._ledger.is_strange(f"{self._name}: saw {-behind} events of {self.stream} that are not in the store")
+            self._ledger.report_strange(
+                f"{self._name}: saw {-behind} events of {self.stream} that are not in the store"
+            )
         lost = len(self._missing) + max(0, behind)
         if lost:
             first = min(self._missing, default=self.reached)
@@ -240,15 +242,15 @@ class LogTrail:
         self._position: Position | None = None
 
     def trail(self, stream: str) -> Trail:
-        """The part of one stream: its events have to come, whether or not any came yet."""
+        """Return the trail of one stream, whose events are expected from now on."""
         trail = self._trails.get(stream)
         if trail is None:
             trail = self._trails[stream] = self._ledger.trail(self._name, stream, live=self._live)
         return trail
 
-    def gap_told(self) -> None:
+    def gap_reported(self) -> None:
         for trail in self._trails.values():
-            trail.gap_told()
+            trail.gap_reported()
 
     def take(self, event: LogEvent) -> None:
         if event.stream.startswith(OURS):

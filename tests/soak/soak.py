@@ -13,11 +13,11 @@ import trio
 
 from tests.soak.census import Census, take_census
 from tests.soak.consumers import read_codes, until
-from tests.soak.crew import SHARED, STREAMS, Crew
 from tests.soak.ledger import Ledger, Verdict
-from tests.soak.onlookers import Onlooker
+from tests.soak.load import SHARED, STREAMS, Load
+from tests.soak.observer import Observer
 from tests.soak.processes import Child, open_child
-from tests.soak.writers import CarelessWriter
+from tests.soak.writers import AnyVersionWriter
 from trio_extreme import Connection, Settings, open_connection
 
 WIDE = Settings(
@@ -33,17 +33,16 @@ WIDE = Settings(
     attempt_timeout=3,
     operation_timeout=15,
 )
-"""Impatient, so that much happens in a short time."""
+"""Short timeouts, so that much happens in a short time."""
 NARROW: dict[str, int] = {"buffer_events": 20, "page_size": 50}
-"""What makes consumers fall behind."""
+"""Limits that make consumers fall behind."""
 
 WARM_UP = 0.2
-"""Which part of the time passes before the first census."""
+"""The share of the time before the first census."""
 PATIENCE = 30.0
-"""Seconds after the last fault in which everybody must have caught up, on a machine that has other things to do."""
+"""Seconds in which all consumers must catch up after the last fault, even on a busy machine."""
 REST = 4.0
-"""Seconds after which what a stalled connection still held has come, even of an append that was given up, and Trio has
-forgotten the cancel scopes that were left: it keeps each until its deadline."""
+"""Seconds until stalled data has arrived, and Trio has dropped old cancel scopes, which it keeps until they expire."""
 PROGRESS = 5.0
 """Seconds between two lines of progress."""
 
@@ -73,7 +72,7 @@ class Outcome:
     longest_ping: float
     faults: dict[str, int]
     changes: dict[str, int]
-    told: dict[str, int]
+    notices: dict[str, int]
     leaked_tasks: dict[str, int]
     leaked_descriptors: int
     objects_per_reconnect: float
@@ -89,14 +88,13 @@ class Outcome:
         return {"faultless": self.faultless, **asdict(self)}
 
 
-def tell(text: str) -> None:
-    """On standard error, with the time of day, as the node's process does."""
+def log(text: str) -> None:
     print(f"{time.strftime('%H:%M:%S')} {text}", file=sys.stderr, flush=True)
 
 
 async def run_soak(plan: Plan) -> Outcome:
     """Run everything. Problems are printed to standard error when they are noticed."""
-    ledger = Ledger(tell)
+    ledger = Ledger(log)
     with trio.fail_after(plan.seconds + 3 * PATIENCE):
         async with open_child("supervisor", **asdict(plan)) as node:
             settings = WIDE.replace(host="127.0.0.1", port=await node.receive())
@@ -119,12 +117,12 @@ class Soak:
         self._node = node
         self._ledger = ledger
         self._conns = conns
-        self._crew = Crew(ledger, wide, narrow, random)
-        self._onlookers = [
-            Onlooker(ledger, wide, WIDE.live_buffer_events),
-            Onlooker(ledger, narrow, NARROW["buffer_events"]),
+        self._load = Load(ledger, wide, narrow, random)
+        self._observers = [
+            Observer(ledger, wide, WIDE.live_buffer_events),
+            Observer(ledger, narrow, NARROW["buffer_events"]),
         ]
-        self._tail_writer = CarelessWriter(wide, ledger, SHARED, len(self._crew.writers) + 1, random)
+        self._tail_writer = AnyVersionWriter(wide, ledger, SHARED, len(self._load.writers) + 1, random)
         self._calm_since = 0.0
         self._caught_up_after = 0.0
         self._marks: list[tuple[Census, int]] = []
@@ -136,31 +134,31 @@ class Soak:
 
     async def run(self) -> None:
         async with trio.open_nursery() as nursery:
-            self._crew.start(nursery)
-            for onlooker in self._onlookers:
-                onlooker.start(nursery)
-            nursery.start_soon(self._tell_progress)
+            self._load.start(nursery)
+            for observer in self._observers:
+                observer.start(nursery)
+            nursery.start_soon(self._log_progress)
             for part in (WARM_UP, 1 - WARM_UP):
-                await self._weather_a_storm(part * self._plan.seconds)
+                await self._write_during_storm(part * self._plan.seconds)
                 await self._settle()
                 self._marks.append((take_census(), self._reconnects))
             nursery.cancel_scope.cancel()
 
-    async def _weather_a_storm(self, seconds: float) -> None:
-        """Write while everything breaks; returns in calm, when all writers know as much as they ever will."""
+    async def _write_during_storm(self, seconds: float) -> None:
+        """Write during a storm. Return when it is over and all appends have ended."""
         enough = trio.Event()
         await self._node.send("storm")
         async with trio.open_nursery() as writers:
-            for writer in self._crew.writers:
+            for writer in self._load.writers:
                 writers.start_soon(writer.run, enough)
             with trio.move_on_after(seconds):
-                await self._crew.disturb()
+                await self._load.keep_resubscribing()
             enough.set()
             self._faults = await self._node.ask("calm")
             self._calm_since = trio.current_time()
 
     async def _settle(self) -> None:
-        """Wait until everybody has seen everything."""
+        """Wait until all consumers have received all events."""
         with trio.move_on_after(PATIENCE) as patience:
             await self._catch_up()
             self._caught_up_after = max(self._caught_up_after, trio.current_time() - self._calm_since)
@@ -169,7 +167,7 @@ class Soak:
             await self._catch_up()
         if patience.cancelled_caught:
             for straggler in self._ledger.behind():
-                self._ledger.is_strange(f"after {PATIENCE} s of calm {straggler}")
+                self._ledger.report_strange(f"after {PATIENCE} s of calm {straggler}")
 
     async def _catch_up(self) -> None:
         await until(lambda: not self._ledger.behind())
@@ -179,14 +177,14 @@ class Soak:
         while True:
             await self._tail_writer.write()
             with trio.move_on_after(1):
-                await until(lambda: self._crew.is_live)
+                await until(lambda: self._load.is_live)
                 return
 
-    async def _tell_progress(self) -> None:
+    async def _log_progress(self) -> None:
         began = trio.current_time()
         while True:
             await trio.sleep(PROGRESS)
-            tell(
+            log(
                 f"{trio.current_time() - began:.0f} s: {self._ledger.acknowledged_events:,} events acknowledged, "
                 f"{self._ledger.delivered():,} delivered, {self._reconnects} reconnects"
             )
@@ -204,10 +202,10 @@ class Soak:
             doubtful=self._ledger.doubtful_events,
             reconnects=reconnects,
             caught_up_after=self._caught_up_after,
-            longest_ping=max(onlooker.longest_ping for onlooker in self._onlookers),
+            longest_ping=max(observer.longest_ping for observer in self._observers),
             faults=self._faults,
-            changes=dict(sum([onlooker.changes for onlooker in self._onlookers], Counter())),
-            told=dict(self._crew.told()),
+            changes=dict(sum([observer.changes for observer in self._observers], Counter())),
+            notices=dict(self._load.notices()),
             leaked_tasks=dict((last.tasks - first.tasks) + left),
             leaked_descriptors=max(last.descriptors - first.descriptors, after.descriptors - before.descriptors),
             objects_per_reconnect=(last.objects.total() - first.objects.total())

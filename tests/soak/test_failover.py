@@ -12,7 +12,7 @@ import trio
 from tests.soak.cluster_load import STREAMS, make_writers, settings_of, start_consumers
 from tests.soak.consumers import read_codes, until
 from tests.soak.ledger import OURS, Ledger
-from tests.soak.writers import CarefulWriter
+from tests.soak.writers import SoleWriter
 from trio_extreme import open_connection
 from trio_extreme.embedded import open_cluster
 
@@ -25,7 +25,7 @@ async def kill_masters(cluster, conn, ledger, kills):
     """Return the seconds from each kill to the first new acknowledged append."""
     random, times = Random(kills), []
     writers = make_writers(conn, ledger, random)
-    probe = CarefulWriter(conn, ledger, PROBED, len(writers) + 1, random)
+    probe = SoleWriter(conn, ledger, PROBED, len(writers) + 1, random)
 
     async def write_without_pause(writer):
         while len(times) < kills:

@@ -66,7 +66,7 @@ def test_lost_doubled_and_out_of_order(ledger, complaints, numbers, expected, co
     assert f"reader: {complaint}" in complaints
 
 
-def test_each_consumer_is_held_to_the_same(ledger):
+def test_each_consumer_is_checked_separately(ledger):
     consume(ledger, range(10))
     assert consume(ledger, range(9)).lost == 1
 
@@ -101,7 +101,7 @@ def test_a_refused_event_that_is_stored_is_strange(ledger, complaints):
     assert complaints == ["event 2 of writer 4 is in the store, and its writer was told that it is not"]
 
 
-def test_what_was_doubtful_before_it_was_refused_may_be_stored(ledger):
+def test_a_doubtful_event_may_be_stored_after_a_refused_retry(ledger):
     ledger.doubtful([77])
     ledger.refused([77])
     assert ledger.judge({STREAM: [*CODES, 77]}).faultless
@@ -137,28 +137,28 @@ def test_a_live_consumer_that_saw_nothing_yet_lost_nothing(ledger):
     assert consume(ledger, [], live=True).faultless
 
 
-def test_a_live_consumer_may_not_skip_untold(ledger):
+def test_a_live_consumer_may_not_skip_without_a_notice(ledger):
     assert wrong(consume(ledger, [3, 4, 7, 8, 9], live=True)) == (2, 0, 0, 0)
 
 
-def test_a_live_consumer_may_not_miss_the_end_untold(ledger):
+def test_a_live_consumer_may_not_miss_the_end_without_a_notice(ledger):
     assert wrong(consume(ledger, [3, 4], live=True)) == (5, 0, 0, 0)
 
 
 def test_a_live_consumer_may_skip_once_after_each_gap_it_was_told_of(ledger):
     trail = ledger.trail("watcher", STREAM, live=True)
     trail.saw(1, CODES[1])
-    trail.gap_told()
+    trail.gap_reported()
     for number in (4, 5, 8):
         trail.saw(number, CODES[number])
-    trail.gap_told()
+    trail.gap_reported()
     assert wrong(ledger.judge(STORED)) == (2, 0, 0, 0)
 
 
 def test_a_live_consumer_sees_nothing_again_after_a_gap(ledger):
     trail = ledger.trail("watcher", STREAM, live=True)
     trail.saw(4, CODES[4])
-    trail.gap_told()
+    trail.gap_reported()
     trail.saw(4, CODES[4])
     assert trail.doubled == 1
 
@@ -166,8 +166,8 @@ def test_a_live_consumer_sees_nothing_again_after_a_gap(ledger):
 # --- consumers of the log
 
 
-def at(place):
-    return Position(place, place)
+def at(offset):
+    return Position(offset, offset)
 
 
 def test_a_consumer_of_the_log_sees_every_stream(ledger):
@@ -200,7 +200,7 @@ def test_a_live_consumer_of_the_log_is_told_of_gaps_in_all_streams(ledger):
     trail = LogTrail(ledger, "log", live=True)
     trail.saw(STREAM, 2, CODES[2], at(2))
     trail.saw("others", 5, 75, at(3))
-    trail.gap_told()
+    trail.gap_reported()
     trail.saw(STREAM, 8, CODES[8], at(8))
     trail.saw(STREAM, 9, CODES[9], at(9))
     assert ledger.judge({STREAM: CODES, "others": [70, 71, 72, 73, 74, 75, 76]}).faultless

@@ -14,14 +14,19 @@ from trio_extreme.embedded import open_node
 STREAM = "orders"
 RECONNECTS = 1000
 WARM_UP = 200
-"""What is kept of the past, such as the last changes of a connection, is full by then."""
+"""Reconnects until bounded histories, such as the connection's changes, are full."""
 PATIENCE = 100
 """Seconds that all of it may take on a busy machine."""
 FEW = 20
 """Objects of a kind that may be there by chance: a page under way, a traceback of one more step."""
 TIMEOUT = 2.2
 """Seconds; a little more than the node's heartbeat interval."""
-HASTY = {"reconnect_delay": 0, "connect_timeout": TIMEOUT, "identify_timeout": TIMEOUT, "attempt_timeout": TIMEOUT}
+SHORT_TIMEOUTS = {
+    "reconnect_delay": 0,
+    "connect_timeout": TIMEOUT,
+    "identify_timeout": TIMEOUT,
+    "attempt_timeout": TIMEOUT,
+}
 
 
 class Consumers:
@@ -91,7 +96,7 @@ async def test_a_thousand_reconnects_leave_nothing_behind(caplog):
     # pytest keeps log messages.
     caplog.set_level(logging.ERROR, "trio_extreme")
     with trio.fail_after(PATIENCE):
-        async with open_node() as node, open_connection(node.settings.replace(**HASTY)) as conn:
+        async with open_node() as node, open_connection(node.settings.replace(**SHORT_TIMEOUTS)) as conn:
             await conn.append(STREAM, NewEvent("placed"))
             async with consuming(conn) as consumers:
                 await reconnect(node, consumers, WARM_UP)

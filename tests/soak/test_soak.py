@@ -9,7 +9,7 @@ import pytest
 
 ROOT = Path(__file__).parents[2]
 MINUTES = 0.2
-"""Of faults; a third as much passes before everybody has caught up twice."""
+"""The duration of the faults."""
 
 
 @pytest.mark.long

@@ -30,10 +30,10 @@ SIZES = (0, 20, 200, 200, 2_000, 20_000)
 """Bytes of data in an event; the largest are as rare as batches of twenty."""
 
 NOT_WRITTEN = (ConnectionLost, NotReady, OperationTimedOut)
-"""What an append raises that was never sent, or that the server did not do."""
+"""These errors mean that the events were not written."""
 
 
-class Told(Enum):
+class Result(Enum):
     """The result of an append."""
 
     WRITTEN = auto()
@@ -54,7 +54,7 @@ class Writer(ABC):
         self._sequence = 0
 
     async def run(self, enough: trio.Event) -> None:
-        """Append until it is enough. Can be run again, and goes on where it was."""
+        """Append until the event is set. A later call continues."""
         while not enough.is_set():
             await self.write()
             await trio.sleep(self._random.uniform(0, PAUSE))
@@ -73,7 +73,7 @@ class Writer(ABC):
             NewEvent("happened", data, id=make_id(self._number, sequence)) for sequence in range(first, first + count)
         ]
 
-    async def append(self, events: Sequence[NewEvent], expected: int) -> Told:
+    async def append(self, events: Sequence[NewEvent], expected: int) -> Result:
         """Append, and record the result."""
         codes = codes_of(events)
         try:
@@ -81,42 +81,42 @@ class Writer(ABC):
         except OutcomeUnknown as error:
             self._ledger.doubtful(codes)
             self._check([event_id.int for event_id in error.event_ids] == codes, f"ids of others in {error!r}")
-            return Told.UNKNOWN
+            return Result.UNKNOWN
         except trio.Cancelled:
             self._ledger.doubtful(codes)
             raise
         except (WrongExpectedVersion, *NOT_WRITTEN) as error:
             self._ledger.refused(codes)
-            return Told.WRONG_VERSION if isinstance(error, WrongExpectedVersion) else Told.NOT_WRITTEN
+            return Result.WRONG_VERSION if isinstance(error, WrongExpectedVersion) else Result.NOT_WRITTEN
         self._ledger.acknowledged(self.stream, result.first, codes)
         self._check(result.last - result.first + 1 == len(codes), f"{len(codes)} events, and {result}")
-        return Told.WRITTEN
+        return Result.WRITTEN
 
     def _check(self, condition: bool, text: str) -> None:
         if not condition:
-            self._ledger.is_strange(f"writer {self._number} of {self.stream}: {text}")
+            self._ledger.report_strange(f"writer {self._number} of {self.stream}: {text}")
 
 
-class CarelessWriter(Writer):
-    """Appends with ANY, or STREAM_EXISTS where it knows that the stream does; others do so beside it."""
+class AnyVersionWriter(Writer):
+    """Appends to a shared stream with ANY, or with STREAM_EXISTS once it has written to it."""
 
     _exists = False
 
     async def write(self) -> None:
         expected = self._random.choice((ANY, STREAM_EXISTS)) if self._exists else ANY
-        if await self.append(self.new_events(), expected) is Told.WRITTEN:
+        if await self.append(self.new_events(), expected) is Result.WRITTEN:
             self._exists = True
 
 
-class ImpatientWriter(Writer):
-    """Gives up on some of its appends before they are answered."""
+class CancellingWriter(Writer):
+    """Cancels some of its appends before they are answered."""
 
     async def write(self) -> None:
         with trio.move_on_after(self._random.choice((0, 0.001, 0.01, 10))):
             await self.append(self.new_events(), ANY)
 
 
-class CarefulWriter(Writer):
+class SoleWriter(Writer):
     """The only writer of its stream, with expected versions.
 
     After an unknown outcome it appends the same events again, so no version is ever wrong.
@@ -126,16 +126,16 @@ class CarefulWriter(Writer):
 
     async def write(self) -> None:
         events = self.new_events()
-        told = await self.append(events, self._version)
-        unsure = told is Told.UNKNOWN
-        while unsure and told in (Told.UNKNOWN, Told.NOT_WRITTEN):
-            told = await self.append(events, self._version)
-        self._check(told is not Told.WRONG_VERSION, f"version {self._version} is said to be wrong")
-        if told is Told.WRITTEN:
+        result = await self.append(events, self._version)
+        unsure = result is Result.UNKNOWN
+        while unsure and result in (Result.UNKNOWN, Result.NOT_WRITTEN):
+            result = await self.append(events, self._version)
+        self._check(result is not Result.WRONG_VERSION, f"version {self._version} is said to be wrong")
+        if result is Result.WRITTEN:
             self._version += len(events)
 
 
-class RivalWriter(Writer):
+class CompetingWriter(Writer):
     """One of several on a stream, with version numbers: some are wrong by the time they arrive."""
 
     async def write(self) -> None:
@@ -146,8 +146,8 @@ class RivalWriter(Writer):
         await self.append(self.new_events(), NO_STREAM if last is None else last)
 
 
-class Founder(Writer):
-    """Begins one stream after another with NO_STREAM, each of them once."""
+class StreamCreator(Writer):
+    """Creates one stream after another with NO_STREAM."""
 
     def __init__(self, conn: Connection, ledger: Ledger, streams: Sequence[str], number: int, random: Random) -> None:
         super().__init__(conn, ledger, streams[0], number, random)

@@ -1,4 +1,4 @@
-"""Servers that the tests play."""
+"""Replies for scripted servers, and connections to them."""
 
 from contextlib import asynccontextmanager
 
@@ -7,17 +7,14 @@ from trio.testing import wait_all_tasks_blocked
 from tests.support.answers import event_read
 from tests.support.helpers import assert_nothing_left
 from tests.support.peer import Network, Peer, encode
-from trio_extreme import (
-    Settings,
-    open_connection,
-)
+from trio_extreme import Settings, open_connection
 from trio_extreme.wire import schema
 from trio_extreme.wire.commands import Command
 
-PLAYED = Settings(
+SETTINGS = Settings(
     host="played", username="admin", password="changeit", first_attempts=1, reconnect_delay=0, max_reconnect_delay=1
 )
-NOBODY = b"nobody's id here"
+UNKNOWN_ID = b"nobody's id here"
 
 
 def raw(data):
@@ -43,14 +40,14 @@ def stop_talking(peer, request):
     peer.handlers.clear()
 
 
-def read_what_was_asked(peer, request):
+def answer_read(peer, request):
     number = schema.ReadEvent.FromString(request.payload).event_number
     peer.send(Command.READ_EVENT_COMPLETED, request.correlation, event_read(number))
 
 
 @asynccontextmanager
-async def open_played(settings=PLAYED):
-    """A connection, and its server for the test to play. There is no other after it."""
+async def open_scripted(settings=SETTINGS):
+    """Yield a connection and its scripted server. The connection must not reconnect."""
     peer = Peer()
     async with open_connection(settings, connect=Network(peer, OSError("no other")).connect) as conn:
         yield conn, peer
@@ -58,8 +55,8 @@ async def open_played(settings=PLAYED):
 
 
 @asynccontextmanager
-async def play_in_turn(*peers, settings=PLAYED):
-    """A connection to one server after another, all of which it needs."""
+async def open_in_turn(*peers, settings=SETTINGS):
+    """Yield a connection that must use all of these servers, one after another."""
     async with open_connection(settings, connect=Network(*peers).connect) as conn:
         yield conn
         await wait_all_tasks_blocked()
@@ -72,5 +69,5 @@ def reply_to(peer, command, reply):
 
 
 async def check_alive(conn, peer):
-    reply_to(peer, Command.READ_EVENT, read_what_was_asked)
+    reply_to(peer, Command.READ_EVENT, answer_read)
     assert (await conn.read_event("s", 3)).number == 3

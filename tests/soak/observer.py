@@ -18,10 +18,10 @@ _FOLLOWS: dict[type, tuple[type, ...]] = {
     Lost: (Reconnecting,),
     Reconnecting: (Reconnecting, Connected),
 }
-"""Which change of a connection may come after which."""
+"""The changes that may follow each change."""
 
 
-class Onlooker:
+class Observer:
     """Observes one connection, with the limit of buffered events for each subscription."""
 
     def __init__(self, ledger: Ledger, conn: Connection, most_events: int) -> None:
@@ -49,7 +49,7 @@ class Onlooker:
         before: object = None
         async for change in self._conn.changes():
             if before is not None and not isinstance(change, _FOLLOWS[type(before)]):
-                self._ledger.is_strange(f"{change} came after {before}")
+                self._ledger.report_strange(f"{change} came after {before}")
             self.changes[type(change).__name__] += 1
             before = change
 
@@ -58,4 +58,4 @@ class Onlooker:
             await trio.sleep(LOOK_PAUSE)
             for held in self._conn.statistics().subscriptions:
                 if held.buffered_events > self._most_events:
-                    self._ledger.is_strange(f"{held} holds more than {self._most_events} events")
+                    self._ledger.report_strange(f"{held} holds more than {self._most_events} events")

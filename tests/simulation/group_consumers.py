@@ -12,10 +12,10 @@ from random import Random
 
 import trio
 
-from tests.simulation.client import BAD_LUCK
-from tests.simulation.ledger import in_words
+from tests.simulation.client import TRANSIENT_ERRORS
+from tests.simulation.ledger import summarize
 from tests.simulation.network import ClientEnd
-from tests.simulation.workloads import Stage, Workload
+from tests.simulation.workloads import Context, Workload
 from trio_extreme import (
     START,
     ConsumerStrategy,
@@ -63,16 +63,16 @@ class Team:
         if group is None:
             yield f"{self.key}: the node has no such group"
         elif self.is_busy(node):
-            yield f"{self.key}: is not through: {group!r}"
+            yield f"{self.key}: still has events: {group!r}"
         else:
-            yield from self._check_place(node.store, group)
+            yield from self._check_checkpoint(node.store, group)
 
-    def _check_place(self, store: Store, group: Group) -> Iterator[str]:
+    def _check_checkpoint(self, store: Store, group: Group) -> Iterator[str]:
         last = store.records(checkpoint_stream(self.key))
-        place = json.loads(last[-1].event.data) if last else 0 if store.version.notes_what_is_not_handled else -1
-        behind = store.last_number(self.stream) - int(place)
+        offset = json.loads(last[-1].event.data) if last else 0 if store.version.notes_what_is_not_handled else -1
+        behind = store.last_number(self.stream) - int(offset)
         if behind >= self.settings.checkpoint_min_count:
-            yield f"{self.key}: its checkpoint is {place}, {behind} behind the last that was handled: {group!r}"
+            yield f"{self.key}: its checkpoint is {offset}, {behind} behind the last that was handled: {group!r}"
 
     def missing(self, store: Store) -> list[int]:
         """Return the numbers of events that were neither handled nor parked."""
@@ -80,7 +80,7 @@ class Team:
         return [record.number for record in store.records(self.stream) if record.id not in done]
 
     def _parked(self, store: Store) -> Iterator[bytes]:
-        """Links to the event itself, also where it came by a link."""
+        """Parked links point to the resolved event, so they are matched by the number in their metadata."""
         numbers = {
             json.loads(parked.event.metadata).get("subscriptionEventNumber", 0)
             for parked in store.records(parked_stream(self.key))
@@ -88,7 +88,6 @@ class Team:
         return (record.id for record in store.records(self.stream) if record.number in numbers)
 
     def group(self, node: Node) -> Group | None:
-        """The node's side of it."""
         return node._service.groups.find(self.stream, GROUP)
 
     def is_busy(self, node: Node) -> bool:
@@ -100,19 +99,19 @@ class Team:
 class Worker(Workload):
     """One consumer of a group, which comes back each time it has left."""
 
-    def __init__(self, stage: Stage, team: Team) -> None:
-        super().__init__(stage, team.stream)
+    def __init__(self, context: Context, team: Team) -> None:
+        super().__init__(context, team.stream)
         self._team = team
         self._in_flight = self.random.choice((1, 2, 10, 50))
         self._pace = self.random.choice((0.0, 0.0, 0.01, 0.2))
-        self._weakness = self.random.choice((0.0, 0.1, 0.3))
+        self._failure_rate = self.random.choice((0.0, 0.1, 0.3))
         self._on_error = self.random.choice((None, None, NakAction.RETRY))
         #: Ids that were acked or nacked, with the connection on which the node has to learn of it.
-        self._said: list[tuple[bytes, ClientEnd]] = []
+        self._settled: list[tuple[bytes, ClientEnd]] = []
         settings = self.client.settings
         # Decoded events were within the limit when they were decoded, and so are waiting ones. One event of any size is
         # allowed.
-        self.client.grant(team.key, 2 * self._in_flight, 2 * settings.buffer_bytes + 2 * _LARGEST)
+        self.client.set_limits(team.key, 2 * self._in_flight, 2 * settings.buffer_bytes + 2 * _LARGEST)
 
     async def run(self) -> None:
         await self.pause()
@@ -120,15 +119,15 @@ class Worker(Workload):
         while True:
             try:
                 await self._consume()
-            except _Falls:
-                self.note("falls down")
+            except _Crash:
+                self.note("crashes")
             await trio.sleep(0.2)
 
     async def _ensure(self) -> None:
         while True:
             try:
                 await self.client.conn.ensure_persistent(self.stream, GROUP, self._team.settings)
-            except BAD_LUCK:
+            except TRANSIENT_ERRORS:
                 await trio.sleep(0.5)
             else:
                 return
@@ -144,33 +143,33 @@ class Worker(Workload):
                 while True:
                     await self._take(events)
         except TrioExtremeError as error:
-            self.note(f"ended with {in_words(error)}")
-            if inside or not isinstance(error, BAD_LUCK):
-                self.problem(f"ended with {in_words(error)}")
+            self.note(f"ended with {summarize(error)}")
+            if inside or not isinstance(error, TRANSIENT_ERRORS):
+                self.problem(f"ended with {summarize(error)}")
 
     async def _take(self, events: PersistentSubscription) -> None:
         event: PersistentEvent | None = None
-        with self.impatience():
+        with self.maybe_cancelled():
             event = await anext(events)
         if event is None:
             return
         if self._pace and not self.is_calm:
             await trio.sleep(self.random.expovariate(1 / self._pace))
-        if self.is_calm or self.random.random() >= self._weakness:
+        if self.is_calm or self.random.random() >= self._failure_rate:
             await self._ack(events, event)
         else:
             await self._fail(events, event)
-        if self.random.random() < self._weakness / 4:
-            raise _Falls
+        if self.random.random() < self._failure_rate / 4:
+            raise _Crash
 
     async def _ack(self, events: PersistentSubscription, event: PersistentEvent) -> None:
         self._team.handled.add(event.ack_id_bytes)
         if events._buffer.connection is event.lease:
-            self._said.append((event.ack_id_bytes, self.client.wire.ends[-1]))
+            self._settled.append((event.ack_id_bytes, self.client.wire.ends[-1]))
         await events.ack(event)
 
     async def _fail(self, events: PersistentSubscription, event: PersistentEvent) -> None:
-        """Say that it was not handled, or nothing at all; or stand still."""
+        """Nak the event, ignore it, or stall."""
         what = self.random.choice((*NakAction, None, "nap"))
         if what == "nap":
             await trio.sleep(self.random.uniform(0, 2 * self._team.settings.message_timeout))
@@ -179,20 +178,22 @@ class Worker(Workload):
                 self._team.handled.add(event.ack_id_bytes)
             await events.nak(event, action=what, message="too weak")
 
-    def check_said(self) -> None:
+    def check_acks_sent(self) -> None:
         """Check that acks on a living connection were sent."""
         wire = self.client.wire
-        lost = [event_id.hex()[:8] for event_id, end in self._said if not end.is_closed and event_id not in wire.said]
+        lost = [
+            event_id.hex()[:8] for event_id, end in self._settled if not end.is_closed and event_id not in wire.settled
+        ]
         if lost:
             self.problem(f"acked {lost}, and that was never sent")
 
 
-class _Falls(Exception):
-    """A worker has had enough of it, in the middle of something."""
+class _Crash(Exception):
+    """A worker crashes while it has unacked events."""
 
 
 def settings_of(draw: Random, version: ServerVersion) -> PersistentSettings:
-    """The consumers of a group with short timeouts."""
+    """Draw the settings of a group, with short timeouts."""
     return PersistentSettings(
         start_from=START,
         resolve_link_tos=draw.random() < 0.7,

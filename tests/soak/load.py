@@ -11,22 +11,22 @@ from typing import Any
 import trio
 
 from tests.soak.cluster_load import CAREFUL, RIVALS, SHARED
-from tests.soak.consumers import Consumer, NoticeFollower, Way, follow, follow_batches, follow_drowsily
+from tests.soak.consumers import Consumer, Follow, NoticeFollower, follow, follow_batches, follow_slowly
 from tests.soak.ledger import OURS, Ledger, LogTrail, Trail
-from tests.soak.writers import CarefulWriter, CarelessWriter, Founder, ImpatientWriter, RivalWriter, Writer
+from tests.soak.writers import AnyVersionWriter, CancellingWriter, CompetingWriter, SoleWriter, StreamCreator, Writer
 from trio_extreme import Connection
 
 LOG = "the log"
 CAREFUL_TOO = OURS + "careful-too"
-FOUNDED = [f"{OURS}founded-{number:02}" for number in range(40)]
-STREAMS = [SHARED, CAREFUL, CAREFUL_TOO, RIVALS, *FOUNDED]
+CREATED = [f"{OURS}founded-{number:02}" for number in range(40)]
+STREAMS = [SHARED, CAREFUL, CAREFUL_TOO, RIVALS, *CREATED]
 
 STAY = 1.0
-"""Seconds between two departures, of whichever leaver, on average."""
+"""The mean seconds until the next consumer resubscribes."""
 
 
-class Crew:
-    """All of them. `wide` is a connection with large buffers, `narrow` one with small ones."""
+class Load:
+    """All writers and consumers. `wide` is a connection with large buffers, `narrow` one with small ones."""
 
     def __init__(self, ledger: Ledger, wide: Connection, narrow: Connection, random: Random) -> None:
         self._ledger = ledger
@@ -48,8 +48,8 @@ class Crew:
         for watcher in self._watchers:
             nursery.start_soon(watcher)
 
-    async def disturb(self) -> None:
-        """Make those that leave and return do so."""
+    async def keep_resubscribing(self) -> None:
+        """Make random consumers resubscribe, until cancelled."""
         random = self._chance()
         while True:
             await trio.sleep(random.expovariate(1 / STAY))
@@ -60,9 +60,9 @@ class Crew:
         """Return whether the live consumers have received the last event of the shared stream."""
         return all(trail.reached == self._ledger.length(SHARED) for trail in self._live_trails)
 
-    def told(self) -> Counter[str]:
+    def notices(self) -> Counter[str]:
         """Return how often consumers got each notice."""
-        return sum([listener.told for listener in self._listeners], Counter())
+        return sum([listener.notices for listener in self._listeners], Counter())
 
     def _chance(self) -> Random:
         """Return a random source for one participant, so that it does not change the others."""
@@ -70,35 +70,35 @@ class Crew:
 
     def _make_writers(self) -> list[Writer]:
         kinds: list[tuple[type[Writer], Connection, str]] = [
-            (CarelessWriter, self._wide, SHARED),
-            (CarelessWriter, self._narrow, SHARED),
-            (ImpatientWriter, self._wide, SHARED),
-            (CarefulWriter, self._wide, CAREFUL),
-            (CarefulWriter, self._narrow, CAREFUL_TOO),
-            (RivalWriter, self._wide, RIVALS),
-            (RivalWriter, self._narrow, RIVALS),
+            (AnyVersionWriter, self._wide, SHARED),
+            (AnyVersionWriter, self._narrow, SHARED),
+            (CancellingWriter, self._wide, SHARED),
+            (SoleWriter, self._wide, CAREFUL),
+            (SoleWriter, self._narrow, CAREFUL_TOO),
+            (CompetingWriter, self._wide, RIVALS),
+            (CompetingWriter, self._narrow, RIVALS),
         ]
         writers = [
             kind(conn, self._ledger, stream, number, self._chance())
             for number, (kind, conn, stream) in enumerate(kinds, 1)
         ]
-        return [*writers, Founder(self._wide, self._ledger, FOUNDED, len(writers) + 1, self._chance())]
+        return [*writers, StreamCreator(self._wide, self._ledger, CREATED, len(writers) + 1, self._chance())]
 
     def _make_consumers(self) -> None:
         for conn, buffer in ((self._wide, "wide"), (self._narrow, "narrow")):
             for stream in (SHARED, LOG):
                 name = f"{stream}, {buffer}"
-                self._hire(follow, conn, stream, name)
-                self._hire(follow_batches, conn, stream, f"{name}, batches")
-                self._hire(partial(follow_drowsily, random=self._chance()), conn, stream, f"{name}, drowsy")
-                self._hire(self._listener(f"{name}, notices").follow, conn, stream, f"{name}, notices")
-                self._leavers.append(self._hire(follow, conn, stream, f"{name}, in turns"))
-        for stream in (CAREFUL, CAREFUL_TOO, RIVALS, *FOUNDED[::10]):
-            self._hire(follow, self._wide, stream, stream)
+                self._add_consumer(follow, conn, stream, name)
+                self._add_consumer(follow_batches, conn, stream, f"{name}, batches")
+                self._add_consumer(partial(follow_slowly, random=self._chance()), conn, stream, f"{name}, drowsy")
+                self._add_consumer(self._listener(f"{name}, notices").follow, conn, stream, f"{name}, notices")
+                self._leavers.append(self._add_consumer(follow, conn, stream, f"{name}, in turns"))
+        for stream in (CAREFUL, CAREFUL_TOO, RIVALS, *CREATED[::10]):
+            self._add_consumer(follow, self._wide, stream, stream)
         for stream in (SHARED, LOG):
-            self._hire_watcher(self._wide, stream, f"{stream}, live")
+            self._add_live_consumer(self._wide, stream, f"{stream}, live")
 
-    def _hire(self, way: Way, conn: Connection, stream: str, name: str) -> Consumer:
+    def _add_consumer(self, way: Follow, conn: Connection, stream: str, name: str) -> Consumer:
         consumer = Consumer(way, partial(_subscribe, conn, stream), self._trail(stream, name).take)
         self._consumers.append(consumer)
         return consumer
@@ -108,7 +108,7 @@ class Crew:
         self._listeners.append(listener)
         return listener
 
-    def _hire_watcher(self, conn: Connection, stream: str, name: str) -> None:
+    def _add_live_consumer(self, conn: Connection, stream: str, name: str) -> None:
         trail = self._trail(stream, name, live=True)
         self._live_trails.append(trail.trail(SHARED) if isinstance(trail, LogTrail) else trail)
         subscription = conn.subscribe_all_live() if stream == LOG else conn.subscribe_live(stream)
@@ -118,7 +118,7 @@ class Crew:
         if stream != LOG:
             return self._ledger.trail(name, stream, live=live)
         trail = LogTrail(self._ledger, name, live=live)
-        # All streams from the start, so that none makes the process grow when it comes.
+        # Created in advance, so that they do not count as memory growth.
         for each in STREAMS:
             trail.trail(each)
         return trail

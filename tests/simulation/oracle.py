@@ -12,23 +12,23 @@ from trio_extreme.embedded.storage.sqlite_storage import SqliteStorage
 from trio_extreme.embedded.storage.store import Store
 from trio_extreme.model.values import ALL
 
-Place: TypeAlias = int | Position
-"""Where an event is: its number in a stream, its position in the log."""
+Offset: TypeAlias = int | Position
+"""An event number in a stream, or a position in the log."""
 
 _EVERYTHING = 2**62
 
 
-class Fact(NamedTuple):
+class Stored(NamedTuple):
     """One event, as it is stored."""
 
-    place: Place
+    offset: Offset
     id: bytes
     #: Whether it could be read at all times, so that no consumer may miss it.
     lasting: bool
 
 
-class Truth:
-    """Return the stored events at this moment.
+class Oracle:
+    """Reads the stored events directly from the node.
 
     For a node with a file, `sure` events are on the disk. A crash may lose the others, which nobody was told about.
     """
@@ -36,44 +36,44 @@ class Truth:
     def __init__(self, store: Store) -> None:
         self._store = store
 
-    def facts(self, source: str) -> list[Fact]:
+    def stored(self, source: str) -> list[Stored]:
         """The events of a stream, or of the log, in order."""
         if source == ALL:
-            return [Fact(_position(record), record.id, lasting=True) for record in self.log()]
+            return [Stored(_position(record), record.id, lasting=True) for record in self.log()]
         records = self._store.records(source)
-        return [Fact(record.number, record.id, self._is_lasting(record, len(records))) for record in records]
+        return [Stored(record.number, record.id, self._is_lasting(record, len(records))) for record in records]
 
-    def sure_facts(self, source: str) -> list[Fact]:
+    def durable(self, source: str) -> list[Stored]:
         """Return the events that no crash can lose, and that every consumer must be able to read."""
         if source == ALL:
-            return [fact for fact in self.facts(source) if fact.place < Position(self._sure_end, 0)]
-        return self.facts(source)[: self._sure_count(source)]
+            return [event for event in self.stored(source) if event.offset < Position(self._durable_end, 0)]
+        return self.stored(source)[: self._durable_count(source)]
 
-    def chosen(self, chooses: Callable[[Record], bool]) -> list[Fact]:
-        """The events of the log that a filter leaves, in order."""
-        return [Fact(_position(record), record.id, lasting=True) for record in self.log() if chooses(record)]
+    def matching(self, matches: Callable[[Record], bool]) -> list[Stored]:
+        """Return the events of the log that match, in order."""
+        return [Stored(_position(record), record.id, lasting=True) for record in self.log() if matches(record)]
 
     def log(self) -> Sequence[Record]:
         """Every event there is, in the order in which they were written."""
         return self._store.log.forward(LogPosition(0, 0), _EVERYTHING).records
 
-    def next_place(self, source: str) -> Place:
+    def next_offset(self, source: str) -> Offset:
         """Return the number or position of the next event."""
         if source == ALL:
             return Position(self._store.log.end, self._store.log.end)
         return len(self._store.records(source))
 
-    def sure_place(self, source: str) -> Place:
+    def next_durable_offset(self, source: str) -> Offset:
         """Return the lowest possible number or position of the next event, after any crash."""
-        return Position(self._sure_end, self._sure_end) if source == ALL else self._sure_count(source)
+        return Position(self._durable_end, self._durable_end) if source == ALL else self._durable_count(source)
 
     @property
-    def _sure_end(self) -> int:
+    def _durable_end(self) -> int:
         storage = self._store.storage
         return storage._durable_end if isinstance(storage, SqliteStorage) else storage.end
 
-    def _sure_count(self, stream: str) -> int:
-        return sum(record.commit < self._sure_end for record in self._store.records(stream))
+    def _durable_count(self, stream: str) -> int:
+        return sum(record.commit < self._durable_end for record in self._store.records(stream))
 
     def ends(self, record: Record) -> tuple[int, ...]:
         """Return the positions that an answer may give for a write whose last event this is.
@@ -87,7 +87,7 @@ class Truth:
         """Return whether a stream that never existed cannot be deleted."""
         return not self._store.version.deletes_what_never_was
 
-    def is_buried(self, source: str) -> bool:
+    def is_hard_deleted(self, source: str) -> bool:
         """Return whether the stream was hard-deleted."""
         return source != ALL and self._store.last_number(source) > len(self._store.records(source))
 
@@ -96,9 +96,7 @@ class Truth:
         return all(hidden_below <= record.number for hidden_below in self._bounds_after(record, count))
 
     def _bounds_after(self, record: Record, count: int) -> Iterator[int]:
-        """Note the events that the stream's metadata has hidden since. An event is written and its stream recreated
-        in one step.
-        """
+        """Yield the first readable event number under each metadata of the stream since this event."""
         metadata = self._store.records(f"$${record.stream}")
         before = [entry for entry in metadata if entry.commit < record.commit]
         after = metadata[len(before) :]

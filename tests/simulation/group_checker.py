@@ -24,7 +24,7 @@ from trio_extreme.embedded.requests.clients import Request
 _COMES_AGAIN = (NakAction.Retry, NakAction.Unknown)
 
 
-class Overseer:
+class GroupChecker:
     """Watches the groups of all nodes that run meanwhile."""
 
     def __init__(self, trace: Trace) -> None:
@@ -37,12 +37,11 @@ class Overseer:
         # For each group: how often each event was delivered, and the events handled since the node started.
         self._times: dict[tuple[str, bytes], int] = {}
         self._done: set[tuple[str, bytes]] = set()
-        #: The numbers from which on a group may hand out anything since the node restarted.
+        #: For each group, the lowest event number that it may deliver since the node restarted.
         self._first: dict[str, int] = {}
 
     @contextmanager
     def watching(self) -> Iterator[None]:
-        """Watch while the body runs."""
         with ExitStack() as stack:
             for kind, name, note in (
                 (Group, "join", self._joins),
@@ -50,11 +49,11 @@ class Overseer:
                 (Group, "dismiss", self._leaves),
                 (Group, "ack", self._acks),
                 (Group, "nak", self._naks),
-                (Groups, "ack", self._says),
-                (Groups, "nak", self._says),
+                (Groups, "ack", self._check_ids),
+                (Groups, "nak", self._check_ids),
                 (Groups, "load", self._begins),
             ):
-                stack.enter_context(_told_before(kind, name, note))
+                stack.enter_context(_spy(kind, name, note))
             stack.enter_context(self._watching_pushes())
             yield
 
@@ -100,16 +99,16 @@ class Overseer:
             self._over(group, event_id, handled=action not in _COMES_AGAIN)
 
     def _over(self, group: Group, event_id: bytes, *, handled: bool) -> None:
-        # An ack that comes too late counts for nothing.
+        # The node ignores an ack that comes too late.
         if event_id in group.outstanding and handled:
             self._done.add((group.key, event_id))
         for held in self._out.values():
             held.pop(event_id, None)
 
-    def _says(self, groups: Groups, request: Request) -> None:
+    def _check_ids(self, groups: Groups, request: Request) -> None:
         name = request.message.subscription_id
         if name not in groups._groups:
-            self._trace.problem(f"something is said of events of {name!r}, which no group was confirmed as")
+            self._trace.problem(f"an ack or nak names the unknown subscription {name!r}")
         _, consumer = groups._consumers.get((request.client, request.correlation), (None, None))
         had = set(request.message.processed_event_ids) if consumer is None else self._had[consumer]
         for event_id in set(request.message.processed_event_ids) - had:
@@ -136,7 +135,7 @@ class Overseer:
 
 
 @contextmanager
-def _told_before(kind: type[Any], name: str, note: Any) -> Iterator[None]:
+def _spy(kind: type[Any], name: str, note: Any) -> Iterator[None]:
     """Call `note` with a method's arguments before the method runs, because it may lead to more events."""
     method = getattr(kind, name)
 

@@ -17,45 +17,44 @@ from math import inf
 import trio
 
 from tests.simulation.ledger import Call, Ledger
-from tests.simulation.trace import Cutter, Frame, Trace
+from tests.simulation.trace import Frame, FrameSplitter, Trace
 from trio_extreme.wire import schema
 from trio_extreme.wire.commands import Command, command_name
 from trio_extreme.wire.framing import NO_CORRELATION
 
-_SAID = (Command.PERSISTENT_SUBSCRIPTION_ACK_EVENTS, Command.PERSISTENT_SUBSCRIPTION_NAK_EVENTS)
-"""What is said of a group's events."""
+_ACKS = (Command.PERSISTENT_SUBSCRIPTION_ACK_EVENTS, Command.PERSISTENT_SUBSCRIPTION_NAK_EVENTS)
 
-_ANSWERS = (Command.HEARTBEAT_RESPONSE, Command.UNSUBSCRIBE_FROM_STREAM, *_SAID)
-"""Commands under an id that was used before."""
+_ANSWERS = (Command.HEARTBEAT_RESPONSE, Command.UNSUBSCRIBE_FROM_STREAM, *_ACKS)
+"""These commands reuse a correlation id."""
 
 _REPEATED = (
     Command.CREATE_PERSISTENT_SUBSCRIPTION,
     Command.UPDATE_PERSISTENT_SUBSCRIPTION,
     Command.DELETE_PERSISTENT_SUBSCRIPTION,
 )
-"""Commands that may be: if a server ignores them, the client sends them again under the same id."""
+"""If a server ignores these commands, the client sends them again with the same id."""
 
 _URGENT = (*_ANSWERS, Command.HEARTBEAT_REQUEST)
-"""What never waits behind requests."""
+"""These commands never wait for requests."""
 
 
-class Wire:
+class FrameChecker:
     """The frames of one client on all its connections."""
 
     def __init__(self, client: str, attempt_timeout: float, ledger: Ledger, trace: Trace) -> None:
         self.client = client
         #: A `ClientEnd` for each connection.
         self.ends = []
-        #: Looks at the client's buffers; set once there is a connection to look at.
-        self.look: Callable[[], None] = lambda: None
-        #: The ids of the events of groups of which something was said.
-        self.said: set[bytes] = set()
+        #: Checks the client's buffers, once it is connected.
+        self.check_buffers: Callable[[], None] = lambda: None
+        #: The ids of acked and nacked events.
+        self.settled: set[bytes] = set()
         self._ledger = ledger
         self._trace = trace
         self._used: set[bytes] = set()
         self._order = Order(attempt_timeout, trace)
-        self._incoming = Cutter()
-        # Heartbeats that the client was asked for, and has filed once it comes back for more.
+        self._incoming = FrameSplitter()
+        # Received heartbeats. Their answers are due once the client reads again.
         self._asked: deque[bytes] = deque()
         self._owed: deque[bytes] = deque()
 
@@ -63,7 +62,7 @@ class Wire:
         """The client opens a connection."""
         if open_ones := [end.label for end in self.ends if not end.is_closed]:
             self._trace.problem(f"{label} is opened while {', '.join(open_ones)} is not closed yet")
-        self._incoming = Cutter()
+        self._incoming = FrameSplitter()
         self._asked.clear()
         self._owed.clear()
 
@@ -80,7 +79,7 @@ class Wire:
         """The client has dispatched all received frames."""
         self._owed += self._asked
         self._asked.clear()
-        self.look()
+        self.check_buffers()
 
     def sends(self, label: str, frames: Sequence[Frame]) -> None:
         """The client hands frames to its socket."""
@@ -89,8 +88,8 @@ class Wire:
             self._check_id(frame)
             if frame.command in (Command.WRITE_EVENTS, Command.TRANSACTION_WRITE):
                 self._check_caller(label, frame)
-            elif frame.command in _SAID:
-                self.said.update(frame.message.processed_event_ids)
+            elif frame.command in _ACKS:
+                self.settled.update(frame.message.processed_event_ids)
         # A session that has just ended has nothing to send.
         if frames:
             self._check_lanes(label, frames)
@@ -123,7 +122,7 @@ class Wire:
     def _check_lanes(self, label: str, frames: Sequence[Frame]) -> None:
         urgent = [frame.command in _URGENT for frame in frames]
         if urgent != sorted(urgent, reverse=True):
-            self._trace.problem(f"{label} sends what is urgent after requests")
+            self._trace.problem(f"{label} sends urgent frames after requests")
 
     def _check_heartbeats(self, label: str, frames: Sequence[Frame]) -> None:
         answered = [frame.correlation for frame in frames if frame.command == Command.HEARTBEAT_RESPONSE]
@@ -141,9 +140,9 @@ class Order:
     def __init__(self, attempt_timeout: float, trace: Trace) -> None:
         self._attempt_timeout = attempt_timeout
         self._trace = trace
-        # Of each call: which of all sendings was its first.
+        # For each call, the sequence number of its first frame.
         self._first: dict[int, int] = {}
-        # Of each that was sent and not answered: which of all sendings was its last, and when it was.
+        # For each unanswered call, the sequence number and time of its last frame.
         self._sent: dict[int, tuple[int, float]] = {}
         self._by_correlation: dict[bytes, int] = {}
         self._count = 0
@@ -170,5 +169,5 @@ class Order:
         self._by_correlation[correlation] = call.number
 
     def answered(self, correlation: bytes) -> None:
-        """Something came back to it, so the next session owes it nothing."""
+        """Note an answer: the next session need not repeat this call."""
         self._sent.pop(self._by_correlation.get(correlation, 0), None)

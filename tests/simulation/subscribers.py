@@ -1,0 +1,164 @@
+"""The kinds of consumers: of everything, of filtered events, and of new events."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import trio
+
+from tests.simulation.consumers import Consumer, Noticed, Period, Resubscribe, Seen
+from tests.simulation.filters import FilterCase
+from tests.simulation.oracle import Offset, Stored
+from tests.simulation.workloads import Context
+from trio_extreme import END, START, Position
+from trio_extreme.model.notices import Checkpoint, Reconnected
+from trio_extreme.model.values import ALL
+
+
+class CatchUp(Consumer):
+    """A catch-up consumer. Some leave now and then, and resume after their last checkpoint."""
+
+    def __init__(self, context: Context, source: str) -> None:
+        super().__init__(context, source)
+        self._resubscribe_rate = self.random.choice((0.0, 0.0, 0.02))
+        self._start: dict[str, Any] = {}
+        self._options: dict[str, Any] = {}
+        self.set_limits(self.client.settings.buffer_events, self.client.settings.buffer_bytes)
+
+    def missing(self, period: Period) -> list[Offset]:
+        """Events that could be read at all times. An event that was hidden for a while may be missing."""
+        return [event.offset for event in self.wanted(period) if event.lasting]
+
+    def is_waiting(self, period: Period, *, at_the_end: bool) -> bool:
+        return bool(self.missing(period))
+
+    @property
+    def expects_stream_deleted(self) -> bool:
+        """Return whether StreamDeleted is still to be raised."""
+        return not self.periods or self.periods[-1].error is None
+
+    def open(self) -> Any:
+        self._start = self._resume() if self.periods else self._begin()
+        self.note(f"subscribes with {self._start}")
+        conn, options = self.client.conn, self._start | self._options
+        return conn.subscribe_all(**options) if self.stream == ALL else conn.subscribe(self.stream, **options)
+
+    def entered(self) -> None:
+        if self._start.get("start") is END:
+            self.periods[-1].first_wanted = self.oracle.next_offset(self.stream)
+
+    def _begin(self) -> dict[str, Any]:
+        """The argument that says where to start, and the first event that may and must be received."""
+        start: Offset = Position(0, 0) if self.stream == ALL else 0
+        stored = [event.offset for event in self.oracle.durable(self.stream)]
+        kind = self.random.choice(("nothing yet", "start", "start", "here", "after", "end", "ahead"))
+        if kind == "nothing yet" or (kind in ("here", "after") and not stored):
+            argument: dict[str, Any] = {"after": None}
+        elif kind == "start":
+            argument = {"start": START}
+        elif kind == "ahead" and self.stream != ALL:
+            ahead = len(stored) + self.random.randrange(4)
+            argument, start = {"after": ahead}, ahead + 1
+        elif kind in ("end", "ahead"):
+            argument, start = {"start": END}, self.oracle.next_durable_offset(self.stream)
+        else:
+            at = self.random.choice(stored)
+            argument = {"start" if kind == "here" else "after": at}
+            start = at if kind == "here" else _following(at)
+        self.periods.append(Period(start, start))
+        return argument
+
+    def _resume(self) -> dict[str, Any]:
+        """Return the argument that resumes after the previous subscription."""
+        kept = [offset for entry in self.periods[-1].history if (offset := self.checkpoint_of(entry)) is not None]
+        self.periods[-1].history.append(Noticed(trio.current_time(), None))
+        return {"after": kept[-1]} if kept else self._start
+
+    def checkpoint_of(self, entry: Seen | Noticed) -> Offset | None:
+        """Return the entry's checkpoint, if it has one."""
+        return entry.offset if isinstance(entry, Seen) else None
+
+    async def work(self) -> None:
+        await super().work()
+        history = self.periods[-1].history
+        kept = history and self.checkpoint_of(history[-1]) is not None
+        if kept and not self.is_calm and self.random.random() < self._resubscribe_rate:
+            raise Resubscribe
+
+
+class Filtered(CatchUp):
+    """Follows the log with a filter. It saves checkpoints between events too, and resumes after them."""
+
+    def __init__(self, context: Context, choice: FilterCase) -> None:
+        super().__init__(context, ALL)
+        self._choice = choice
+        self._options = {"filter": choice.filter}
+        self._resubscribe_rate = self.random.choice((0.0, 0.05, 0.3))
+        self.style = self.random.choice(("notices", "notices", "notices", self.style))
+
+    def __repr__(self) -> str:
+        return f"{super().__repr__()} with {self._choice.filter!r}"
+
+    def stored(self) -> list[Stored]:
+        return self.oracle.matching(self._choice.matches)
+
+    def checkpoint_of(self, entry: Seen | Noticed) -> Offset | None:
+        if isinstance(entry, Noticed) and isinstance(entry.notice, Checkpoint):
+            return entry.notice.position
+        return super().checkpoint_of(entry)
+
+
+class Live(Consumer):
+    """Follows new events. If it is dropped for being too slow, it subscribes again."""
+
+    may_overflow = True
+
+    def __init__(self, context: Context, source: str) -> None:
+        super().__init__(context, source)
+        # Without notices, the log reports gaps, and says less of where they are.
+        self.style = self.random.choice(("notices", "notices", "notices", self.style))
+        self._allowed: Offset
+        self.set_limits(self.client.settings.live_buffer_events, self.client.settings.live_buffer_bytes)
+
+    def missing(self, period: Period) -> list[Offset]:
+        """Return the events that came while it was subscribed, outside of reported gaps."""
+        if not self.wants_notices and self._was_warned():
+            return []
+        return [event.offset for event in self.wanted(period) if not _is_excused(period, event.offset)]
+
+    def _was_warned(self) -> bool:
+        name = "the log of all streams" if self.stream == ALL else f"stream {self.stream!r}"
+        wanted = f"the subscription to {name} was interrupted: events may be missing"
+        return wanted in self.client.trace.warnings
+
+    def is_waiting(self, period: Period, *, at_the_end: bool) -> bool:
+        """Return whether the last event is still to come. Earlier ones may be in a gap."""
+        wanted = self.wanted(period) if at_the_end else []
+        return bool(wanted) and wanted[-1] == self.oracle.stored(self.stream)[-1]
+
+    def open(self) -> Any:
+        self._allowed = self.oracle.next_durable_offset(self.stream)
+        conn = self.client.conn
+        return conn.subscribe_all_live() if self.stream == ALL else conn.subscribe_live(self.stream)
+
+    def entered(self) -> None:
+        self.periods.append(Period(self._allowed, self.oracle.next_offset(self.stream)))
+
+
+def _is_excused(period: Period, offset: Offset) -> bool:
+    """Return whether a possible gap was reported at this event, or the subscription had ended."""
+    reported = False
+    for entry in period.history:
+        if isinstance(entry, Seen):
+            if entry.offset > offset:
+                return reported
+            reported = False
+        elif isinstance(entry.notice, Reconnected):
+            reported |= entry.notice.gap_possible
+    return reported or period.error is not None
+
+
+def _following(offset: Offset) -> Offset:
+    if isinstance(offset, Position):
+        return Position(offset.commit, offset.prepare + 1)
+    return offset + 1
