@@ -13,7 +13,7 @@ async def test_numbers_start_at_zero_and_continue(conn):
     assert first.position < second.position
 
 
-async def test_numbers_continue_after_a_soft_delete(conn, soft_deleted):
+async def test_numbers_continue_in_a_soft_deleted_stream(conn, soft_deleted):
     result = await conn.append("people", new_events(2))
     assert (result.first, result.last) == (3, 4)
     assert await read_numbers(conn) == [3, 4]
