@@ -8,10 +8,6 @@ from trio_extreme.model.values import Position
 from trio_extreme.wire import schema
 
 
-def asked(operation, message):
-    return message.FromString(operation.payload())
-
-
 def inclusive(commit, prepare):
     return Position(commit, prepare, inclusive=True)
 
@@ -25,58 +21,20 @@ SIZE = 10
 
 
 class Log:
-    """A log with records of ten bytes, of which pages show the first `visible`."""
+    """A log of which pages show the first `visible` records. A filter examines as many as a page may have."""
 
-    def __init__(self, places):
-        self.places = sorted(places)
-        self.visible = len(self.places)
-
-    def read(self, track, count=100):
-        """The page that the track asks for, over the wire."""
-        operation = track.request(track.next, count, by_server=False)
-        question = asked(operation, schema.ReadAllEvents)
-        start = Position(question.commit_position, question.prepare_position)
-        found = [place for place in self.places[: self.visible] if place >= start][: question.max_count]
-        following = self._behind(found[-1]) if found else start
-        done = schema.ReadAllEventsCompleted(
-            commit_position=start.commit,
-            prepare_position=start.prepare,
-            events=self.push(*found),
-            next_commit_position=following.commit,
-            next_prepare_position=following.prepare,
-        )
-        return operation.read(done.SerializeToString())
-
-    @staticmethod
-    def _behind(place):
-        """Return the start of the next page: after a record, or after an event within a transaction."""
-        if place.commit == place.prepare:
-            return Position(place.commit + SIZE, 0)
-        return Position(place.commit, place.prepare + SIZE)
-
-    @staticmethod
-    def push(*places):
-        return [
-            schema.ResolvedEvent(event=record(0), commit_position=place.commit, prepare_position=place.prepare)
-            for place in places
-        ]
-
-
-class FilteredLog(Log):
-    """A log of which only some records match. A server that filters examines as many of them as a page may have."""
-
-    def __init__(self, places, matching):
-        super().__init__(places)
+    def __init__(self, positions, matching=()):
+        self.positions = sorted(positions)
+        self.visible = len(self.positions)
         self.matching = set(matching)
 
-    def page(self, track, count=100, *, filters=True):
-        """The page that `track` asks for, over the wire."""
-        operation = track.request(track.next, count, by_server=filters)
-        question = asked(operation, schema.FilteredReadAllEvents if filters else schema.ReadAllEvents)
-        start = Position(question.commit_position, question.prepare_position)
-        rest = [place for place in self.places[: self.visible] if place >= start]
-        seen = rest[: question.max_count]
-        following = self._behind(seen[-1]) if seen else start
+    def read(self, catch_up, count=100, *, filters=False):
+        """The page that `catch_up` asks for, over the wire."""
+        operation = catch_up.request(catch_up.next, count, by_server=filters)
+        start = Position(operation.request.commit_position, operation.request.prepare_position)
+        rest = [position for position in self.positions[: self.visible] if position >= start]
+        seen = rest[: operation.request.max_count]
+        following = _after(seen[-1]) if seen else start
         kind = schema.FilteredReadAllEventsCompleted if filters else schema.ReadAllEventsCompleted
         done = kind(
             events=self.sent_by(*seen, filters=filters),
@@ -84,30 +42,37 @@ class FilteredLog(Log):
             next_prepare_position=following.prepare,
         )
         if filters:
-            done.is_end_of_stream = len(seen) < question.max_count
+            done.is_end_of_stream = len(seen) < operation.request.max_count
         return operation.read(done.SerializeToString())
 
-    def send(self, *places):
+    def send(self, *positions):
         """These records, each in a stream that matches or does not."""
         return [
             schema.ResolvedEvent(
-                event=record(0, stream="yes" if place in self.matching else "no"),
-                commit_position=place.commit,
-                prepare_position=place.prepare,
+                event=record(0, stream="yes" if position in self.matching else "no"),
+                commit_position=position.commit,
+                prepare_position=position.prepare,
             )
-            for place in places
+            for position in positions
         ]
 
-    def sent_by(self, *places, filters):
+    def sent_by(self, *positions, filters):
         """Return the records that a server sends, with or without filtering."""
-        return self.send(*[place for place in places if not filters or place in self.matching])
+        return self.send(*[position for position in positions if not filters or position in self.matching])
 
 
-def at(*places):
-    return [Position(place, place) for place in places]
+def _after(position):
+    """Return the start of the next page: after a record, or after an event within a transaction."""
+    if position.commit == position.prepare:
+        return Position(position.commit + SIZE, 0)
+    return Position(position.commit, position.prepare + SIZE)
 
 
-def places_of(events):
+def at(*commits):
+    return [Position(commit, commit) for commit in commits]
+
+
+def positions_of(events):
     return [event.position for event in events]
 
 
@@ -126,23 +91,25 @@ class Choices:
 
 def some_log(gaps):
     """Return the positions of plain events and transactions, with hidden records between them."""
-    places = []
-    position = 0
+    positions = []
+    offset = 0
     for hidden, events in gaps:
-        position += SIZE * hidden
-        prepares = [position + SIZE * number for number in range(events)]
-        position += SIZE * events
-        places += [Position(position, prepare) for prepare in prepares] or at(position)
-        position += SIZE
-    return places
+        offset += SIZE * hidden
+        prepares = [offset + SIZE * number for number in range(events)]
+        offset += SIZE * events
+        positions += [Position(offset, prepare) for prepare in prepares] or at(offset)
+        offset += SIZE
+    return positions
 
 
-def with_transaction(places, count):
+def with_transaction(positions, count):
     """Round a count of events up to the end of a transaction.
 
     A transaction shows as a whole: servers read it when they read its commit.
     """
-    return count + len([place for place in places[count:] if count and place.commit == places[count - 1].commit])
+    return count + len(
+        [position for position in positions[count:] if count and position.commit == positions[count - 1].commit]
+    )
 
 
 LOGS = st.lists(st.tuples(st.integers(0, 2), st.sampled_from([0, 0, 1, 3])), max_size=15).map(some_log)

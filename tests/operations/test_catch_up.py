@@ -3,19 +3,7 @@
 import pytest
 from hypothesis import given, strategies as st
 
-from tests.operations.logs import (
-    LOGS,
-    START,
-    YES,
-    Choices,
-    FilteredLog,
-    Log,
-    asked,
-    at,
-    inclusive,
-    places_of,
-    with_transaction,
-)
+from tests.operations.logs import LOGS, START, YES, Choices, Log, at, inclusive, positions_of, with_transaction
 from tests.support.answers import record
 from trio_extreme.model.events import Events, LogEvent
 from trio_extreme.model.values import Position
@@ -31,8 +19,8 @@ def in_stream(first=0):
     return StreamCatchUpPosition("s", first, resolve_links=True, require_master=False)
 
 
-def in_log(place=START):
-    return LogCatchUpPosition(place, resolve_links=False, require_master=False)
+def in_log(checkpoint=START):
+    return LogCatchUpPosition(checkpoint, resolve_links=False, require_master=False)
 
 
 class Stream:
@@ -45,8 +33,8 @@ class Stream:
 
     def read(self, position, count=100):
         operation = position.request(position.next, count)
-        question = asked(operation, schema.ReadStreamEvents)
-        first, end = question.from_event_number, question.from_event_number + question.max_count
+        request = operation.request
+        first, end = request.from_event_number, request.from_event_number + request.max_count
         done = schema.ReadStreamEventsCompleted(
             events=[self._event(schema.ResolvedIndexedEvent, n) for n in self.numbers if first <= n < end],
             result=Read.Success,
@@ -90,29 +78,29 @@ def test_the_target_is_the_confirmed_position():
     position.set_target(Confirmation(90, None))
     position.take_page(LOG.read(position))
     assert position.reached
-    for place in (Position(80, 80), Position(100, 100), Position(90, 0)):
-        position = in_log(place)
+    for checkpoint in (Position(80, 80), Position(100, 100), Position(90, 0)):
+        position = in_log(checkpoint)
         position.set_target(Confirmation(80, None))
         assert position.reached
 
 
-def transaction_page(*places):
-    end = Position(places[-1].commit, places[-1].prepare + 10)
-    return LogPage(Events(LogEvent, Log.push(*places)), end, is_end=False, size=0, at=START)
+def transaction_page(*positions):
+    end = Position(positions[-1].commit, positions[-1].prepare + 10)
+    return LogPage(Events(LogEvent, LOG.send(*positions)), end, is_end=False, size=0, at=START)
 
 
 def empty_page(position):
     return LogPage(Events(LogEvent, ()), position.next, is_end=True, size=0, at=position.next)
 
 
-def test_the_last_record_commits_a_transaction():
+def test_a_target_that_commits_a_transaction_is_reached_with_an_empty_page():
     """Its events come before it, so all of them have been read when a page brings nothing more."""
-    first, second, third = [Position(90, place) for place in (50, 60, 70)]
+    first, second, third = [Position(90, each) for each in (50, 60, 70)]
     position = in_log()
     position.take_page(transaction_page(first, second))
     position.set_target(Confirmation(90, None))
     assert (position.reached, position.next) == (False, second)
-    assert places_of(position.take_page(transaction_page(second, third))) == [third]
+    assert positions_of(position.take_page(transaction_page(second, third))) == [third]
     assert not position.reached
     position.take_page(empty_page(position))
     assert position.reached
@@ -123,7 +111,7 @@ def test_the_last_record_commits_a_transaction():
 
 
 @pytest.mark.parametrize(
-    ("place", "ahead"),
+    ("checkpoint", "ahead"),
     [
         (Position(90, 90), False),
         (Position(110, 110), False),
@@ -132,14 +120,14 @@ def test_the_last_record_commits_a_transaction():
         (Position(120, 120), True),
     ],
 )
-def test_a_position_past_the_end_of_the_log(place, ahead):
-    position = in_log(place)
+def test_the_probe_shows_whether_a_position_is_past_the_end(checkpoint, ahead):
+    position = in_log(checkpoint)
     end = schema.ReadAllEventsCompleted(
         commit_position=110, prepare_position=110, next_commit_position=110, next_prepare_position=110
     )
-    assert asked(position.probe(), schema.ReadAllEvents).require_master
+    assert schema.ReadAllEvents.FromString(position.probe().payload()).require_master
     page = position.probe().read(end.SerializeToString())
-    assert position.ahead_of(page) == ((place, Position(110, 110)) if ahead else None)
+    assert position.ahead_of(page) == ((checkpoint, Position(110, 110)) if ahead else None)
 
 
 def test_only_an_empty_page_suggests_a_position_past_the_end():
@@ -152,37 +140,37 @@ def test_only_an_empty_page_suggests_a_position_past_the_end():
 
 # --- with a filter
 
-FILTERED = FilteredLog(at(0, 10, 20, 40, 50, 60, 90), at(20, 60))
+FILTERED = Log(at(0, 10, 20, 40, 50, 60, 90), at(20, 60))
 
 
-def filtered(place=START, *, locally=False):
-    position = FilteredCatchUpPosition(place, YES, resolve_links=False, require_master=True)
+def filtered(checkpoint=START, *, locally=False):
+    position = FilteredCatchUpPosition(checkpoint, YES, resolve_links=False, require_master=True)
     if locally:
         position.local_filter = position.requests.local_filter
     return position
 
 
-@pytest.mark.parametrize("place", [inclusive(20, 0), inclusive(20, 20)])
-def test_an_event_that_is_written_exactly_at_a_checkpoint(place):
+@pytest.mark.parametrize("checkpoint", [inclusive(20, 0), inclusive(20, 20)])
+def test_an_event_exactly_at_a_checkpoint_is_new(checkpoint):
     """KurrentDB#4970: the end of the log is reported as a checkpoint, and the next event is written there."""
-    position = filtered(place)
-    assert places_of(position.take_page(FILTERED.page(position, 1))) == at(20)
-    assert places_of(filtered(place).take_pushed(FILTERED.send(*at(20))).events) == at(20)
+    position = filtered(checkpoint)
+    assert positions_of(position.take_page(FILTERED.read(position, 1, filters=True))) == at(20)
+    assert positions_of(filtered(checkpoint).take_pushed(FILTERED.send(*at(20))).events) == at(20)
 
 
-# --- whatever comes
+# --- property tests
 
 
 @given(st.data(), st.sets(st.integers(0, 40)).map(sorted), st.integers(0, 45), st.booleans())
-def test_each_event_of_a_stream_once(data, numbers, first, links):
+def test_each_event_of_a_stream_is_returned_once(data, numbers, first, links):
     """Pages and pushes of any length that overlap, repeat or leave out events, of a stream with holes."""
     choose, position, read = Choices(data), in_stream(first), []
     server, live = Stream(numbers, links=links), False
     for _ in range(choose.number(0, 12)):
         if live:
             begin = choose.number(0, max(0, len(numbers) - 1))
-            run = [number for number in numbers[begin : begin + choose.number(1, 8)] if choose.number(0, 9)]
-            taken = position.take_pushed(server.push(*run)) if run else None
+            batch = [number for number in numbers[begin : begin + choose.number(1, 8)] if choose.number(0, 9)]
+            taken = position.take_pushed(server.push(*batch)) if batch else None
             read += numbers_of(taken.events) if taken else []
             live = not (taken and taken.gap)
         else:
@@ -202,24 +190,24 @@ class Follower:
     With `matching` it has a filter, and its servers filter or do not.
     """
 
-    def __init__(self, choose, places, place, *, matching=None):
+    def __init__(self, choose, positions, checkpoint, *, matching=None):
         self.choose = choose
-        self.log = FilteredLog(places, places if matching is None else matching)
+        self.log = Log(positions, positions if matching is None else matching)
         self._has_filter = matching is not None
-        self.position = filtered(place) if self._has_filter else in_log(place)
-        self._first = place
+        self.position = filtered(checkpoint) if self._has_filter else in_log(checkpoint)
+        self._first = checkpoint
         self._filters = False
         self.read = []
 
     def new_session(self):
         if self._has_filter:
             self._filters = self.choose.flag()
-            place = self.position.checkpoint()
-            if place is not None and self.choose.flag():
-                self.position = filtered(place)
+            checkpoint = self.position.checkpoint()
+            if checkpoint is not None and self.choose.flag():
+                self.position = filtered(checkpoint)
 
     def take_page(self):
-        page = self.log.page(self.position, self.choose.number(1, 6), filters=self._filters)
+        page = self.log.read(self.position, self.choose.number(1, 6), filters=self._filters)
         self._take(self.position.take_page(page))
         return page
 
@@ -227,23 +215,23 @@ class Follower:
         while not self.take_page().is_end:
             pass
 
-    def subscribe(self, horizon):
+    def subscribe(self, confirmed):
         if self._has_filter:
             self.position.local_filter = None if self._filters else self.position.requests.local_filter
-        self.position.set_target(Confirmation(horizon, None))
+        self.position.set_target(Confirmation(confirmed, None))
 
-    def take_pushed(self, run, before):
+    def take_pushed(self, batch, before):
         """Take some events, perhaps with a checkpoint between them; `before` events of the log are older."""
-        cut = self.choose.number(0, len(run)) if self._filters else len(run)
-        self._push(run[:cut], before)
-        if 0 < cut < len(run):
-            if self.position.skip_to(inclusive(run[cut - 1].commit, run[cut - 1].prepare)):
+        cut = self.choose.number(0, len(batch)) if self._filters else len(batch)
+        self._push(batch[:cut], before)
+        if 0 < cut < len(batch):
+            if self.position.skip_to(inclusive(batch[cut - 1].commit, batch[cut - 1].prepare)):
                 self._fill_gap(before)
             self._check_checkpoint()
-        self._push(run[cut:], before)
+        self._push(batch[cut:], before)
 
-    def _push(self, run, before):
-        sent = self.log.sent_by(*run, filters=self._filters)
+    def _push(self, batch, before):
+        sent = self.log.sent_by(*batch, filters=self._filters)
         if sent:
             taken = self.position.take_pushed(sent)
             self._take(taken.events)
@@ -253,7 +241,7 @@ class Follower:
     def _fill_gap(self, before):
         """Read pages up to the pushed events. If none is missing before them, they may be released earlier."""
         while not self.position.reached:
-            if set(self.log.places[:before]) & set(self.wanted) <= set(self.read) and self.choose.flag():
+            if set(self.log.positions[:before]) & set(self.wanted) <= set(self.read) and self.choose.flag():
                 self._take(self.position.stop_waiting_for_pages())
                 break
             self.take_page()
@@ -263,50 +251,50 @@ class Follower:
             self._take(self.position.stop_waiting_for_pages())
 
     def _take(self, events):
-        self.read += places_of(events)
+        self.read += positions_of(events)
         self._check_checkpoint()
 
     def _check_checkpoint(self):
         """All matches before a checkpoint were returned, and no others."""
-        place = self.position.checkpoint(self.choose.number(0, 3)) if self._has_filter else None
-        if place is not None:
-            assert place.inclusive
-            assert [each for each in self.wanted if each < place] == self.read
+        checkpoint = self.position.checkpoint(self.choose.number(0, 3)) if self._has_filter else None
+        if checkpoint is not None:
+            assert checkpoint.inclusive
+            assert [each for each in self.wanted if each < checkpoint] == self.read
 
     @property
     def wanted(self):
-        return [place for place in self.log.places if place in self.log.matching and place > self._first]
+        return [each for each in self.log.positions if each in self.log.matching and each > self._first]
 
 
 @pytest.mark.parametrize("has_filter", [False, True])
 @given(st.data(), LOGS)
-def test_each_event_of_the_log_once(has_filter, data, places):
+def test_each_event_of_the_log_is_returned_once(has_filter, data, positions):
     """Sessions with servers that return events late, and push events that pages already brought."""
     choose = Choices(data)
-    begin = choose.number(0, len(places)) - 1
-    matching = [place for place in places if choose.flag()] if has_filter else None
-    follower = Follower(choose, places, places[begin] if begin >= 0 else START, matching=matching)
+    begin = choose.number(0, len(positions)) - 1
+    matching = [each for each in positions if choose.flag()] if has_filter else None
+    follower = Follower(choose, positions, positions[begin] if begin >= 0 else START, matching=matching)
     log, written = follower.log, 0
     for _ in range(choose.number(0, 3)):
-        written = choose.number(written, len(places))
-        log.visible = with_transaction(places, written)
+        written = choose.number(written, len(positions))
+        log.visible = with_transaction(positions, written)
         follower.new_session()
         if choose.flag():
             follower.take_page()
-        log.visible = with_transaction(places, max(0, written - choose.number(0, 3)))
-        horizon = places[written - 1].commit if written else -1
-        follower.subscribe(horizon)
+        log.visible = with_transaction(positions, max(0, written - choose.number(0, 3)))
+        confirmed = positions[written - 1].commit if written else -1
+        follower.subscribe(confirmed)
         follower.read_to_end()
         follower.stop_waiting()
-        log.visible = len(places)
+        log.visible = len(positions)
         # All events of a transaction have the same commit position.
-        following = [place for place in places if place.commit > horizon]
+        following = [each for each in positions if each.commit > confirmed]
         while following and choose.number(0, 5):
-            next_one, count = places.index(following[0]), choose.number(1, 5)
+            next_one, count = positions.index(following[0]), choose.number(1, 5)
             overlap = choose.number(1, 3) if choose.flag() else 0
             following = following[count:]
-            follower.take_pushed(places[max(0, next_one - overlap) : next_one + count], next_one)
-    log.visible = len(places)
+            follower.take_pushed(positions[max(0, next_one - overlap) : next_one + count], next_one)
+    log.visible = len(positions)
     follower.new_session()
     follower.read_to_end()
     assert follower.read == follower.wanted

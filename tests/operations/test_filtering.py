@@ -3,14 +3,7 @@
 import pytest
 
 from tests.support.answers import record
-from trio_extreme.errors import (
-    AccessDenied,
-    BadRequest,
-    NotAuthenticated,
-    ProtocolError,
-    ServerError,
-    Unsupported,
-)
+from trio_extreme.errors import AccessDenied, BadRequest, NotAuthenticated, ProtocolError, ServerError, Unsupported
 from trio_extreme.model.filters import Filter
 from trio_extreme.model.values import Position
 from trio_extreme.operations.base import RetryLater
@@ -32,18 +25,18 @@ Result = schema.FilteredReadAllEventsCompleted.FilteredReadAllResult
 ORDERS = Filter.by_stream("order-", "customer-")
 FORWARD = LogRequests(ORDERS, backwards=False, resolve_links=False, require_master=True)
 BACKWARD = LogRequests(ORDERS, backwards=True, resolve_links=True, require_master=False)
-PLACE = Position(10, 9)
+START = Position(10, 9)
 
 
-def event_at(place, stream):
-    return schema.ResolvedEvent(event=record(0, stream=stream), commit_position=place, prepare_position=place)
+def event_at(commit, stream):
+    return schema.ResolvedEvent(event=record(0, stream=stream), commit_position=commit, prepare_position=commit)
 
 
-def page(*places, following, end=False, result=Result.Success):
+def page(*commits, following, end=False, result=Result.Success):
     return schema.FilteredReadAllEventsCompleted(
         commit_position=10,
         prepare_position=9,
-        events=[event_at(place, f"order-{place}") for place in places],
+        events=[event_at(commit, f"order-{commit}") for commit in commits],
         next_commit_position=following,
         next_prepare_position=0,
         is_end_of_stream=end,
@@ -53,7 +46,7 @@ def page(*places, following, end=False, result=Result.Success):
 
 
 def read(answer, count=50):
-    operation = FORWARD.request(PLACE, count, by_server=True)
+    operation = FORWARD.request(START, count, by_server=True)
     return operation.decide(operation.answer, answer.SerializeToString())
 
 
@@ -68,7 +61,7 @@ def read(answer, count=50):
         (Filter.exclude_system(), Context.EventType, Kind.Regex, [r"^[^\$].*"]),
     ],
 )
-def test_a_filtered_subscription(filter, context, kind, data):
+def test_a_subscription_request_encodes_its_filter(filter, context, kind, data):
     operation = SubscribeFiltered(filter, resolve_links=True)
     expected = schema.FilteredSubscribeToStream(
         event_stream_id="",
@@ -97,14 +90,14 @@ def test_a_filtered_subscription(filter, context, kind, data):
         (page(following=10), 0, True, 0),
     ],
 )
-def test_a_page(answer, events, is_end, unmatched):
+def test_a_page_reports_its_end_and_its_unmatched_events(answer, events, is_end, unmatched):
     answer.next_prepare_position = 9
     found = read(answer)
     assert (len(found.events), found.is_end, found.unmatched, found.dropped) == (events, is_end, unmatched, 0)
-    assert (found.next, found.at) == (Position(answer.next_commit_position, 9), PLACE)
+    assert (found.next, found.at) == (Position(answer.next_commit_position, 9), START)
 
 
-def test_the_end_of_the_log_for_a_position_between_events():
+def test_an_inclusive_position_can_be_the_end_of_the_log():
     """Servers do not know inclusive positions."""
     operation = FORWARD.request(Position(10, 9, inclusive=True), 50, by_server=True)
     answer = page(following=10)
@@ -112,7 +105,7 @@ def test_the_end_of_the_log_for_a_position_between_events():
     assert operation.read(answer.SerializeToString()).is_end
 
 
-def test_backwards():
+def test_a_backward_page_must_move_towards_the_start():
     operation = BACKWARD.request(Position(-1, -1), 50, by_server=True)
     found = operation.read(page(30, 20, following=20).SerializeToString())
     assert (found.next, found.is_end) == (Position(20, 0), False)
@@ -131,7 +124,7 @@ def test_backwards():
         (page(following=-1, result=77), "result 77"),
     ],
 )
-def test_answers_that_no_server_sends(answer, text):
+def test_impossible_pages_are_protocol_errors(answer, text):
     with pytest.raises(ProtocolError, match=text):
         read(answer)
 
@@ -141,9 +134,9 @@ def test_answers_that_no_server_sends(answer, text):
     [(Result.AccessDenied, AccessDenied, r"read the log of all streams \(\$all\)"), (Result.Error, ServerError, "why")],
 )
 @pytest.mark.parametrize(("requests", "plain"), [(FORWARD, 0xB7), (BACKWARD, 0xB9)], ids=["forward", "backward"])
-def test_refusals(requests, plain, result, error, text):
+def test_refusals_raise_their_errors(requests, plain, result, error, text):
     """They can also come in the reply of an unfiltered read: pitfall 34."""
-    operation = requests.request(PLACE, 50, by_server=True)
+    operation = requests.request(START, 50, by_server=True)
     with pytest.raises(error, match=text):
         operation.decide(operation.answer, page(following=-1, result=result).SerializeToString())
     done = schema.ReadAllEventsCompleted(next_commit_position=-1, next_prepare_position=-1, result=result, error="why")
@@ -169,11 +162,11 @@ Completed = schema.FilteredReadAllEventsCompleted
         (0xB7, schema.ReadAllEventsCompleted(result=Result.AccessDenied), (True, True)),
     ],
 )
-def test_server_traits(command, answer, traits):
+def test_the_probe_detects_server_traits(command, answer, traits):
     assert CheckFilterSupport().decide(command, answer.SerializeToString()) == ServerTraits(*traits)
 
 
-def test_answers_that_show_no_traits():
+def test_other_answers_to_the_probe_raise():
     for command, payload, error in (
         (0xF4, b"Not Authenticated", NotAuthenticated),
         (0xF1, b"", RetryLater),
@@ -184,7 +177,7 @@ def test_answers_that_show_no_traits():
             CheckFilterSupport().decide(command, payload)
 
 
-def test_a_regular_expression_that_the_server_cannot_read():
+def test_the_error_names_a_regex_that_the_server_cannot_read():
     broken = Filter.by_stream(regex="(")
     options = {"resolve_links": False, "require_master": False}
     for operation, name in (

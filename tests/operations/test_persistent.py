@@ -3,7 +3,7 @@
 import pytest
 from hypothesis import given, strategies as st
 
-from tests.support.grouping import handed
+from tests.support.grouping import delivery
 from trio_extreme.errors import (
     AccessDenied,
     BadRequest,
@@ -67,16 +67,9 @@ FIELDS = {
 }
 
 
-def create(settings=ALL_SET, *, repeatable=False):
-    return CreateGroup("s", "g", settings, repeatable=repeatable)
-
-
-def update(settings=ALL_SET, *, repeatable=False):
-    return UpdateGroup("s", "g", settings, repeatable=repeatable)
-
-
-def delete():
-    return DeleteGroup("s", "g")
+CREATE = CreateGroup("s", "g", ALL_SET, repeatable=False)
+UPDATE = UpdateGroup("s", "g", ALL_SET, repeatable=False)
+DELETE = DeleteGroup("s", "g")
 
 
 COMPLETED = {
@@ -95,29 +88,27 @@ def answer(operation, result, reason=""):
 
 
 def test_requests():
-    assert schema.CreatePersistentSubscription.FromString(create().payload()) == schema.CreatePersistentSubscription(
-        **FIELDS
-    )
-    assert schema.UpdatePersistentSubscription.FromString(update().payload()) == schema.UpdatePersistentSubscription(
-        **FIELDS
-    )
-    assert schema.DeletePersistentSubscription.FromString(delete().payload()) == schema.DeletePersistentSubscription(
-        subscription_group_name="g", event_stream_id="s"
-    )
+    for operation, message in (
+        (CREATE, schema.CreatePersistentSubscription(**FIELDS)),
+        (UPDATE, schema.UpdatePersistentSubscription(**FIELDS)),
+        (DELETE, schema.DeletePersistentSubscription(subscription_group_name="g", event_stream_id="s")),
+    ):
+        assert type(message).FromString(operation.payload()) == message
 
 
 @pytest.mark.parametrize(("start", "sent"), [(START, 0), (END, -1), (-1, -1), (5, 5)])
 def test_every_field_is_sent_even_if_it_is_zero(start, sent):
     """Servers up to 21.10 require them."""
     settings = PersistentSettings(start_from=start, message_timeout=0.0015, checkpoint_after_time=0.0004)
-    message = schema.CreatePersistentSubscription.FromString(create(settings).payload())
+    operation = CreateGroup("s", "g", settings, repeatable=False)
+    message = schema.CreatePersistentSubscription.FromString(operation.payload())
     assert {field.name for field, _ in message.ListFields()} == set(FIELDS)
     assert (message.start_from, message.prefer_round_robin) == (sent, True)
     assert (message.message_timeout_milliseconds, message.checkpoint_after_time) == (2, 0)
 
 
-@pytest.mark.parametrize("operation", [create(), update(), delete()], ids=["create", "update", "delete"])
-def test_answers(operation):
+@pytest.mark.parametrize("operation", [CREATE, UPDATE, DELETE], ids=["create", "update", "delete"])
+def test_each_result_returns_or_raises(operation):
     # Servers from 22.6 leave out zeros.
     assert answer(operation, SUCCESS) is operation.decide(operation.answer, b"")
     with pytest.raises(BadRequest, match=r"group 'g' of stream 's': Bad stream name\.$"):
@@ -145,23 +136,15 @@ CONNECT = Connect("s", "g", 10)
         (Drop.Unsubscribed, RetryLater),
     ],
 )
-def test_a_refused_connection(reason, error):
+def test_a_drop_instead_of_the_confirmation_raises(reason, error):
     with pytest.raises(error, match="'s'"):
         CONNECT.decide(Command.SUBSCRIPTION_DROPPED, schema.SubscriptionDropped(reason=reason).SerializeToString())
 
 
 # --- events
 
-LEASE = object()
 
-
-def read(*pushes):
-    events = parse_group_events(LEASE, [push.SerializeToString() for push in pushes])
-    assert events is not None
-    return events
-
-
-GOOD = handed(7).SerializeToString()
+GOOD = delivery(7).SerializeToString()
 
 
 @pytest.mark.parametrize(
@@ -171,15 +154,15 @@ GOOD = handed(7).SerializeToString()
         b"\xff",
         GOOD[:-3],
         GOOD * 2,
-        handed(7, id=bytes(15)).SerializeToString(),
+        delivery(7, id=bytes(15)).SerializeToString(),
         schema.PersistentSubscriptionStreamEventAppeared(event=schema.ResolvedIndexedEvent()).SerializeToString(),
         # An invalid link.
         b"\x0a\x06\x12\x04\xff\xff\xff\xff",
     ],
     ids=range(7),
 )
-def test_payloads_that_are_no_event(wrong):
-    assert parse_group_events(LEASE, [GOOD, wrong, GOOD]) is None
+def test_one_invalid_payload_rejects_the_batch(wrong):
+    assert parse_group_events(None, [GOOD, wrong, GOOD]) is None
 
 
 EACH = st.tuples(
@@ -195,11 +178,13 @@ EACH = st.tuples(
 def test_events_that_are_decoded_together_are_the_same_as_one_by_one(each):
     pushes = []
     for number, link, data, event_id, retry in each:
-        push = handed(number, link=None, data=data, id=event_id, retry=retry)
+        push = delivery(number, link=None, data=data, id=event_id, retry=retry)
         if link is not None:
             push.event.link.CopyFrom(schema.EventRecord(event_number=link, event_id=bytes(16), event_type="$>"))
         pushes.append(push)
-    for event, push in zip(read(*pushes), pushes, strict=True):
+    events = parse_group_events(None, [push.SerializeToString() for push in pushes])
+    assert events is not None
+    for event, push in zip(events, pushes, strict=True):
         record = push.event.event
         named = push.event.link if push.event.HasField("link") else record
         assert (event.number, event.data, event.id_bytes) == (record.event_number, record.data, record.event_id)
@@ -215,12 +200,12 @@ def taken(unsent):
     messages = []
     for command, payload in unsent.take():
         if command == Command.PERSISTENT_SUBSCRIPTION_ACK_EVENTS:
-            message, what = schema.PersistentSubscriptionAckEvents.FromString(payload), None
+            message, nak = schema.PersistentSubscriptionAckEvents.FromString(payload), None
         else:
             message = schema.PersistentSubscriptionNakEvents.FromString(payload)
-            what = NakAction(message.action), message.message
+            nak = NakAction(message.action), message.message
         assert message.subscription_id == "s::g"
-        messages.append((what, list(message.processed_event_ids)))
+        messages.append((nak, list(message.processed_event_ids)))
     return messages
 
 
@@ -241,14 +226,14 @@ def test_each_event_is_named_once_in_order_and_in_few_messages(steps):
             assert sum(len(named) for _, named in messages) == waiting
             assert all(0 < len(named) <= MAX_IDS for _, named in messages)
             # No two messages that could be one.
-            short = [what for what, named in messages if len(named) < MAX_IDS]
+            short = [nak for nak, named in messages if len(named) < MAX_IDS]
             assert len(short) == len(set(short))
-            for what, named in messages:
-                sent.setdefault(what, []).extend(named)
+            for nak, named in messages:
+                sent.setdefault(nak, []).extend(named)
         else:
-            count, what = step
-            unsent.add(ids(count, first), what)
+            count, nak = step
+            unsent.add(ids(count, first), nak)
             if count:
-                added.setdefault(what, []).extend(ids(count, first))
+                added.setdefault(nak, []).extend(ids(count, first))
             first += count
     assert sent == added

@@ -88,7 +88,7 @@ def test_a_server_that_leaves_out_zeros_skips_no_events(at, following, may_skip)
         (ALL_FORWARD, AllResult.NotModified, ProtocolError, "result 1"),
     ],
 )
-def test_refusals(operation, result, error, text):
+def test_refusals_raise_their_errors(operation, result, error, text):
     with pytest.raises(error, match=text) as caught:
         answer(operation, result=result, error="why")
     assert type(caught.value) is error
@@ -199,7 +199,7 @@ def test_a_search_examines_more_events_if_few_match():
     assert sizer.count == 500
 
 
-def test_a_search_stays_small_enough_for_a_place_where_all_events_match():
+def test_a_search_stays_small_enough_in_case_all_events_match():
     sizer = PageSizer(500)
     for _ in range(4):
         sizer.learn(1, 100_000, unsent=99)
@@ -241,12 +241,12 @@ def read(data=b"", result=Result.Success, *, number=0, content=1, type="$metadat
         (READ_ACL, Result.AccessDenied, AccessDenied, r"may not read stream '\$settings' \(the right \$r; by default"),
     ],
 )
-def test_a_refused_read(operation, result, error, text):
+def test_a_refused_read_of_metadata_raises(operation, result, error, text):
     with pytest.raises(error, match=text):
         operation.read(read(result=result, type=""))
 
 
-def test_metadata_that_cannot_be_written():
+def test_oversized_or_unparsed_metadata_is_refused():
     with pytest.raises(
         InvalidArgument, match=r"^custom: the document has 20,000,008 bytes of JSON; the servers' limit"
     ):

@@ -16,13 +16,12 @@ def dropped(reason):
     return schema.SubscriptionDropped(reason=reason).SerializeToString()
 
 
-def test_requests():
-    """The empty name of `$all` is written, because servers need the field."""
+def test_the_stream_field_is_sent_even_if_it_is_empty():
     assert STREAM.payload().hex() == "0a01731000"
     assert LOG.payload().hex() == "0a001001"
 
 
-def test_confirmations():
+def test_only_the_confirmation_for_a_stream_has_a_last_number():
     payload = schema.SubscriptionConfirmation(last_commit_position=9, last_event_number=3).SerializeToString()
     assert STREAM.decide(Command.SUBSCRIPTION_CONFIRMATION, payload) == Confirmation(9, 3)
     # For `$all` servers from 22.6 send 0, older ones nothing.
@@ -39,7 +38,7 @@ def test_a_hard_deleted_stream_is_confirmed_too(last_number, is_of_deleted):
     assert Confirmation(9, last_number).is_of_deleted is is_of_deleted
 
 
-def test_the_reason_of_a_drop():
+def test_the_reason_of_a_drop_is_decoded():
     # Servers from 22.6 leave out the reason Unsubscribed, which is zero.
     for payload, reason in ((b"", DropReason.UNSUBSCRIBED), (dropped(Reason.NotFound), DropReason.OTHER)):
         assert STREAM.error_for(Command.SUBSCRIPTION_DROPPED, payload).reason is reason

@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 import trio
 
-from tests.support.following import Consumer, followed, take, take_until
+from tests.support.following import NO_GAP, Consumer, followed, take, take_until
 from tests.support.log_server import (
     CHECKPOINT,
     FILTERED,
@@ -18,26 +18,13 @@ from tests.support.log_server import (
 )
 from tests.support.lost import lose, settle
 from tests.support.peer import open_to
-from trio_extreme import (
-    END,
-    AheadOfServer,
-    CaughtUp,
-    Checkpoint,
-    CheckpointBeyondEnd,
-    Filter,
-    Position,
-    ProtocolError,
-    Reconnected,
-)
+from trio_extreme import END, AheadOfServer, CaughtUp, Checkpoint, CheckpointBeyondEnd, Filter, Position, ProtocolError
 from trio_extreme.operations.filtering import CHECKPOINT_INTERVAL
 from trio_extreme.reading.catch_up import PATIENCE
 from trio_extreme.reading.paging import MAX_DEATHS_LASTING
 from trio_extreme.wire import schema
 
-pytestmark = pytest.mark.usefixtures("autojump_clock")
-
 YES = Filter.by_stream("yes")
-BACK = Reconnected(gap_possible=False)
 
 each_server = pytest.mark.parametrize("filters", [True, False], ids=["filters", "does not"])
 
@@ -52,7 +39,7 @@ def subscribe(conn, **options):
 
 
 async def write(server, *streams):
-    """Have it pushed in one chunk, and let all settle."""
+    """Push events in one chunk, and wait until the client has reacted."""
     server.write(*streams)
     await settle()
 
@@ -61,7 +48,7 @@ async def write(server, *streams):
 
 
 @each_server
-async def test_pages_then_live(filters):
+async def test_matches_are_read_and_then_pushed(filters):
     server = LogServer(["no", "yes", "no", "yes", "no"], filters=filters)
     async with open_to(server) as conn, followed(subscribe(conn)) as consumer:
         await settle()
@@ -69,13 +56,13 @@ async def test_pages_then_live(filters):
         await write(server, "yes", "no")
         await write(server, "no", "yes")
         assert consumer.seen[4:] == [50, 80]
-        assert server.questions == 1
-    assert [asked.start for asked in server.asked] == ([0] if filters else [0, 50])
+        assert server.probes == 1
+    assert [page.start for page in server.pages] == ([0] if filters else [0, 50])
     assert server.commands()[-2:] == [SUBSCRIBE_FILTERED if filters else SUBSCRIBE, UNSUBSCRIBE]
 
 
 @each_server
-async def test_what_was_said_goes_with_every_request(filters):
+async def test_options_go_with_every_request(filters):
     server = LogServer(["yes"], filters=filters)
     options = {"resolve_links": True, "require_master": True, "page_size": 5, "after": Position(0, 0, inclusive=True)}
     async with open_to(server) as conn, followed(subscribe(conn, **options)):
@@ -83,31 +70,30 @@ async def test_what_was_said_goes_with_every_request(filters):
     requests = {request.command: request for request in server.log}
     page = requests[FILTERED if filters else READ].message
     assert (page.resolve_link_tos, page.require_master, page.max_count) == (True, True, 5)
-    feed = requests[SUBSCRIBE_FILTERED if filters else SUBSCRIBE].message
-    assert (feed.event_stream_id, feed.resolve_link_tos) == ("", True)
+    subscription = requests[SUBSCRIBE_FILTERED if filters else SUBSCRIBE].message
+    assert (subscription.event_stream_id, subscription.resolve_link_tos) == ("", True)
     if filters:
-        assert page.filter == feed.filter == schema.Filter(context=0, type=1, data=["yes"])
-        assert feed.checkpoint_interval == CHECKPOINT_INTERVAL
+        assert page.filter == subscription.filter == schema.Filter(context=0, type=1, data=["yes"])
+        assert subscription.checkpoint_interval == CHECKPOINT_INTERVAL
 
 
 # --- checkpoints while reading
 
 
 @each_server
-async def test_while_nothing_matches_the_place_is_told_now_and_then(filters):
-    """A checkpoint comes about every `CHECKPOINT_INTERVAL` events, not with each page."""
+async def test_checkpoints_come_at_intervals_while_nothing_matches(filters):
     server = LogServer(["no"] * 45_000, filters=filters)
     async with open_to(server) as conn, followed(subscribe(conn)) as consumer:
         await settle()
-        places = [notice.position.commit // 10 for notice in consumer.notices if isinstance(notice, Checkpoint)]
+        positions = [notice.position.commit // 10 for notice in consumer.notices if isinstance(notice, Checkpoint)]
         assert consumer.seen[-1] == CaughtUp()
-        assert len(consumer.seen) == len(places) + 1 == 6
-    assert places[-1] == 45_000
-    distances = [after - before for before, after in zip([0, *places], places, strict=False)]
+        assert len(consumer.seen) == len(positions) + 1 == 6
+    assert positions[-1] == 45_000
+    distances = [after - before for before, after in zip([0, *positions], positions, strict=False)]
     assert all(CHECKPOINT_INTERVAL <= distance < CHECKPOINT_INTERVAL + 500 for distance in distances[:-1])
 
 
-async def test_the_end_is_a_place_for_who_begins_there():
+async def test_starting_at_the_end_reports_it_as_a_checkpoint():
     server = LogServer(["yes", "no"])
     async with open_to(server) as conn, followed(subscribe(conn, start=END)) as consumer:
         await settle()
@@ -119,24 +105,23 @@ async def test_the_end_is_a_place_for_who_begins_there():
 # --- checkpoints while live
 
 
-async def test_the_server_says_how_far_it_has_looked():
+async def test_checkpoints_of_the_server_are_reported():
     server = LogServer(["yes"])
     async with open_to(server) as conn, followed(subscribe(conn)) as consumer:
         await settle()
-        (feed,) = server.feeds
+        (subscription,) = server.subscriptions
         server.write("no", "no")
-        server.send_bytes(server.checkpoint(feed, 20))
+        server.send_bytes(server.checkpoint(subscription, 20))
         await settle()
         assert consumer.seen == [0, between(10, 0), CaughtUp(), between(20)]
-        # One at an event that came says nothing that the event does not.
+        # A checkpoint at a delivered event is not reported.
         server.write("yes")
-        server.send_bytes(server.checkpoint(feed, 30))
+        server.send_bytes(server.checkpoint(subscription, 30))
         await settle()
         assert consumer.seen[4:] == [30]
 
 
-async def test_events_and_places_in_one_chunk():
-    """Only the last checkpoint of a chunk is reported, after the events before it."""
+async def test_only_the_last_checkpoint_of_a_chunk_is_reported_after_its_events():
     server = LogServer(["yes"])
     async with open_to(server) as conn, followed(subscribe(conn)) as consumer:
         await settle()
@@ -147,7 +132,7 @@ async def test_events_and_places_in_one_chunk():
         assert consumer.seen[5:] == [80, between(120)]
 
 
-async def test_what_is_sifted_here_tells_places_too(monkeypatch):
+async def test_local_filtering_reports_checkpoints_too(monkeypatch):
     monkeypatch.setattr("trio_extreme.reading.filtered.CHECKPOINT_INTERVAL", 5)
     server = LogServer(["yes"], filters=False)
     async with open_to(server) as conn, followed(subscribe(conn)) as consumer:
@@ -161,7 +146,7 @@ async def test_what_is_sifted_here_tells_places_too(monkeypatch):
         assert consumer.seen[5:] == [150]
 
 
-async def test_a_place_that_is_none():
+async def test_an_invalid_checkpoint_is_a_protocol_error():
     server = LogServer(["yes"])
     async with open_to_servers(server, LogServer(["yes"])) as conn, followed(subscribe(conn)) as consumer:
         await settle()
@@ -171,7 +156,7 @@ async def test_a_place_that_is_none():
     assert server.closed
 
 
-async def test_a_place_that_is_none_and_came_in_an_earlier_session_ends_no_later_one():
+async def test_an_invalid_checkpoint_from_a_lost_session_does_not_end_the_next_one():
     first, second = LogServer(["yes"]), LogServer(["yes"])
     async with open_to_servers(first, second) as conn, subscribe(conn) as events:
         items = events.with_notices()
@@ -186,17 +171,9 @@ async def test_a_place_that_is_none_and_came_in_an_earlier_session_ends_no_later
         assert conn.statistics().reconnects == 1
 
 
-class Anything:
-    """Whatever is asked for."""
-
-    def __contains__(self, _):
-        return True
-
-
 @each_server
-async def test_one_event_of_which_sessions_die_by_chance(filters):
-    """A subscription tolerates more lost sessions than a reader."""
-    dying = [LogServer(["yes"], filters=filters, dies_of=Anything()) for _ in range(MAX_DEATHS_LASTING - 1)]
+async def test_a_subscription_tolerates_more_lost_sessions_than_a_reader(filters):
+    dying = [LogServer(["yes"], filters=filters, drops_pages=True) for _ in range(MAX_DEATHS_LASTING - 1)]
     async with (
         open_to_servers(*dying, LogServer(["yes"], filters=filters)) as conn,
         followed(subscribe(conn, page_size=1)) as consumer,
@@ -210,7 +187,7 @@ async def test_one_event_of_which_sessions_die_by_chance(filters):
 
 
 @each_server
-async def test_after_what_was_never_shown_pages_must_come_as_far_as_what_is_pushed(filters):
+async def test_after_an_unreadable_last_record_pages_are_read_up_to_the_next_push(filters):
     """Even a pushed event that does not match may follow a missing one that does."""
     server = LogServer(["yes", "yes"], filters=filters)
     server.visible = 1
@@ -220,7 +197,7 @@ async def test_after_what_was_never_shown_pages_must_come_as_far_as_what_is_push
         server.visible = None
         server.write("no")
         if filters:
-            server.send_bytes(server.checkpoint(server.feeds[0], 20))
+            server.send_bytes(server.checkpoint(server.subscriptions[0], 20))
         await settle()
         assert consumer.seen[3:] == [10]
         await write(server, "yes")
@@ -233,14 +210,9 @@ async def test_after_what_was_never_shown_pages_must_come_as_far_as_what_is_push
 
 @each_server
 @pytest.mark.parametrize("moment", ["reading", "live"])
-async def test_the_next_session_is_with_another_server(moment, filters):
-    """Filter support changes, and the subscription continues without a gap or a duplicate."""
+async def test_filter_support_can_change_without_a_gap_or_a_duplicate(moment, filters):
     streams = ["no", "yes", "no"] * 30
-    servers = [
-        LogServer(streams, filters=filters),
-        LogServer(streams, filters=not filters),
-        LogServer(streams, filters=filters),
-    ]
+    servers = [LogServer(streams, filters=each) for each in (filters, not filters, filters)]
     async with open_to_servers(*servers) as conn, subscribe(conn, page_size=3) as events:
         items, seen = events.with_notices(), list[Any]()
         for server in servers:
@@ -258,8 +230,8 @@ async def test_the_next_session_is_with_another_server(moment, filters):
     assert [item for item in seen if isinstance(item, int)] == [
         event.commit_position for event in servers[-1].events if event.event.event_stream_id == "yes"
     ]
-    assert seen.count(BACK) == 2
-    used = [{asked.command for asked in server.asked} for server in servers]
+    assert seen.count(NO_GAP) == 2
+    used = [{page.command for page in server.pages} for server in servers]
     assert used == ([{FILTERED}, {READ}, {FILTERED}] if filters else [{READ}, {FILTERED}, {READ}])
 
 
@@ -267,13 +239,13 @@ async def test_the_next_session_is_with_another_server(moment, filters):
 
 
 @each_server
-async def test_a_place_beyond_the_end(filters):
+async def test_a_position_past_the_end_is_reported_or_raised(filters):
     server = LogServer(["no"] * 5, filters=filters)
-    place = Position(500, 0, inclusive=True)
+    position = Position(500, 0, inclusive=True)
     async with open_to(server) as conn:
-        async with followed(subscribe(conn, after=place)) as consumer:
+        async with followed(subscribe(conn, after=position)) as consumer:
             await settle()
-            assert consumer.seen == [AheadOfServer(place, Position(50, 50)), Checkpoint(place), CaughtUp()]
+            assert consumer.seen == [AheadOfServer(position, Position(50, 50)), Checkpoint(position), CaughtUp()]
             # Nothing comes until the server has passed that position.
             await write(server, *["yes"] * 46)
             assert consumer.seen[3:] == [500]
@@ -284,7 +256,7 @@ async def test_a_place_beyond_the_end(filters):
 
 @each_server
 @pytest.mark.parametrize("moment", [FILTERED, SUBSCRIBE_FILTERED, READ])
-async def test_the_block_is_left_while_it_waits(moment, filters, nursery):
+async def test_leaving_wakes_a_task_that_waits_for_the_server(moment, filters, nursery):
     server = LogServer(["yes", "no"], filters=filters)
     server.handlers.pop(moment)
     async with open_to(server) as conn:

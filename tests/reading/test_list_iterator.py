@@ -10,19 +10,14 @@ from trio_extreme.reading.readers import ITEMS_PER_TURN, TURN, Batches, ListIter
 
 
 class Lists(ListIterator[int]):
-    """Brings these lists, then waits or ends."""
-
-    def __init__(self, *lists, endless=False):
+    def __init__(self, *lists):
         super().__init__()
         self.left = list(lists)
-        self.endless = endless
 
     async def _take(self):
         await trio.lowlevel.checkpoint()
         if self.left:
             return self.left.pop(0)
-        if self.endless:
-            await trio.sleep_forever()
         raise StopAsyncIteration
 
 
@@ -42,7 +37,7 @@ async def test_an_exhausted_iterator_stays_exhausted():
 @pytest.mark.parametrize(
     "before", [1, ITEMS_PER_TURN - 1, ITEMS_PER_TURN, ITEMS_PER_TURN + 1, 3 * ITEMS_PER_TURN, len(MANY)]
 )
-async def test_in_lists_after_some_one_by_one(before):
+async def test_batches_continue_after_single_items(before):
     items = Lists(MANY, [-1])
     first = [await anext(items) for _ in range(before)]
     rest = [list(batch) async for batch in Batches(items)]
@@ -97,8 +92,8 @@ async def test_two_tasks_lose_nothing_between_them(together, mock_clock, nursery
 # --- turns
 
 
-async def run_beside(items, clock, seconds):
-    """How many turns another task had before each item, where each takes its consumer so long."""
+async def turns_of_another_task(items, clock, seconds):
+    """How many turns another task had before each item, if the consumer needs `seconds` for each."""
     turns = 0
     seen = []
 
@@ -118,12 +113,12 @@ async def run_beside(items, clock, seconds):
 
 
 async def test_others_get_their_turn_in_a_loop_that_never_waits(mock_clock):
-    seen = await run_beside(Lists(MANY), mock_clock, TURN / ITEMS_PER_TURN * 1.5)
+    seen = await turns_of_another_task(Lists(MANY), mock_clock, TURN / ITEMS_PER_TURN * 1.5)
     # Other tasks run once per `ITEMS_PER_TURN` items, randomly before or after this one.
     assert seen[0] < seen[2 * ITEMS_PER_TURN]
     assert seen[ITEMS_PER_TURN] < seen[-1]
 
 
-async def test_a_fast_loop_is_not_stopped_at_each_run(mock_clock):
-    seen = await run_beside(Lists(MANY), mock_clock, TURN / len(MANY) / 2)
+async def test_a_fast_loop_does_not_yield_within_a_list(mock_clock):
+    seen = await turns_of_another_task(Lists(MANY), mock_clock, TURN / len(MANY) / 2)
     assert seen[0] == seen[-1]

@@ -1,4 +1,4 @@
-"""Live subscriptions: entering, and what is pushed from then on. Reconnecting is in test_live_reconnecting.py."""
+"""Live subscriptions: entering, overflows, and the gaps that reconnects leave."""
 
 import pytest
 import trio
@@ -11,27 +11,39 @@ from tests.support.following import (
     DROPPED,
     SUBSCRIBE,
     UNSUBSCRIBE,
+    StreamServer,
+    append,
+    assert_silent,
+    followed,
     ignore,
     open_to_each,
     opened,
-    play,
     take,
 )
-from tests.support.peer import ANONYMOUS, Call, Peer, answering, encode, open_to
-from trio_extreme import Credentials, DropReason, FrameTooLarge, ProtocolError, StreamMissing, SubscriptionDropped
+from tests.support.peer import ANONYMOUS, Call, encode, open_to
+from trio_extreme import (
+    AccessDenied,
+    BadRequest,
+    Credentials,
+    DropReason,
+    FrameTooLarge,
+    ProtocolError,
+    Reconnected,
+    StreamMissing,
+    SubscriptionDropped,
+)
 from trio_extreme.wire import schema
+from trio_extreme.wire.commands import Command
 
-pytestmark = pytest.mark.usefixtures("autojump_clock")
+GAP = Reconnected(gap_possible=True)
 
 
 # --- entering
 
 
-async def test_what_is_sent():
-    peer = Peer()
-    play(peer)
+async def test_options_and_credentials_are_sent(peer):
     ops = Credentials("ops", "secret")
-    async with open_to(peer) as conn:
+    async with open_to(peer.serve()) as conn:
         async with conn.subscribe_live("s", resolve_links=False, credentials=ops) as events:
             assert repr(events) == "<LiveSubscription to stream 's': 0 events buffered>"
         async with conn.subscribe_all_live() as everything:
@@ -44,24 +56,22 @@ async def test_what_is_sent():
     assert (left.command, left.credentials) == (UNSUBSCRIBE, None)
 
 
-async def test_a_server_that_stops_is_asked_again(nursery):
+async def test_a_server_that_stops_is_asked_again(nursery, peer):
     """A stopping server answers new subscriptions with Unsubscribed."""
-    peer = Peer()
     async with open_to(peer, ANONYMOUS.replace(operation_timeout=2)) as conn:
-        peer.handlers[SUBSCRIBE] = answering(DROPPED, dropped(Drop.Unsubscribed))(peer)
+        peer.always(SUBSCRIBE, DROPPED, dropped(Drop.Unsubscribed))
         with pytest.raises(SubscriptionDropped) as info:
             await conn.subscribe_live("s").__aenter__()
         assert info.value.reason is DropReason.UNSUBSCRIBED
         assert trio.current_time() <= 2
         entering = Call(nursery, (events := conn.subscribe_live("s")).__aenter__)
         await trio.sleep(1)
-        play(peer)
+        peer.serve()
         await entering.value()
         await events.__aexit__(None, None, None)
 
 
-async def test_an_event_before_any_confirmation(nursery):
-    peer = Peer()
+async def test_an_event_before_the_confirmation_is_a_protocol_error(nursery, peer):
     async with open_to_each(peer) as conn:
         entering = Call(nursery, conn.subscribe_live("s").__aenter__)
         request = await peer.receive(SUBSCRIBE)
@@ -70,9 +80,8 @@ async def test_an_event_before_any_confirmation(nursery):
 
 
 @pytest.mark.parametrize("how", ["cancelled", "refused", "at the same time"])
-async def test_entered_once_however_that_ended(how, nursery):
+async def test_it_cannot_be_entered_again_after_an_unfinished_attempt(how, nursery, peer):
     """Otherwise late answers to the first attempt could be mistaken for those to the second."""
-    peer = Peer()
     peer.handlers[UNSUBSCRIBE] = ignore
     async with open_to(peer) as conn:
         events = conn.subscribe_live("s")
@@ -95,10 +104,8 @@ async def test_entered_once_however_that_ended(how, nursery):
 
 
 @pytest.mark.parametrize("last_number", [-1, 4])
-async def test_a_stream_that_is_missing_and_one_that_is_there(last_number):
-    peer = Peer()
-    play(peer, last_number, then=(last_number + 1,))
-    async with open_to(peer) as conn:
+async def test_only_a_missing_stream_is_reported_as_missing(last_number, peer):
+    async with open_to(peer.serve(last_number, then=(last_number + 1,))) as conn:
         events = conn.subscribe_live("s")
         items = events.with_notices()
         assert not events.missing
@@ -111,16 +118,15 @@ async def test_a_stream_that_is_missing_and_one_that_is_there(last_number):
 # --- a consumer that is too slow
 
 
-async def test_too_many_events_with_the_confirmation():
-    async with opened("live", ANONYMOUS.replace(live_buffer_events=2), then=(5, 6, 7)) as live:
+async def test_an_overflow_with_the_confirmation_unsubscribes():
+    async with opened("live", settings=ANONYMOUS.replace(live_buffer_events=2), then=(5, 6, 7)) as live:
         await wait_all_tasks_blocked()
-        assert live.unsubscribed() == [live.request.correlation]
-        assert (await live.end()).reason is DropReason.OVERFLOW
+        assert live.peer.unsubscribed() == [live.correlation]
+        assert (await live.error()).reason is DropReason.OVERFLOW
 
 
-async def test_an_event_above_the_limit_comes_with_the_confirmation():
-    peer = Peer()
-    play(peer)
+async def test_an_oversized_event_with_the_confirmation_raises_in_the_loop(peer):
+    peer.serve()
     peer.handlers[SUBSCRIBE] = lambda request: peer.send_bytes(
         encode(CONFIRMATION, request.correlation, confirmed()) + pushed(request, 5, data=bytes(2000))
     )
@@ -130,7 +136,180 @@ async def test_an_event_above_the_limit_comes_with_the_confirmation():
 
 
 async def test_the_first_error_is_raised_although_the_buffer_overflows_after_it():
-    async with opened("live", ANONYMOUS.replace(live_buffer_events=2, max_frame_size=1024)) as live:
+    async with opened("live", settings=ANONYMOUS.replace(live_buffer_events=2, max_frame_size=1024)) as live:
         await live.push(5, data=bytes(2000))
         await live.push(6, 7, 8)
-        assert isinstance(await live.end(), FrameTooLarge)
+        assert isinstance(await live.error(), FrameTooLarge)
+
+
+# --- the connection is lost, and comes back
+
+
+async def test_a_gap_is_reported_between_the_buffered_events_of_two_sessions(caplog, second):
+    async with opened("live", second.serve(8, then=(9,))) as live:
+        await live.push(5, 6)
+        await live.peer.disconnect()
+        assert await live.items(4) == [5, 6, GAP, 9]
+        assert live.peer.unsubscribed() == []
+    # The gap is not logged if the consumer receives notices.
+    assert "events may be missing" not in caplog.text
+    assert second.unsubscribed() == [second.log[-2].correlation]
+    assert live.peer.log[-1].correlation != second.log[-2].correlation
+
+
+async def test_gaps_without_events_between_them_are_reported_once():
+    later = [StreamServer().serve(then=numbers) for numbers in ([10], [], [30])]
+    async with opened("live", *later, then=[0]) as live:
+        assert await live.items(1) == [0]
+        for peer in (live.peer, *later[:2]):
+            await peer.disconnect()
+        assert await live.items(4) == [GAP, 10, GAP, 30]
+        await assert_silent(live.events.with_notices())
+
+
+@pytest.mark.parametrize("expected", [[7], [GAP, 7]])
+async def test_a_reconnect_while_entering_is_a_gap_only_after_a_confirmation(expected, peer, second):
+    def end_session(request):
+        if GAP in expected:
+            # Both arrive in one chunk, before the entering task runs.
+            peer.send_bytes(encode(CONFIRMATION, request.correlation, confirmed()) + b"\xff" * 21)
+        else:
+            peer.hang_up()
+
+    peer.handlers[SUBSCRIBE] = end_session
+    async with open_to_each(peer, second.serve(then=[7])) as conn, conn.subscribe_live("s") as events:
+        assert await take(events.with_notices(), len(expected)) == expected
+
+
+@pytest.mark.parametrize("chunks", [1, 2])
+async def test_it_reopens_in_the_same_session_after_the_server_unsubscribes_it(chunks):
+    async with opened("live") as live:
+        live.peer.send_bytes(pushed(live, 5, 6))
+        if chunks == 2:
+            await trio.testing.wait_all_tasks_blocked()
+        live.send(DROPPED, dropped(Drop.Unsubscribed))
+        live.peer.serve(then=(9,))
+        assert await live.items(4) == [5, 6, GAP, 9]
+        assert live.conn.statistics().reconnects == 0
+        assert live.peer.unsubscribed() == []
+
+
+async def test_a_drop_in_one_chunk_with_a_later_confirmation_is_a_second_gap(second):
+    async with opened("live", second) as live:
+        live.peer.hang_up()
+        request = await second.receive(SUBSCRIBE)
+        drop = encode(DROPPED, request.correlation, dropped(Drop.Unsubscribed))
+        second.send_bytes(encode(CONFIRMATION, request.correlation, confirmed()) + pushed(request, 5) + drop)
+        second.serve(then=(9,))
+        assert await live.items(4) == [GAP, 5, GAP, 9]
+    assert second.commands().count(SUBSCRIBE) == 2
+
+
+# --- the next session does not confirm it at once
+
+
+async def reopening(first, second, consumer):
+    """Cut the connection, and return the request that reopens the subscription."""
+    first.hang_up()
+    request = await second.receive(SUBSCRIBE)
+    assert consumer.seen == []
+    return request
+
+
+async def test_an_unanswered_reopening_is_retried_and_its_late_events_are_ignored(peer, second):
+    async with open_to_each(peer.serve(), second) as conn, followed(conn.subscribe_live("s")) as consumer:
+        request = await reopening(peer, second, consumer)
+        await second.confirm()
+        assert trio.current_time() >= ANONYMOUS.attempt_timeout
+        assert second.unsubscribed() == [request.correlation]
+        second.send_bytes(pushed(request, 7))
+        await second.push(9)
+        assert consumer.seen == [GAP, 9]
+
+
+@pytest.mark.parametrize(
+    ("command", "answer", "kind"),
+    [(DROPPED, dropped(Drop.AccessDenied), AccessDenied), (Command.BAD_REQUEST, b"no", BadRequest)],
+)
+async def test_a_refused_reopening_raises_in_the_loop(command, answer, kind, peer, second):
+    async with open_to_each(peer.serve(), second) as conn, followed(conn.subscribe_live("s")) as consumer:
+        request = await reopening(peer, second, consumer)
+        second.send(command, request.correlation, answer)
+        await trio.sleep(60)
+        assert isinstance(consumer.error, kind)
+        assert consumer.seen == []
+    assert second.commands() == [SUBSCRIBE]
+
+
+async def test_an_invalid_later_confirmation_ends_the_subscription_and_its_session():
+    first, second, third = StreamServer(), StreamServer(), StreamServer()
+    async with open_to_each(first.serve(), second, third) as conn, followed(conn.subscribe_live("s")) as consumer:
+        request = await reopening(first, second, consumer)
+        second.send(CONFIRMATION, request.correlation, b"\xff\xff")
+        await trio.sleep(1)
+        assert isinstance(consumer.error, ProtocolError)
+        assert conn.statistics().reconnects == 2
+    assert third.commands() == []
+
+
+async def test_a_session_that_ends_in_one_chunk_with_a_later_confirmation_is_a_second_gap():
+    peers = [StreamServer() for _ in range(3)]
+    peers[0].serve()
+    peers[2].serve(then=(9,))
+    async with open_to_each(*peers) as conn, followed(conn.subscribe_live("s")) as consumer:
+        request = await reopening(peers[0], peers[1], consumer)
+        peers[1].send_bytes(encode(CONFIRMATION, request.correlation, confirmed()) + pushed(request, 7) + b"\xff" * 21)
+        await trio.sleep(1)
+        assert consumer.seen == [GAP, 7, GAP, 9]
+
+
+# --- leaving it, or the connection, meanwhile
+
+
+async def test_leaving_while_it_reopens_unsubscribes(second):
+    async with opened("live", second) as live:
+        live.peer.hang_up()
+        request = await second.receive(SUBSCRIBE)
+        await live.leave()
+        # The late confirmation is ignored.
+        second.send_bytes(encode(CONFIRMATION, request.correlation, confirmed()) + pushed(request, 5))
+        await trio.sleep(60)
+        assert second.unsubscribed() == [request.correlation]
+        assert live.conn.statistics().stray_frames == 2
+    assert second.commands() == [SUBSCRIBE, UNSUBSCRIBE]
+
+
+async def test_events_from_before_a_reconnect_count_towards_the_limit(second):
+    async with opened("live", second.serve(then=(8, 9, 10)), settings=ANONYMOUS.replace(live_buffer_events=3)) as live:
+        await live.push(5, 6)
+        await live.peer.disconnect()
+        assert await live.items(3) == [5, 6, GAP]
+        assert (await live.error()).reason is DropReason.OVERFLOW
+        assert len(second.unsubscribed()) == 1
+
+
+# --- faults of the embedded node
+
+
+@pytest.mark.parametrize(
+    ("fault", "options"),
+    [
+        ("kill_connections", {}),
+        ("half_open", {}),
+        ("restart", {"down": 100}),
+        ("restart", {"graceful": True}),
+        ("restart", {"graceful": True, "down": 100}),
+        ("pause", {"seconds": 100}),
+    ],
+)
+async def test_it_survives_each_fault_and_reports_one_gap(conn, node, fault, options):
+    await append(conn, 1)
+    async with conn.subscribe_live("s") as events:
+        items = events.with_notices()
+        await append(conn, 2)
+        assert await take(items, 2) == [1, 2]
+        getattr(node.faults, fault)(**options)
+        assert await take(items, 1) == [GAP]
+        await append(conn, 2)
+        assert await take(items, 2) == [3, 4]
+        await assert_silent(items)

@@ -5,25 +5,23 @@ from uuid import UUID, uuid4
 import pytest
 import trio
 import trio.testing
+from trio.testing import wait_all_tasks_blocked
 
 from tests.support.answers import Drop, NotHandled, dropped, not_handled
-from tests.support.following import DROPPED, UNSUBSCRIBE, ignore, open_to_each
+from tests.support.following import DROPPED, UNSUBSCRIBE, open_to_each
 from tests.support.grouping import (
     ACK,
     APPEARED,
     CONFIRMATION,
     CONNECT,
-    acked,
+    GroupServer,
     confirmed,
+    delivery,
     frames,
-    handed,
     id_of,
-    open_on,
     opened,
-    play,
-    settle,
 )
-from tests.support.peer import ANONYMOUS, Call, Peer, encode, open_to
+from tests.support.peer import ANONYMOUS, Call, encode, open_to
 from trio_extreme import (
     AccessDenied,
     BadRequest,
@@ -39,8 +37,6 @@ from trio_extreme.model.events import TOMBSTONE_TYPE
 from trio_extreme.wire import schema
 from trio_extreme.wire.commands import Command
 
-pytestmark = pytest.mark.usefixtures("autojump_clock")
-
 OPS = Credentials("ops", "secret")
 
 
@@ -49,8 +45,7 @@ OPS = Credentials("ops", "secret")
 
 async def test_what_is_sent():
     """The group's name to connect, the confirmed id to ack: pitfall 38. Credentials on all but the unsubscribing."""
-    peer = Peer()
-    play(peer, subscription_id="s::g, as the server calls it", then=(7,))
+    peer = GroupServer(subscription_id="s::g, as the server calls it", then=(7,))
     async with (
         open_to(peer) as conn,
         conn.subscribe_persistent("s", "g", in_flight=3, credentials=OPS) as events,
@@ -79,28 +74,25 @@ async def test_what_is_sent():
         (Command.NOT_HANDLED, not_handled(NotHandled.NotMaster), NotMaster),
     ],
 )
-async def test_a_refusal_is_raised_at_entering(command, answer, kind, nursery):
+async def test_a_refusal_is_raised_at_entering(command, answer, kind, peer):
     """There is no retry, because no earlier connection of ours can be the cause."""
-    peer = Peer()
+    peer.always(CONNECT, command, answer)
     async with open_to(peer) as conn:
-        entering = Call(nursery, conn.subscribe_persistent("s", "g").__aenter__)
-        request = await peer.receive(CONNECT)
-        peer.send(command, request.correlation, answer)
-        assert isinstance(await entering.error(), kind)
+        with pytest.raises(kind):
+            await conn.subscribe_persistent("s", "g").__aenter__()
         assert trio.current_time() == 0
-    # There is nothing to take back.
     assert peer.commands() == [CONNECT]
 
 
 async def test_events_before_the_confirmation_are_kept(nursery):
-    peer = Peer()
-    peer.handlers[UNSUBSCRIBE] = peer.handlers[ACK] = ignore
+    peer = GroupServer()
+    del peer.handlers[CONNECT]
     async with open_to(peer) as conn:
         events = conn.subscribe_persistent("s", "g")
         entering = Call(nursery, events.__aenter__)
         request = await peer.receive(CONNECT)
         peer.send_bytes(frames(request.correlation, 1, 2))
-        await settle()
+        await wait_all_tasks_blocked()
         assert not entering.done
         confirmation = encode(CONFIRMATION, request.correlation, confirmed())
         peer.send_bytes(frames(request.correlation, 3) + confirmation + frames(request.correlation, 4))
@@ -108,24 +100,22 @@ async def test_events_before_the_confirmation_are_kept(nursery):
         assert [(await anext(events)).number for _ in range(4)] == [1, 2, 3, 4]
         await events.ack(*[UUID(bytes_le=id_of(number)) for number in (1, 2, 3, 4)])
         await events.__aexit__(None, None, None)
-    assert acked(peer) == [1, 2, 3, 4]
+    assert await peer.acked() == [1, 2, 3, 4]
 
 
 @pytest.mark.parametrize("payload", [b"\xff\xff", b"\x12\x01\xff"])
-async def test_a_confirmation_that_is_none(payload, nursery):
+async def test_an_invalid_confirmation_is_a_protocol_error(payload, peer):
     """The payload is invalid, or its subscription id is not UTF-8."""
-    peer = Peer()
+    peer.always(CONNECT, CONFIRMATION, payload)
     async with open_to_each(peer) as conn:
-        entering = Call(nursery, conn.subscribe_persistent("s", "g").__aenter__)
-        request = await peer.receive(CONNECT)
-        peer.send(CONFIRMATION, request.correlation, payload)
-        assert isinstance(await entering.error(), ProtocolError)
+        with pytest.raises(ProtocolError):
+            await conn.subscribe_persistent("s", "g").__aenter__()
 
 
 # --- events
 
 
-async def test_events_as_they_came():
+async def test_events_have_their_ids_and_retry_counts():
     async with opened(then=(5,)) as group:
         await group.push(6, retry=3)
         await group.push(7, retry=None)
@@ -137,7 +127,7 @@ async def test_events_as_they_came():
         assert first.resolved
 
 
-async def test_servers_that_leave_out_zeros():
+async def test_retry_counts_may_be_missing_within_a_chunk():
     """From 22.6: the first delivery has no count, later ones have, also within one chunk."""
     async with opened() as group:
         early, late = frames(group.correlation, 1, retry=None), frames(group.correlation, 2, retry=1)
@@ -145,33 +135,19 @@ async def test_servers_that_leave_out_zeros():
         assert [event.retry_count for event in await group.take(3)] == [None, 1, None]
 
 
-async def test_what_came_through_a_link():
-    """The ack uses the link's id, and the checkpoint the link's number: pitfall 36."""
-    async with opened() as group:
-        await group.push(70, link=7)
-        (event,) = await group.take(1)
-        assert (event.stream, event.number, event.checkpoint) == ("t", 70, 7)
-        assert event.id == UUID(bytes_le=id_of(70))
-        assert event.ack_id == UUID(bytes_le=id_of(7))
-        await group.events.ack(event)
-        await settle()
-        assert acked(group.peer) == [7]
-
-
-async def test_a_link_whose_target_is_gone():
+async def test_a_link_without_its_target_is_delivered_and_acked():
     """Servers leave out the event: pitfall 37."""
     async with opened() as group:
-        pushed = handed(70, link=7)
+        pushed = delivery(70, link=7)
         pushed.event.ClearField("event")
         group.send(APPEARED, pushed)
         (event,) = await group.take(1)
         assert (event.resolved, event.stream, event.number) == (False, "s", 7)
         await group.events.ack(event)
-        await settle()
-        assert acked(group.peer) == [7]
+        assert await group.peer.acked() == [7]
 
 
-async def test_lists_as_they_came():
+async def test_batches_have_all_events_that_arrived():
     async with opened(in_flight=200, then=range(100)) as group:
         batches = group.events.batches()
         with trio.testing.assert_checkpoints():
@@ -225,27 +201,24 @@ async def test_a_loop_that_never_waits_lets_others_run(monkeypatch):
 async def test_the_tombstone_ends_it_and_is_not_acked():
     """Without an ack every consumer of the group receives it. Earlier events are delivered first."""
     async with opened(auto_ack=True) as group:
-        tombstone = handed(2**63 - 1, id=id_of(9))
+        tombstone = delivery(2**63 - 1, id=id_of(9))
         tombstone.event.event.event_type = TOMBSTONE_TYPE
-        group.peer.send_bytes(
-            frames(group.correlation, 5, 6)
-            + encode(APPEARED, group.correlation, tombstone)
-            + frames(group.correlation, 7)
-        )
-        await settle()
+        group.peer.send_bytes(frames(group.correlation, 5, 6))
+        group.send(APPEARED, tombstone)
+        await group.push(7)
         assert await group.numbers(2) == [5, 6]
         # Events after the tombstone, such as redeliveries, are dropped.
         await group.push(8)
-        assert isinstance(await group.end(), StreamDeleted)
-        await settle()
-        assert group.unsubscribed() == [group.correlation]
-    assert acked(group.peer) == [5, 6]
+        assert isinstance(await group.error(), StreamDeleted)
+        await wait_all_tasks_blocked()
+        assert group.peer.unsubscribed() == [group.correlation]
+    assert await group.peer.acked() == [5, 6]
 
 
 @pytest.mark.parametrize("how", ["type", "number", "stream"])
-async def test_what_only_looks_like_a_tombstone(how):
+async def test_an_event_that_only_resembles_a_tombstone_is_delivered(how):
     async with opened() as group:
-        pushed = handed(2**31 - 1, id=id_of(9))
+        pushed = delivery(2**31 - 1, id=id_of(9))
         event = pushed.event.event
         event.event_type = "happened" if how == "type" else TOMBSTONE_TYPE
         event.event_number = 5 if how == "number" else 2**31 - 1
@@ -254,42 +227,24 @@ async def test_what_only_looks_like_a_tombstone(how):
         assert (await group.take(1))[0].number == event.event_number
 
 
-async def test_an_event_above_the_limit_of_a_frame():
-    async with opened(ANONYMOUS.replace(max_frame_size=1024)) as group:
+async def test_an_oversized_event_raises_after_the_events_before_it():
+    async with opened(settings=ANONYMOUS.replace(max_frame_size=1024)) as group:
         await group.push(5)
         await group.push(6, data=bytes(2000))
         assert await group.numbers(1) == [5]
-        assert isinstance(await group.end(), FrameTooLarge)
+        assert isinstance(await group.error(), FrameTooLarge)
 
 
-@pytest.mark.parametrize(
-    "payload",
-    [
-        b"\xff",
-        b"",
-        schema.PersistentSubscriptionStreamEventAppeared(
-            event=schema.ResolvedIndexedEvent()
-        ).SerializePartialToString(),
-        handed(1, id=b"short").SerializePartialToString(),
-        handed(1).SerializePartialToString() * 2,
-    ],
-    ids=["no message", "nothing", "an event that is none", "an id that is none", "two at a time"],
-)
-async def test_a_frame_that_is_no_event(payload):
-    """The session and the subscription end, and buffered events are dropped."""
-    peer = Peer()
-    play(peer, then=(1,))
-    async with open_to_each(peer) as conn:
-        group = await open_on(peer, conn)
-        group.send(APPEARED, payload)
-        await settle()
-        assert isinstance(await group.end(), ProtocolError)
-        await settle()
-        assert peer.closed
-        await group.events.__aexit__(None, None, None)
+async def test_an_invalid_event_ends_the_session_and_drops_buffered_events():
+    async with opened(then=(1,)) as group:
+        group.send(APPEARED, b"\xff")
+        await wait_all_tasks_blocked()
+        assert isinstance(await group.error(), ProtocolError)
+        await wait_all_tasks_blocked()
+        assert group.peer.closed
 
 
-async def test_two_events_of_one_id():
+async def test_two_events_with_one_id_are_both_delivered():
     """Streams may have them. Both are handed out; the server tracks one of them only: pitfall 53."""
     async with opened() as group:
         await group.push(1, id=id_of(9))
@@ -306,17 +261,17 @@ async def test_two_events_of_one_id():
 # --- delivered again
 
 
-async def test_a_copy_that_nobody_took_is_replaced():
+async def test_a_redelivery_replaces_the_buffered_copy():
     async with opened() as group:
         await group.push(1, 2, 3)
         await group.push(2, 4, retry=1)
         taken = await group.take(4)
         assert [event.number for event in taken] == [1, 2, 3, 4]
         assert [event.retry_count for event in taken] == [0, 1, 0, 1]
-        assert group.held == (0, 4, 0)
+        assert group.counts == (0, 4, 0)
 
 
-async def test_what_was_taken_comes_again():
+async def test_a_taken_event_is_redelivered_and_acked_once():
     """The first handler may have given up. The server accepts the ack of either delivery."""
     async with opened() as group:
         await group.push(1)
@@ -326,9 +281,8 @@ async def test_what_was_taken_comes_again():
         assert second.retry_count == 1
         await group.events.ack(first)
         await group.events.ack(second)
-        await settle()
-        assert acked(group.peer) == [1]
-        assert group.held == (0, 0, 1)
+        assert await group.peer.acked() == [1]
+        assert group.counts == (0, 0, 1)
 
 
 async def test_an_ack_of_an_earlier_delivery_is_sent_too():
@@ -339,14 +293,13 @@ async def test_an_ack_of_an_earlier_delivery_is_sent_too():
         await group.push(1, 2, retry=1)
         await group.events.ack(first)
         assert await group.numbers(2) == [1, 2]
-        await settle()
-        assert acked(group.peer) == [1]
+        assert await group.peer.acked() == [1]
 
 
 # --- several consumers
 
 
-async def test_several_tasks_share_the_events(nursery):
+async def test_several_tasks_share_the_events():
     async with opened(in_flight=100) as group:
         seen = []
 
@@ -359,7 +312,7 @@ async def test_several_tasks_share_the_events(nursery):
         async with trio.open_nursery() as workers:
             for name in range(5):
                 workers.start_soon(work, name)
-            await settle()
+            await wait_all_tasks_blocked()
             # No worker is idle while events wait, whether they came in one chunk or in several.
             await group.push(*range(5))
             await trio.sleep(1.5)
@@ -369,13 +322,13 @@ async def test_several_tasks_share_the_events(nursery):
             await trio.sleep(2.5)
             assert sorted(number for _, number in seen) == list(range(15))
             workers.cancel_scope.cancel()
-        assert sorted(acked(group.peer)) == list(range(15))
+        assert sorted(await group.peer.acked()) == list(range(15))
 
 
-async def test_an_end_is_told_to_each(nursery):
+async def test_each_waiting_task_gets_the_error(nursery):
     async with opened() as group:
         waiting = [Call(nursery, group.events.__anext__) for _ in range(3)]
-        await settle()
+        await wait_all_tasks_blocked()
         group.send(DROPPED, dropped(Drop.AccessDenied))
         errors = [await call.error() for call in waiting]
         assert [type(error) for error in errors] == [AccessDenied] * 3

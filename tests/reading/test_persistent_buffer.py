@@ -2,7 +2,7 @@
 
 from hypothesis import given, strategies as st
 
-from tests.support.grouping import APPEARED, CONFIRMATION, confirmed, handed
+from tests.support.grouping import APPEARED, CONFIRMATION, confirmed, delivery
 from trio_extreme.errors import ProtocolError
 from trio_extreme.reading.persistent_buffer import PersistentBuffer
 
@@ -47,7 +47,7 @@ class Model:
             self.pushed.clear()
         elif step == "push" and buffer.connection is not None:
             self.pushed.add(number)
-            buffer.put((APPEARED, 0, bytes(16), [handed(number).SerializeToString()]))
+            buffer.put((APPEARED, 0, bytes(16), [delivery(number).SerializeToString()]))
         elif step in {"take", "take all"}:
             self.take(only_one=step == "take")
         elif step in {"ack", "nak"} and self.taken:
@@ -81,8 +81,7 @@ class Model:
 
 
 @given(st.lists(st.tuples(st.sampled_from(STEPS), st.integers(0, 5)), max_size=80))
-def test_whatever_happens(steps):
-    """Each event that was pushed can be taken, unless its connection has ended."""
+def test_each_pushed_event_can_be_taken_unless_its_connection_has_ended(steps):
     model = Model()
     for step, number in [("connect", 0), *steps, *[("take", 0)] * 20]:
         model.step(step, number)
@@ -93,7 +92,7 @@ def test_whatever_happens(steps):
 def test_the_sizes_are_those_of_the_events_that_nobody_took(sizes):
     model = Model()
     model.step("connect", 0)
-    bodies = [handed(number, data=bytes(size)).SerializeToString() for number, size in enumerate(sizes)]
+    bodies = [delivery(number, data=bytes(size)).SerializeToString() for number, size in enumerate(sizes)]
     model.buffer.put((APPEARED, 0, bytes(16), bodies))
     for taken in range(len(bodies) + 1):
         assert (model.buffer.events, model.buffer.size) == (len(bodies) - taken, sum(map(len, bodies[taken:])))

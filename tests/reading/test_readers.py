@@ -1,6 +1,7 @@
 """Pages: how large, how many, and that nothing of them is lost."""
 
 import gc
+from contextlib import nullcontext
 from functools import partial
 from threading import Thread
 
@@ -9,59 +10,42 @@ import trio
 import trio.testing
 
 from tests.support.answers import not_handled, page
+from tests.support.following import take
 from tests.support.lost import lose, open_over, settle
 from tests.support.peer import ANONYMOUS, Call, Peer, open_to
-from trio_extreme import (
-    ConnectionLost,
-    FrameTooLarge,
-    OperationTimedOut,
-    ProtocolError,
-)
+from trio_extreme import ConnectionLost, FrameTooLarge, OperationTimedOut, ProtocolError
 from trio_extreme.wire.commands import Command
 
-pytestmark = pytest.mark.usefixtures("autojump_clock")
-
 FORWARD = Command.READ_STREAM_EVENTS_FORWARD
-BACKWARD = Command.READ_STREAM_EVENTS_BACKWARD
 
 
-class Library(Peer):
-    """A peer with one stream of `length` events. It hangs up if a page has a count in `dies_of`."""
+class PagingServer(Peer):
+    """A peer with one stream of `length` events. It hangs up if a page has a count in `fatal_counts`."""
 
-    def __init__(self, length, size=lambda _: 10, *, dies_of=()):
+    def __init__(self, length, size=lambda _: 10, *, fatal_counts=()):
         super().__init__()
         self.length = length
         self.size = size
-        self.dies_of = dies_of
+        self.fatal_counts = fatal_counts
         #: Number and count of each request.
         self.asked = []
         self.handlers[FORWARD] = self.forward
-        self.handlers[BACKWARD] = self.backward
 
     def forward(self, request):
-        start, count = self.note(request)
-        numbers = range(start, min(start + count, self.length))
-        self.give(request, numbers, min(start + count, self.length), start + count >= self.length)
-
-    def backward(self, request):
-        start, count = self.note(request)
-        start = self.length - 1 if start == -1 else start
-        numbers = range(start, max(start - count, -1), -1)
-        self.give(request, numbers, start - count, start - count < 0)
-
-    def note(self, request):
-        message = request.message
-        self.asked.append((message.from_event_number, message.max_count))
-        return self.asked[-1]
-
-    def give(self, request, numbers, following, end):
-        if self.asked[-1][1] in self.dies_of:
+        start, count = request.message.from_event_number, request.message.max_count
+        self.asked.append((start, count))
+        if count in self.fatal_counts:
             self.hang_up()
             return
-        numbers = list(numbers)
-        size = max(map(self.size, numbers), default=0)
-        answer = page(numbers, following, end=end, last=self.length - 1, size=size)
-        self.send(request.command + 1, request.correlation, answer)
+        end = min(start + count, self.length)
+        size = max(map(self.size, range(start, end)), default=0)
+        answer = page(range(start, end), end, end=end == self.length, last=self.length - 1, size=size)
+        self.send(FORWARD + 1, request.correlation, answer)
+
+
+@pytest.fixture
+def peer():
+    return PagingServer(100)
 
 
 async def numbers(reader):
@@ -72,18 +56,16 @@ async def numbers(reader):
 
 
 @pytest.mark.parametrize("count", [1, 7, 8, 9, 72, 73])
-async def test_so_many_in_all(count):
-    peer = Library(100)
+async def test_count_limits_the_events_that_are_requested(count, peer):
     async with open_to(peer) as conn:
         reader = conn.read_stream("s", count=count)
         assert await numbers(reader) == list(range(count))
         assert await numbers(reader) == []
-    # No extra event is requested.
     assert sum(asked for _, asked in peer.asked) == count
 
 
-async def test_pages_in_lists():
-    peer = Library(20)
+async def test_pages_continue_after_single_events():
+    peer = PagingServer(20)
     async with open_to(peer) as conn:
         reader = conn.read_stream("s")
         assert (await anext(reader)).number == 0
@@ -104,7 +86,7 @@ async def test_an_empty_page_is_not_the_end():
 
 
 async def test_the_last_number_is_of_the_last_page():
-    peer = Library(20)
+    peer = PagingServer(20)
     async with open_to(peer) as conn:
         reader = conn.read_stream("s")
         with pytest.raises(RuntimeError, match="first page"):
@@ -119,44 +101,40 @@ async def test_the_last_number_is_of_the_last_page():
 # --- pages too large to take
 
 
-async def test_one_event_too_large():
-    peer = Library(40, size=lambda number: 10 if number < 8 else 9000)
+async def test_an_oversized_event_raises_and_is_not_skipped():
+    peer = PagingServer(40, size=lambda number: 10 if number < 8 else 9000)
     async with open_to(peer, ANONYMOUS.replace(max_frame_size=7000)) as conn:
         reader = conn.read_stream("s")
-        read = [(await anext(reader)).number for _ in range(8)]
+        read = await take(reader, 8)
         with pytest.raises(FrameTooLarge) as info:
             await anext(reader)
         assert read == list(range(8))
         assert info.value.limit == 7000
         assert [count for _, count in peer.asked] == [8, 64, 16, 4, 1]
-        # No event is passed over: it is there when the limit is not.
         with pytest.raises(FrameTooLarge):
             await anext(reader)
         assert peer.asked[-1] == (8, 1)
 
 
-# --- ahead
+# --- prefetching
 
 
-async def test_a_plain_loop_reads_ahead_from_its_second_page_on():
+async def test_a_plain_loop_reads_ahead_from_its_second_page_on(peer):
     """A loop that takes only a few events requests no further page."""
-    peer = Library(100)
     async with open_to(peer) as conn:
         reader = conn.read_stream("s")
         await anext(reader)
-        await trio.testing.wait_all_tasks_blocked()
+        await settle()
         assert peer.asked == [(0, 8)]
-        for _ in range(8):
-            await anext(reader)
-        await trio.testing.wait_all_tasks_blocked()
+        await take(reader, 8)
+        await settle()
         assert peer.asked == [(0, 8), (8, 64), (72, 500)]
         assert await numbers(reader) == list(range(9, 100))
     assert len(peer.asked) == 3
 
 
 @pytest.mark.parametrize("answered", [False, True])
-async def test_a_loop_that_is_left_early_leaves_no_request(answered):
-    peer = Library(100)
+async def test_a_loop_that_is_left_early_leaves_no_request(answered, peer):
     async with open_to(peer) as conn:
         async for event in conn.read_stream("s"):
             if event.number == 7 and not answered:
@@ -174,13 +152,11 @@ def answer_once(peer, request):
     del peer.handlers[FORWARD]
 
 
-async def test_an_iterator_that_another_thread_collects_leaves_no_request():
-    peer = Library(100)
+async def test_an_iterator_that_another_thread_collects_leaves_no_request(peer):
     async with open_to(peer) as conn:
         cycle = [conn.read_stream("s")]
         cycle.append(cycle)
-        for _ in range(7):
-            await anext(cycle[0])
+        await take(cycle[0], 7)
         peer.handlers[FORWARD] = partial(answer_once, peer)
         await anext(cycle[0])
         await anext(cycle[0])
@@ -197,34 +173,31 @@ async def test_an_iterator_can_outlive_trio():
     """Its page is dropped with the connection."""
 
     async def read():
-        async with open_to(Library(100)) as conn:
+        async with open_to(PagingServer(100)) as conn:
             reader = conn.read_stream("s")
-            for _ in range(9):
-                await anext(reader)
+            await take(reader, 9)
             return reader
 
     reader = await trio.to_thread.run_sync(trio.run, read)
     del reader
 
 
-async def test_under_async_with_the_next_page_is_under_way():
-    peer = Library(100)
+async def test_async_with_prefetches_from_the_first_page_on(peer):
     async with open_to(peer) as conn:
         async with conn.read_stream("s") as reader:
             await anext(reader)
-            await trio.testing.wait_all_tasks_blocked()
+            await settle()
             assert peer.asked == [(0, 8), (8, 64)]
             # The page has arrived, so it needs no room in the limiter.
             assert conn.statistics().in_flight == 0
             assert await numbers(reader) == list(range(1, 100))
             # Nothing is requested past the end.
-            await trio.testing.wait_all_tasks_blocked()
+            await settle()
             assert peer.asked == [(0, 8), (8, 64), (72, 500)]
         assert conn.statistics().in_flight == 0
 
 
-async def test_what_is_ahead_is_abandoned_when_the_block_is_left():
-    peer = Library(100)
+async def test_leaving_the_block_abandons_the_prefetched_page(peer):
     async with open_to(peer) as conn:
         reader = conn.read_stream("s")
         async with reader:
@@ -235,8 +208,7 @@ async def test_what_is_ahead_is_abandoned_when_the_block_is_left():
         assert peer.asked == [(0, 8), (8, 64), (8, 64), (72, 500)]
 
 
-async def test_if_the_limiter_is_full_nothing_is_ahead(nursery):
-    peer = Library(100)
+async def test_reading_continues_if_the_limiter_has_no_room_for_a_prefetch(nursery, peer):
     async with open_to(peer, ANONYMOUS.replace(max_in_flight=1)) as conn, conn.read_stream("s") as reader:
         peer.handlers[FORWARD] = partial(answer_and_then_fill_the_limiter, peer, conn, nursery)
         await anext(reader)
@@ -249,9 +221,7 @@ def answer_and_then_fill_the_limiter(peer, conn, nursery, request):
     Call(nursery, conn.ping)
 
 
-async def test_who_reads_ahead_keeps_nobody_from_the_limiter():
-    """The body of the loop needs room in the limiter for its own calls."""
-    peer = Library(100)
+async def test_prefetching_leaves_room_in_the_limiter_for_the_loops_own_calls(peer):
     async with open_to(peer, ANONYMOUS.replace(max_in_flight=1)) as conn, conn.read_stream("s") as reader:
         got = []
         async for event in reader:
@@ -261,13 +231,11 @@ async def test_who_reads_ahead_keeps_nobody_from_the_limiter():
     assert trio.current_time() == 0
 
 
-async def test_a_page_ahead_is_fetched_late(nursery):
-    """Its deadline starts when the page is needed, and an earlier refusal is retried then."""
-    peer = Library(100)
+async def test_a_refused_prefetch_is_retried_with_a_new_deadline_when_it_is_needed(peer):
     async with open_to(peer) as conn, conn.read_stream("s") as reader:
         got = [(await anext(reader)).number]
         del peer.handlers[FORWARD]
-        got += [(await anext(reader)).number for _ in range(7)]
+        got += await take(reader, 7)
         request = await peer.receive(FORWARD)
         peer.send(Command.NOT_HANDLED, request.correlation, not_handled(0))
         await trio.sleep(2 * ANONYMOUS.operation_timeout)
@@ -275,19 +243,17 @@ async def test_a_page_ahead_is_fetched_late(nursery):
         assert got + await numbers(reader) == list(range(100))
 
 
-async def test_a_page_ahead_that_cannot_be_sent(nursery):
-    """Its deadline starts when the page is needed, even if it is still queued."""
-    peer = Library(100)
+async def test_the_deadline_of_an_unsent_prefetch_starts_when_it_is_needed(nursery, peer):
     del peer.handlers[FORWARD]
     async with open_to(peer, ANONYMOUS.replace(heartbeat_timeout=60)) as conn, conn.read_stream("s") as reader:
         first = Call(nursery, reader.__anext__)
         request = await peer.receive(FORWARD)
         peer.hold()
         under_way = Call(nursery, conn.ping)
-        await trio.testing.wait_all_tasks_blocked()
+        await settle()
         peer.forward(request)
         await first.value()
-        assert [(await anext(reader)).number for _ in range(7)] == list(range(1, 8))
+        assert await take(reader, 7) == list(range(1, 8))
         began = trio.current_time()
         with pytest.raises(OperationTimedOut):
             await anext(reader)
@@ -300,7 +266,7 @@ async def test_a_page_ahead_that_cannot_be_sent(nursery):
 
 
 async def test_a_page_that_arrived_is_handed_out_although_its_session_is_lost():
-    first, second = Library(100), Library(100)
+    first, second = PagingServer(100), PagingServer(100)
 
     def answer_and_hang_up(request):
         first.forward(request)
@@ -313,37 +279,33 @@ async def test_a_page_that_arrived_is_handed_out_although_its_session_is_lost():
 
 
 @pytest.mark.parametrize("ahead", [False, True])
-async def test_a_page_whose_session_died_is_asked_for_with_a_quarter(ahead):
-    first, second = Library(300, dies_of=[64]), Library(300)
+async def test_a_page_whose_session_died_is_retried_with_a_quarter_of_the_events(ahead):
+    first, second = PagingServer(300, fatal_counts=[64]), PagingServer(300)
     async with open_over(first, second) as conn:
         reader = conn.read_stream("s")
-        if ahead:
-            async with reader:
-                assert await numbers(reader) == list(range(300))
-        else:
+        async with reader if ahead else nullcontext():
             assert await numbers(reader) == list(range(300))
     assert first.asked == [(0, 8), (8, 64)]
     # Once it goes well they grow again.
     assert second.asked == [(8, 16), (24, 128), (152, 500)]
 
 
-async def test_a_page_ahead_whose_session_died_while_nobody_looked():
-    first, second = Library(100, dies_of=[64]), Library(100)
+async def test_a_lost_prefetch_is_retried_only_when_it_is_needed():
+    first, second = PagingServer(100, fatal_counts=[64]), PagingServer(100)
     async with open_over(first, second) as conn, conn.read_stream("s") as reader:
         assert (await anext(reader)).number == 0
         await settle()
         assert first.closed
-        # The retry waits until the page is needed.
         assert second.asked == []
         assert await numbers(reader) == list(range(1, 100))
     assert second.asked == [(8, 16), (24, 128)]
 
 
-async def test_a_page_that_was_never_sent_is_asked_for_as_it_is():
-    first, second = Library(100), Library(100)
+async def test_a_reconnect_between_pages_keeps_the_page_size():
+    first, second = PagingServer(100), PagingServer(100)
     async with open_over(first, second) as conn:
         reader = conn.read_stream("s")
-        got = [(await anext(reader)).number for _ in range(8)]
+        got = await take(reader, 8)
         await lose(first)
         assert got + await numbers(reader) == list(range(100))
     assert second.asked == [(8, 64), (72, 500)]
@@ -352,11 +314,14 @@ async def test_a_page_that_was_never_sent_is_asked_for_as_it_is():
 EVERYTHING = range(1, 5000)
 
 
-async def test_of_one_event_two_sessions_may_die_and_no_third():
-    dying = [Library(100, dies_of=range(9, 5000)), *[Library(100, dies_of=EVERYTHING) for _ in range(4)]]
-    async with open_over(*dying, last := Library(100)) as conn:
+async def test_two_lost_sessions_for_one_event_raise():
+    dying = [
+        PagingServer(100, fatal_counts=range(9, 5000)),
+        *[PagingServer(100, fatal_counts=EVERYTHING) for _ in range(4)],
+    ]
+    async with open_over(*dying, last := PagingServer(100)) as conn:
         reader = conn.read_stream("s")
-        got = [(await anext(reader)).number for _ in range(8)]
+        got = await take(reader, 8)
         with pytest.raises(
             ConnectionLost, match=r"the server closed it.*more than 10 MiB, read it on a connection"
         ) as info:
@@ -371,7 +336,7 @@ async def test_of_one_event_two_sessions_may_die_and_no_third():
     assert last.asked[0] == (8, 1)
 
 
-async def test_what_the_system_said_of_the_loss_is_its_cause():
+async def test_connection_lost_has_the_socket_error_as_its_cause():
     peers = [Peer(), Peer()]
     async with open_over(*peers, Peer()) as conn, trio.open_nursery() as nursery:
         reading = Call(nursery, numbers, conn.read_stream("s", page_size=1))
@@ -384,12 +349,11 @@ async def test_what_the_system_said_of_the_loss_is_its_cause():
         assert error.__cause__ is broken
 
 
-async def test_garbage_of_a_session_that_has_ended_ends_no_other():
-    """The page was fetched ahead, and is looked at in the next session."""
-    first, second = Library(100), Library(100)
+async def test_garbage_prefetched_in_a_lost_session_does_not_end_the_next_one():
+    first, second = PagingServer(100), PagingServer(100)
     async with open_over(first, second) as conn, conn.read_stream("s") as reader:
         first.handlers[FORWARD] = partial(answer_garbage_later, first)
-        got = [(await anext(reader)).number for _ in range(8)]
+        got = await take(reader, 8)
         assert got == list(range(8))
         await settle()
         await lose(first)
@@ -412,49 +376,38 @@ def answer_garbage_later(peer, request):
 # --- a page is overdue
 
 
-async def test_an_overdue_page_is_asked_for_with_a_quarter():
-    """On the session that lives: the server answers, but not this."""
-    peer = Library(100)
+async def test_an_overdue_page_is_retried_in_the_same_session_with_a_quarter_of_the_events(nursery, peer):
     async with open_to(peer) as conn:
         reader = conn.read_stream("s")
-        got = [(await anext(reader)).number for _ in range(8)]
+        got = await take(reader, 8)
         del peer.handlers[FORWARD]
-        rest = await numbers_late(peer, reader)
-        assert got + rest == list(range(100))
-    assert peer.asked == [(0, 8), (8, 16), (24, 128)]
-
-
-async def numbers_late(peer, reader):
-    """The peer answers the second time it is asked, and the first answer comes too late."""
-    async with trio.open_nursery() as nursery:
         reading = Call(nursery, numbers, reader)
         late = await peer.receive(FORWARD)
         peer.handlers[FORWARD] = peer.forward
-        began = trio.current_time()
-        got = await reading.value()
-        assert trio.current_time() - began == pytest.approx(ANONYMOUS.attempt_timeout)
+        assert got + await reading.value() == list(range(100))
+        assert trio.current_time() == pytest.approx(ANONYMOUS.attempt_timeout)
         peer.send(FORWARD + 1, late.correlation, page(range(8, 72), 72))
-    return got
+    assert peer.asked == [(0, 8), (8, 16), (24, 128)]
 
 
 # --- cancelled
 
 
-async def test_cancelled_when_a_page_is_there_and_the_next_is_asked_for():
-    peer = Library(20)
+async def test_cancelling_during_a_prefetch_loses_no_page():
+    peer = PagingServer(20)
     async with open_to(peer) as conn, conn.read_stream("s") as reader:
-        calls = reader._requests
-        begin = calls.begin
+        requests = reader._requests
+        begin = requests.begin
 
         def cancel_and_begin(*args):
             scope.cancel()
             return begin(*args)
 
-        calls.begin = cancel_and_begin
+        requests.begin = cancel_and_begin
         got = []
         with trio.CancelScope() as scope:
             while True:
                 got.append((await anext(reader)).number)
-        calls.begin = begin
+        requests.begin = begin
         assert scope.cancelled_caught
         assert got + await numbers(reader) == list(range(20))

@@ -1,6 +1,5 @@
 """Subscriptions in tests: consumers that record their events, and a server that answers page by page."""
 
-import json
 from contextlib import asynccontextmanager
 
 import pytest
@@ -9,8 +8,8 @@ from trio.testing import wait_all_tasks_blocked
 
 from tests.support.answers import confirm, confirmed, log_page, page, pushed
 from tests.support.helpers import assert_nothing_left, new_events
-from tests.support.peer import ANONYMOUS, Network, Peer, encode, open_to
-from trio_extreme import CaughtUp, LogEvent, NewEvent, Notice, TrioExtremeError, open_connection
+from tests.support.peer import ANONYMOUS, Network, Peer, encode
+from trio_extreme import CaughtUp, LogEvent, Notice, Reconnected, TrioExtremeError, open_connection
 from trio_extreme.wire import schema
 from trio_extreme.wire.commands import Command
 
@@ -22,6 +21,11 @@ CONFIRMATION, APPEARED = Command.SUBSCRIPTION_CONFIRMATION, Command.STREAM_EVENT
 DROPPED = Command.SUBSCRIPTION_DROPPED
 NO_STREAM = schema.ReadStreamEventsCompleted.ReadStreamResult.NoStream
 
+NO_GAP = Reconnected(gap_possible=False)
+
+#: The moments at which a catch-up subscription waits for the server.
+MOMENTS = ["first page", "prefetch", "confirmation", "page after confirmation", "unreadable end"]
+
 #: Mock seconds; a test that waits for longer waits for ever.
 LONG_ENOUGH = 10_000
 
@@ -30,14 +34,8 @@ def ignore(request):
     """No answer."""
 
 
-async def append(conn, count, first=0, *, stream="s"):
-    await conn.append(stream, new_events(count, first))
-
-
-async def set_metadata(conn, **metadata):
-    """Set the metadata of stream "s": `tb=3` sets `$tb`."""
-    data = json.dumps({f"${name}": value for name, value in metadata.items()}).encode()
-    await conn.append("$$s", NewEvent("$metadata", data, is_json=True))
+async def append(conn, count, first=0):
+    await conn.append("s", new_events(count, first))
 
 
 # --- consumers
@@ -73,11 +71,11 @@ async def assert_silent(items, seconds=60):
 class Consumer:
     """A task that iterates over a subscription until it ends, and records events by number or position."""
 
-    def __init__(self, nursery, items):
+    def __init__(self, nursery, items, pace=0.0):
         self.seen = []
         self.error = None
         #: Seconds that each item takes.
-        self.pace = 0.0
+        self.pace = pace
         nursery.start_soon(self._run, items)
 
     async def _run(self, items):
@@ -91,7 +89,6 @@ class Consumer:
 
     @property
     def numbers(self):
-        """The events among it."""
         return [item for item in self.seen if isinstance(item, int)]
 
     @property
@@ -103,13 +100,12 @@ class Consumer:
 async def followed(events, *, pace=0.0):
     """Enter a subscription, and record its events and notices."""
     async with events, trio.open_nursery() as nursery:
-        consumer = Consumer(nursery, events.with_notices())
-        consumer.pace = pace
+        consumer = Consumer(nursery, events.with_notices(), pace)
         yield consumer
         nursery.cancel_scope.cancel()
 
 
-# --- a server for each session
+# --- scripted servers
 
 
 @asynccontextmanager
@@ -129,153 +125,163 @@ async def open_to_each(*outcomes, settings=ANONYMOUS):
         assert_nothing_left(conn)
 
 
-async def give(peer, *numbers, end=False, following=None, last=None, size=0):
-    """Answer the next read with these events of stream "s", and return the request."""
-    request = await peer.receive(READ)
-    asked = request.message
-    onwards = following if following is not None else numbers[-1] + 1 if numbers else asked.from_event_number
-    highest = last if last is not None else onwards - 1 if end else 999
-    peer.send(READ_COMPLETED, request.correlation, page(numbers, onwards, end=end, last=highest, size=size))
-    await wait_all_tasks_blocked()
-    return asked
+class ScriptedServer(Peer):
+    """A peer with shortcuts. Its async methods return after the client has reacted."""
+
+    def requests(self, command):
+        return [request for request in self.log if request.command == command]
+
+    def unsubscribed(self):
+        return [request.correlation for request in self.requests(UNSUBSCRIBE)]
+
+    def always(self, command, answer, message):
+        """Give this answer to every request with this command."""
+        self.handlers[command] = lambda request: self.send(answer, request.correlation, message)
+
+    async def reply(self, command, answer, message):
+        """Give this answer to the next request, and return the request."""
+        request = await self.receive(command)
+        self.send(answer, request.correlation, message)
+        await wait_all_tasks_blocked()
+        return request
+
+    async def disconnect(self):
+        """Hang up, and give the client time to reconnect."""
+        self.hang_up()
+        await trio.sleep(1)
 
 
-async def give_log(peer, *places, following=None):
-    """Answer the next read of the log with events at these positions, and return the request."""
-    request = await peer.receive(READ_LOG)
-    asked = request.message
-    onwards = following if following is not None else places[-1] + 5 if places else asked.commit_position
-    peer.send(READ_LOG_COMPLETED, request.correlation, log_page(places, asked.commit_position, onwards))
-    await wait_all_tasks_blocked()
-    return asked
+class StreamServer(ScriptedServer):
+    """Answers reads and subscriptions of stream "s" or the log: one by one, or all after `serve`."""
+
+    def serve(self, last=4, *, then=()):
+        """Have a stream that ends with this number, and push `then` with each confirmation."""
+
+        def read(request):
+            start = request.message.from_event_number
+            end = min(start + request.message.max_count, last + 1)
+            self.send(READ_COMPLETED, request.correlation, page(range(start, end), end, end=end > last, last=last))
+
+        self.handlers[READ] = read
+        self.handlers[SUBSCRIBE] = lambda request: self.send_bytes(
+            encode(CONFIRMATION, request.correlation, confirmed(last)) + pushed(request, *then)
+        )
+        self.handlers[UNSUBSCRIBE] = ignore
+        return self
+
+    async def send_page(self, *numbers, end=False, following=None, last=None):
+        """Answer the next read with these events, and return its message."""
+        request = await self.receive(READ)
+        if following is None:
+            following = numbers[-1] + 1 if numbers else request.message.from_event_number
+        if last is None:
+            last = following - 1 if end else 999
+        self.send(READ_COMPLETED, request.correlation, page(numbers, following, end=end, last=last))
+        await wait_all_tasks_blocked()
+        return request.message
+
+    async def send_log_page(self, *commits):
+        """Answer the next read of the log with events at these positions, and return its message."""
+        request = await self.receive(READ_LOG)
+        start = request.message.commit_position
+        following = commits[-1] + 5 if commits else start
+        self.send(READ_LOG_COMPLETED, request.correlation, log_page(commits, start, following))
+        await wait_all_tasks_blocked()
+        return request.message
+
+    async def send_no_stream(self, last=-1):
+        """Answer the next read with NoStream. `last` is the last number of a deleted stream."""
+        answer = page((), -1, end=True, last=last)
+        answer.result = NO_STREAM
+        await self.reply(READ, READ_COMPLETED, answer)
+
+    async def confirm(self, last_number=4, *, then=()):
+        request = await confirm(self, last_number, then=then)
+        await wait_all_tasks_blocked()
+        return request
+
+    async def confirm_log(self, commit):
+        return await self.reply(SUBSCRIBE, CONFIRMATION, schema.SubscriptionConfirmation(last_commit_position=commit))
+
+    async def push(self, *numbers, data=b""):
+        """Push events to the latest subscription, in one chunk. Their positions equal their numbers."""
+        self.send_bytes(pushed(self.requests(SUBSCRIBE)[-1], *numbers, data=data))
+        await wait_all_tasks_blocked()
+
+    async def advance_to(self, moment):
+        """Answer a catch-up subscription until one of the `MOMENTS`, and return the request that it waits for."""
+        if moment != "first page":
+            await self.send_page(0, end=moment != "prefetch")
+        if moment in ("page after confirmation", "unreadable end"):
+            await self.confirm(4)
+        if moment == "unreadable end":
+            await self.send_page(end=True, last=0)
+            return None
+        return await self.receive(SUBSCRIBE if moment == "confirmation" else READ)
+
+    def page_starts(self):
+        return [request.message.from_event_number for request in self.requests(READ)]
 
 
-async def miss(peer, last=-1):
-    """Answer the next read with NoStream. `last` is the last number of a deleted stream."""
-    request = await peer.receive(READ)
-    answer = page((), -1, end=True, last=last)
-    answer.result = NO_STREAM
-    peer.send(READ_COMPLETED, request.correlation, answer)
-    await wait_all_tasks_blocked()
+# --- open subscriptions
 
 
-async def reach(peer, moment):
-    """Bring a subscription to a moment at which its consumer waits for the server; the request it waits for."""
-    if moment == "the first page":
-        return await peer.receive(READ)
-    await give(peer, 0, end=moment != "a page ahead")
-    if moment == "a page ahead":
-        return await peer.receive(READ)
-    if moment == "the confirmation":
-        return await peer.receive(SUBSCRIBE)
-    request = await confirm_now(peer, 4)
-    if moment == "the rest":
-        return await peer.receive(READ)
-    await give(peer, end=True, last=0)
-    assert moment == "patience"
-    return request
+class OpenSubscription:
+    """A subscription whose block was entered, with its connection and the server of the first session."""
 
-
-MOMENTS = ["the first page", "a page ahead", "the confirmation", "the rest", "patience"]
-
-
-async def confirm_now(peer, last_number, *, then=()):
-    """Confirm the next subscription, and let all settle."""
-    request = await confirm(peer, last_number, then=then)
-    await wait_all_tasks_blocked()
-    return request
-
-
-async def push(peer, request, *numbers, data=b""):
-    """Push events in one chunk, and return after they were dispatched."""
-    peer.send_bytes(pushed(request, *numbers, data=data))
-    await wait_all_tasks_blocked()
-
-
-def asked_from(peer):
-    """The number that each page of a stream was to begin with, in order."""
-    messages = [request.message for request in peer.log if request.command == READ]
-    return [message.from_event_number for message in messages]
-
-
-def unsubscribed(peer):
-    return [request.correlation for request in peer.log if request.command == UNSUBSCRIBE]
-
-
-# --- a live subscription
-
-
-class Open:
-    """A subscription to stream "s" whose next event has number 5, and the request that opened it."""
-
-    def __init__(self, peer, conn, events, request):
+    def __init__(self, peer, conn, events):
         self.peer = peer
         self.conn = conn
         self.events = events
-        self.request = request
 
-    async def push(self, *numbers, data=b""):
-        await push(self.peer, self.request, *numbers, data=data)
-
-    async def push_each(self, *numbers, data=b""):
-        for number in numbers:
-            await self.push(number, data=data)
+    @property
+    def correlation(self):
+        """The correlation id of the latest request to subscribe."""
+        return self.peer.requests(SUBSCRIBE)[-1].correlation
 
     def send(self, command, message=b""):
-        self.peer.send(command, self.request.correlation, message)
+        self.peer.send(command, self.correlation, message)
 
-    async def take(self, count):
+    async def push(self, *numbers, **options):
+        await self.peer.push(*numbers, **options)
+
+    async def push_each(self, *numbers, **options):
+        for number in numbers:
+            await self.push(number, **options)
+
+    async def numbers(self, count):
         return await take(self.events, count)
 
-    async def end(self):
-        """The error that the iteration ends with, now and ever after."""
+    async def items(self, count):
+        """Return the next event numbers and notices."""
+        return await take(self.events.with_notices(), count)
+
+    async def leave(self):
+        await self.events.__aexit__(None, None, None)
+
+    async def error(self):
+        """Return the error that iterating raises, and check that it is raised again."""
         with pytest.raises(TrioExtremeError) as first:
             await anext(self.events)
         with pytest.raises(type(first.value)):
             await anext(self.events)
         return first.value
 
-    def unsubscribed(self):
-        return unsubscribed(self.peer)
-
-
-def play(peer, last=4, *, then=()):
-    """Let the server have a stream "s" that ends with this number, and push `then` to each subscriber."""
-
-    def read(request):
-        asked = request.message
-        numbers = range(asked.from_event_number, min(asked.from_event_number + asked.max_count, last + 1))
-        following = numbers[-1] + 1 if numbers else last + 1
-        answer = page(numbers, following, end=following > last, last=last)
-        peer.send(READ_COMPLETED, request.correlation, answer)
-
-    peer.handlers[READ] = read
-    peer.handlers[SUBSCRIBE] = lambda request: peer.send_bytes(
-        encode(CONFIRMATION, request.correlation, confirmed(last)) + pushed(request, *then)
-    )
-    peer.handlers[UNSUBSCRIBE] = ignore
-
-
-def subscribe(conn, kind):
-    """A subscription to the events after number 4."""
-    return conn.subscribe_live("s") if kind == "live" else conn.subscribe("s", after=4)
-
 
 @asynccontextmanager
-async def opened(kind, settings=ANONYMOUS, *, then=()):
-    """A subscription that is open, to a peer that plays; `then` come with the confirmation."""
-    peer = Peer()
-    async with open_to(peer, settings) as conn:
-        play(peer, then=then)
+async def opened(kind, *later, settings=ANONYMOUS, then=()):
+    """Open a subscription whose next event has number 5. `later` are the servers of later sessions."""
+    peer = StreamServer().serve(then=then)
+    async with open_to_each(peer, *later, settings=settings) as conn:
         subscription = await open_on(peer, conn, kind)
-        with trio.fail_after(LONG_ENOUGH):  # noqa: ASYNC100 - the test waits
-            yield subscription
-        await subscription.events.__aexit__(None, None, None)
+        yield subscription
+        await subscription.leave()
+    assert peer.closed
 
 
 async def open_on(peer, conn, kind):
-    """Like `opened`, on an existing connection to a scripted peer. The caller leaves the block."""
-    events = await subscribe(conn, kind).__aenter__()
+    """Like `opened`, on an existing connection. The caller leaves the block."""
+    events = await (conn.subscribe_live("s") if kind == "live" else conn.subscribe("s", after=4)).__aenter__()
     if kind == "catching up":
         assert await anext(events.with_notices()) == CaughtUp()
-    return Open(peer, conn, events, [request for request in peer.log if request.command == SUBSCRIBE][-1])
+    return OpenSubscription(peer, conn, events)

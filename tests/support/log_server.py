@@ -1,4 +1,4 @@
-"""A server's end with a log of which events are wanted by filters: one that filters, or an older one."""
+"""A scripted server with a log, with or without support for filters."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import re
 from bisect import bisect_left
 from collections.abc import Callable
 from contextlib import asynccontextmanager
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from typing import NamedTuple
 
 import trio
@@ -30,18 +30,11 @@ APPEARED, CHECKPOINT = Command.STREAM_EVENT_APPEARED, Command.CHECKPOINT_REACHED
 SIZE = 10
 """Bytes of a record: the first is at 0, the next at 10, and so on."""
 
-_ANSWERS = {
-    FILTERED: Command.FILTERED_READ_ALL_EVENTS_FORWARD_COMPLETED,
-    FILTERED_BACK: Command.FILTERED_READ_ALL_EVENTS_BACKWARD_COMPLETED,
-    READ: Command.READ_ALL_EVENTS_FORWARD_COMPLETED,
-    READ_BACK: Command.READ_ALL_EVENTS_BACKWARD_COMPLETED,
-}
+_ANSWERS = {command: Command[f"{command.name}_COMPLETED"] for command in (READ, READ_BACK, FILTERED, FILTERED_BACK)}
 _ACCESS_DENIED = schema.ReadAllEventsCompleted.ReadAllResult.AccessDenied
 
 
-class Asked(NamedTuple):
-    """A page that was asked for."""
-
+class PageRequest(NamedTuple):
     command: int
     start: int
     count: int
@@ -49,28 +42,29 @@ class Asked(NamedTuple):
 
 
 @dataclass
-class _Feed:
+class _Subscription:
     correlation: bytes
-    chooses: Callable[[schema.ResolvedEvent], bool]
+    matches: Callable[[schema.ResolvedEvent], bool]
     interval: int = -1
-    passed: int = field(default=0)
+    passed: int = 0
 
 
 class LogServer(Peer):
-    """A peer with a log of events, each the only one of its stream; it dies of certain pages."""
+    """A peer with a log of events, each the only one of its stream."""
 
-    def __init__(self, streams=(), *, filters=True, dies_of=(), size=0):
+    def __init__(self, streams=(), *, filters=True, drops_pages=False, size=0):
         super().__init__()
         self.events = []
-        self.asked = []
-        #: Questions whether it filters.
-        self.questions = 0
+        self.pages = []
+        #: The number of probes for filter support.
+        self.probes = 0
         #: How many events it returns; None is all.
         self.visible = None
-        self.dies_of = dies_of
+        #: If True, it hangs up instead of sending a page.
+        self.drops_pages = drops_pages
         self.denies = False
         self._size = size
-        self._feeds = {}
+        self._subscriptions = {}
         self.handlers[READ] = self.handlers[READ_BACK] = self._read
         self.handlers[SUBSCRIBE] = self._subscribe
         self.handlers[UNSUBSCRIBE] = self._unsubscribe
@@ -80,50 +74,52 @@ class LogServer(Peer):
             self._append(stream)
 
     def _append(self, stream):
-        place = SIZE * len(self.events)
+        commit = SIZE * len(self.events)
         event = record(0, stream=stream, type=f"type of {stream}", data=bytes(self._size))
-        self.events.append(schema.ResolvedEvent(event=event, commit_position=place, prepare_position=place))
+        self.events.append(schema.ResolvedEvent(event=event, commit_position=commit, prepare_position=commit))
         return self.events[-1]
 
     def write(self, *streams):
-        """Events that are pushed, those of one call in one chunk."""
+        """Append an event to each of these streams, and push them in one chunk."""
         written = [self._append(stream) for stream in streams]
-        for feed in list(self._feeds.values()):
-            self.send_bytes(b"".join(self._push(feed, event) for event in written))
+        for subscription in list(self._subscriptions.values()):
+            self.send_bytes(b"".join(self._push(subscription, event) for event in written))
 
-    def _push(self, feed, event):
+    def _push(self, subscription, event):
         sent = b""
-        if feed.chooses(event):
-            sent = encode(APPEARED, feed.correlation, schema.StreamEventAppeared(event=event))
-        feed.passed += 1
-        if feed.passed == feed.interval:
-            feed.passed = 0
-            sent += self.checkpoint(feed.correlation, event.commit_position)
+        if subscription.matches(event):
+            sent = encode(APPEARED, subscription.correlation, schema.StreamEventAppeared(event=event))
+        subscription.passed += 1
+        if subscription.passed == subscription.interval:
+            subscription.passed = 0
+            sent += self.checkpoint(subscription.correlation, event.commit_position)
         return sent
 
     @staticmethod
-    def checkpoint(correlation, place):
-        return encode(CHECKPOINT, correlation, schema.CheckpointReached(commit_position=place, prepare_position=place))
+    def checkpoint(correlation, commit):
+        return encode(
+            CHECKPOINT, correlation, schema.CheckpointReached(commit_position=commit, prepare_position=commit)
+        )
 
     def hang_up(self):
         super().hang_up()
-        self._feeds.clear()
+        self._subscriptions.clear()
 
     def forget(self):
         """End the open subscription without telling the client."""
-        (feed,) = self._feeds
-        self._feeds.clear()
-        return feed
+        (subscription,) = self._subscriptions
+        self._subscriptions.clear()
+        return subscription
 
     def set_interval(self, events):
         """Checkpoints come more often than was asked for."""
-        for feed in self._feeds.values():
-            feed.interval = events
+        for subscription in self._subscriptions.values():
+            subscription.interval = events
 
     @property
-    def feeds(self):
+    def subscriptions(self):
         """The subscriptions that are open, by correlation id."""
-        return list(self._feeds)
+        return list(self._subscriptions)
 
     # --- requests
 
@@ -135,15 +131,15 @@ class LogServer(Peer):
     def _filtered(self, request):
         message = request.message
         try:
-            chooses = _chooser(message.filter)
+            matches = _matcher(message.filter)
         except re.error as error:
             text = f"Could not unwrap network package for command FilteredReadAllEventsForward.\n{error}"
             self.send(Command.BAD_REQUEST, request.correlation, text.encode())
             return
         if request.command == SUBSCRIBE_FILTERED:
-            self._open(_Feed(request.correlation, chooses, message.checkpoint_interval))
+            self._open(_Subscription(request.correlation, matches, message.checkpoint_interval))
         else:
-            self._page(request, chooses)
+            self._page(request, matches)
 
     def _read(self, request):
         self._page(request, lambda _: True)
@@ -151,16 +147,16 @@ class LogServer(Peer):
     def _note(self, request):
         """Return whether this requests a page."""
         message = request.message
-        if request.command == FILTERED and list(message.filter.data) == ["$"]:
-            self.questions += 1
+        if request.asks_for_filters:
+            self.probes += 1
             return False
         if request.command != SUBSCRIBE_FILTERED:
             window = getattr(message, "max_search_window", 0)
-            self.asked.append(Asked(request.command, message.commit_position, message.max_count, window))
+            self.pages.append(PageRequest(request.command, message.commit_position, message.max_count, window))
         return True
 
-    def _page(self, request, chooses):
-        if self._note(request) and self.asked[-1] in self.dies_of:
+    def _page(self, request, matches):
+        if self._note(request) and self.drops_pages:
             self.hang_up()
         elif self.denies:
             plain = {FILTERED: READ, FILTERED_BACK: READ_BACK}.get(request.command, request.command)
@@ -169,9 +165,9 @@ class LogServer(Peer):
             )
             self.send(_ANSWERS[plain], request.correlation, done)
         else:
-            self.send(_ANSWERS[request.command], request.correlation, self._answer(request, chooses))
+            self.send(_ANSWERS[request.command], request.correlation, self._answer(request, matches))
 
-    def _answer(self, request, chooses):
+    def _answer(self, request, matches):
         message = request.message
         backwards = request.command in (READ_BACK, FILTERED_BACK)
         filtered = request.command in (FILTERED, FILTERED_BACK)
@@ -179,14 +175,14 @@ class LogServer(Peer):
         start = message.commit_position, message.prepare_position
         if start == (-1, -1):
             start = SIZE * len(shown), SIZE * len(shown)
-        index = bisect_left(shown, start, key=_place)
+        index = bisect_left(shown, start, key=_position)
         found, following, is_end = list[schema.ResolvedEvent](), start, True
         for looked_at, each in enumerate(shown[:index][::-1] if backwards else shown[index:]):
             if len(found) == message.max_count or (filtered and looked_at == message.max_search_window):
                 is_end = False
                 break
-            following = _place(each) if backwards else (each.commit_position + SIZE, 0)
-            if chooses(each):
+            following = _position(each) if backwards else (each.commit_position + SIZE, 0)
+            if matches(each):
                 found.append(each)
         kind = schema.FilteredReadAllEventsCompleted if filtered else schema.ReadAllEventsCompleted
         done = kind(
@@ -201,24 +197,24 @@ class LogServer(Peer):
         return done
 
     def _subscribe(self, request):
-        self._open(_Feed(request.correlation, lambda _: True))
+        self._open(_Subscription(request.correlation, lambda _: True))
 
     def _unsubscribe(self, request):
         # Only the test knows that it was never opened, because it took the request.
-        self._feeds.pop(request.correlation, None)
+        self._subscriptions.pop(request.correlation, None)
 
-    def _open(self, feed):
-        self._feeds[feed.correlation] = feed
+    def _open(self, subscription):
+        self._subscriptions[subscription.correlation] = subscription
         last = SIZE * (len(self.events) - 1)
         confirmation = schema.SubscriptionConfirmation(last_commit_position=last)
-        self.send(Command.SUBSCRIPTION_CONFIRMATION, feed.correlation, confirmation)
+        self.send(Command.SUBSCRIPTION_CONFIRMATION, subscription.correlation, confirmation)
 
 
-def _place(event):
+def _position(event):
     return event.commit_position, event.prepare_position
 
 
-def _chooser(filter):
+def _matcher(filter):
     name = "event_stream_id" if filter.context == 0 else "event_type"
     data = tuple(filter.data)
     if filter.type == 0:
@@ -236,4 +232,4 @@ async def open_to_servers(*servers, settings=AT_ONCE):
             yield conn
             await wait_all_tasks_blocked()
         assert_nothing_left(conn)
-    assert not any(server.feeds for server in servers)
+    assert not any(server.subscriptions for server in servers)
