@@ -15,6 +15,7 @@ from trio_extreme import (
     NotAuthenticated,
     OperationTimedOut,
     Position,
+    Unsupported,
 )
 from trio_extreme.engine.filter_support import MAX_DEATHS
 from trio_extreme.wire.commands import Command
@@ -287,3 +288,10 @@ async def test_a_read_without_a_filter_survives_a_failover_from_20_10_to_an_olde
         await lose(servers[0])
         assert await positions(conn.read_all()) == [0, 10]
     assert servers[1].pages[0].command == FILTERED
+
+
+async def test_an_unsupported_read_without_a_filter_is_not_retried(peer):
+    peer.always(READ, Command.BAD_REQUEST, b"Could not unwrap network package for command %d." % READ)
+    async with open_to(peer) as conn:
+        with pytest.raises(Unsupported):
+            await positions(conn.read_all(filter=YES))

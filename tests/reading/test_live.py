@@ -2,7 +2,6 @@
 
 import pytest
 import trio
-import trio.testing
 from trio.testing import wait_all_tasks_blocked
 
 from tests.support.answers import Drop, confirmed, dropped, pushed
@@ -109,6 +108,8 @@ async def test_only_a_missing_stream_is_reported_as_missing(last_number, peer):
         events = conn.subscribe_live("s")
         items = events.with_notices()
         assert not events.missing
+        with pytest.raises(RuntimeError, match="inside its block"):
+            await anext(events)
         async with events:
             assert events.missing == (last_number == -1)
             seen = await take(items, 2 if events.missing else 1)
@@ -186,7 +187,7 @@ async def test_it_reopens_in_the_same_session_after_the_server_unsubscribes_it(c
     async with opened("live") as live:
         live.peer.send_bytes(pushed(live, 5, 6))
         if chunks == 2:
-            await trio.testing.wait_all_tasks_blocked()
+            await wait_all_tasks_blocked()
         live.send(DROPPED, dropped(Drop.Unsubscribed))
         live.peer.serve(then=(9,))
         assert await live.items(4) == [5, 6, GAP, 9]

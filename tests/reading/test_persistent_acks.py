@@ -340,6 +340,16 @@ async def test_auto_ack_refuses_a_second_task_while_the_first_has_an_event(nurse
         assert await group.peer.acks_and_naks() == [("ack", [1])]
 
 
+async def test_auto_ack_refuses_a_second_task_while_the_first_waits(nursery):
+    async with opened(auto_ack=True) as group:
+        first = Call(nursery, group.numbers, 1)
+        await wait_all_tasks_blocked()
+        with pytest.raises(trio.BusyResourceError, match="another task is waiting"):
+            await anext(group.events)
+        await group.push(1)
+        assert await first.value() == [1]
+
+
 # --- on_error
 
 

@@ -282,7 +282,7 @@ class UnsentAcks:
         """Add acks, or naks with an action and a reason."""
         if nak is None:
             self.acks += ids
-        elif ids:
+        else:
             self._naks.setdefault(nak, []).extend(ids)
 
     def take(self) -> list[tuple[int, bytes]]:
