@@ -148,13 +148,16 @@ def browser(session: nox.Session) -> None:
 
 @nox.session(python=LOWEST_PYTHON)
 def long(session: nox.Session) -> None:
-    """Run all tests with many more examples, check the coverage, and simulate thousands of days."""
+    """Check the coverage, run the long tests and many more examples, and simulate thousands of days."""
     session.install("-e", ".[test]")
     session.run("coverage", "erase")
-    everything = ["-m", "long or not long", "-n", "2", "--hypothesis-profile=long", "-o", "faulthandler_timeout=1800"]
-    session.run("coverage", "run", "-m", "pytest", *everything)
-    session.run("coverage", "combine")
+    # Coverage makes tests three times slower, so it measures only the usual ones and the behaviours over gRPC.
+    session.run("coverage", "run", "-m", "pytest", "-n", "2")
+    session.run("coverage", "run", "-m", "pytest", "-n", "2", "tests/behaviours", "-m", "long", "-k", "26.1")
+    session.run("coverage", "combine", "--quiet")
     session.run("python", "tests/project/coverage_rules.py")
+    options = ["-n", "2", "-v", "--durations=20", "--hypothesis-profile=long", "-o", "faulthandler_timeout=1800"]
+    session.run("pytest", "-m", "long or hypothesis", *options)
     session.run("python", "-m", "tests.simulation", "--minutes", "30", "--jobs", "2", "--at-least", "5000")
     session.run("python", "-m", "tests.simulation", "--minutes", "10", "--jobs", "2", "--persist")
     session.run("python", "-m", "tests.simulation", "--minutes", "5", "--jobs", "2", "--grpc")

@@ -1,4 +1,4 @@
-"""A change that makes a path slower is noticed without a clock: an event takes more calls than it may."""
+"""Function calls per event stay within their budgets, so a slower hot path is noticed without a clock."""
 
 import sys
 import tomllib
@@ -11,14 +11,14 @@ from tests.benchmarks.counting import BUDGETS, PATHS, budget, calls_for, cost_of
 
 TABLE = tomllib.loads(BUDGETS.read_text())
 
-# C functions are counted where the interpreter calls them as the budgets' did.
+# Calls of C functions differ between interpreters.
 COUNTS_C = sys.implementation.name == "cpython" and sys.version_info[:2] == (3, 11)
 
 A_REFERENCE = 8
-"""Bytes, the least that anything kept of an event takes."""
+"""Keeping anything for each event takes at least this many bytes."""
 
 ONE_BY_ONE = (library.live_events, library.catch_up_events, library.acked_events, library.append_pipelined)
-# `listened` follows with room for as much as is usual; `catch_up_events` has room for all that is pushed meanwhile.
+# `catch_up_events` is left out, because it raises its buffer limits. `listened` catches up with the default ones.
 LASTING = (library.live_events, library.acked_events, library.listened, library.pages)
 
 
@@ -27,19 +27,19 @@ def test_each_path_has_a_budget():
 
 
 @pytest.mark.parametrize("name", PATHS)
-def test_within_its_budget(name):
+def test_a_hot_path_stays_within_its_budget(name):
     run, events = PATHS[name]
     calls = calls_for(run, events, 3 * events)
     cost = cost_of(calls, 2 * events)
-    may = TABLE[name]
-    counted = f"{name}: {cost.python:.3f} calls and {cost.c:.3f} of C an event; it may take {may}"
+    limit = TABLE[name]
+    counted = f"{name}: {cost.python:.3f} calls and {cost.c:.3f} of C an event; the budget is {limit}"
     most = "".join(f"\n{count / events / 2:8.3f} {function}" for function, count in calls.most_common(25))
-    again = "python -m tests.benchmarks.counting > /tmp/budgets.toml counts all paths anew"
-    assert cost.python <= may["python"], f"{counted}, most of them in{most}\n{again}"
-    assert cost.c <= may["c"] or not COUNTS_C, f"{counted}, most of them in{most}\n{again}"
+    again = "python -m tests.benchmarks.counting > /tmp/budgets.toml counts all paths again"
+    assert cost.python <= limit["python"], f"{counted}, most of them in{most}\n{again}"
+    assert cost.c <= limit["c"] or not COUNTS_C, f"{counted}, most of them in{most}\n{again}"
     # A figure far below its budget could grow unnoticed.
-    assert budget(cost.python) >= 0.85 * may["python"], f"{counted}: tighten the budget. {again}"
-    assert budget(cost.c) >= 0.85 * may["c"] or not COUNTS_C, f"{counted}: tighten the budget. {again}"
+    assert budget(cost.python) >= 0.85 * limit["python"], f"{counted}: tighten the budget. {again}"
+    assert budget(cost.c) >= 0.85 * limit["c"] or not COUNTS_C, f"{counted}: tighten the budget. {again}"
 
 
 @pytest.mark.long
