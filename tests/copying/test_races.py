@@ -33,7 +33,7 @@ async def test_two_copies_agree_if_the_source_was_scavenged_between_their_reads(
     async def prepare():
         writer = Writer(servers.old, servers.new, await find_numbers(servers.old, servers.new), None)
         (changes,) = Selection(None, None, origin=False).group([event async for event in servers.old.read_all()])
-        await writer.place(changes)
+        await writer.assign_numbers(changes)
         return writer, changes
 
     await servers.old.append("s", [NewEvent(name) for name in "abcdef"])

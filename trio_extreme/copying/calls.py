@@ -1,11 +1,10 @@
-"""Calls that are repeated until a server answers, and last events."""
+"""Retries calls until a server answers, and finds the ends of streams."""
 
 from __future__ import annotations
 
 import logging
-from collections.abc import Awaitable, Callable, Collection
-from functools import partial
-from typing import TypeVar
+from collections.abc import AsyncIterable, Awaitable, Callable, Collection
+from typing import ParamSpec, TypeVar
 
 import trio
 
@@ -25,7 +24,7 @@ from trio_extreme.model.values import END, MAX_NARROW_NUMBER, NO_STREAM
 from trio_extreme.net.nursery import open_plain_nursery
 
 T = TypeVar("T")
-V = TypeVar("V")
+P = ParamSpec("P")
 
 logger = logging.getLogger("trio_extreme.copying")
 
@@ -41,26 +40,35 @@ _TOO_HIGH = MAX_NARROW_NUMBER - 2
 """An event number that no stream reaches. The last two have a meaning on servers up to 3.9."""
 
 
-async def insist(call: Callable[[], Awaitable[V]]) -> V:
+async def retry(call: Callable[P, Awaitable[T]], *args: P.args, **options: P.kwargs) -> T:
     """Repeat a call until a server answers it. It must be safe to repeat: a read, or a write that expects a number."""
     delay = _FIRST_DELAY
     while True:
         try:
-            return await call()
+            return await call(*args, **options)
         except NO_ANSWER as error:
             logger.info("%s; trying again", error)
         await trio.sleep(delay)
         delay = min(delay * 2, _LONGEST_DELAY)
 
 
-async def side_by_side(work: Callable[[T], Awaitable[object]], items: Collection[T]) -> None:
+async def read_events(read: Callable[P, AsyncIterable[T]], *args: P.args, **options: P.kwargs) -> list[T]:
+    """Return all events of a short read, which is repeated like a call."""
+
+    async def collect() -> list[T]:
+        return [event async for event in read(*args, **options)]
+
+    return await retry(collect)
+
+
+async def run_concurrently(work: Callable[[T], Awaitable[object]], items: Collection[T]) -> None:
     """Do the work for all items, `WORKERS` at a time. Raises the first error."""
-    left = iter(items)
+    remaining = iter(items)
     errors: list[Exception] = []
 
     async def run() -> None:
         try:
-            for item in left:
+            for item in remaining:
                 await work(item)
         except Exception as error:  # noqa: BLE001 - it is raised below, alone even if others fail at the same moment
             errors.append(error)
@@ -77,7 +85,7 @@ async def side_by_side(work: Callable[[T], Awaitable[object]], items: Collection
 async def last_event(conn: Connection, stream: str) -> Event | None:
     """Return the last event of a stream, or None if there is none to be seen. Raises `StreamDeleted`."""
     try:
-        return await insist(partial(conn.read_event, stream, END, resolve_links=False))
+        return await retry(conn.read_event, stream, END, resolve_links=False)
     except (EventNotFound, StreamNotFound):
         return None
 
@@ -100,7 +108,7 @@ async def ask_last_number(conn: Connection, stream: str) -> int | None:
 
 async def last_number(conn: Connection, stream: str) -> int:
     """Return the number after which a stream continues, also if all its events are hidden. Raises `StreamDeleted`."""
-    if (last := await insist(partial(ask_last_number, conn, stream))) is not None:
+    if (last := await retry(ask_last_number, conn, stream)) is not None:
         return last
 
     async def read() -> int:
@@ -113,4 +121,4 @@ async def last_number(conn: Connection, stream: str) -> int:
             return NO_STREAM if error.last_number is None else error.last_number
         return reader.last_number
 
-    return await insist(read)
+    return await retry(read)

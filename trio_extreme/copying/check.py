@@ -3,17 +3,16 @@
 from __future__ import annotations
 
 from contextlib import suppress
-from dataclasses import dataclass
-from functools import partial
+from dataclasses import dataclass, field
 
 from trio_extreme.client.connection import Connection
-from trio_extreme.copying.calls import insist, last_event, side_by_side
+from trio_extreme.copying.calls import last_event, retry, run_concurrently
 from trio_extreme.copying.numbers import Numbers, find_numbers, is_soft_delete
-from trio_extreme.copying.selection import Change, CopiedEvent, Selection, document_of, without_origin
+from trio_extreme.copying.selection import Change, CopiedEvent, Selection, metadata_stream_of, without_origin
 from trio_extreme.errors import StreamDeleted
 from trio_extreme.model.events import LINK_TYPE, Event
 from trio_extreme.model.filters import Filter
-from trio_extreme.model.metadata import SETTINGS
+from trio_extreme.model.metadata import SETTINGS, stream_of
 from trio_extreme.model.values import ALL, NO_STREAM
 
 
@@ -47,68 +46,69 @@ async def find_differences(
     seen: set[int] = set()
     for conn in (source, target):
         async for page in conn.read_all().pages():
-            new = [stream for stream in selection.streams(page) if hash(stream) not in seen]
+            streams = set(map(stream_of, {event.stream for event in page}))
+            new = [stream for stream in streams if hash(stream) not in seen and selection.includes(stream)]
             seen.update(map(hash, new))
-            await side_by_side(comparison.compare, new)
+            await run_concurrently(comparison.compare, new)
             if len(comparison.differences) >= most:
                 break
     return sorted(comparison.differences, key=lambda one: one.stream)[:most]
 
 
+@dataclass
 class _Comparison:
-    def __init__(self, source: Connection, target: Connection, selection: Selection, numbers: Numbers) -> None:
-        self.differences: list[Difference] = []
-        self._source = source
-        self._target = target
-        self._selection = selection
-        self._numbers = numbers
+    source: Connection
+    target: Connection
+    selection: Selection
+    numbers: Numbers
+    differences: list[Difference] = field(default_factory=list)
 
     async def compare(self, stream: str) -> None:
         """Find the first difference in a stream."""
-        if text := await insist(partial(self._compare, stream)):
+        if text := await retry(self._compare, stream):
             self.differences.append(Difference(stream, text))
 
     async def _compare(self, stream: str) -> str:
-        documents = []
-        for conn in (self._source, self._target):
+        metadata = {}
+        for side, conn in (("source", self.source), ("target", self.target)):
             with suppress(StreamDeleted):
-                documents.append((conn, await last_event(conn, document_of(stream))))
-        if len(documents) == 1:
-            return f"it is hard-deleted on the {'target' if documents[0][0] is self._source else 'source'} only"
-        if not documents:
+                metadata[side] = await last_event(conn, metadata_stream_of(stream))
+        if len(metadata) == 1:
+            return f"it is hard-deleted on the {'target' if 'source' in metadata else 'source'} only"
+        if not metadata:
             return ""
-        (_, ours), (_, theirs) = documents
-        if is_soft_delete(theirs) if ours is None else is_soft_delete(ours):
+        original, copy = metadata.values()
+        if is_soft_delete(copy) if original is None else is_soft_delete(original):
             # If its events were gone from the source, there was nothing to delete on the target.
-            is_same = theirs is None or is_soft_delete(theirs)
+            is_same = copy is None or is_soft_delete(copy)
         else:
-            wanted = b"" if ours is None else await self._numbers.translate_document(stream, ours)
-            is_same = wanted == (b"" if theirs is None else theirs.data)
+            wanted = b"" if original is None else await self.numbers.translate_metadata(stream, original)
+            is_same = wanted == (b"" if copy is None else copy.data)
         if not is_same:
             return "its metadata differs"
         return "" if stream in (SETTINGS, ALL) else await self._compare_events(stream)
 
     async def _compare_events(self, stream: str) -> str:
         """Compare from the end, because the source may have lost the beginning since it was copied."""
-        ours, theirs = (
+        original, copy = (
             conn.read_stream(stream, backwards=True, missing_ok=True, resolve_links=False)
-            for conn in (self._source, self._target)
+            for conn in (self.source, self.target)
         )
-        found = await anext(theirs, None)
+        found = await anext(copy, None)
         first = None
-        async for event in ours:
+        async for event in original:
             first = event.number
-            wanted = self._selection.convert(event)
+            wanted = self.selection.convert(event)
             if wanted is None:
                 continue
             if found is None or found.id_bytes != wanted.id_bytes:
                 return f"event {event.number} is not on the target"
             if wanted.type == LINK_TYPE:
-                wanted.replace_data(await self._numbers.translate_link(wanted.data))
+                wanted.replace_data(await self.numbers.translate_link(wanted.data))
             if not _is_same(found, wanted):
                 return f"event {event.number} has another content on the target"
-            found = await anext(theirs, None)
-        has_beginning = ours.last_number == NO_STREAM if first is None else first == 0
+            found = await anext(copy, None)
+        has_beginning = original.last_number == NO_STREAM if first is None else first == 0
         return f"event {found.number} of the target is not on the source" if found and has_beginning else ""
 
 

@@ -7,20 +7,19 @@ again by the next copy, which changes nothing (see `writer`).
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime
-from functools import partial
 from itertools import groupby
 
 import trio
 
 from trio_extreme.client.connection import Connection
-from trio_extreme.copying.calls import NO_ANSWER, insist, logger, side_by_side
+from trio_extreme.copying.calls import NO_ANSWER, logger, read_events, retry, run_concurrently
 from trio_extreme.copying.groups import GroupLeft, copy_groups
-from trio_extreme.copying.numbers import PROGRESS, Numbers, find_numbers
-from trio_extreme.copying.selection import Change, Changes, Selection
+from trio_extreme.copying.numbers import PROGRESS, find_numbers
+from trio_extreme.copying.selection import Change, Selection
 from trio_extreme.copying.writer import Writer
 from trio_extreme.errors import CopyStopped
 from trio_extreme.model.events import LogEvent, NewEvent
@@ -29,13 +28,13 @@ from trio_extreme.model.metadata import StreamMetadata, stream_of
 from trio_extreme.model.values import ANY, Position
 from trio_extreme.net.nursery import open_plain_nursery
 
-_RECORDS = 100
+_MAX_CHECKPOINTS = 100
 """Events that `PROGRESS` keeps. Copies of different selections share it."""
 
 _PAGE_EVENTS, _PART_PAGES = 4000, 8
 """The size of a part. Pages of large events have fewer, to stay near 1 MiB. Up to two parts are in memory."""
 
-_BETWEEN_RECORDS = 1.0
+_CHECKPOINT_INTERVAL = 1.0
 """Seconds between two events in `PROGRESS`."""
 
 
@@ -54,28 +53,17 @@ class CopyStatus:
 class Copier:
     """A copy that is running. `open_copier` makes it."""
 
-    def __init__(
-        self,
-        source: Connection,
-        target: Connection,
-        selection: Selection,
-        *,
-        keep_order: bool,
-        on_too_large: Callable[[str], object] | None,
-    ) -> None:
-        self._source = source
-        self._target = target
+    def __init__(self, writer: Writer, selection: Selection, position: Position | None, *, keep_order: bool) -> None:
+        self._writer = writer
+        self._source, self._target = writer.source, writer.target
         self._selection = selection
         self._keep_order = keep_order
-        self._on_too_large = on_too_large
-        self._numbers: Numbers
-        self._writer: Writer
-        self._put, self._pages = trio.open_memory_channel["Sequence[LogEvent]"](_PART_PAGES)
+        self._put, self._pages = trio.open_memory_channel[Sequence[LogEvent]](_PART_PAGES)
         self._last: LogEvent | None = None
         self._oldest_unwritten: LogEvent | None = None
-        self._position: Position | None = None
-        self._recorded_at = 0.0
-        self._moved = trio.lowlevel.ParkingLot()
+        self._position = position
+        self._saved_at = 0.0
+        self._progressed = trio.lowlevel.ParkingLot()
 
     @property
     def status(self) -> CopyStatus:
@@ -87,17 +75,11 @@ class Copier:
 
     async def caught_up(self) -> None:
         """Wait until everything is copied that the source has at this moment."""
-
-        async def find_last() -> Position | None:
-            async for event in self._source.read_all(backwards=True, count=1):
-                return event.position
-            return None
-
-        last = await insist(find_last)
-        while last is not None and (self._position is None or self._position < last):
-            await self._moved.park()
+        for last in await read_events(self._source.read_all, backwards=True, count=1):
+            while self._position is None or self._position < last.position:
+                await self._progressed.park()
         if self._last is not None:
-            await self._record(self._last)
+            await self._save_checkpoint(self._last)
 
     async def copy_groups(self) -> list[GroupLeft]:
         """Create the groups of all copied streams, or update them, to start where they are on the source.
@@ -106,13 +88,10 @@ class Copier:
         continues from there. Return the groups that have to be created by hand, because their streams are not copied:
         for each its stream, its name, and its settings, or None if they are some that this library would refuse.
         """
-        return await copy_groups(self._source, self._target, self._numbers, self._selection.includes)
+        return await copy_groups(self._source, self._target, self._writer.numbers, self._selection.includes)
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Copy until this is cancelled."""
-        self._numbers = await find_numbers(self._source, self._target)
-        self._writer = Writer(self._source, self._target, self._numbers, self._on_too_large)
-        await self._load()
         task_status.started()
         async with open_plain_nursery() as nursery:
             nursery.start_soon(self._read)
@@ -122,26 +101,21 @@ class Copier:
                 with suppress(trio.WouldBlock):
                     while len(events) < _PAGE_EVENTS * _PART_PAGES:
                         events += self._pages.receive_nowait()
-                for changes in self._in_steps(events):
-                    await side_by_side(self._writer.place, changes)
+                # The streams of one step are written concurrently.
+                runs = (run for _, run in groupby(events, lambda event: stream_of(event.stream)))
+                for step in runs if self._keep_order else [events]:
+                    changes = self._selection.group(step)
+                    await run_concurrently(self._writer.assign_numbers, changes)
                     # Links last, because they need the numbers of the other events.
-                    await side_by_side(self._writer.write, [one for one in changes if not one.has_links])
-                    await side_by_side(self._writer.write, [one for one in changes if one.has_links])
+                    await run_concurrently(self._writer.write, [one for one in changes if not one.has_links])
+                    await run_concurrently(self._writer.write, [one for one in changes if one.has_links])
                 self._last = events[-1]
                 self._position = self._last.position
-                if trio.current_time() >= self._recorded_at + _BETWEEN_RECORDS:
-                    await self._record(self._last)
+                if trio.current_time() >= self._saved_at + _CHECKPOINT_INTERVAL:
+                    await self._save_checkpoint(self._last)
                 if not self._pages.statistics().current_buffer_used:
                     self._oldest_unwritten = None
-                self._moved.unpark_all()
-
-    def _in_steps(self, events: Sequence[LogEvent]) -> Iterator[Sequence[Changes]]:
-        """Yield the changes that may be written side by side."""
-        if self._keep_order:
-            for _, run in groupby(events, lambda event: stream_of(event.stream)):
-                yield self._selection.group(run)
-        else:
-            yield self._selection.group(events)
+                self._progressed.unpark_all()
 
     async def _read(self) -> None:
         after = self._position
@@ -154,39 +128,25 @@ class Copier:
             except NO_ANSWER as error:
                 logger.info("%s; reading on", error)
 
-    # --- the checkpoint
+    async def _save_checkpoint(self, last: LogEvent) -> None:
+        self._saved_at = trio.current_time()
+        where = {"position": str(last.position), "id": str(last.id), "selection": str(self._selection)}
+        await retry(self._target.append, PROGRESS, NewEvent.json("CopyProgress", where), expected=ANY)
 
-    async def _load(self) -> None:
-        """Load the checkpoint from the target. Raises `CopyStopped` if it was filled from another server."""
 
-        async def read() -> dict[str, str] | None:
-            async for event in self._target.read_stream(PROGRESS, backwards=True, missing_ok=True, require_master=True):
-                stored: dict[str, str] = event.json()
-                if stored["selection"] == str(self._selection):
-                    return stored
-            return None
-
-        stored = await insist(read)
-        if stored is None:
-            limit = StreamMetadata(max_count=_RECORDS)
-            await insist(partial(self._target.set_metadata, PROGRESS, limit))
-            return
-        position = Position.parse(stored["position"])
-
-        async def check() -> None:
-            async for event in self._source.read_all(start=position, count=1):
-                if event.position == position and str(event.id) != stored["id"]:
+async def _load_checkpoint(source: Connection, target: Connection, selection: Selection) -> Position | None:
+    """Return where the last copy of this selection was. Raises `CopyStopped` if that had another source."""
+    for saved in await read_events(target.read_stream, PROGRESS, backwards=True, missing_ok=True, require_master=True):
+        checkpoint = saved.json()
+        if checkpoint["selection"] == str(selection):
+            position = Position.parse(checkpoint["position"])
+            for event in await read_events(source.read_all, start=position, count=1):
+                if event.position == position and str(event.id) != checkpoint["id"]:
                     msg = f"the target was filled from another server; to start again, delete its stream {PROGRESS!r}"
                     raise CopyStopped(msg, PROGRESS)
-
-        await insist(check)
-        self._position = position
-
-    async def _record(self, last: LogEvent) -> None:
-        """Store the checkpoint on the target."""
-        self._recorded_at = trio.current_time()
-        where = {"position": str(last.position), "id": str(last.id), "selection": str(self._selection)}
-        await insist(partial(self._target.append, PROGRESS, NewEvent.json("CopyProgress", where), expected=ANY))
+            return position
+    await retry(target.set_metadata, PROGRESS, StreamMetadata(max_count=_MAX_CHECKPOINTS))
+    return None
 
 
 @asynccontextmanager
@@ -215,7 +175,8 @@ async def open_copier(
       event ends the copy.
     """
     selection = Selection(filter, change, origin=origin)
-    copier = Copier(source, target, selection, keep_order=keep_order, on_too_large=on_too_large)
+    writer = Writer(source, target, await find_numbers(source, target), on_too_large)
+    copier = Copier(writer, selection, await _load_checkpoint(source, target, selection), keep_order=keep_order)
     async with open_plain_nursery() as nursery:
         await nursery.start(copier.run)
         yield copier

@@ -6,11 +6,10 @@ Both are read from the streams in which servers store them, because not every se
 from __future__ import annotations
 
 from collections.abc import Callable
-from functools import partial
 from typing import Any, TypeAlias
 
 from trio_extreme.client.connection import Connection
-from trio_extreme.copying.calls import insist, last_event
+from trio_extreme.copying.calls import last_event, retry
 from trio_extreme.copying.numbers import Numbers
 from trio_extreme.errors import InvalidArgument
 from trio_extreme.model.groups import PersistentSettings
@@ -60,7 +59,7 @@ async def copy_groups(
         start = settings.start_from if checkpoint is None else int(checkpoint.json())
         if isinstance(start, int):
             settings = settings.replace(start_from=await numbers.find_next(stream, start))
-        await insist(partial(target.ensure_persistent, stream, group, settings, update=True))
+        await retry(target.ensure_persistent, stream, group, settings, update=True)
     return left
 
 

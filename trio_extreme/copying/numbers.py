@@ -16,13 +16,12 @@ from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
 from collections.abc import Sequence
-from functools import partial
 from typing import NamedTuple
 
 import trio
 
 from trio_extreme.client.connection import Connection
-from trio_extreme.copying.calls import insist, last_event, last_number
+from trio_extreme.copying.calls import last_event, last_number, retry
 from trio_extreme.errors import WrongExpectedVersion
 from trio_extreme.model.events import NewEvent, RecordedEvent
 from trio_extreme.model.metadata import StreamMetadata
@@ -34,7 +33,7 @@ PROGRESS = "$copy-progress"
 _GAPS = "$copy-gaps-"
 """The beginning of the names of the streams with gaps."""
 
-_MOST_KNOWN = 50_000
+_MAX_CACHED = 50_000
 """Streams whose last events are remembered."""
 
 _GONE = MAX_NUMBER - 1
@@ -52,8 +51,7 @@ class _Numbering:
     """The gaps of one stream, as far back as they are needed."""
 
     def __init__(self, gaps: dict[int, int], version: int) -> None:
-        self._gaps = [Gap(0, 0)] if 0 not in gaps else []
-        self._gaps += sorted(map(Gap._make, gaps.items()))
+        self._gaps = sorted(map(Gap._make, ({0: 0} | gaps).items()))
         #: The number of the last record.
         self.version = version
 
@@ -70,7 +68,7 @@ class _Numbering:
         self._gaps[index : index + is_known] = [gap]
 
 
-class Places(NamedTuple):
+class Assignment(NamedTuple):
     """The numbers of some events on the target."""
 
     #: For each event its number there, or None if an earlier copy left it out.
@@ -82,61 +80,61 @@ class Places(NamedTuple):
 
 
 class Numbers:
-    """Finds the numbers on the target. `is_back` is whether the source was itself the target of a copy."""
+    """Finds the numbers on the target. `is_reverse` is whether the source was itself the target of a copy."""
 
-    def __init__(self, source: Connection, target: Connection, *, is_back: bool) -> None:
+    def __init__(self, source: Connection, target: Connection, *, is_reverse: bool) -> None:
         self._source = source
         self._target = target
-        self._is_back = is_back
-        # The numbers of the last event of a stream that has its place, on the source and on the target.
+        self._is_reverse = is_reverse
+        # The numbers of the last event of a stream that was assigned one, on the source and on the target.
         self._ends: dict[str, tuple[int, int]] = {}
 
-    async def place(self, stream: str, numbers: Sequence[int]) -> Places:
+    async def assign(self, stream: str, numbers: Sequence[int]) -> Assignment:
         """Return where the events with these ascending numbers go. Raises `StreamDeleted`."""
-        places = await self._place(stream, numbers)
-        if places.numbers[-1] is None:
+        assigned = await self._assign(stream, numbers)
+        if assigned.numbers[-1] is None:
             self._ends.pop(stream, None)
         else:
-            if len(self._ends) >= _MOST_KNOWN:
+            if len(self._ends) >= _MAX_CACHED:
                 self._ends.clear()
-            self._ends[stream] = (numbers[-1], places.numbers[-1])
-        return places
+            self._ends[stream] = (numbers[-1], assigned.numbers[-1])
+        return assigned
 
-    async def _place(self, stream: str, numbers: Sequence[int]) -> Places:
+    async def _assign(self, stream: str, numbers: Sequence[int]) -> Assignment:
         end = self._ends.get(stream)
-        is_new = end is None and not (numbers[0] or self._is_back)
+        is_new = end is None and not (numbers[0] or self._is_reverse)
         # Expecting NO_STREAM is not enough for event 0, because a soft-deleted stream accepts it.
         if is_new and await last_number(self._target, stream) == NO_STREAM:
             end = (-1, -1)
         if end is not None and numbers[-1] - end[0] == len(numbers):
             await trio.lowlevel.checkpoint()
-            return Places(range(end[1] + 1, end[1] + 1 + len(numbers)), end[1])
+            return Assignment(range(end[1] + 1, end[1] + 1 + len(numbers)), end[1])
         while True:
             # In this order: if no gap is recorded after the number was read, no event had been appended after one.
             last = await last_number(self._target, stream)
             numbering = await self._load(stream, numbers[0])
-            places: list[int | None] = []
+            assigned: list[int | None] = []
             gaps = []
             following = last + 1
             for number in numbers:
                 at, limit = numbering.locate(number)
                 if at >= limit:
-                    places.append(None)
+                    assigned.append(None)
                     continue
                 if at > following:
                     at = following
                     gaps.append(Gap(number, at))
                     numbering.add(gaps[-1])
-                places.append(at)
+                assigned.append(at)
                 following = max(following, at + 1)
             if not gaps or await self._record(stream, gaps, numbering.version):
-                return Places(places, last, gaps)
+                return Assignment(assigned, last, gaps)
 
     async def _record(self, stream: str, gaps: Sequence[tuple[int, int | None]], version: int) -> bool:
         """Record gaps. Return False if another copy has recorded some meanwhile."""
         event = NewEvent.json("Gaps", gaps)
         try:
-            await insist(partial(self._target.append, _GAPS + stream, event, expected=version))
+            await retry(self._target.append, _GAPS + stream, event, expected=version)
         except WrongExpectedVersion:
             return False
         return True
@@ -144,12 +142,12 @@ class Numbers:
     async def _load(self, stream: str, number: int) -> _Numbering:
         """Read the gaps of a stream, from the last one before an event on."""
         gaps: dict[int, int] = {}
-        if self._is_back:
-            await insist(partial(self._read, self._source, stream, number, gaps, is_back=True))
-        version = await insist(partial(self._read, self._target, stream, number, gaps, is_back=False))
+        if self._is_reverse:
+            await retry(self._read, self._source, stream, number, gaps, is_reverse=True)
+        version = await retry(self._read, self._target, stream, number, gaps, is_reverse=False)
         return _Numbering(gaps, version)
 
-    async def _read(self, conn: Connection, stream: str, number: int, gaps: dict[int, int], *, is_back: bool) -> int:
+    async def _read(self, conn: Connection, stream: str, number: int, gaps: dict[int, int], *, is_reverse: bool) -> int:
         version: int = NO_STREAM
         found: dict[int, int] = {}
         withdrawn: set[int] = set()
@@ -159,7 +157,7 @@ class Numbers:
                 if at is None:
                     withdrawn.add(first)
                 elif first not in withdrawn:
-                    found.setdefault(*((at, first) if is_back else (first, at)))
+                    found.setdefault(*((at, first) if is_reverse else (first, at)))
             if found and min(found) <= number:
                 break
         gaps.update(found)
@@ -175,13 +173,8 @@ class Numbers:
         await self._record(stream, [(gap.first, None) for gap in gaps], ANY)
 
     def forget(self, stream: str) -> None:
-        """Ask the target again before the next events of this stream are placed."""
+        """Ask the target again before the next events of this stream get their numbers."""
         self._ends.pop(stream, None)
-
-    async def find(self, stream: str, number: int) -> int | None:
-        """Return the number of an event on the target, or None if it was left out."""
-        at, limit = await self._locate(stream, number)
-        return at if at < limit else None
 
     async def find_next(self, stream: str, number: int) -> int:
         """Return the number on the target of the first event from `number` on."""
@@ -189,7 +182,7 @@ class Numbers:
 
     async def _locate(self, stream: str, number: int) -> tuple[int, int]:
         source, at = self._ends.get(stream, (-1, -2))
-        if source == at and not self._is_back:
+        if source == at and not self._is_reverse:
             # Events only ever move up, so there was no gap.
             await trio.lowlevel.checkpoint()
             return number, MAX_NUMBER
@@ -201,10 +194,11 @@ class Numbers:
         if not number.isdecimal() or not stream or len(number) > len(str(MAX_NUMBER)):
             await trio.lowlevel.checkpoint()
             return data
-        found = await self.find(stream, int(number))
-        return data if found == int(number) else f"{_GONE if found is None else found}@{stream}".encode()
+        at, limit = await self._locate(stream, int(number))
+        new = at if at < limit else _GONE
+        return data if new == int(number) else f"{new}@{stream}".encode()
 
-    async def translate_document(self, stream: str, event: RecordedEvent) -> bytes:
+    async def translate_metadata(self, stream: str, event: RecordedEvent) -> bytes:
         """Return metadata with the number that its `$tb` has on the target."""
         metadata = StreamMetadata.parse(event.data, is_json=event.is_json)
         before = metadata.truncate_before
@@ -215,14 +209,13 @@ class Numbers:
         return event.data if new == before else metadata.replace(truncate_before=new).to_json()
 
 
-def is_soft_delete(document: RecordedEvent | None) -> bool:
+def is_soft_delete(event: RecordedEvent | None) -> bool:
     """Return whether metadata deletes its stream. Up to 3.9, servers write the largest number that they know."""
-    if document is None:
+    if event is None:
         return False
-    before = StreamMetadata.parse(document.data, is_json=document.is_json).truncate_before
+    before = StreamMetadata.parse(event.data, is_json=event.is_json).truncate_before
     return before in (MAX_NUMBER, MAX_NARROW_NUMBER)
 
 
 async def find_numbers(source: Connection, target: Connection) -> Numbers:
-    """Return the numbers for a copy between these servers."""
-    return Numbers(source, target, is_back=await last_event(source, PROGRESS) is not None)
+    return Numbers(source, target, is_reverse=await last_event(source, PROGRESS) is not None)

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from typing import TypeAlias
 
-from trio_extreme.copying.numbers import Places
+from trio_extreme.copying.numbers import Assignment
 from trio_extreme.errors import CopyStopped
 from trio_extreme.model.events import LINK_TYPE, Event, LogEvent, NewEvent
 from trio_extreme.model.filters import Filter
@@ -35,7 +35,6 @@ class CopiedEvent(NewEvent):
         self.id_bytes = id_bytes  # type: ignore[misc]
 
     def replace_data(self, data: bytes) -> None:
-        """Give it other data."""
         self.data = data  # type: ignore[misc]
 
 
@@ -44,14 +43,13 @@ class Changes:
     """The changes to one stream in a part of the log."""
 
     stream: str
-    #: The stream whose last event has its metadata (`document_of`).
-    document: str
+    metadata_stream: str
     numbers: list[int] = field(default_factory=list)
     events: list[CopiedEvent] = field(default_factory=list)
-    #: The events of the document's stream.
-    documents: list[LogEvent] = field(default_factory=list)
+    #: The last event of `metadata_stream` in this part.
+    new_metadata: LogEvent | None = None
     #: The numbers on the target, once they are known.
-    places: Places | None = None
+    assigned: Assignment | None = None
     has_links: bool = False
     #: True after a hard delete.
     is_deleted: bool = False
@@ -92,13 +90,13 @@ class Selection:
             if name not in found:
                 stream = stream_of(name)
                 found[name] = None
-                if self.includes(stream) and name in (stream, document_of(stream)):
-                    found[name] = found[stream] = found.get(stream) or Changes(stream, document_of(stream))
+                if self.includes(stream) and name in (stream, metadata_stream_of(stream)):
+                    found[name] = found[stream] = found.get(stream) or Changes(stream, metadata_stream_of(stream))
             changes = found[name]
             if changes is None:
                 continue
-            if name == changes.document:
-                changes.documents.append(event)
+            if name == changes.metadata_stream:
+                changes.new_metadata = event
             elif is_tombstone(event.number, event.type):
                 changes.is_deleted = True
             elif new := self.convert(event):
@@ -106,10 +104,6 @@ class Selection:
                 changes.events.append(new)
                 changes.has_links = changes.has_links or new.type == LINK_TYPE
         return [changes for name, changes in found.items() if changes and name == changes.stream]
-
-    def streams(self, events: Iterable[LogEvent]) -> set[str]:
-        """Return the streams that events belong to, without those that are not copied."""
-        return {stream for name in {event.stream for event in events} if self.includes(stream := stream_of(name))}
 
     def convert(self, event: Event) -> CopiedEvent | None:
         """Return an event as it is on the target, or None if it is left out."""
@@ -127,7 +121,7 @@ class Selection:
         return new
 
 
-def document_of(stream: str) -> str:
+def metadata_stream_of(stream: str) -> str:
     """Return the stream whose last event has the metadata of a stream. The default rights are in `$settings` itself."""
     return SETTINGS if stream == SETTINGS else metastream(stream)
 
@@ -137,13 +131,11 @@ def _apply(change: Change, event: Event) -> Event | NewEvent | None:
     try:
         changed = change(event)
     except Exception as error:  # the user's function can raise anything
-        msg = f"the function that changes events raised {error!r} for event {event.number} of stream {event.stream!r}"
-        raise CopyStopped(msg, event.stream) from error
+        problem = f"raised {error!r} for event {event.number} of stream {event.stream!r}"
+        raise CopyStopped(f"the function that changes events {problem}", event.stream) from error
     if changed is not None and not isinstance(changed, (Event, NewEvent)):
-        msg = (
-            f"the function that changes events returned {type(changed).__name__} for event {event.number} of stream "
-            f"{event.stream!r}; it must return the event, a NewEvent or None"
-        )
+        problem = f"returned {type(changed).__name__} for event {event.number} of stream {event.stream!r}"
+        msg = f"the function that changes events {problem}; it must return the event, a NewEvent or None"
         raise CopyStopped(msg, event.stream)
     return changed
 
