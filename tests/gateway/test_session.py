@@ -23,8 +23,7 @@ from trio_extreme import (
     open_connection,
 )
 from trio_extreme.embedded import User, open_node
-from trio_extreme.embedded.grpc.calls import CallFailed, Status
-from trio_extreme.grpc.messages import streams
+from trio_extreme.grpc.calls import CallFailed, Status
 
 MIB = 1024 * 1024
 
@@ -35,9 +34,9 @@ def version():
 
 
 @pytest.fixture
-def methods(node):
-    """The node's handlers of the service Streams, for tests that replace one."""
-    return node._grpc._services["event_store.client.streams.Streams"]
+def handlers(node):
+    """The node's handlers, for tests that replace one."""
+    return node._grpc._handlers
 
 
 async def open_calls(conn):
@@ -56,9 +55,9 @@ async def test_transactions_are_refused_before_anything_is_sent(conn):
 
 
 @pytest.mark.parametrize("backwards", [False, True])
-async def test_twenty_pages_take_few_calls(conn, methods, backwards):
-    calls, read = [], methods["Read"]
-    methods["Read"] = lambda call: calls.append(call) or read(call)
+async def test_twenty_pages_take_few_calls(conn, handlers, backwards):
+    calls, read = [], handlers["Streams/Read"]
+    handlers["Streams/Read"] = lambda call: calls.append(call) or read(call)
     await conn.append("s", new_events(101))
     expected = sorted(range(101), reverse=backwards)
     assert await numbers(conn.read_stream("s", page_size=5, backwards=backwards)) == expected
@@ -78,7 +77,7 @@ async def test_a_call_that_has_read_ahead_hides_no_later_change(conn, is_deleted
     assert await numbers(conn.read_stream("s", start=4)) == ([7] if is_deleted else [4, 5, 6, 7])
 
 
-async def test_more_requests_than_the_server_allows_calls(conn):
+async def test_requests_beyond_the_limit_for_calls_wait_their_turn(conn):
     await conn.append("s", new_events(1))
     async with trio.open_nursery() as nursery:
         for _ in range(150):
@@ -97,7 +96,7 @@ async def test_subscriptions_leave_calls_for_other_requests(conn):
     assert await open_calls(conn) == 1
 
 
-async def test_few_users_keep_a_call_for_their_appends(autojump_clock):
+async def test_at_most_four_users_keep_a_call_for_appends(autojump_clock):
     users = {f"user{number}": User("secret") for number in range(8)}
     async with (
         open_node(port=None, version="26.1", users=users) as node,
@@ -122,31 +121,31 @@ async def test_a_call_without_an_answer_is_cancelled(node, conn):
 
 
 @pytest.mark.parametrize("status", [Status.UNAVAILABLE, Status.ABORTED, Status.UNKNOWN])
-async def test_a_write_whose_call_fails_may_have_happened(conn, methods, status):
+async def test_a_write_whose_call_fails_may_have_happened(conn, handlers, status):
     async def fail(call):
         raise CallFailed(status, "upstream connection lost")
 
-    methods["Delete"] = methods["BatchAppend"] = fail
+    handlers["Streams/Delete"] = handlers["Streams/BatchAppend"] = fail
     with pytest.raises(OutcomeUnknown):
         await conn.delete_stream("s", expected=ANY)
     with pytest.raises(OutcomeUnknown):
         await conn.append("s", new_events(1), expected=3)
 
 
-async def test_an_append_is_retried_at_once_if_its_call_ends(conn, methods):
-    usual = methods["BatchAppend"]
+async def test_an_append_is_retried_at_once_if_its_call_ends(conn, handlers):
+    usual = handlers["Streams/BatchAppend"]
 
     async def end(call):
-        methods["BatchAppend"] = usual
-        await call.receive(streams.BatchAppendReq)
+        handlers["Streams/BatchAppend"] = usual
+        await call.receive()
 
-    methods["BatchAppend"] = end
+    handlers["Streams/BatchAppend"] = end
     assert (await conn.append("s", new_events(1))).last == 0
     assert trio.current_time() < 1
 
 
-async def test_an_answer_that_cannot_be_decoded_ends_the_session(conn, methods):
-    methods["Read"] = lambda call: call.send_encoded([b"\xff"])
+async def test_an_answer_that_cannot_be_decoded_ends_the_session(conn, handlers):
+    handlers["Streams/Read"] = lambda call: call.send_encoded([b"\xff"])
     with pytest.raises(ConnectionLost, match="cannot be decoded"):
         await conn.last_number("s")
     await conn.ping()
@@ -162,7 +161,7 @@ async def test_the_limit_of_an_append_is_named(autojump_clock):
 
 
 @pytest.mark.long
-async def test_an_append_that_is_larger_than_a_message(conn):
+async def test_an_append_that_is_larger_than_a_message_is_split(conn):
     assert (await conn.append("s", [NewEvent("t", bytes(size * MIB)) for size in (3, 15)])).last == 1
 
 
@@ -220,24 +219,24 @@ async def test_a_live_subscription_gets_events_that_are_truncated_at_once(conn):
             assert (await anext(events)).number == number
 
 
-async def test_a_stream_is_deleted_while_a_subscription_begins(conn, methods):
-    read = methods["Read"]
+async def test_a_subscription_fails_if_its_stream_is_deleted_while_it_begins(conn, handlers):
+    read = handlers["Streams/Read"]
 
     async def read_and_delete(call):
-        methods["Read"] = read
+        handlers["Streams/Read"] = read
         await read(call)
         await conn.delete_stream("s", expected=ANY, hard=True)
 
-    methods["Read"] = read_and_delete
+    handlers["Streams/Read"] = read_and_delete
     with pytest.raises(StreamDeleted):
         await conn.subscribe_live("s").__aenter__()
 
 
-async def test_an_append_during_an_empty_read_is_not_skipped(conn, methods):
-    read = methods["Read"]
+async def test_an_append_during_an_empty_read_is_not_skipped(conn, handlers):
+    read = handlers["Streams/Read"]
 
     async def append_while_reading(call):
-        methods["Read"], send = read, call.send_encoded
+        handlers["Streams/Read"], send = read, call.send_encoded
 
         async def send_later(bodies):
             call.send_encoded = send
@@ -248,15 +247,15 @@ async def test_an_append_during_an_empty_read_is_not_skipped(conn, methods):
         await read(call)
 
     await conn.append("s", new_events(1))
-    methods["Read"] = append_while_reading
+    handlers["Streams/Read"] = append_while_reading
     with trio.fail_after(10):
         async with conn.subscribe("s", after=0) as events:
             assert (await anext(events)).number == 1
 
 
-async def test_a_search_does_not_hide_a_dead_connection(node, conn, methods):
+async def test_a_filtered_read_does_not_hide_a_dead_connection(node, conn, handlers):
     await conn.append("s", new_events(2))
-    read, calls = methods["Read"], []
+    read, calls = handlers["Streams/Read"], []
 
     async def die_in_the_search(call):
         calls.append(call)
@@ -267,17 +266,14 @@ async def test_a_search_does_not_hide_a_dead_connection(node, conn, methods):
 
     start, wanted = await conn.head(), Filter.by_stream("s")
     assert await numbers(conn.read_all(filter=wanted)) == [0, 1]
-    methods["Read"] = die_in_the_search
+    handlers["Streams/Read"] = die_in_the_search
     with trio.fail_after(20):
         assert await numbers(conn.read_all(filter=wanted, start=start)) == []
     assert conn.statistics().reconnects == 1
 
 
-async def test_pages_that_were_read_ahead_do_not_hide_a_dead_connection(autojump_clock):
-    async with (
-        open_node(port=None, version="26.1") as node,
-        open_connection(node.settings, connect=node.connect) as conn,
-    ):
+async def test_pages_that_were_read_ahead_do_not_hide_a_dead_connection(node):
+    async with open_connection(node.settings, connect=node.connect) as conn:
         await conn.append("s", new_events(100))
         async for event in conn.read_stream("s", page_size=1):
             await trio.sleep(1)

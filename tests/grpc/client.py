@@ -1,74 +1,43 @@
 """A small gRPC client for tests, which shows answers as the recordings have them."""
 
 import base64
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from uuid import uuid4
 
 import trio
 from google.protobuf.json_format import MessageToDict
 
-from trio_extreme.grpc import messages
 from trio_extreme.grpc.http2 import Http2Connection, RequestReset
+from trio_extreme.grpc.messages import METHODS, Method, shared
 
-SERVICES = {
-    "Streams": messages.streams,
-    "PersistentSubscriptions": messages.persistent_subscriptions,
-    "Projections": messages.projections,
-    "Operations": messages.operations,
-    "Monitoring": messages.monitoring,
-    "Gossip": messages.gossip,
-    "Users": messages.users,
-    "ServerFeatures": messages.server_features,
-}
+# Written out, so that the recordings also check the numbers in the package.
 STATUSES = ["OK", "CANCELLED", "UNKNOWN", "INVALID_ARGUMENT", "DEADLINE_EXCEEDED", "NOT_FOUND", "ALREADY_EXISTS"]
 STATUSES += ["PERMISSION_DENIED", "RESOURCE_EXHAUSTED", "FAILED_PRECONDITION", "ABORTED", "OUT_OF_RANGE"]
 STATUSES += ["UNIMPLEMENTED", "INTERNAL", "UNAVAILABLE", "DATA_LOSS", "UNAUTHENTICATED"]
 
 
-def message_kinds(method):
-    """Return the classes of a method's request and answer."""
-    if method.startswith("/"):
-        return messages.shared.Empty, messages.shared.Empty
-    service, _, name = method.partition("/")
-    module = SERVICES[service]
-    empty = messages.shared.Empty
-    if service == "Gossip":
-        return empty, module.ClusterInfo
-    if service == "Monitoring":
-        return module.StatsReq, module.StatsResp
-    if service == "Operations":
-        return getattr(module, f"{name}Req", empty), module.ScavengeResp if "Scavenge" in name else empty
-    if service == "ServerFeatures":
-        return empty, module.SupportedMethods
-    return getattr(module, f"{name}Req", empty), getattr(module, f"{name}Resp", empty)
-
-
-def shown(message):
+def as_recorded(message):
     """Return a message as the recordings have it."""
     pool = message.DESCRIPTOR.file.pool
-    return _texts(MessageToDict(message, preserving_proto_field_name=True, descriptor_pool=pool), message)
+    return _bytes_as_text(MessageToDict(message, preserving_proto_field_name=True, descriptor_pool=pool), message)
 
 
-def _texts(value, message):
-    """Write bytes as text where they are text."""
+def _bytes_as_text(value, message):
     for field, inner in message.ListFields():
         name = field.name
         if field.type == field.TYPE_BYTES:
-            text = inner.decode("latin-1")
-            value[name] = text if text.isprintable() else f"base64:{base64.b64encode(inner).decode()}"
-            try:
-                text = inner.decode()
-                value[name] = text if all(c.isprintable() or c in "\n\r\t" for c in text) else value[name]
-            except UnicodeDecodeError:
-                value[name] = f"base64:{base64.b64encode(inner).decode()}"
+            value[name] = f"base64:{value[name]}"
+            with suppress(UnicodeDecodeError):
+                if inner.decode().translate(dict.fromkeys(b"\n\r\t")).isprintable():
+                    value[name] = inner.decode()
         elif field.message_type is not None and field.message_type.full_name.startswith("event_store"):
             if field.message_type.GetOptions().map_entry:
                 continue
             if hasattr(inner, "ListFields"):
-                _texts(value[name], inner)
+                _bytes_as_text(value[name], inner)
             else:
-                for shown_one, one in zip(value[name], inner, strict=True):
-                    _texts(shown_one, one)
+                for item, one in zip(value[name], inner, strict=True):
+                    _bytes_as_text(item, one)
     return value
 
 
@@ -84,31 +53,30 @@ class GrpcClient:
         self._nursery = nursery
         self._login = login
 
-    def call(self, method, *, login=None, metadata=None, listen=True):
-        """Begin a call, and collect its answers."""
-        request = self.connection.open_request(headers(method, login or self._login, metadata or {}))
-        call = RunningCall(request, message_kinds(method))
+    def call(self, name, *, login=None, metadata=None, listen=True):
+        """Begin a call of a method, or of any path, and collect its answers."""
+        method = Method(name, shared.Empty, shared.Empty) if name.startswith("/") else METHODS[name]
+        headers = {":method": "POST", ":scheme": "http", ":path": method.path, ":authority": "node", "te": "trailers"}
+        headers |= {"content-type": "application/grpc", **(metadata or {})}
+        if login := login or self._login:
+            headers["authorization"] = f"Basic {base64.b64encode(login.encode()).decode()}"
+        call = RunningCall(self.connection.open_request(headers), method)
         if listen:
             self._nursery.start_soon(call.listen)
         return call
 
-    async def ask(self, method, *requests, **options):
-        """Make a call, and return it when it has ended."""
-        call = self.call(method, **options)
-        for request in requests:
-            await call.send(request)
-        await call.request.send(b"", end=True)
+    async def ask(self, name, /, *more, **options):
+        """Make a call whose first request has these options, and return it when it has ended."""
+        call = self.call(name)
+        await call.send({"options": options} if options else {}, *more, end=True)
         await call.ended.wait()
         return call
 
     async def append(self, stream, *events):
-        """Append messages made by `proposed`. Return the last one's number and position."""
-        options = messages.streams.AppendReq.Options(stream_identifier=name(stream), any=messages.shared.Empty())
-        requests = [messages.streams.AppendReq(options=options)]
-        requests += [messages.streams.AppendReq(proposed_message=event) for event in events]
-        call = await self.ask("Streams/Append", *requests)
-        success = call.answers[0]["success"]
-        return int(success.get("current_revision", 0)), int(success["position"]["commit_position"])
+        """Append events made by `proposed`, and return the position of the last."""
+        requests = [{"proposed_message": event} for event in events]
+        call = await self.ask("Streams/Append", *requests, **named(stream), any={})
+        return call.answers[0]["success"]["position"]["commit_position"]
 
 
 @asynccontextmanager
@@ -121,23 +89,28 @@ async def open_client(node, login=None):
         nursery.cancel_scope.cancel()
 
 
-def name(stream):
-    return messages.shared.StreamIdentifier(stream_name=stream.encode())
+def named(stream):
+    return {"stream_identifier": {"stream_name": stream.encode()}}
+
+
+def read_options(stream, **options):
+    """Return the options to read a stream from its start."""
+    usual = {"count": 10, "no_filter": {}, "uuid_option": {"string": {}}}
+    return {"stream": named(stream) | {"start": {}}, **usual, **options}
 
 
 def proposed(data=b"{}", type="tested", content_type="application/json", id=None):
     """Return an event to append."""
-    event_id = messages.shared.UUID(string=str(id or uuid4()))
     metadata = {"type": type, "content-type": content_type}
-    return messages.streams.AppendReq.ProposedMessage(id=event_id, data=data, metadata=metadata)
+    return {"id": {"string": str(id or uuid4())}, "data": data, "metadata": metadata}
 
 
 class RunningCall:
     """One call, and its answers so far."""
 
-    def __init__(self, request, kinds):
+    def __init__(self, request, method):
         self.request = request
-        self.kinds = kinds
+        self.method = method
         self.answers = []
         #: The headers and trailers of the whole answer, once it has ended.
         self.status = None
@@ -148,7 +121,7 @@ class RunningCall:
     @property
     def code(self):
         """Return the name of the status."""
-        return STATUSES[int(self.status[b"grpc-status"])]
+        return STATUSES[int(self.status["grpc-status"])]
 
     async def next_answer(self):
         """Return the next answer, or None if none comes within 3 seconds or before the end."""
@@ -157,36 +130,23 @@ class RunningCall:
                 await self._arrived.park()
         return self.answers.pop(0) if self.answers else None
 
-    async def send(self, message, *, end=False):
-        await self.request.send(frame(message.SerializeToString()), end=end)
+    async def send(self, *requests, end=False):
+        bodies = [self.method.request(**fields).SerializeToString() for fields in requests]
+        await self.request.send(b"".join(map(frame, bodies)), end=end)
 
     async def listen(self):
         """Collect answers until the call ends."""
         try:
-            fields = dict(await self.request.receive_headers())
             buffer = b""
             while data := await self.request.receive():
                 buffer += data
                 while len(buffer) >= 5 and len(buffer) >= 5 + int.from_bytes(buffer[1:5], "big"):
                     end = 5 + int.from_bytes(buffer[1:5], "big")
-                    self.answers.append(shown(self.kinds[1].FromString(buffer[5:end])))
+                    self.answers.append(as_recorded(self.method.response.FromString(buffer[5:end])))
                     buffer = buffer[end:]
                     self._arrived.unpark_all()
-            self.status = {**fields, **dict(self.request.trailers or [])}
+            self.status = self.request.headers | self.request.trailers
         except RequestReset as error:
             self.failure = error
         self.ended.set()
         self._arrived.unpark_all()
-
-
-def headers(method, login, metadata):
-    service, _, name = method.partition("/")
-    module = {"PersistentSubscriptions": "persistent_subscriptions", "ServerFeatures": "server_features"}
-    path = f"/event_store.client.{module.get(service, service.lower())}.{service}/{name}"
-    path = method if method.startswith("/") else path
-    found = {":method": "POST", ":scheme": "http", ":path": path, ":authority": "node", "te": "trailers"}
-    found["content-type"] = "application/grpc"
-    found |= metadata
-    if login is not None:
-        found["authorization"] = f"Basic {base64.b64encode(login.encode()).decode()}"
-    return [(key.encode(), value.encode()) for key, value in found.items()]

@@ -15,11 +15,10 @@ from pathlib import Path
 
 import trio
 from google.protobuf.json_format import ParseDict
-from trio.testing import wait_all_tasks_blocked
+from google.protobuf.message_factory import GetMessageClass
 
-from tests.grpc.client import STATUSES, frame, name, open_client, proposed
+from tests.grpc.client import frame, named, open_client, proposed
 from trio_extreme.grpc.http2 import RequestReset
-from trio_extreme.grpc.messages import persistent_subscriptions, shared
 
 FOLDER = Path(__file__).with_name("recordings")
 LABEL = re.compile(r"~(p|id)\d+")
@@ -73,26 +72,26 @@ def encode(line, kind, labels):
     """Return the bytes to send for a recorded request."""
     if "wire" in line:
         return bytes.fromhex(line["wire"])
-    return ParseDict(_bytes(labels.fill(line[">"]), kind.DESCRIPTOR), kind()).SerializeToString()
+    return kind(**_convert(labels.fill(line[">"]), kind.DESCRIPTOR)).SerializeToString()
 
 
-def _bytes(value, descriptor):
-    """Turn texts into the base64 that protobuf's JSON wants of bytes."""
-    result = {}
+def _convert(value, descriptor):
+    """Convert recorded JSON to the fields of a message. `ParseDict` needs base64, which is slow for large events."""
+    if descriptor.full_name.startswith("google.protobuf"):
+        return ParseDict(value, GetMessageClass(descriptor)())
+    fields = dict(value)
     for key, inner in value.items():
         field = descriptor.fields_by_name[key]
         if field.type == field.TYPE_BYTES:
-            data = base64.b64decode(inner[7:]) if inner.startswith("base64:") else inner.encode()
-            if match := re.fullmatch(r"\((\d+) bytes\)", inner):
-                data = bytes(int(match[1]))
-            result[key] = base64.b64encode(data).decode()
-        elif isinstance(inner, dict) and not field.message_type.GetOptions().map_entry:
-            result[key] = _bytes(inner, field.message_type)
-        elif isinstance(inner, list) and field.message_type is not None:
-            result[key] = [_bytes(one, field.message_type) for one in inner]
-        else:
-            result[key] = inner
-    return result
+            if size := re.fullmatch(r"\((\d+) bytes\)", inner):
+                fields[key] = bytes(int(size[1]))
+            else:
+                fields[key] = base64.b64decode(inner[7:]) if inner.startswith("base64:") else inner.encode()
+        elif field.cpp_type in (field.CPPTYPE_INT64, field.CPPTYPE_UINT64):
+            fields[key] = int(inner)
+        elif (kind := field.message_type) and not kind.GetOptions().map_entry:
+            fields[key] = [_convert(one, kind) for one in inner] if isinstance(inner, list) else _convert(inner, kind)
+    return fields
 
 
 async def append(client, labels, line):
@@ -106,16 +105,13 @@ async def append(client, labels, line):
         )
         for event in line["events"]
     ]
-    _, position = await client.append(line["append"], *events)
+    position = await client.append(line["append"], *events)
     if "position" in line:
-        labels.values.setdefault(line["position"], str(position))
+        labels.values.setdefault(line["position"], position)
 
 
 async def create_group(client, line):
-    options = persistent_subscriptions.CreateReq.Options(group_name="group")
-    options.stream.stream_identifier.CopyFrom(name(line["group"]))
-    getattr(options.stream, line.get("start_from", "start")).CopyFrom(shared.Empty())
-    usual = {
+    settings = {
         "max_retry_count": 10,
         "min_checkpoint_count": 10,
         "max_checkpoint_count": 1000,
@@ -127,8 +123,8 @@ async def create_group(client, line):
         "consumer_strategy": "RoundRobin",
         "extra_statistics": line.get("extra_statistics", False),
     }
-    options.settings.CopyFrom(persistent_subscriptions.CreateReq.Settings(**usual))
-    await client.ask("PersistentSubscriptions/Create", persistent_subscriptions.CreateReq(options=options))
+    stream = named(line["group"]) | {line.get("start_from", "start"): {}}
+    await client.ask("PersistentSubscriptions/Create", group_name="group", stream=stream, settings=settings)
 
 
 async def replay(version, name, *nodes):  # noqa: C901, PLR0912 - one loop over the conversation
@@ -154,7 +150,8 @@ async def replay(version, name, *nodes):  # noqa: C901, PLR0912 - one loop over 
                 nodes[0].faults.restart(down=60, graceful=True)
             if "call" not in line:
                 continue
-            await trio.sleep_until(began + line["t"])
+            if trio.current_time() < began + line["t"]:
+                await trio.sleep_until(began + line["t"])
             number = line["call"]
             if "method" in line:
                 metadata = line.get("metadata", {})
@@ -163,13 +160,13 @@ async def replay(version, name, *nodes):  # noqa: C901, PLR0912 - one loop over 
                 client = clients[line.get("node", "node1")]
                 calls[number] = client.call(line["method"], login=line.get("login"), metadata=metadata)
             call = calls[number]
-            data = frame(encode(line, call.kinds[0], labels)) if ">" in line else b""
+            data = frame(encode(line, call.method.request, labels)) if ">" in line else b""
             if call.status is None and (data or line.get("end")):
                 # The node may end the call before it has everything.
                 with suppress(RequestReset):
                     await call.request.send(data, end=is_last(lines[index:], call))
+            # The clock only moves once the node has done all that it can.
             await trio.sleep(0.003)
-            await wait_all_tasks_blocked()
             if "<" in line:
                 got = await call.next_answer()
                 differences += [f"{note}: call {number}: {text}" for text in labels.compare(line["<"], got)]
@@ -186,7 +183,7 @@ def is_last(lines, call):
     """Return whether the client ends its side with the first line: methods with a single request do not show that."""
     if lines[0].get("end"):
         return True
-    kind = call.kinds[0].DESCRIPTOR
+    kind = call.method.request.DESCRIPTOR
     if kind.name in ("AppendReq", "BatchAppendReq") or kind.full_name.endswith("persistent_subscriptions.ReadReq"):
         return False
     return not any(">" in line and line.get("call") == lines[0]["call"] for line in lines[1:])
@@ -196,14 +193,14 @@ def compare_end(line, call, note, labels):
     """Yield the differences between the recorded end of a call and the node's."""
     if call.answers and "left_out" not in line:
         yield f"{note}: call {line['call']} also answers {call.answers}"
-    if call.status is None or b"grpc-status" not in call.status:
+    if call.status is None or "grpc-status" not in call.status:
         yield f"{note}: call {line['call']} has not ended ({call.failure}), recorded {line['status']}"
         return
-    status = STATUSES[int(call.status[b"grpc-status"])]
-    details = call.status.get(b"grpc-message", b"").decode()
+    status = call.code
+    details = call.status.get("grpc-message", "")
     wanted = (line["status"], line.get("details", "") if status != "UNKNOWN" else details)
     if (status, details) != wanted:
         yield f"{note}: call {line['call']} ends with {(status, details)}, recorded {wanted}"
-    trailers = {key: call.status.get(key.encode(), b"").decode() for key in line.get("trailers", {})}
+    trailers = {key: call.status.get(key, "") for key in line.get("trailers", {})}
     for text in labels.compare(line.get("trailers", {}), trailers, "trailers"):
         yield f"{note}: call {line['call']}: {text}"

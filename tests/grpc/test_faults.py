@@ -5,36 +5,20 @@ from uuid import uuid4
 import pytest
 import trio
 
-from tests.grpc.client import name, open_client, proposed
-from tests.grpc.test_node import read
-from trio_extreme.embedded import open_node
+from tests.grpc.client import named, open_client, proposed, read_options
 from trio_extreme.grpc.http2 import RequestReset
-from trio_extreme.grpc.messages import google, streams
 from trio_extreme.wire.commands import Command
 
 
-@pytest.fixture
-async def node(autojump_clock):
-    async with open_node(port=None, version="26.1", insecure=True) as node:
-        yield node
-
-
-@pytest.fixture
-async def client(node):
-    async with open_client(node) as client:
-        await client.connection.ping()
-        yield client
-
-
-async def test_a_paused_node_does_nothing_until_it_goes_on(node, client):
+async def test_a_paused_node_answers_when_it_resumes(node, client):
     with node.faults.pause(10):
         await client.append("people", proposed())
         assert trio.current_time() == 10
 
 
-async def test_a_half_open_connection_says_nothing_any_more(node, client):
+async def test_a_half_open_connection_stays_silent(node, client):
     subscription = client.call("Streams/Read")
-    await subscription.send(read("people", count=None, subscription={}), end=True)
+    await subscription.send({"options": read_options("people", count=None, subscription={})}, end=True)
     while "caught_up" not in await subscription.next_answer():
         pass
     node.faults.half_open()
@@ -46,36 +30,31 @@ async def test_a_half_open_connection_says_nothing_any_more(node, client):
     assert (subscription.answers, subscription.status, subscription.failure) == ([], None, None)
 
 
-async def test_a_connection_that_is_cut_inside_an_answer(node, client):
+async def test_a_cut_inside_an_answer_resets_the_call(node, client):
     node.faults.cut_inside_frame(5)
-    call = await client.ask("Streams/Read", read("people"))
+    call = await client.ask("Streams/Read", **read_options("people"))
     assert isinstance(call.failure, RequestReset)
     assert node.faults.history[-1].details.startswith("hit: 5 of ")
 
 
-async def test_everything_leaves_later(node, client):
+async def test_a_delay_applies_to_pings_too(node, client):
     with node.faults.delay(2):
         await client.connection.ping()
         assert trio.current_time() == 2
 
 
-async def test_a_lost_answer_holds_up_no_other(node, client):
+async def test_a_lost_answer_does_not_delay_later_batches(node, client):
     node.faults.drop_reply(Command.WRITE_EVENTS)
     call = client.call("Streams/BatchAppend")
     for stream in ("people", "places"):
-        options = streams.BatchAppendReq.Options(stream_identifier=name(stream), any=google.Empty())
-        batch = {"correlation_id": {"string": str(uuid4())}, "proposed_messages": [batched()], "is_final": True}
-        await call.send(streams.BatchAppendReq(options=options, **batch))
+        batch = {"correlation_id": {"string": str(uuid4())}, "proposed_messages": [proposed()], "is_final": True}
+        await call.send({"options": named(stream) | {"any": {}}, **batch})
     assert (await call.next_answer())["stream_identifier"] == {"stream_name": "places"}
     assert node.store.last_number("people") == 0
 
 
-def batched():
-    return streams.BatchAppendReq.ProposedMessage.FromString(proposed().SerializeToString())
-
-
-async def test_a_node_that_stops_asks_its_clients_to_leave(node, client):
-    """And refuses others, as recorded servers do after SIGTERM."""
+async def test_a_graceful_stop_sends_goaway_and_refuses_new_clients(node, client):
+    """As recorded servers do after SIGTERM."""
     node.faults.restart(graceful=True)
     with pytest.raises(ConnectionRefusedError):
         await node.connect("node", node.http_port)

@@ -8,7 +8,7 @@ from trio.testing import memory_stream_pair, wait_all_tasks_blocked
 
 from trio_extreme.grpc.http2 import WINDOW, Http2Connection, RequestReset
 
-REQUEST = [(b":method", b"POST"), (b":path", b"/x"), (b":scheme", b"http"), (b":authority", b"h")]
+REQUEST = {":method": "POST", ":path": "/x", ":scheme": "http", ":authority": "h"}
 
 
 class Pair:
@@ -16,16 +16,15 @@ class Pair:
 
     def __init__(self, nursery):
         ours, theirs = memory_stream_pair()
-        self.nursery = nursery
         self.client = Http2Connection(ours)
         self.server = Http2Connection(theirs, on_request=lambda request: nursery.start_soon(self.serve, request))
 
     async def serve(self, request):
         with suppress(RequestReset):
-            await request.send_headers([(b":status", b"200")])
+            await request.send_headers({":status": "200"})
             while data := await request.receive():
                 await request.send(data)
-            await request.send_headers([(b"grpc-status", b"0")], end=True)
+            await request.send_headers({"grpc-status": "0"}, end=True)
 
 
 @pytest.fixture
@@ -46,14 +45,13 @@ async def received(request):
 async def test_a_request_is_answered_and_forgotten(pair):
     request = pair.client.open_request(REQUEST)
     await request.send(b"hello", end=True)
-    assert await request.receive_headers() == [(b":status", b"200")]
     assert await received(request) == b"hello"
-    assert request.trailers == [(b"grpc-status", b"0")]
+    assert (request.headers, request.trailers) == ({":status": "200"}, {"grpc-status": "0"})
     assert not pair.client._requests
     assert not pair.server._requests
 
 
-async def test_a_sender_waits_for_a_slow_receiver_and_for_nobody_else(pair, autojump_clock):
+async def test_a_slow_receiver_blocks_only_its_own_request(pair, autojump_clock):
     slow = pair.client.open_request(REQUEST)
     with trio.move_on_after(1) as scope:
         await slow.send(bytes(5 * WINDOW), end=True)
@@ -71,17 +69,17 @@ async def test_a_reset_ends_one_request_on_the_other_side(pair):
         try:
             await request.receive()
         except RequestReset as error:
-            errors.append(error.code)
+            errors.append(str(error))
 
     pair.serve = serve
     pair.client.open_request(REQUEST).reset()
     await wait_all_tasks_blocked()
-    assert errors == [8]
+    assert errors == ["the peer reset the request with error code 8"]
 
 
 async def test_when_the_connection_ends_every_request_is_reset(pair):
     request = pair.client.open_request(REQUEST)
-    await request.receive_headers()
+    await wait_all_tasks_blocked()
     await pair.server._stream.aclose()
     with pytest.raises(RequestReset):
         await request.receive()

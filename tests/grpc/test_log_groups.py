@@ -1,36 +1,23 @@
 """Groups of `$all`. The recorded conversation `persistent_all` shows the rest."""
 
-import pytest
 from trio.testing import wait_all_tasks_blocked
 
 from tests.grpc.client import open_client, proposed
-from trio_extreme.embedded import open_node
-from trio_extreme.grpc.messages import persistent_subscriptions as messages, shared
 
-ALL = shared.Empty()
 FILTER = {"event_type": {"prefix": ["Person"]}, "max": 32}
 
 
-@pytest.fixture
-async def client(autojump_clock):
-    async with open_node(port=None, version="26.1", insecure=True) as node, open_client(node) as client:
-        client.node = node
-        yield client
-
-
-async def create(client, **settings):
-    usual = {"max_retry_count": 10, "read_batch_size": 2, "history_buffer_size": 10, "message_timeout_ms": 30_000}
-    usual |= {"consumer_strategy": "RoundRobin", "min_checkpoint_count": 1, "max_checkpoint_count": 1}
-    options = messages.CreateReq.Options(
-        group_name="group", settings=usual | settings, all={"start": ALL, "filter": FILTER}
-    )
-    assert (await client.ask("PersistentSubscriptions/Create", messages.CreateReq(options=options))).code == "OK"
+async def create(client):
+    settings = {"max_retry_count": 10, "read_batch_size": 2, "history_buffer_size": 10, "message_timeout_ms": 30_000}
+    settings |= {"consumer_strategy": "RoundRobin", "min_checkpoint_count": 1, "max_checkpoint_count": 1}
+    options = {"group_name": "group", "settings": settings, "all": {"start": {}, "filter": FILTER}}
+    assert (await client.ask("PersistentSubscriptions/Create", **options)).code == "OK"
 
 
 async def consume(client):
     call = client.call("PersistentSubscriptions/Read")
-    options = {"all": ALL, "group_name": "group", "buffer_size": 10, "uuid_option": {"string": ALL}}
-    await call.send(messages.ReadReq(options=options))
+    options = {"all": {}, "group_name": "group", "buffer_size": 10, "uuid_option": {"string": {}}}
+    await call.send({"options": options})
     assert "subscription_confirmation" in await call.next_answer()
     return call
 
@@ -39,17 +26,17 @@ async def take(call, count):
     return [(await call.next_answer())["event"]["event"] for _ in range(count)]
 
 
-async def test_a_restart_keeps_the_filter_and_the_checkpoint(client):
+async def test_a_restart_keeps_the_filter_and_the_checkpoint(node, client):
     await create(client)
     for stream in ("people-1", "people-2", "people-3"):
         await client.append(stream, proposed(type="PersonCreated"), proposed(type="Other"))
     call = await consume(client)
     events = await take(call, 3)
     assert [event["stream_identifier"]["stream_name"] for event in events] == ["people-1", "people-2", "people-3"]
-    await call.send(messages.ReadReq(ack={"ids": [event["id"] for event in events[:2]]}))
+    await call.send({"ack": {"ids": [event["id"] for event in events[:2]]}})
     await wait_all_tasks_blocked()
-    client.node.faults.restart()
-    async with open_client(client.node) as other:
+    node.faults.restart()
+    async with open_client(node) as other:
         call = await consume(other)
         assert await take(call, 1) == events[2:]
         await other.append("people-4", proposed(type="PersonMoved"))
@@ -62,8 +49,7 @@ async def test_a_parked_event_is_replayed(client):
     await client.append("people", proposed(type="Other"), proposed(type="PersonCreated"))
     call = await consume(client)
     (event,) = await take(call, 1)
-    await call.send(messages.ReadReq(nack={"ids": [event["id"]], "action": "Park"}))
-    replay = {"all": ALL, "group_name": "group", "no_limit": ALL}
-    await client.ask("PersistentSubscriptions/ReplayParked", messages.ReplayParkedReq(options=replay))
-    (again,) = ((await call.next_answer())["event"],)
-    assert (again["event"]["id"], again["event"]["stream_revision"]) == (event["id"], "1")
+    await call.send({"nack": {"ids": [event["id"]], "action": "Park"}})
+    await client.ask("PersistentSubscriptions/ReplayParked", all={}, group_name="group", no_limit={})
+    (again,) = await take(call, 1)
+    assert (again["id"], again["stream_revision"]) == (event["id"], "1")

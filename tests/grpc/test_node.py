@@ -5,20 +5,10 @@ import ssl
 import pytest
 import trio
 
-from tests.grpc.client import GrpcClient, name, proposed
+from tests.grpc.client import GrpcClient, proposed, read_options
 from trio_extreme.embedded import open_cluster, open_node
 from trio_extreme.errors import InvalidArgument
 from trio_extreme.grpc.http2 import Http2Connection
-from trio_extreme.grpc.messages import shared, streams
-
-
-def read(stream, **options):
-    """Return a request to read a stream from its start, or to subscribe to it."""
-    options = {"count": 10} | options
-    wanted = streams.ReadReq.Options(no_filter=shared.Empty(), uuid_option={"string": shared.Empty()}, **options)
-    wanted.stream.stream_identifier.CopyFrom(name(stream))
-    wanted.stream.start.SetInParent()
-    return streams.ReadReq(options=wanted)
 
 
 async def test_a_server_without_tcp_answers_on_its_web_port(nursery):
@@ -29,7 +19,7 @@ async def test_a_server_without_tcp_answers_on_its_web_port(nursery):
         await nursery.start(connection.run)
         client = GrpcClient(connection, nursery)
         await client.append("people", proposed(b'"Ann"'))
-        call = await client.ask("Streams/Read", read("people"))
+        call = await client.ask("Streams/Read", **read_options("people"))
         assert [answer["event"]["event"]["data"] for answer in call.answers] == ['"Ann"']
         assert node.settings.grpc
         with pytest.raises(ConnectionRefusedError, match="only has its port"):
@@ -44,7 +34,7 @@ async def test_a_server_without_tcp_answers_on_its_web_port(nursery):
     ],
 )
 @pytest.mark.parametrize("open_server", [open_node, open_cluster])
-async def test_what_needs_tcp_is_refused_without_it(open_server, arguments, message):
+async def test_tcp_options_are_refused_by_a_version_without_tcp(open_server, arguments, message):
     with pytest.raises(InvalidArgument, match=message):
         async with open_server(version="26.1", **arguments):
             pass

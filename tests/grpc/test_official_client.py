@@ -61,6 +61,8 @@ def client(request, event_store_server):
             client = Blocking(official.AsyncKurrentDBClient(address), runner.get_loop())
             client.connect()
             yield client
+            # The client leaves the call of a refused append open, and would wait 5 seconds for its end.
+            event_store_server.call(lambda node: node.faults.kill())
             client.close()
 
 

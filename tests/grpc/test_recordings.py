@@ -10,9 +10,10 @@ from tests.grpc.client import frame, open_client, proposed
 from tests.grpc.replay import FOLDER, Labels, encode, load, replay
 from trio_extreme.embedded import open_cluster, open_node
 from trio_extreme.grpc import http2
-from trio_extreme.grpc.messages import shared, streams
+from trio_extreme.grpc.messages import streams
 
-VERSIONS = ["22.10", "23.10", "26.1"]
+pytestmark = pytest.mark.parametrize("version", ["22.10", "23.10", "26.1"])
+
 SECURE = ("access", "operations", "users")
 """The servers of these conversations knew users."""
 OWN_TESTS = ("cluster", "http2", "server_features", "starting", "starting_secure", "subscribe_slow")
@@ -54,7 +55,6 @@ UNMATCHED = {
 """A pattern for the differences in each conversation, and their reason. test_services.py tests the node there."""
 
 
-@pytest.mark.parametrize("version", VERSIONS)
 @pytest.mark.parametrize("name", sorted({path.stem for path in FOLDER.iterdir()} - {*OWN_TESTS}))
 async def test_the_node_answers_as_the_server_did(version, name, autojump_clock):
     def now():
@@ -68,7 +68,6 @@ async def test_the_node_answers_as_the_server_did(version, name, autojump_clock)
         assert [text for text in differences if not re.search(f": {pattern}", text, re.DOTALL)] == []
 
 
-@pytest.mark.parametrize("version", VERSIONS)
 async def test_a_cluster_answers_as_the_servers_did(version, autojump_clock):
     """To a leader and to a follower, before and after the leader is killed."""
     async with open_cluster(port=None, version=version, insecure=True, random=Random(LEADS_FIRST)) as cluster:
@@ -76,32 +75,26 @@ async def test_a_cluster_answers_as_the_servers_did(version, autojump_clock):
         assert await replay(version, "cluster", *cluster.nodes) == []
 
 
-@pytest.mark.parametrize("version", VERSIONS)
 async def test_headers_and_trailers_are_those_of_the_server(version, autojump_clock):
     """Dates, and the name of the runtime, are left out."""
     async with open_node(port=None, version=version, insecure=True) as node, open_client(node) as client:
         for line in load(version, "http2"):
             if ">" in line:
-                headers = [(name.encode(), value.encode()) for name, value in line[">"]["headers"].items()]
-                request = client.connection.open_request(headers)
+                request = client.connection.open_request(line[">"]["headers"])
                 await request.send(bytes.fromhex(line[">"]["wire"]), end=True)
             elif "headers" in line.get("<", {}):
-                assert decode(await request.receive_headers()) == line["<"]["headers"]
+                await trio.sleep(1)
+                assert request.headers == line["<"]["headers"]
             elif "trailers" in line.get("<", {}):
                 while data := await request.receive():
                     # Unlike 26.1, the node never compresses: grpcio's asyncio client sometimes fails to unzip.
                     assert data[0] == 0
-                assert decode(request.trailers) == line["<"]["trailers"]
+                assert request.trailers == line["<"]["trailers"]
 
 
-def decode(headers):
-    return {name.decode(): value.decode() for name, value in headers}
-
-
-@pytest.mark.parametrize("version", VERSIONS)
 async def test_the_node_names_the_methods_that_it_has(version):
     async with open_node(port=None, version=version) as node, open_client(node) as client:
-        call = await client.ask("ServerFeatures/GetSupportedMethods", shared.Empty())
+        call = await client.ask("ServerFeatures/GetSupportedMethods")
     (answer,) = call.answers
     recorded = next(line["<"] for line in load(version, "server_features") if "<" in line)
     assert answer["event_store_server_version"] == node.version
@@ -110,7 +103,6 @@ async def test_the_node_names_the_methods_that_it_has(version):
     assert [method for method in missing if not re.search(UNMATCHED["server_features"][0], str(method))] == []
 
 
-@pytest.mark.parametrize("version", VERSIONS)
 @pytest.mark.parametrize("name", ["starting", "starting_secure"])
 async def test_faults_give_the_answers_of_a_starting_server(version, name, autojump_clock):
     """These recordings are tables: each row is an answer in one phase, and a fault puts the node into that phase."""
@@ -127,20 +119,19 @@ async def test_faults_give_the_answers_of_a_starting_server(version, name, autoj
                 phases[row["details"]]()
             async with open_client(node, row.get("login")) as client:
                 call = client.call(row["method"], metadata={"grpc-timeout": "2S"})
-                data = frame(encode(row, call.kinds[0], Labels()))
+                data = frame(encode(row, call.method.request, Labels()))
                 if row["method"] == "Streams/Append":
                     data += frame(streams.AppendReq(proposed_message=proposed()).SerializeToString())
                 await call.request.send(data, end=True)
                 await call.ended.wait()
             assert call.code == row["status"], row
             if "details" in row:
-                assert call.status[b"grpc-message"].decode() == row["details"]
+                assert call.status["grpc-message"] == row["details"]
             else:
                 assert call.answers[0].keys() == row["<"].keys(), row
             node.faults.clear()
 
 
-@pytest.mark.parametrize("version", VERSIONS)
 async def test_a_slow_consumer_is_dropped_or_gets_everything(version, autojump_clock, monkeypatch):
     """To save time, there are a hundred times fewer events, and the client's window is smaller too."""
     monkeypatch.setattr(http2, "WINDOW", 65_536)
@@ -148,7 +139,7 @@ async def test_a_slow_consumer_is_dropped_or_gets_everything(version, autojump_c
         for number in (1, 2):
             first, *middle, last = [line for line in load(version, "subscribe_slow") if line.get("call") == number]
             call = client.call(first["method"], listen=False)
-            await call.request.send(frame(encode(first, call.kinds[0], Labels())), end=True)
+            await call.request.send(frame(encode(first, call.method.request, Labels())), end=True)
             await trio.sleep(1)
             for _ in range(20):
                 await client.append("subscribe_slow", proposed(b"1" * 10_000))
@@ -161,7 +152,7 @@ async def test_a_slow_consumer_is_dropped_or_gets_everything(version, autojump_c
             kinds = {kind for line in middle for kind in line.get("<", ())}
             assert {kind for one in call.answers for kind in one} == {"event", *kinds}
             if last["status"] == "ABORTED":
-                assert (call.code, call.status[b"grpc-message"].decode()) == ("ABORTED", last["details"])
+                assert (call.code, call.status["grpc-message"]) == ("ABORTED", last["details"])
             else:
                 assert (call.status, len(numbers)) == (None, last["left_out"] // 100)
             if version == "26.1":

@@ -8,11 +8,12 @@ from typing import Any
 import trio
 from google.protobuf.message import Message
 
-from trio_extreme.gateway.calls import Call, CallFailed, Status
-from trio_extreme.gateway.events import decode_id, set_id
-from trio_extreme.gateway.exchange import Exchange
+from trio_extreme.gateway.calls import Call
+from trio_extreme.gateway.events import decode_id, set_id, stream_at
+from trio_extreme.gateway.exchange import Exchange, Request
 from trio_extreme.gateway.refusals import in_doubt, refuse
 from trio_extreme.gateway.unanswered import UnansweredAppends
+from trio_extreme.grpc.calls import CallFailed, Status
 from trio_extreme.grpc.messages import shared, streams
 from trio_extreme.model.events import JSON_CONTENT
 from trio_extreme.model.values import ANY, NO_STREAM, STREAM_EXISTS
@@ -21,8 +22,6 @@ from trio_extreme.wire.commands import Command
 
 _Result = schema.OperationResult
 _EXPECTED: dict[int, str] = {ANY: "any", NO_STREAM: "no_stream", STREAM_EXISTS: "stream_exists"}
-_TYPES = {JSON_CONTENT: "application/json"}
-_BINARY = "application/octet-stream"
 _MAX_PIECE = 4 * 1024 * 1024
 """Bytes of an append after which another message begins: servers take 16 MiB in one."""
 
@@ -45,7 +44,6 @@ class Appends:
         self._scope.deadline = trio.current_time() + (seconds if self._pending else 0)
 
     async def send(self, correlation: bytes, message: schema.WriteEvents) -> None:
-        """Send an append."""
         batch = streams.BatchAppendReq()
         set_id(batch.correlation_id, correlation)
         options = batch.options
@@ -59,13 +57,13 @@ class Appends:
         add = batch.proposed_messages.add
         for event in message.events:
             data, metadata = event.data, event.metadata
-            own = len(data) + len(metadata)
-            size += own
-            if size > _MAX_PIECE and size > own:
+            event_size = len(data) + len(metadata)
+            size += event_size
+            if size > _MAX_PIECE and size > event_size:
                 pieces.append(streams.BatchAppendReq(correlation_id=batch.correlation_id))
-                add, size = pieces[-1].proposed_messages.add, own
+                add, size = pieces[-1].proposed_messages.add, event_size
             new = add(data=data, custom_metadata=metadata)
-            new.MergeFromString(_describe(event.event_type, event.data_content_type))
+            new.MergeFromString(_encode_metadata(event.event_type, event.data_content_type))
             set_id(new.id, event.event_id)
         pieces[-1].is_final = True
         self._pending[correlation] = len(message.events)
@@ -78,9 +76,9 @@ class Appends:
         answer: tuple[int, Message | bytes] = in_doubt(Command.WRITE_EVENTS, "the call ended without an answer")
         try:
             with self._scope:
-                while (self._pending or not self._is_ending) and (bodies := await self._call.receive()):
-                    for body in bodies:
-                        self._pass_on(streams.BatchAppendResp.FromString(body))
+                while (self._pending or not self._is_ending) and (responses := await self._call.receive()):
+                    for response in responses:
+                        self._pass_on(response)
         except CallFailed as failure:
             # Unless the call was refused as a whole, the error may be about only one of the appends.
             if len(self._pending) == 1 or not (self._has_answered or failure.status == Status.UNAVAILABLE):
@@ -93,18 +91,21 @@ class Appends:
         correlation = decode_id(response.correlation_id)
         count = self._pending.pop(correlation, 0)
         if response.HasField("success"):
-            self._unanswered.remove(correlation)
-            self._exchange.reply(correlation, Command.WRITE_EVENTS_COMPLETED, _success(response.success, count))
+            done = _success(response.success, count)
+        elif (refused := _refusal(response.error.details)) is not None:
+            done = refused
         else:
-            if response.error.details.type_url.endswith(("WrongExpectedVersion", "StreamDeleted", "AccessDenied")):
-                self._unanswered.remove(correlation)
-            self._exchange.reply(correlation, *_refusal(response.error))
+            self._exchange.reply(correlation, *_failure(response.error))
+            return
+        self._unanswered.remove(correlation)
+        self._exchange.reply(correlation, Command.WRITE_EVENTS_COMPLETED, done)
 
 
 @lru_cache(256)
-def _describe(type: str, content_type: int) -> bytes:
+def _encode_metadata(type: str, content_type: int) -> bytes:
     """Encode the metadata of an event. Filling a protobuf map for each event takes longer."""
-    metadata = {"type": type, "content-type": _TYPES.get(content_type, _BINARY)}
+    media_type = "application/json" if content_type == JSON_CONTENT else "application/octet-stream"
+    metadata = {"type": type, "content-type": media_type}
     return bytes(streams.BatchAppendReq.ProposedMessage(metadata=metadata).SerializeToString())
 
 
@@ -121,45 +122,29 @@ def _success(success: Any, count: int) -> Message:
     return done
 
 
-def _refusal(error: Any) -> tuple[int, Message | bytes]:
-    """Return the answer to an append that was refused. `error.details` holds a message that names the reason."""
-    kind = error.details.type_url.rpartition(".")[2]
-    done = schema.WriteEventsCompleted()
-    if kind == "WrongExpectedVersion":
-        wrong = shared.WrongExpectedVersion.FromString(error.details.value)
-        done.result = _Result.WrongExpectedVersion
-        has_stream = wrong.WhichOneof("current_stream_revision_option") == "current_stream_revision"
-        done.current_version = wrong.current_stream_revision if has_stream else NO_STREAM
-    elif kind == "StreamDeleted":
-        done.result = _Result.StreamDeleted
-    elif kind == "AccessDenied":
-        done.result = _Result.AccessDenied
-    elif kind == "MaximumAppendSizeExceeded":
+def _refusal(details: Any) -> Message | None:
+    """Return the answer for an error that the TCP protocol has too, under the same name."""
+    name = details.type_url.rpartition(".")[2]
+    if name == "WrongExpectedVersion":
+        wrong = shared.WrongExpectedVersion.FromString(details.value)
+        current = wrong.current_stream_revision if wrong.HasField("current_stream_revision") else NO_STREAM
+        return schema.WriteEventsCompleted(result=name, current_version=current)
+    return schema.WriteEventsCompleted(result=name) if name in ("StreamDeleted", "AccessDenied") else None
+
+
+def _failure(error: Any) -> tuple[int, Message | bytes]:
+    if error.details.type_url.endswith(".MaximumAppendSizeExceeded"):
         limit = shared.MaximumAppendSizeExceeded.FromString(error.details.value).maxAppendSize
-        return (
-            Command.BAD_REQUEST,
-            f"the server's limit for an append is {limit:,} bytes: append less at a time".encode(),
-        )
-    else:
-        return refuse(Command.WRITE_EVENTS, CallFailed(error.code or Status.UNKNOWN, error.message, {}))
-    return Command.WRITE_EVENTS_COMPLETED, done
+        text = f"the server's limit for an append is {limit:,} bytes: append less at a time"
+        return Command.BAD_REQUEST, text.encode()
+    return refuse(Command.WRITE_EVENTS, CallFailed(error.code or Status.UNKNOWN, error.message))
 
 
-def encode_delete(message: schema.DeleteStream) -> tuple[str, Any, Any]:
-    """Return the method for a delete, its message, and the class of its answer."""
-    name = "Tombstone" if message.hard_delete else "Delete"
-    request = getattr(streams, f"{name}Req")()
-    options = request.options
-    options.stream_identifier.stream_name = message.event_stream_id.encode()
-    if message.expected_version >= 0:
-        options.revision = message.expected_version
-    else:
-        getattr(options, _EXPECTED[message.expected_version]).SetInParent()
-    return f"streams.Streams/{name}", request, getattr(streams, f"{name}Resp")
-
-
-def deleted(response: Any) -> Message:
-    """Return the answer to a delete."""
+async def delete_stream(request: Request, message: schema.DeleteStream) -> Message:
+    expected = message.expected_version
+    options = stream_at(message.event_stream_id, expected, otherwise=_EXPECTED.get(expected, ""))
+    method = "Streams/Tombstone" if message.hard_delete else "Streams/Delete"
+    response = await request.ask(method, options=options, requires_leader=message.require_master)
     done = schema.DeleteStreamCompleted(result=_Result.Success)
     if response.HasField("position"):
         done.commit_position = response.position.commit_position

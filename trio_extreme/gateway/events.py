@@ -1,4 +1,4 @@
-"""Events and ids, from the messages of gRPC to those of the TCP protocol."""
+"""Converts events, ids and stream names between the messages of gRPC and those of the TCP protocol."""
 
 from __future__ import annotations
 
@@ -16,6 +16,16 @@ _TICKS_OF_1970 = 621_355_968_000_000_000
 _WIRE_ID = Struct("<IHH8s")
 _PLAIN_ID = Struct(">IHH8s")
 _HALVES = Struct(">qq")
+
+
+def name_stream(stream: str) -> dict[str, Any]:
+    """Return the field by which a gRPC message names a stream."""
+    return {"stream_identifier": {"stream_name": stream.encode()}}
+
+
+def stream_at(stream: str, number: int, otherwise: str) -> dict[str, Any]:
+    """Return the fields for a stream and an event number. The option `otherwise` stands for a negative number."""
+    return name_stream(stream) | {otherwise: {}} if number < 0 else name_stream(stream) | {"revision": number}
 
 
 def set_id(target: Any, id_bytes: bytes) -> None:

@@ -2,104 +2,52 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
-from string import punctuation
-from typing import Any, NamedTuple
-from urllib.parse import quote
+from dataclasses import dataclass
+from typing import Any
 
 import trio
 from google.protobuf.message import Message
 
 from trio_extreme.gateway.calls import Call
 from trio_extreme.grpc.http2 import Http2Connection
+from trio_extreme.grpc.messages import METHODS
+from trio_extreme.wire.commands import MESSAGES
 from trio_extreme.wire.framing import encode_frame
 
 _RECENT = 0.25
 """Seconds for which bytes from the server prove that it is alive."""
 
 
-class Request(NamedTuple):
-    """A frame of the engine. `authorization` is the header with its credentials, or empty."""
-
-    command: int
-    correlation: bytes
-    body: bytes
-    authorization: bytes
-    #: The calls that end with this request.
-    calls: list[Call]
-
-    def cancel_calls(self) -> None:
-        """End the calls that are still open. Servers allow only a limited number."""
-        for call in self.calls:
-            call.cancel()
-
-
 class Exchange:
-    """The calls and answers of one session, whose tasks run in `nursery`."""
+    """The connection to the server, and the frames that wait for the engine."""
 
-    def __init__(self, http: Http2Connection, nursery: trio.Nursery, authority: str, *, secure: bool) -> None:
-        self._http = http
-        self._nursery = nursery
-        self._headers = [
-            (b":method", b"POST"),
-            (b":scheme", b"https" if secure else b"http"),
-            (b":authority", authority.encode()),
-            (b"content-type", b"application/grpc"),
-            (b"te", b"trailers"),
-        ]
+    def __init__(self, stream: trio.abc.Stream, authority: str, *, secure: bool) -> None:
+        self.http = Http2Connection(stream)
+        #: The headers of every call.
+        self.headers = {
+            ":method": "POST",
+            ":scheme": "https" if secure else "http",
+            ":authority": authority,
+            "content-type": "application/grpc",
+            "te": "trailers",
+        }
         self._frames: list[bytes] = []
         self._wake = trio.lowlevel.ParkingLot()
         self._has_ended = False
-
-    def name(self, connection_name: str) -> None:
-        """Send this name with every call from now on."""
-        self._headers.append((b"connection-name", quote(connection_name.strip(), safe=f" {punctuation}").encode()))
-
-    def begin(self, function: Callable[..., Awaitable[None]], *args: Any) -> None:
-        """Start a task that ends with the session."""
-        self._nursery.start_soon(function, *args)
-
-    # --- to the server
-
-    async def call(self, method: str, request: Request, *, requires_leader: bool = False) -> Call:
-        """Begin a call with the credentials of this request, once the server allows another."""
-        await self._http.wait_for_turn()
-        headers = self._headers
-        if request.authorization:
-            headers = [*headers, (b"authorization", request.authorization)]
-        if requires_leader:
-            headers = [*headers, (b"requires-leader", b"true")]
-        call = Call(self._http, headers, method)
-        request.calls.append(call)
-        return call
-
-    async def ask(
-        self, method: str, message: Message, kind: Any, request: Request, *, requires_leader: bool = False
-    ) -> Any:
-        """Return the answer of a call with one message each way. Raises `CallFailed` and `RequestReset`."""
-        call = await self.call(method, request, requires_leader=requires_leader)
-        await call.send(message, end=True)
-        return kind.FromString(await call.receive_only())
 
     async def confirm_alive(self) -> None:
         """Ping the server unless it has just sent something. Raises `RequestReset`.
 
         The engine takes every answer for a sign of life, even one that is made up here or was buffered long ago.
         """
-        if trio.current_time() - self._http.heard_at > _RECENT:
-            await self._http.ping()
-
-    # --- to the engine
+        if trio.current_time() - self.http.heard_at > _RECENT:
+            await self.http.ping()
 
     def reply(self, correlation: bytes, command: int, content: Message | bytes = b"") -> None:
-        """Answer a request."""
         payload = content if isinstance(content, bytes) else content.SerializeToString()
-        self.reply_frames([encode_frame(command, correlation, payload)])
-
-    def reply_frames(self, frames: list[bytes]) -> None:
-        """Give the engine these frames."""
-        self._frames += frames
-        self._wake.unpark()
+        if not self._frames:
+            self._wake.unpark()
+        self._frames.append(encode_frame(command, correlation, payload))
 
     def end(self) -> None:
         """There will be no more frames."""
@@ -116,3 +64,47 @@ class Exchange:
         data = b"".join(self._frames)
         self._frames.clear()
         return data
+
+
+@dataclass(slots=True)
+class Request:
+    """A frame of the engine, and the calls that are made for it."""
+
+    exchange: Exchange
+    command: int
+    correlation: bytes
+    body: bytes
+    #: The header with the frame's credentials, or empty.
+    authorization: str
+    #: These are cancelled when the request ends, because servers allow only a limited number.
+    calls: list[Call]
+    #: True once an ack or nak was sent for this subscription.
+    has_acked: bool = False
+
+    def decode(self) -> Any:
+        return MESSAGES[self.command].FromString(self.body)
+
+    def reply(self, command: int, content: Message | bytes = b"") -> None:
+        self.exchange.reply(self.correlation, command, content)
+
+    async def open_call(self, name: str, *, requires_leader: bool = False) -> Call:
+        """Begin a call with this request's credentials, once the server allows another."""
+        http, method = self.exchange.http, METHODS[name]
+        await http.wait_for_turn()
+        headers = {":path": method.path, **self.exchange.headers}
+        if self.authorization:
+            headers["authorization"] = self.authorization
+        if requires_leader:
+            headers["requires-leader"] = "true"
+        call = Call(http.open_request(headers), method)
+        self.calls.append(call)
+        return call
+
+    async def ask(self, name: str, *, requires_leader: bool = False, **fields: Any) -> Any:
+        """Return the answer of a call with one message each way. Raises `CallFailed` and `RequestReset`."""
+        call = await self.open_call(name, requires_leader=requires_leader)
+        await call.send(call.method.request(**fields), end=True)
+        answer = call.method.response()
+        while messages := await call.receive():
+            answer = messages[-1]
+        return answer

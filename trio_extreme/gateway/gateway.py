@@ -8,6 +8,7 @@ from contextlib import asynccontextmanager
 import trio
 
 from trio_extreme.engine.engine import Translate
+from trio_extreme.gateway.exchange import Exchange
 from trio_extreme.gateway.session import GrpcSession
 from trio_extreme.gateway.unanswered import UnansweredAppends
 from trio_extreme.net.nursery import open_plain_nursery
@@ -28,7 +29,7 @@ async def open_gateway(*, secure: bool, deadline: float = 30.0) -> AsyncIterator
             nonlocal session
             if session is not None:
                 session.close()
-            session = GrpcSession(stream, str(address), unanswered, secure=secure, deadline=deadline)
+            session = GrpcSession(Exchange(stream, str(address), secure=secure), unanswered, deadline)
             # This takes no time, and only a session that runs closes its stream.
             with trio.CancelScope(shield=True):
                 await nursery.start(session.run)

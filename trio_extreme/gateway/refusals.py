@@ -6,7 +6,7 @@ from typing import Any
 
 from google.protobuf.message import Message
 
-from trio_extreme.gateway.calls import CallFailed, Status
+from trio_extreme.grpc.calls import CallFailed, Status
 from trio_extreme.wire import schema
 from trio_extreme.wire.commands import MESSAGES, Command
 
@@ -29,40 +29,44 @@ _DROPS = {
     "maximum-subscribers-reached": _Drop.SubscriberMaxCountReached,
 }
 
-SUBSCRIBING = frozenset(
-    (
-        Command.SUBSCRIBE_TO_STREAM,
-        Command.FILTERED_SUBSCRIBE_TO_STREAM,
-        Command.CONNECT_TO_PERSISTENT_SUBSCRIPTION,
-    )
+_NOT_CARRIED_OUT = (
+    Status.INVALID_ARGUMENT,
+    Status.PERMISSION_DENIED,
+    Status.RESOURCE_EXHAUSTED,
+    Status.UNIMPLEMENTED,
+    Status.UNAUTHENTICATED,
 )
+"""These statuses prove that a write was refused. A timeout or a proxy's error leaves that open."""
 
+SUBSCRIBING = frozenset(
+    (Command.SUBSCRIBE_TO_STREAM, Command.FILTERED_SUBSCRIBE_TO_STREAM, Command.CONNECT_TO_PERSISTENT_SUBSCRIPTION)
+)
 FILTERED = frozenset((Command.FILTERED_READ_ALL_EVENTS_FORWARD, Command.FILTERED_READ_ALL_EVENTS_BACKWARD))
-
-_COMPLETED = {Command.FILTERED_READ_ALL_EVENTS_BACKWARD: Command.FILTERED_READ_ALL_EVENTS_BACKWARD_COMPLETED}
 
 
 def completed(command: int) -> int:
     """Return the command of the usual answer to this one."""
-    return _COMPLETED.get(Command(command), command + 1)
+    return command + (2 if command == Command.FILTERED_READ_ALL_EVENTS_BACKWARD else 1)
 
 
 def refuse(command: int, failure: CallFailed) -> tuple[int, Message | bytes]:  # noqa: PLR0911 - one for each kind
     """Return the command and the content of the answer."""
     details = failure.details.encode()
-    if command in (Command.WRITE_EVENTS, Command.DELETE_STREAM) and not failure.is_refusal:
+    is_not_ready = failure.details.startswith("Server Is ")
+    is_refused = is_not_ready or failure.exception or failure.status in _NOT_CARRIED_OUT
+    if command in (Command.WRITE_EVENTS, Command.DELETE_STREAM) and not is_refused:
         return in_doubt(command, failure.details)
     if failure.status == Status.UNAUTHENTICATED:
         return Command.NOT_AUTHENTICATED, details
     if failure.exception == "not-leader":
-        return Command.NOT_HANDLED, _name_leader(failure)
-    if failure.status == Status.UNAVAILABLE or failure.details.startswith("Server Is "):
+        return Command.NOT_HANDLED, _redirect_to_leader(failure)
+    if failure.status == Status.UNAVAILABLE or is_not_ready:
         return Command.NOT_HANDLED, schema.NotHandled(reason=_NotHandled.NotReady)
     if failure.status == Status.UNIMPLEMENTED:
         # The words by which the engine recognises that a server lacks a feature.
         return Command.BAD_REQUEST, f"Could not unwrap network package for command {command}.".encode()
     if command in SUBSCRIBING and failure.exception in _DROPS:
-        return Command.SUBSCRIPTION_DROPPED, drop(failure)
+        return Command.SUBSCRIPTION_DROPPED, drop(failure.exception)
     # Servers say no more of a filter that they cannot read, and over TCP that is a bad request.
     is_unreadable = command in FILTERED and failure.status == Status.UNKNOWN and not failure.exception
     has_no_result = command in SUBSCRIBING or is_unreadable
@@ -76,9 +80,8 @@ def in_doubt(command: int, reason: str) -> tuple[int, Message]:
     return completed(command), kind(result=schema.OperationResult.CommitTimeout, message=reason)
 
 
-def drop(failure: CallFailed | None = None) -> Message:
+def drop(exception: str = "") -> Message:
     """Return the end of a subscription. Over TCP, servers have one reason for a stop and for a group that changed."""
-    exception = "" if failure is None else failure.exception
     return schema.SubscriptionDropped(reason=_DROPS.get(exception, _Drop.Unsubscribed))
 
 
@@ -86,10 +89,9 @@ def _refusal(kind: Any, failure: CallFailed) -> Message | None:
     """Return the usual answer with a result that says why, or None if it has no such result."""
     results = kind.DESCRIPTOR.fields_by_name["result"].enum_type.values_by_name if kind is not None else {}
     name = _RESULTS.get(failure.exception, "Error")
-    if kind is None or name not in results:
+    if name not in results:
         return None
-    answer = kind()
-    answer.result = results[name].number
+    answer = kind(result=name)
     if name == "Error":
         answer.error = failure.details
     elif "reason" in kind.DESCRIPTOR.fields_by_name:
@@ -99,7 +101,7 @@ def _refusal(kind: Any, failure: CallFailed) -> Message | None:
     return answer  # type: ignore[no-any-return]
 
 
-def _name_leader(failure: CallFailed) -> schema.NotHandled:
+def _redirect_to_leader(failure: CallFailed) -> schema.NotHandled:
     host = failure.trailers.get("leader-endpoint-host", "")
     port = int(failure.trailers.get("leader-endpoint-port", 0))
     leader = schema.NotHandled.MasterInfo(

@@ -7,8 +7,7 @@ open, so a slow reader stops the sender of its request, and no other.
 
 from __future__ import annotations
 
-from collections import deque
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 
 import h2.config
@@ -18,8 +17,6 @@ import h2.events
 import h2.exceptions
 import h2.settings
 import trio
-
-Headers = list[tuple[bytes, bytes]]
 
 READ_SIZE = 262_144
 WINDOW = 4 * 1024 * 1024
@@ -31,52 +28,27 @@ MAX_REQUESTS = 100
 
 
 class RequestReset(Exception):
-    """The peer ended this request, or the whole connection, before its end. `code` is HTTP/2's, if there was one."""
-
-    def __init__(self, reason: str, code: int | None = None) -> None:
-        super().__init__(reason)
-        self.code = code
+    """The peer ended this request, or the whole connection, before its end."""
 
 
 class Http2Request:
     """One request and its answer. One task may send while another receives."""
 
-    __slots__ = (
-        "_connection",
-        "_data",
-        "_wake",
-        "ended",
-        "error",
-        "headers",
-        "id",
-        "on_error",
-        "sent_end",
-        "taken",
-        "trailers",
-    )
-
     def __init__(self, connection: Http2Connection, id: int) -> None:
         self.id = id
-        #: The peer's headers: of the request at a server, of the answer at a client. None until they arrive.
-        self.headers: Headers | None = None
-        #: The headers that follow the answer's data.
-        self.trailers: Headers | None = None
+        #: The peer's headers, and the trailers that follow its data. Both are empty until they arrive.
+        self.headers: dict[str, str] = {}
+        self.trailers: dict[str, str] = {}
         #: True once the peer has sent everything, and once we have.
-        self.ended = self.sent_end = False
+        self.ended = self._sent_end = False
         self.error: RequestReset | None = None
         #: Called when the peer has ended the request before its end.
         self.on_error: Callable[[], object] = lambda: None
-        #: Bytes that were taken since the window was opened last.
-        self.taken = 0
+        # Bytes that were received since the last window update.
+        self._taken = 0
         self._connection = connection
-        self._data: deque[bytes] = deque()
+        self._data: list[bytes] = []
         self._wake = trio.lowlevel.ParkingLot()
-
-    async def receive_headers(self) -> Headers:
-        """Wait for the peer's headers. Raises `RequestReset`."""
-        while self.headers is None:
-            await self._wait()
-        return self.headers
 
     async def receive(self) -> bytes:
         """Return the data that has arrived, or b"" once the peer has sent everything. Raises `RequestReset`."""
@@ -84,71 +56,87 @@ class Http2Request:
             if self.ended:
                 await trio.lowlevel.checkpoint()
                 return b""
-            await self._wait()
+            self._check()
+            await self._wake.park()
         data = b"".join(self._data)
         self._data.clear()
-        self.taken += len(data)
-        self._connection.open_window(self)
+        self._taken += len(data)
+        if self._taken >= WINDOW // 2 and not self.ended and self.error is None:
+            self._connection.h2.increment_flow_control_window(self._taken, self.id)
+            self._connection.flush()
+            self._taken = 0
         return data
 
-    async def send_headers(self, headers: Iterable[tuple[bytes, bytes]], *, end: bool = False) -> None:
+    async def send_headers(self, headers: Mapping[str, str], *, end: bool = False) -> None:
         """Send the answer's headers, or its trailers, which end it."""
         self._check()
-        self._connection.h2.send_headers(self.id, headers, end_stream=end)
-        if end:
-            self._connection.end(self)
-        self._connection.flush()
-        await self._connection.wait_for_room()
+        self._connection.h2.send_headers(self.id, list(headers.items()), end_stream=end)
+        await self._flush(end=end)
 
     async def send(self, data: bytes, *, end: bool = False) -> None:
         """Send data, as fast as the peer and the network take it. Raises `RequestReset`."""
+        connection, rest = self._connection, memoryview(data)
         try:
-            await self._send(memoryview(data), end=end)
+            while True:
+                self._check()
+                room = min(connection.h2.local_flow_control_window(self.id), connection.h2.max_outbound_frame_size)
+                if not rest or room > 0:
+                    piece, rest = rest[:room], rest[room:]
+                    connection.h2.send_data(self.id, bytes(piece), end_stream=end and not rest)
+                    if not rest:
+                        break
+                else:
+                    connection.flush()
+                    await connection.window_grew.park()
         except h2.exceptions.StreamClosedError:
             raise RequestReset("the request has ended") from None
+        await self._flush(end=end)
 
-    async def _send(self, rest: memoryview, *, end: bool) -> None:
-        connection = self._connection
-        while True:
-            self._check()
-            room = min(connection.h2.local_flow_control_window(self.id), connection.h2.max_outbound_frame_size)
-            if not rest or room > 0:
-                piece, rest = rest[:room], rest[room:]
-                connection.h2.send_data(self.id, bytes(piece), end_stream=end and not rest)
-                if not rest:
-                    if end:
-                        connection.end(self)
-                    break
-            else:
-                connection.flush()
-                await connection.window_grew.park()
-        connection.flush()
-        await connection.wait_for_room()
+    async def _flush(self, *, end: bool) -> None:
+        self._sent_end = end
+        if end and self.ended:
+            self._connection.remove(self)
+        self._connection.flush()
+        await self._connection.wait_for_room()
 
     def reset(self, code: h2.errors.ErrorCodes = h2.errors.ErrorCodes.CANCEL) -> None:
         """End the request without waiting for the rest. Harmless after its end."""
-        self._connection.forget(self, code)
+        if self._connection.remove(self):
+            with suppress(h2.exceptions.ProtocolError):
+                self._connection.h2.reset_stream(self.id, code)
+            self._connection.flush()
+            self.fail(RequestReset("the request was given up here"))
 
-    def add_data(self, data: bytes) -> None:
-        """Keep data for the task that receives."""
-        self._data.append(data)
+    def handle(self, event: h2.events.Event) -> None:
+        """Apply an event of this request, and wake the receiving task."""
+        match event:
+            case h2.events.DataReceived() if event.data:
+                self._data.append(event.data)
+            case h2.events.RequestReceived() | h2.events.ResponseReceived():
+                self.headers = _decode(event.headers)
+            case h2.events.TrailersReceived():
+                self.trailers = _decode(event.headers)
+            case h2.events.StreamEnded():
+                self.ended = True
+                if self._sent_end:
+                    self._connection.remove(self)
+            case h2.events.StreamReset():
+                self.fail(RequestReset(f"the peer reset the request with error code {event.error_code}"))
+                self._connection.remove(self)
         self._wake.unpark_all()
 
-    def wake(self) -> None:
-        """Wake the receiving task after a change."""
+    def fail(self, error: RequestReset) -> None:
+        self.error = error
         self._wake.unpark_all()
-        if self.error is not None:
-            self.on_error()
+        self.on_error()
 
     def _check(self) -> None:
-        if self.error is not None:
-            raise self.error
-        if self._connection.error is not None:
-            raise self._connection.error
+        if error := self.error or self._connection.error:
+            raise error
 
-    async def _wait(self) -> None:
-        self._check()
-        await self._wake.park()
+
+def _decode(headers: Iterable[tuple[bytes, bytes]]) -> dict[str, str]:
+    return {name.decode("latin-1"): value.decode("latin-1") for name, value in headers}
 
 
 class Http2Connection:
@@ -207,14 +195,13 @@ class Http2Connection:
         while len(self._requests) >= self.max_requests and self.error is None:
             await self._request_ended.park()
 
-    def open_request(self, headers: Iterable[tuple[bytes, bytes]], *, end: bool = False) -> Http2Request:
+    def open_request(self, headers: Mapping[str, str]) -> Http2Request:
         """Begin a request. Raises `RequestReset` if the connection has ended."""
         if self.error is not None:
             raise self.error
         request = Http2Request(self, self.h2.get_next_available_stream_id())
-        self.h2.send_headers(request.id, headers, end_stream=end)
+        self.h2.send_headers(request.id, list(headers.items()))
         self._requests[request.id] = request
-        request.sent_end = end
         self.flush()
         return request
 
@@ -242,50 +229,22 @@ class Http2Connection:
         self._unsent.unpark()
 
     def close_when_sent(self) -> None:
-        """Close the connection once the outbox is empty."""
         self._is_closing = True
         self._unsent.unpark()
-
-    def reset_all(self) -> None:
-        """End all requests without waiting for the rest."""
-        for request in list(self._requests.values()):
-            request.reset()
 
     async def wait_for_room(self) -> None:
         """Wait while the outbox is full. Otherwise no other task runs, so that small messages leave together."""
         while len(self._outbox) > MAX_UNSENT and self.error is None:
             await self._sent.park()
 
-    def open_window(self, request: Http2Request) -> None:
-        """Let the peer send as much of this request as was taken, once that is worth a frame."""
-        if request.taken >= WINDOW // 2 and not request.ended and request.error is None:
-            self.h2.increment_flow_control_window(request.taken, request.id)
-            request.taken = 0
-            self.flush()
-
-    def end(self, request: Http2Request) -> None:
-        """Note that everything of this request was sent."""
-        request.sent_end = True
-        if request.ended:
-            self._remove(request.id)
-
-    def _remove(self, id: int) -> bool:
+    def remove(self, request: Http2Request) -> bool:
         """Make room for another request. Return whether this one was still open."""
-        was_open = self._requests.pop(id, None) is not None
+        was_open = self._requests.pop(request.id, None) is not None
         if was_open:
             self._request_ended.unpark()
             # Its sender may be among those that wait for a window.
             self.window_grew.unpark_all()
         return was_open
-
-    def forget(self, request: Http2Request, code: h2.errors.ErrorCodes) -> None:
-        """Reset a request that has not ended on both sides, and ignore further data for it."""
-        if self._remove(request.id) and self.error is None:
-            with suppress(h2.exceptions.ProtocolError):
-                self.h2.reset_stream(request.id, code)
-            self.flush()
-            request.error = RequestReset("the request was given up here")
-            request.wake()
 
     async def _read(self) -> None:
         try:
@@ -318,57 +277,33 @@ class Http2Connection:
                 self._sent.unpark_all()
             scope.cancel()
 
-    def _handle(self, event: h2.events.Event) -> None:  # noqa: C901 - one case for each event
+    def _handle(self, event: h2.events.Event) -> None:
         match event:
             case h2.events.DataReceived():
                 self._received += event.flow_controlled_length
                 if self._received >= WINDOW // 2:
                     self.h2.increment_flow_control_window(self._received)
                     self._received = 0
-                request = self._requests.get(event.stream_id)
-                if request is not None and event.data:
-                    request.add_data(event.data)
             case h2.events.RequestReceived():
-                request = self._requests[event.stream_id] = Http2Request(self, event.stream_id)
-                request.headers = event.headers
-                assert self._on_request is not None
-                self._on_request(request)
-            case h2.events.ResponseReceived():
-                self._change(event.stream_id, headers=event.headers)
-            case h2.events.TrailersReceived():
-                self._change(event.stream_id, trailers=event.headers)
-            case h2.events.StreamEnded():
-                self._change(event.stream_id, ended=True)
-                if event.stream_id in self._requests and self._requests[event.stream_id].sent_end:
-                    self._remove(event.stream_id)
-            case h2.events.StreamReset():
-                error = RequestReset("the peer reset the request", event.error_code)
-                self._change(event.stream_id, error=error)
-                self._remove(event.stream_id)
+                self._requests[event.stream_id] = Http2Request(self, event.stream_id)
             case h2.events.WindowUpdated() | h2.events.RemoteSettingsChanged():
                 self.window_grew.unpark_all()
             case h2.events.PingAckReceived():
                 self._pongs += 1
                 self._ponged.unpark_all()
             case h2.events.ConnectionTerminated():
-                self._end("the peer is closing the connection", event.error_code)
+                self._end("the peer is closing the connection")
+        if request := self._requests.get(getattr(event, "stream_id", 0)):
+            request.handle(event)
+            if self._on_request is not None and isinstance(event, h2.events.RequestReceived):
+                self._on_request(request)
 
-    def _change(self, id: int, **changes: object) -> None:
-        request = self._requests.get(id)
-        if request is not None:
-            for name, value in changes.items():
-                setattr(request, name, value)
-            request.wake()
-
-    def _end(self, reason: str, code: int | None = None) -> None:
+    def _end(self, reason: str) -> None:
         if self.error is None:
-            self.error = RequestReset(reason, code)
+            self.error = RequestReset(reason)
             for request in self._requests.values():
                 if not request.ended:
-                    request.error = self.error
-                request.wake()
+                    request.fail(self.error)
             self._requests.clear()
-            self._request_ended.unpark_all()
-            self.window_grew.unpark_all()
-            self._ponged.unpark_all()
-            self._sent.unpark_all()
+            for waiting in (self._request_ended, self.window_grew, self._ponged, self._sent):
+                waiting.unpark_all()

@@ -1,6 +1,7 @@
-"""The messages of Event Store's gRPC services: `streams.ReadReq`, `users.CreateReq.Options`, `shared.UUID`.
+"""The methods and messages of Event Store's gRPC services: `METHODS["Streams/Read"]`, `streams.ReadReq`.
 
 They live in a descriptor pool of their own, so that another client's generated messages cannot collide with them.
+They are typed as Any, because stubs for 170 classes would be longer than the code that uses them.
 """
 
 from __future__ import annotations
@@ -8,7 +9,7 @@ from __future__ import annotations
 from graphlib import TopologicalSorter
 from pathlib import Path
 from types import SimpleNamespace
-from typing import Any
+from typing import Any, NamedTuple
 
 from google.protobuf import any_pb2, duration_pb2, empty_pb2, struct_pb2, timestamp_pb2
 from google.protobuf.descriptor_pb2 import FileDescriptorProto, FileDescriptorSet
@@ -17,6 +18,14 @@ from google.protobuf.message_factory import GetMessageClass
 
 _COMPILED = Path(__file__).with_name("messages.binpb")
 _GOOGLE = [any_pb2, duration_pb2, empty_pb2, struct_pb2, timestamp_pb2]
+
+
+class Method(NamedTuple):
+    """The HTTP path of a method, and the classes of its messages."""
+
+    path: str
+    request: Any
+    response: Any
 
 
 def _make_class(descriptor: Any) -> Any:
@@ -28,36 +37,29 @@ def _make_class(descriptor: Any) -> Any:
 
 
 def _load() -> dict[str, Any]:
-    """Return a namespace of message classes for each .proto file, by its name."""
+    """Return the descriptor of each .proto file, by its name."""
     files = [FileDescriptorProto.FromString(module.DESCRIPTOR.serialized_pb) for module in _GOOGLE]
     files += FileDescriptorSet.FromString(_COMPILED.read_bytes()).file
     by_name = {file.name: file for file in files}
     pool = DescriptorPool()
     for name in TopologicalSorter({file.name: list(file.dependency) for file in files}).static_order():
         pool.AddSerializedFile(by_name[name].SerializeToString())
-    modules = {}
-    for name in by_name:
-        module = {short: _make_class(kind) for short, kind in pool.FindFileByName(name).message_types_by_name.items()}
-        modules[name.rpartition("/")[2].removesuffix(".proto")] = SimpleNamespace(**module)
-    return modules
+    return {name: pool.FindFileByName(name) for name in by_name}
 
 
-_modules = _load()
-# Typed as Any: the classes are made when this is imported, and stubs for 170 of them would be longer than their users.
-streams: Any = _modules["streams"]
-persistent_subscriptions: Any = _modules["persistent_subscriptions"]
-projections: Any = _modules["projections"]
-operations: Any = _modules["operations"]
-monitoring: Any = _modules["monitoring"]
-gossip: Any = _modules["gossip"]
-users: Any = _modules["users"]
-server_features: Any = _modules["server_features"]
-shared: Any = _modules["shared"]
-status: Any = _modules["status"]
-google: Any = SimpleNamespace(
-    **{
-        name: kind
-        for file in ("any", "duration", "empty", "struct", "timestamp")
-        for name, kind in vars(_modules[file]).items()
-    }
-)
+def _messages_of(file: str) -> Any:
+    return SimpleNamespace(**{name: _make_class(kind) for name, kind in _FILES[file].message_types_by_name.items()})
+
+
+_FILES = _load()
+streams = _messages_of("streams.proto")
+projections = _messages_of("projections.proto")
+shared = _messages_of("shared.proto")
+METHODS = {
+    f"{service.name}/{method.name}": Method(
+        f"/{service.full_name}/{method.name}", _make_class(method.input_type), _make_class(method.output_type)
+    )
+    for file in _FILES.values()
+    for service in file.services_by_name.values()
+    for method in service.methods
+}

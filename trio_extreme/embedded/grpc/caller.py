@@ -11,10 +11,11 @@ from uuid import UUID
 
 import trio
 
-from trio_extreme.embedded.grpc.calls import Call, CallFailed, Status
-from trio_extreme.embedded.network.fault_injection import FaultInjector
+from trio_extreme.embedded.grpc.calls import Call
+from trio_extreme.embedded.grpc.core import Core
+from trio_extreme.embedded.grpc.errors import handler_failed
 from trio_extreme.embedded.requests.clients import Client, Request
-from trio_extreme.embedded.service import Service
+from trio_extreme.grpc.calls import CallFailed, Status
 from trio_extreme.wire import schema
 from trio_extreme.wire.commands import Command, decode_payload
 from trio_extreme.wire.framing import Frame, FrameBuffer
@@ -23,24 +24,12 @@ _CORRELATION = UUID(int=1).bytes
 
 
 class Caller(Client):
-    """Asks for one call, and keeps the answers and events until they are taken."""
+    """Makes the requests of one call, and keeps the answers and events until they are taken."""
 
     is_call = True
 
-    __slots__ = (
-        "_answers",
-        "_call",
-        "_line",
-        "_service",
-        "_wake",
-        "asked",
-        "client",
-        "hanging_up",
-        "on_its_way",
-    )
-
-    def __init__(self, call: Call, service: Service, line: FaultInjector) -> None:
-        super().__init__(service.store.version, self._receive, call.cut_connection)
+    def __init__(self, core: Core, call: Call) -> None:
+        super().__init__(core.store.version, self._take_frame, call.cut_connection)
         self.speaks = 1
         self.name = call.headers.get("connection-name", "<unknown>")
         # The attributes of `FaultyConnection`.
@@ -49,8 +38,8 @@ class Caller(Client):
         self.hanging_up = False
         self.on_its_way = 0
         self._call = call
-        self._service = service
-        self._line = line
+        self._core = core
+        self._requires_leader = call.headers.get("requires-leader", "").lower() == "true"
         self._answers: list[tuple[int, bytes]] = []
         self._wake = trio.lowlevel.ParkingLot()
 
@@ -58,45 +47,50 @@ class Caller(Client):
         """Let the node carry out a request, or the one that leads its cluster."""
         if "require_master" in message.DESCRIPTOR.fields_by_name:
             message.require_master = self._requires_leader
-        request = self._begin(command, message)
-        if self._service.admits is None or self._service.admits(request):
-            self._service.perform(request)
+        if request := self._admit(command, message):
+            self._core.service.perform(request)
 
-    async def check(self, command: Command) -> None:
+    async def wait_until_admitted(self, command: Command) -> None:
         """Wait until a request of this command may be answered here. Raises `CallFailed` if it may not."""
         # Subscriptions are served everywhere.
         requires_leader = self._requires_leader and command != Command.SUBSCRIBE_TO_STREAM
-        request = self._begin(command, SimpleNamespace(require_master=requires_leader))
-        if self._service.admits is not None and not self._service.admits(request):
-            await self.receive()
-        elif self._line.busy:
+        if not self._admit(command, SimpleNamespace(require_master=requires_leader)):
+            await self._receive()
+        elif self._core.injector.busy:
             # Any answer will do: all that matters is whether and when it arrives.
             self.reply(Command.PONG, _CORRELATION)
-            await self.receive()
+            await self._receive()
 
-    @property
-    def _requires_leader(self) -> bool:
-        return self._call.headers.get("requires-leader", "").lower() == "true"
-
-    def _begin(self, command: Command, message: Any) -> Request:
+    def _admit(self, command: Command, message: Any) -> Request | None:
+        """Return the request, or None if the node has refused or forwarded it."""
         self.asked = (command, 0, _CORRELATION, b"")
-        return Request(self, _CORRELATION, self._call.identity, command, message)
+        request = Request(self, _CORRELATION, self._call.identity, command, message)
+        admits = self._core.service.admits
+        return request if admits is None or admits(request) else None
 
-    async def receive(self) -> tuple[int, Any]:
+    async def _receive(self) -> Any:
         """Return the next answer or event. Raises `CallFailed` if the node is not the leader, or not ready."""
         while not self._answers:
             await self._wake.park()
         command, payload = self._answers.pop(0)
-        if command == Command.BAD_REQUEST:
-            return command, None
-        message = decode_payload(command, payload) if payload or command != Command.PONG else None
+        if command in (Command.BAD_REQUEST, Command.PONG):
+            return None
+        message = decode_payload(command, payload)
         if command == Command.NOT_HANDLED:
             raise _not_handled(message)
-        return command, message
+        return message
+
+    async def receive_durable(self) -> Any:
+        """Return the next answer or event, once everything before it is on the disk. Raises `CallFailed`."""
+        message = await self._receive()
+        if message is None:
+            raise handler_failed()
+        await self._core.committer.wait_durable()
+        return message
 
     def reply(self, command: Command, correlation: bytes, payload: bytes = b"") -> None:
         """Keep an answer or an event, or pass it to an active fault."""
-        if self._line.busy:
+        if self._core.injector.busy:
             super().reply(command, correlation, payload)
         else:
             self._keep(command, payload)
@@ -105,9 +99,9 @@ class Caller(Client):
         self._answers.append((command, payload))
         self._wake.unpark_all()
 
-    def _receive(self, frame: bytes) -> None:
-        if self._line.busy:
-            self._line.take(self, frame)
+    def _take_frame(self, frame: bytes) -> None:
+        if self._core.injector.busy:
+            self._core.injector.take(self, frame)
         else:
             self.queue(frame)
 
@@ -119,17 +113,13 @@ class Caller(Client):
             self._keep(command, bytes(payload))
 
     def hang_up(self) -> None:
-        """Close the connection."""
         self.hanging_up = True
         self._call.cut_connection()
 
-    def cut(self) -> None:
-        """Close the connection."""
-        self.hang_up()
+    cut = hang_up
 
 
 def _not_handled(refusal: Any) -> CallFailed:
-    """Return the error of a node that is not the leader, or not ready."""
     if refusal.reason == schema.NotHandled.NotHandledReason.NotReady:
         return CallFailed(Status.UNAVAILABLE, "Server Is Not Ready")
     leader = schema.NotHandled.MasterInfo.FromString(refusal.additional_info)

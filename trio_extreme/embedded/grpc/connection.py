@@ -31,7 +31,7 @@ class GrpcConnection(Http2Connection):
         stream: trio.abc.Stream,
         answer: Callable[[Http2Request, GrpcConnection], Awaitable[None]],
         version: ServerVersion,
-        line: FaultInjector,
+        injector: FaultInjector,
     ) -> None:
         super().__init__(stream, on_request=self._begin)
         self.client = Client(version, self.queue, self.hang_up)
@@ -40,7 +40,7 @@ class GrpcConnection(Http2Connection):
         #: The number of chunks that a fault is delaying.
         self.on_its_way = 0
         self._answer = answer
-        self._line = line
+        self._injector = injector
         self._calls: trio.Nursery
 
     async def serve(self) -> None:
@@ -55,10 +55,10 @@ class GrpcConnection(Http2Connection):
         with suppress(RequestReset):
             while True:
                 await trio.sleep(_KEEP_ALIVE)
-                if self._requests and not self._line.stopped:
-                    with trio.move_on_after(_KEEP_ALIVE + self._line.delay) as scope:
+                if self._requests and not self._injector.stopped:
+                    with trio.move_on_after(_KEEP_ALIVE + self._injector.delay) as scope:
                         await self.ping()
-                    if scope.cancelled_caught and not (self._line.stopped or self.hanging_up):
+                    if scope.cancelled_caught and not (self._injector.stopped or self.hanging_up):
                         self.cut()
 
     def _begin(self, request: Http2Request) -> None:
@@ -68,8 +68,8 @@ class GrpcConnection(Http2Connection):
     def flush(self) -> None:
         """Queue the frames that `h2` has produced, or pass them to an active fault."""
         data = self.h2.data_to_send()
-        if data and self._line.busy:
-            self._line.pass_on(self, data)
+        if data and self._injector.busy:
+            self._injector.pass_on(self, data)
         elif data and not self.hanging_up:
             self.queue(data)
 
@@ -94,7 +94,8 @@ class GrpcConnection(Http2Connection):
     def vanish(self) -> None:
         """Make the connection half-open: end all calls without notice, and ignore the client."""
         self.hanging_up = True
-        self.reset_all()
+        for request in list(self._requests.values()):
+            request.reset()
 
     def ask_to_leave(self) -> None:
         """Tell the client that the node is about to stop, as servers do on SIGTERM."""

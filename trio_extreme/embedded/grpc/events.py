@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import dataclass
 from functools import lru_cache
 from struct import Struct
 from typing import Any
@@ -12,7 +13,7 @@ from trio_extreme.embedded.storage.metadata import Right
 from trio_extreme.embedded.storage.reading import resolve
 from trio_extreme.embedded.storage.records import LINK_TYPE, TICKS_OF_1970, Record, encode_field, encode_varint
 from trio_extreme.embedded.storage.store import Store
-from trio_extreme.grpc.messages import shared, streams
+from trio_extreme.grpc.messages import streams
 from trio_extreme.wire.schema import EventRecord
 
 JSON = "application/json"
@@ -47,71 +48,67 @@ def decode_uuid(id: Any) -> bytes:
     return _STORED_ID.pack(*_PLAIN_ID.unpack(plain))
 
 
-class EventWriter:
+@dataclass
+class EventEncoder:
     """Encodes events as answers, which both services have alike: `ReadResp`, with a `ReadEvent` in it.
 
     A read spends most of its time here. So the fields that events share are encoded once, and the pieces are joined,
     which protobuf takes for one message.
     """
 
-    def __init__(self, store: Store, identity: Identity | None, *, resolves: bool, structured: bool) -> None:
-        self._store = store
-        self._identity = identity
-        self._resolves = resolves
-        self._structured = structured
+    store: Store
+    identity: Identity | None
+    resolves: bool
+    structured: bool
 
-    def write(self, record: Record) -> bytes:
+    def encode(self, record: Record) -> bytes:
         """Return the answer, with the event that a link leads to if links are resolved."""
-        stored = self._encode(record.event, record.position, record.commit)
-        if not self._resolves or record.type != LINK_TYPE or not (found := resolve(self._store, record)).is_followed:
+        stored = self._encode_event(record.event, record.position, record.commit)
+        if not self.resolves or record.type != LINK_TYPE or not (found := resolve(self.store, record)).is_followed:
             return _answer(encode_field(1, stored), record.commit)
-        target = found.target
-        link = encode_field(2, stored)
-        if target is None or not is_allowed(self._store, self._identity, Right.READ, target.stream):
-            return _answer(link, record.commit)
-        return _answer(
-            encode_field(1, self._encode(target.event, target.position, target.commit)) + link, record.commit
-        )
+        target, events = found.target, encode_field(2, stored)
+        if target is not None and is_allowed(self.store, self.identity, Right.READ, target.stream):
+            events = encode_field(1, self._encode_event(target.event, target.position, target.commit)) + events
+        return _answer(events, record.commit)
 
-    def write_pushed(self, pushed: Any, retries: int) -> bytes:
+    def encode_pushed(self, pushed: Any, retries: int) -> bytes:
         """Return the answer for an event that the node's groups push, which has no position of its own."""
-        place = self._place(pushed.link if pushed.HasField("link") else pushed.event)
+        position = self._position_of(pushed.link if pushed.HasField("link") else pushed.event)
         events = b""
         if pushed.HasField("event"):
             # Servers give an event that was parked the position of the link to it.
             is_parked = pushed.link.event_stream_id.startswith(_PARKED)
-            events = encode_field(1, self._encode(pushed.event, *(place if is_parked else self._place(pushed.event))))
+            events = encode_field(
+                1, self._encode_event(pushed.event, *(position if is_parked else self._position_of(pushed.event)))
+            )
         if pushed.HasField("link"):
-            events += encode_field(2, self._encode(pushed.link, *place))
-        return _answer(events, place[1], b"\x28" + encode_varint(retries))
+            events += encode_field(2, self._encode_event(pushed.link, *position))
+        return _answer(events, position[1], b"\x28" + encode_varint(retries))
 
-    def _place(self, event: EventRecord) -> tuple[int, int]:
+    def _position_of(self, event: EventRecord) -> tuple[int, int]:
         """Return the position of a stored event, and that of its commit. The end of a deleted stream has none."""
-        record = self._store.storage.event(event.event_stream_id, event.event_number)
+        record = self.store.storage.event(event.event_stream_id, event.event_number)
         return (0, 0) if record is None else (record.position, record.commit)
 
-    def _encode(self, event: EventRecord, position: int, commit: int) -> bytes:
+    def _encode_event(self, event: EventRecord, position: int, commit: int) -> bytes:
         """Return a `RecordedEvent`."""
         own = _RecordedEvent()
-        set_uuid(own.id, event.event_id, structured=self._structured)
+        set_uuid(own.id, event.event_id, structured=self.structured)
         own.stream_revision = event.event_number
         own.prepare_position = position
         own.commit_position = commit
         own.custom_metadata = event.metadata
         own.data = event.data
         created = event.created - TICKS_OF_1970
-        described = _describe(event.event_stream_id, event.event_type, event.data_content_type, created)
-        return b"".join((own.SerializeToString(), described))
+        common = _encode_shared(event.event_stream_id, event.event_type, event.data_content_type, created)
+        return b"".join((own.SerializeToString(), common))
 
 
 @lru_cache(1024)
-def _describe(stream: str, type: str, content_type: int, created: int) -> bytes:
+def _encode_shared(stream: str, type: str, content_type: int, created: int) -> bytes:
     """Return the fields that the events of an append have in common."""
-    content = JSON if content_type == 1 else BINARY
-    fields = _RecordedEvent(
-        stream_identifier=shared.StreamIdentifier(stream_name=stream.encode()),
-        metadata={"type": type, "created": str(created), "content-type": content},
-    )
+    metadata = {"type": type, "created": str(created), "content-type": JSON if content_type == 1 else BINARY}
+    fields = _RecordedEvent(stream_identifier={"stream_name": stream.encode()}, metadata=metadata)
     return bytes(fields.SerializeToString())
 
 

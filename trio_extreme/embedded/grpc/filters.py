@@ -7,7 +7,7 @@ from typing import Any
 
 from google.protobuf.json_format import MessageToDict
 
-from trio_extreme.embedded.grpc.calls import CallFailed, Status
+from trio_extreme.embedded.grpc.errors import invalid_option
 from trio_extreme.wire import schema
 
 _Context, _Type = schema.Filter.FilterContext, schema.Filter.FilterType
@@ -22,14 +22,12 @@ def decode_filter(options: Any, kind: str) -> schema.Filter:
         return schema.Filter()
     wanted = options.filter
     if wanted.WhichOneof("window") is None:
-        text = f"'None' is not a valid {kind}+Types+FilterOptions+WindowOneofCase"
-        raise CallFailed(Status.INVALID_ARGUMENT, text)
+        raise invalid_option(f"{kind}+Types+FilterOptions+WindowOneofCase")
     by = wanted.WhichOneof("filter")
     if by is None:
         shown = json.dumps(MessageToDict(wanted, preserving_proto_field_name=True))
         shown = shown.replace("{", "{ ").replace("}", " }").replace("{  }", "{ }")
-        text = f"'{shown}' is not a valid {kind}+Types+FilterOptions"
-        raise CallFailed(Status.INVALID_ARGUMENT, text)
+        raise invalid_option(f"{kind}+Types+FilterOptions", shown)
     expression = getattr(wanted, by)
     return schema.Filter(
         context=_Context.StreamId if by == "stream_identifier" else _Context.EventType,

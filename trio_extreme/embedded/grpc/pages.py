@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any
 
-from trio_extreme.embedded.grpc.calls import CallFailed, Status
-from trio_extreme.embedded.grpc.core import deleted
+from trio_extreme.embedded.grpc.errors import stream_deleted
 from trio_extreme.embedded.storage.log import LogReadError
 from trio_extreme.embedded.storage.reading import StreamResult, first_visible, read_backward, read_forward
 from trio_extreme.embedded.storage.records import WIDE_TOMBSTONE, LogPosition, Record
 from trio_extreme.embedded.storage.store import Store
+from trio_extreme.grpc.calls import CallFailed, Status
 
 PAGE = 500
 """Records that are taken from the storage at a time."""
@@ -28,7 +28,7 @@ def stream_pages(store: Store, stream: str, number: int, count: int, *, backward
     while count and not is_end:
         page = (read_backward if backward else read_forward)(store, stream, number, min(count, PAGE))
         if page.result is StreamResult.StreamDeleted:
-            raise deleted(stream)
+            raise stream_deleted(stream)
         if page.result is StreamResult.NoStream:
             raise StreamNotFound
         count -= len(page.records)
@@ -37,19 +37,19 @@ def stream_pages(store: Store, stream: str, number: int, count: int, *, backward
 
 
 def log_pages(
-    store: Store, place: LogPosition, count: int, chooses: Callable[[Record], bool], *, backward: bool
+    store: Store, start: LogPosition, count: int, chooses: Callable[[Record], bool], *, backward: bool
 ) -> Iterator[Sequence[Record]]:
-    """Read at most `count` of the chosen events from `place` on. Raises `CallFailed` if no record begins there."""
+    """Read at most `count` of the chosen events from `start` on. Raises `CallFailed` if no record begins there."""
     while count:
         try:
-            page = (store.log.backward if backward else store.log.forward)(place, PAGE)
+            page = (store.log.backward if backward else store.log.forward)(start, PAGE)
         except LogReadError as error:
             raise CallFailed(Status.UNKNOWN, "Unexpected ReadAllResult: Error") from error
         if not page.records:
             return
         records = [record for record in page.records if chooses(record)][:count]
         count -= len(records)
-        place = page.next
+        start = page.next
         yield records
 
 
@@ -66,23 +66,18 @@ class StreamFollower:
         least = first_visible(store.metadata(stream), -1)
         self._least = least if least < WIDE_TOMBSTONE else 0
 
-    def say_place(self, caught_up: Any) -> None:
-        """Put the last event's number into a message, if there is one."""
-        if self._next:
-            caught_up.stream_revision = self._next - 1
+    def progress(self) -> dict[str, Any]:
+        """Return the fields of `CaughtUp` that name the last event."""
+        return {"stream_revision": self._next - 1} if self._next else {}
 
-    def take_checkpoint(self) -> dict[str, Any]:
-        """Return no fields: only subscriptions to the log have checkpoints."""
-        return {}
-
-    def new(self) -> Iterator[Sequence[Record]]:
+    def new_pages(self) -> Iterator[Sequence[Record]]:
         """Return new events. A hard delete is the last of them, and fails the call."""
         while self._next <= WIDE_TOMBSTONE:
             page = read_forward(self._store, self._stream, self._next, PAGE)
             end, last = self._store.log.end, self._store.last_number(self._stream)
-            yield from self._hidden(page.records[0].number if page.records else last + 1)
+            yield from self._hidden_pages(page.records[0].number if page.records else last + 1)
             if page.result is StreamResult.StreamDeleted:
-                raise deleted(self._stream)
+                raise stream_deleted(self._stream)
             self._next = max(self._next, page.next)
             if page.records:
                 yield page.records
@@ -91,11 +86,11 @@ class StreamFollower:
                 self._since = end
                 return
 
-    def _hidden(self, before: int) -> Iterator[Sequence[Record]]:
+    def _hidden_pages(self, before: int) -> Iterator[Sequence[Record]]:
         """Take new events from the log that the stream does not show: deleted or truncated ones, and a tombstone."""
-        place = LogPosition(self._since, self._since)
-        while self._next < before and (page := self._store.log.forward(place, PAGE)).records:
-            place = page.next
+        start = LogPosition(self._since, self._since)
+        while self._next < before and (page := self._store.log.forward(start, PAGE)).records:
+            start = page.next
             least = max(self._next, self._least)
             found = [one for one in page.records if one.stream == self._stream and least <= one.number < before]
             if found:
@@ -104,48 +99,31 @@ class StreamFollower:
 
 
 class LogFollower:
-    """The chosen events of the log from `place` on, without the one at `after`.
+    """The chosen events of the log from `start` on, without the one at `after`.
 
-    A checkpoint is due after `interval` events. Raises `LogReadError` if no record begins at `place`.
+    Raises `LogReadError` if no record begins at `start`.
     """
 
     def __init__(
-        self,
-        store: Store,
-        place: LogPosition,
-        after: LogPosition | None,
-        chooses: Callable[[Record], bool],
-        interval: float,
+        self, store: Store, start: LogPosition, after: LogPosition | None, chooses: Callable[[Record], bool]
     ) -> None:
-        self._interval = interval
-        self._examined = 0
+        #: The number of events since the last checkpoint, including those that were not chosen.
+        self.examined = 0
         self._store = store
         self._after = after or LogPosition(-1, -1)
-        self._place = place
+        self._next = start
         self._chooses = chooses
         self._reached = after or LogPosition(store.log.last, store.log.last)
-        store.log.forward(place, 1)
+        store.log.forward(start, 1)
 
-    def new(self) -> Iterator[Sequence[Record]]:
-        """Return new events."""
-        while (page := self._store.log.forward(self._place, PAGE)).records:
-            self._place = page.next
+    def new_pages(self) -> Iterator[Sequence[Record]]:
+        while (page := self._store.log.forward(self._next, PAGE)).records:
+            self._next = page.next
             self._reached = LogPosition(page.records[-1].commit, page.records[-1].position)
-            self._examined += len(page.records)
+            self.examined += len(page.records)
             after = self._after
             yield [one for one in page.records if (one.commit, one.position) > after and self._chooses(one)]
 
-    def say_place(self, caught_up: Any) -> None:
-        """Put the last event's position into a message."""
-        caught_up.position.commit_position, caught_up.position.prepare_position = self._reached
-
-    def take_checkpoint(self) -> dict[str, Any]:
-        """Return the fields of a `Checkpoint` message if one is due, otherwise none."""
-        if self._examined < self._interval:
-            return {}
-        self._examined = 0
-        fields: dict[str, Any] = {"commit_position": self._reached.commit, "prepare_position": self._reached.prepare}
-        if self._store.version.has_new_subscriptions:
-            seconds, microseconds = divmod(self._store.now(), 1_000_000)
-            fields["timestamp"] = {"seconds": seconds, "nanos": microseconds * 1000}
-        return fields
+    def progress(self) -> dict[str, Any]:
+        """Return the fields of `CaughtUp` that name the last event."""
+        return {"position": {"commit_position": self._reached.commit, "prepare_position": self._reached.prepare}}
