@@ -13,6 +13,7 @@ import trustme
 
 from tests.sessions.steps import cancelled_at
 from tests.support.helpers import new_events
+from tests.support.peer import Call
 from trio_extreme import (
     AccessDenied,
     Admin,
@@ -49,7 +50,7 @@ async def admin(node):
         yield opened
 
 
-async def lets_in(node, login, password):
+async def can_log_in(node, login, password):
     settings = node.settings.replace(username=login, password=password)
     try:
         async with open_connection(settings, connect=node.connect):
@@ -62,10 +63,10 @@ async def add_jane(admin):
     await admin.create_user("jane", "secret", full_name="Jane Doe", groups=["staff"])
 
 
-async def test_users(node, admin):
+async def test_changes_to_users_take_effect(node, admin):
     assert [user.login for user in await admin.users()] == ["admin", "ops"]
     await add_jane(admin)
-    assert await lets_in(node, "jane", "secret")
+    assert await can_log_in(node, "jane", "secret")
     assert [user.login for user in await admin.users()] == EVERYBODY
     assert await admin.user("jane") == JANE
     await admin.update_user("jane", full_name="J.", groups=("$admins",))
@@ -73,20 +74,20 @@ async def test_users(node, admin):
     await admin.disable_user("jane")
     assert (await admin.user("jane")).disabled
     await trio.sleep(1)  # a server may remember a password it has seen for a moment
-    assert not await lets_in(node, "jane", "secret")
+    assert not await can_log_in(node, "jane", "secret")
     await admin.enable_user("jane")
     await admin.reset_password("jane", "second")
-    assert await lets_in(node, "jane", "second")
+    assert await can_log_in(node, "jane", "second")
     await admin.change_password("jane", current="second", new="third")
     await trio.sleep(1)
-    assert (await lets_in(node, "jane", "second"), await lets_in(node, "jane", "third")) == (False, True)
+    assert (await can_log_in(node, "jane", "second"), await can_log_in(node, "jane", "third")) == (False, True)
     await admin.delete_user("jane")
     await trio.sleep(1)
-    assert not await lets_in(node, "jane", "third")
+    assert not await can_log_in(node, "jane", "third")
     assert [user.login for user in await admin.users()] == ["admin", "ops"]
 
 
-async def test_who_is_there_and_who_is_not(admin):
+async def test_existing_and_missing_users_raise_their_errors(admin):
     await add_jane(admin)
     # Creating the same user again is idempotent.
     await add_jane(admin)
@@ -105,34 +106,33 @@ async def test_who_is_there_and_who_is_not(admin):
 
 
 @pytest.mark.parametrize("version", VERSIONS)
-async def test_a_user_who_may_not_and_one_who_is_not_known(version, autojump_clock):
+async def test_access_denied_is_distinguished_from_not_authenticated(node):
     """Both get 401, so the client requests a second page to distinguish them."""
-    async with open_node(port=None, version=version) as node:
-        settings = node.settings.replace(username="ops")
-        async with open_admin(settings, connect=node.connect) as admin:
-            with pytest.raises(AccessDenied, match="creating user 'jane': user 'ops' may not do this"):
-                await add_jane(admin)
-            jane = Credentials("jane", "secret")
-            with pytest.raises(NotAuthenticated, match="the server does not accept user 'jane'"):
-                await admin.delete_user("ops", credentials=jane)
-            await admin.create_user("jane", "secret", credentials=Credentials("admin", "changeit"))
-            # Everybody sees their own account.
-            assert (await admin.user("$current", credentials=jane)).login == "jane"
-            await admin.change_password("jane", current="secret", new="other")
-            await trio.sleep(1)  # a server may remember a password it has seen for a moment
-            with pytest.raises(NotAuthenticated):
-                await admin.change_password("jane", current="secret", new="x")
-            await admin.disable_user("jane", credentials=Credentials("admin", "changeit"))
-            await trio.sleep(1)
-            with pytest.raises(NotAuthenticated):
-                await admin.change_password("jane", current="other", new="x")
-        anonymous = settings.replace(username="", password="")
-        async with open_admin(anonymous, connect=node.connect) as admin:
-            with pytest.raises(AccessDenied, match="anonymous users may not do this; give a username"):
-                await admin.delete_user("ops")
+    settings = node.settings.replace(username="ops")
+    async with open_admin(settings, connect=node.connect) as admin:
+        with pytest.raises(AccessDenied, match="creating user 'jane': user 'ops' may not do this"):
+            await add_jane(admin)
+        jane = Credentials("jane", "secret")
+        with pytest.raises(NotAuthenticated, match="the server does not accept user 'jane'"):
+            await admin.delete_user("ops", credentials=jane)
+        await admin.create_user("jane", "secret", credentials=Credentials("admin", "changeit"))
+        # Everybody sees their own account.
+        assert (await admin.user("$current", credentials=jane)).login == "jane"
+        await admin.change_password("jane", current="secret", new="other")
+        await trio.sleep(1)  # a server may remember a password it has seen for a moment
+        with pytest.raises(NotAuthenticated):
+            await admin.change_password("jane", current="secret", new="x")
+        await admin.disable_user("jane", credentials=Credentials("admin", "changeit"))
+        await trio.sleep(1)
+        with pytest.raises(NotAuthenticated):
+            await admin.change_password("jane", current="other", new="x")
+    anonymous = settings.replace(username="", password="")
+    async with open_admin(anonymous, connect=node.connect) as admin:
+        with pytest.raises(AccessDenied, match="anonymous users may not do this; give a username"):
+            await admin.delete_user("ops")
 
 
-async def test_a_token(autojump_clock):
+async def test_token_authentication(autojump_clock):
     async with open_node(port=None, version="20.10", tokens={"a.b.c": "admin"}) as node:
         settings = node.settings.replace(username="", password="", token="a.b.c")
         async with open_admin(settings, connect=node.connect) as admin:
@@ -143,38 +143,27 @@ async def test_a_token(autojump_clock):
 
 
 @pytest.mark.parametrize("version", VERSIONS)
-async def test_names_that_have_to_be_escaped(version, autojump_clock):
+async def test_names_that_have_to_be_escaped(admin, conn):
     """Servers decode names in paths twice."""
     names = {"a", "a b", "a%20b", "a%2520b", "a/b", "a\\b", "a#b", "a?b", "a+b", "ž ", "$x", "a%"}
-    async with (
-        open_node(port=None, version=version) as node,
-        open_admin(node.settings, connect=node.connect) as admin,
-        open_connection(node.settings, connect=node.connect) as conn,
-    ):
-        for name in names:
-            await admin.create_user(name, "secret")
-            await conn.create_persistent(name, name)
-        for name in sorted(names):
-            summary = (await admin.group(name, name)).summary
-            assert (summary.stream, summary.group) == (name, name)
-            assert (await admin.user(name)).login == name
-            await admin.delete_user(name)
-            names.remove(name)
-            assert {user.login for user in await admin.users()} == {"admin", "ops", *names}
+    for name in names:
+        await admin.create_user(name, "secret")
+        await conn.create_persistent(name, name)
+    for name in sorted(names):
+        summary = (await admin.group(name, name)).summary
+        assert (summary.stream, summary.group) == (name, name)
+        assert (await admin.user(name)).login == name
+        await admin.delete_user(name)
+        names.remove(name)
+        assert {user.login for user in await admin.users()} == {"admin", "ops", *names}
 
 
 async def test_the_web_interface_may_have_a_host_of_its_own(node):
-    asked = []
-
-    async def connect(host, port):
-        asked.append((host, port))
-        return await node.connect(host, node.settings.http_port)
-
-    settings = node.settings.replace(http_host="::1", http_port=2114)
-    async with open_admin(settings, connect=connect) as admin:
+    connect = AsyncMock(return_value=await node.connect(*node.settings.web_endpoint))
+    async with open_admin(node.settings.replace(http_host="::1", http_port=2114), connect=connect) as admin:
         await admin.users()
         assert repr(admin) == "<Admin of [::1]:2114>"
-    assert asked == [("::1", 2114)]
+    connect.assert_awaited_once_with("::1", 2114)
 
 
 @pytest.mark.parametrize("address", [{"grpc": True}, {"nodes": "https://localhost", "gossip_tls": False}])
@@ -200,20 +189,14 @@ async def test_read_only_changes_nothing(node):
         assert [user.login for user in await admin.users()] == ["admin", "ops"]
 
 
-async def test_what_is_open_when_the_block_is_left(node, nursery):
-    ended = []
-
-    async def ask(admin):
-        with pytest.raises(ConnectionClosed) as closed:
-            await admin.users()
-        ended.append((str(closed.value), trio.current_time()))
-
+async def test_pending_calls_fail_when_the_block_ends(node, nursery):
     with node.faults.pause():
         async with open_admin(node.settings, connect=node.connect) as admin:
-            nursery.start_soon(ask, admin)
+            call = Call(nursery, admin.users)
             await trio.testing.wait_all_tasks_blocked()
-        await trio.testing.wait_all_tasks_blocked()
-    assert ended == [("listing users: the block of open_admin() has ended", 0.0)]
+        with pytest.raises(ConnectionClosed, match=r"^listing users: the block of open_admin\(\) has ended$"):
+            await call.value()
+    assert trio.current_time() == 0
     with pytest.raises(ConnectionClosed):
         await admin.users()
 
@@ -275,14 +258,10 @@ async def test_a_node_without_projections(admin):
 
 
 @pytest.mark.parametrize("version", VERSIONS)
-async def test_groups(version, autojump_clock):
+async def test_groups(node, admin, version):
     known = VERSIONS[version]
     settings = PersistentSettings(start_from=0, checkpoint_max_count=1, checkpoint_min_count=1, message_timeout=86400)
-    async with (
-        open_node(port=None, version=version) as node,
-        open_admin(node.settings, connect=node.connect) as admin,
-        open_connection(node.settings.replace(connection_name="w"), connect=node.connect) as conn,
-    ):
+    async with open_connection(node.settings.replace(connection_name="w"), connect=node.connect) as conn:
         assert await admin.groups() == []
         await conn.append("jobs", new_events(3))
         await conn.create_persistent("jobs", "work", settings)
@@ -313,55 +292,44 @@ async def test_groups(version, autojump_clock):
 
 
 @pytest.mark.parametrize("version", VERSIONS)
-async def test_a_replay_of_nothing_harms_no_group(version, autojump_clock):
+async def test_a_replay_without_parked_events_does_not_block_later_ones(admin, conn):
     """On 3.9 it would never end, and the group would ignore all later ones."""
-    async with (
-        open_node(port=None, version=version) as node,
-        open_admin(node.settings, connect=node.connect) as admin,
-        open_connection(node.settings, connect=node.connect) as conn,
-    ):
-        await conn.create_persistent("jobs", "work")
+    await conn.create_persistent("jobs", "work")
+    await admin.replay_parked("jobs", "work")
+    await conn.append("jobs", new_events(1))
+    async with conn.subscribe_persistent("jobs", "work") as events:
+        await events.nak(await anext(events), action=NakAction.PARK)
+        await trio.sleep(1)
         await admin.replay_parked("jobs", "work")
-        await conn.append("jobs", new_events(1))
-        async with conn.subscribe_persistent("jobs", "work") as events:
-            await events.nak(await anext(events), action=NakAction.PARK)
-            await trio.sleep(1)
-            await admin.replay_parked("jobs", "work")
-            with trio.fail_after(5):
-                assert (await anext(events)).number == 0
+        with trio.fail_after(5):
+            assert (await anext(events)).number == 0
 
 
 @pytest.mark.parametrize("version", VERSIONS)
-async def test_events_that_were_handled_do_not_wait(version, autojump_clock):
-    async with (
-        open_node(port=None, version=version) as node,
-        open_admin(node.settings, connect=node.connect) as admin,
-        open_connection(node.settings, connect=node.connect) as conn,
-    ):
-        await conn.create_persistent("jobs", "work")
-        await conn.append("jobs", new_events(6))
-        assert (await admin.group("jobs", "work")).waiting == 6
-        async with conn.subscribe_persistent("jobs", "work", in_flight=6) as events:
-            for _ in range(6):
-                await events.ack(await anext(events))
-            await trio.sleep(1)
-            assert (await admin.group("jobs", "work")).waiting == 0
+async def test_acked_events_do_not_count_as_waiting(admin, conn):
+    await conn.create_persistent("jobs", "work")
+    await conn.append("jobs", new_events(6))
+    assert (await admin.group("jobs", "work")).waiting == 6
+    async with conn.subscribe_persistent("jobs", "work", in_flight=6) as events:
+        for _ in range(6):
+            await events.ack(await anext(events))
+        await trio.sleep(1)
+        assert (await admin.group("jobs", "work")).waiting == 0
 
 
 # --- a cluster
 
 
 @pytest.mark.parametrize("version", ["4.1.1", "20.10"])
-async def test_a_replica_asks_its_master(version, autojump_clock):
+async def test_a_replica_forwards_changes_to_the_master(version, autojump_clock):
     async with open_cluster(3, port=None, version=version) as cluster:
         (replica, *_), master = cluster.replicas, cluster.master
-        assert master is not None
         async with open_admin(replica.settings, connect=cluster.connect) as admin:
             await add_jane(admin)
         async with open_admin(master.settings, connect=cluster.connect) as admin:
             assert (await admin.user("jane")).login == "jane"
             await trio.sleep(1)
-        assert await lets_in(replica, "jane", "secret")
+        assert await can_log_in(replica, "jane", "secret")
         cluster.kill(master)
         async with open_admin(replica.settings, connect=cluster.connect) as admin:
             assert [user.login for user in await admin.users()] == ["admin", "jane", "ops"]
@@ -393,10 +361,6 @@ ACTIONS = {
     "group": lambda admin: admin.group("jobs", "work"),
     "replay_parked": lambda admin: admin.replay_parked("jobs", "work", stop_at=1),
 }
-
-
-def verbs():
-    return {name for name, member in vars(Admin).items() if callable(member) and not name.startswith("_")}
 
 
 @pytest.mark.parametrize("name", ACTIONS)
@@ -431,11 +395,11 @@ async def test_cancelled_at_each_step(name, of_all, autojump_clock):
                 assert step < 1000, "it never ends"
 
 
-def test_every_verb_was_cancelled():
-    assert verbs() == set(ACTIONS)
+def test_the_cancellation_test_covers_every_method():
+    assert {name for name in vars(Admin) if not name.startswith("_")} == set(ACTIONS)
 
 
-async def test_leaving_while_cancelled(node):
+async def test_cancellation_ends_the_block_at_once(node):
     with trio.move_on_after(1) as scope:
         async with open_admin(node.settings, connect=node.connect) as admin:
             with node.faults.pause():

@@ -1,8 +1,9 @@
-"""`open_admin` and servers that refuse, break, lie or say nothing: each failure is an error of ours, with no secret."""
+"""`open_admin` with scripted answers: every failure raises a `TrioExtremeError` that shows no secret."""
 
 import json
 import logging
 import traceback
+from math import nan
 
 import pytest
 import trio
@@ -61,20 +62,20 @@ def create(admin):
     return admin.create_user("jane", "new-hidden-word")
 
 
-async def ask(nursery, call, *answers):
-    office = Office(nursery, *answers)
-    async with open_admin(SETTINGS, connect=office.connect) as admin:
+async def run_call(nursery, call, *answers):
+    server = Office(nursery, *answers)
+    async with open_admin(SETTINGS, connect=server.connect) as admin:
         found = await call(admin)
-    await office.assert_all_closed()
-    return found, office
+    await server.assert_all_closed()
+    return found, server
 
 
 async def failure(nursery, call, *answers):
-    office = Office(nursery, *answers)
-    async with open_admin(SETTINGS, connect=office.connect) as admin:
+    server = Office(nursery, *answers)
+    async with open_admin(SETTINGS, connect=server.connect) as admin:
         with pytest.raises(TrioExtremeError) as failed:
             await call(admin)
-    await office.assert_all_closed()
+    await server.assert_all_closed()
     shown = "".join(traceback.format_exception(failed.value)) + text_of(failed.value)
     assert "hidden-word" not in shown
     return failed.value
@@ -83,11 +84,11 @@ async def failure(nursery, call, *answers):
 # --- requests
 
 
-async def test_what_is_sent(nursery):
-    _, office = await ask(
+async def test_headers_body_and_escaped_path_of_a_request(nursery):
+    _, server = await run_call(
         nursery, lambda admin: admin.create_user("a/b ć", "p", full_name="A", groups={"g": 1}), told({}, 201)
     )
-    (request,) = office.requests
+    (request,) = server.requests
     assert (request.method, request.target) == ("POST", "/users/")
     assert json.loads(request.body) == {"loginName": "a/b ć", "fullName": "A", "groups": ["g"], "password": "p"}
     headers = {name: request.header(name) for name in ("authorization", "content-type", "accept", "host", "connection")}
@@ -98,54 +99,44 @@ async def test_what_is_sent(nursery):
         "host": "localhost:2113",
         "connection": "close",
     }
-    _, office = await ask(nursery, lambda admin: admin.user("a/b ć"), told({"data": USER}))
-    assert office.requests[0].target == "/users/a%252Fb%2520%25C4%2587"
-    assert office.requests[0].header("content-type") is None
+    _, server = await run_call(nursery, lambda admin: admin.user("a/b ć"), told({"data": USER}))
+    assert server.requests[0].target == "/users/a%252Fb%2520%25C4%2587"
+    assert server.requests[0].header("content-type") is None
 
 
 async def test_projections(nursery):
     details = ProjectionDetails(
         *("$streams", "Faulted (Enabled)", "it broke", "Continuous", "C:12/P:12"), progress=99.5, version=2, processed=7
     )
-    found, office = await ask(nursery, lambda admin: admin.projections(), told({"projections": [PROJECTION]}))
+    found, server = await run_call(nursery, lambda admin: admin.projections(), told({"projections": [PROJECTION]}))
     assert found == [details]
-    assert office.requests[0].target == "/projections/any"
+    assert server.requests[0].target == "/projections/any"
     assert (details.is_running, details.is_faulted) == (False, True)
-    found, office = await ask(nursery, lambda admin: admin.projection("$streams"), told(PROJECTION))
+    found, server = await run_call(nursery, lambda admin: admin.projection("$streams"), told(PROJECTION))
     assert found == details
-    assert office.requests[0].target == "/projection/$streams"
+    assert server.requests[0].target == "/projection/$streams"
     for verb in ("enable", "disable", "reset"):
         call = f"{verb}_projection"
-        _, office = await ask(nursery, lambda admin, call=call: getattr(admin, call)("a b"), told({"name": "a b"}))
-        assert (office.requests[0].method, office.requests[0].target) == ("POST", f"/projection/a%2520b/command/{verb}")
+        _, server = await run_call(nursery, lambda admin, call=call: getattr(admin, call)("a b"), told({"name": "a b"}))
+        assert (server.requests[0].method, server.requests[0].target) == ("POST", f"/projection/a%2520b/command/{verb}")
 
 
 async def test_the_state_of_a_projection(nursery):
-    state, office = await ask(nursery, lambda admin: admin.projection_state("p"), told({"count": 3}))
-    assert (state, office.requests[0].target) == ({"count": 3}, "/projection/p/state")
-    state, office = await ask(nursery, lambda admin: admin.projection_state("p", partition="a&b"), Response(200))
-    assert (state, office.requests[0].target) == (None, "/projection/p/state?partition=a%26b")
+    state, server = await run_call(nursery, lambda admin: admin.projection_state("p"), told({"count": 3}))
+    assert (state, server.requests[0].target) == ({"count": 3}, "/projection/p/state")
+    state, server = await run_call(nursery, lambda admin: admin.projection_state("p", partition="a&b"), Response(200))
+    assert (state, server.requests[0].target) == (None, "/projection/p/state?partition=a%26b")
 
 
 # --- refusals
 
 
-@pytest.mark.parametrize(
-    ("status", "kind"),
-    [
-        (400, BadRequest),
-        (404, ServerError),
-        (405, ServerError),
-        (409, ServerError),
-        (415, BadRequest),
-        (418, ServerError),
-        (500, ServerError),
-        (503, NotReady),
-        (408, OperationTimedOut),
-        (304, ServerError),
-    ],
-)
-async def test_a_status(nursery, status, kind):
+STATUSES = {400: BadRequest, 415: BadRequest, 408: OperationTimedOut, 503: NotReady}
+STATUSES |= dict.fromkeys([304, 404, 405, 409, 418, 500], ServerError)
+
+
+@pytest.mark.parametrize(("status", "kind"), STATUSES.items())
+async def test_each_status_raises_its_error(nursery, status, kind):
     error = await failure(nursery, users, Response(status, (), b"" if status == 304 else b"because\n\x1b of\xff it"))
     assert type(error) is kind
     assert str(error).startswith(f"listing users: the server answers {status}")
@@ -159,22 +150,22 @@ async def test_a_change_that_timed_out_on_the_server_may_have_happened(nursery):
 
 @pytest.mark.parametrize(("second", "kind"), [(401, NotAuthenticated), (200, AccessDenied), (500, AccessDenied)])
 @pytest.mark.parametrize("status", [401, 403])
-async def test_who_may_not(nursery, status, second, kind):
+async def test_a_ping_decides_between_access_denied_and_not_authenticated(nursery, status, second, kind):
     error = await failure(nursery, create, Response(status), Response(second))
     assert type(error) is kind
     assert "'admin'" in str(error)
 
 
-async def test_the_second_question_is_of_the_same_person(nursery):
-    office = Office(nursery, Response(401), Response(200))
-    async with open_admin(SETTINGS, connect=office.connect) as admin:
+async def test_the_ping_uses_the_credentials_of_the_call(nursery):
+    server = Office(nursery, Response(401), Response(200))
+    async with open_admin(SETTINGS, connect=server.connect) as admin:
         with pytest.raises(AccessDenied):
             await admin.users(credentials=Credentials("jane", "x"))
-    assert [request.target for request in office.requests] == ["/users/", "/ping"]
-    assert {request.header("authorization") for request in office.requests} == {"Basic amFuZTp4"}
+    assert [request.target for request in server.requests] == ["/users/", "/ping"]
+    assert {request.header("authorization") for request in server.requests} == {"Basic amFuZTp4"}
 
 
-async def test_a_refused_change_is_no_unknown_outcome_where_the_second_question_fails(nursery):
+async def test_a_failed_ping_after_a_refused_change_is_not_outcome_unknown(nursery):
     assert type(await failure(nursery, create, Response(401), b"")) is ConnectionLost
     assert type(await failure(nursery, create, Response(401), None)) is OperationTimedOut
 
@@ -189,7 +180,7 @@ async def test_a_refused_change_is_no_unknown_outcome_where_the_second_question_
         ("http://h:99999/", None),
     ],
 )
-async def test_a_node_that_sends_us_to_its_master(nursery, location, endpoint):
+async def test_a_redirect_raises_not_master(nursery, location, endpoint):
     error = await failure(nursery, create, Response(307, (("location", location),)))
     assert isinstance(error, NotMaster)
     assert error.endpoint == endpoint
@@ -200,7 +191,7 @@ async def test_a_node_that_sends_us_to_its_master(nursery, location, endpoint):
 
 
 @pytest.mark.parametrize(
-    ("said", "reading", "changing"),
+    ("body", "reading", "changing"),
     [
         (b"", ConnectionLost, OutcomeUnknown),
         (b"HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\n{", ConnectionLost, OutcomeUnknown),
@@ -210,30 +201,29 @@ async def test_a_node_that_sends_us_to_its_master(nursery, location, endpoint):
     ],
     ids=["closed", "cut", "no HTTP", "too much", "silence"],
 )
-async def test_a_connection_that_breaks(nursery, said, reading, changing):
+async def test_a_connection_that_breaks(nursery, body, reading, changing):
     for call, kind in ((users, reading), (create, changing)):
-        error = await failure(nursery, call, said)
+        error = await failure(nursery, call, body)
         assert type(error) is kind
         if kind is not ProtocolError:
             assert str(error).startswith(("listing users: ", "creating user 'jane': "))
 
 
-async def test_nobody_listens():
+async def test_a_refused_connection_raises_connect_failed():
     async with open_admin(SETTINGS, connect=refusing(SETTINGS)) as admin:
         with pytest.raises(ConnectFailed, match="could not connect to the web interface at localhost:2113") as failed:
             await create(admin)
         assert isinstance(failed.value.attempts[0], ConnectionLost)
 
 
-async def test_nobody_answers_the_call(nursery):
+async def test_connecting_times_out():
     async def connect(host, port):
         await trio.sleep_forever()
-        raise AssertionError
 
     async with open_admin(SETTINGS, connect=connect) as admin:
         with pytest.raises(ConnectFailed, match="no connection within 3 s"):
             await create(admin)
-    # Nothing was sent, so nothing was changed.
+    # Nothing was sent, so nothing was user_with.
     async with open_admin(SETTINGS.replace(operation_timeout=1), connect=connect) as admin:
         with pytest.raises(OperationTimedOut, match="within 1 s"):
             await create(admin)
@@ -242,7 +232,7 @@ async def test_nobody_answers_the_call(nursery):
 # --- invalid answers
 
 
-def changed(**members):
+def user_with(**members):
     return told({"data": [USER | members]})
 
 
@@ -258,26 +248,22 @@ def changed(**members):
         told({}),
         told({"data": {}}),
         told({"data": [1]}),
-        changed(loginName=None),
-        changed(loginName=1),
-        changed(fullName=[]),
-        changed(groups="staff"),
-        changed(groups=[1]),
-        changed(disabled=1),
+        user_with(loginName=None),
+        user_with(loginName=1),
+        user_with(fullName=[]),
+        user_with(groups="staff"),
+        user_with(groups=[1]),
+        user_with(disabled=1),
     ],
-    ids=range(15),
 )
-async def test_an_answer_that_is_none(nursery, answer):
+async def test_an_invalid_list_of_users_raises_protocol_error(nursery, answer):
     error = await failure(nursery, users, answer)
     assert type(error) is ProtocolError
 
 
-@pytest.mark.parametrize("change", [{"progress": "x"}, {"progress": True}, {"progress": 10**400}, {"version": 1.5}])
-async def test_a_projection_that_is_none(nursery, change):
+@pytest.mark.parametrize("change", [*({"progress": value} for value in ("x", True, 10**400, nan)), {"version": 1.5}])
+async def test_an_invalid_projection_raises_protocol_error(nursery, change):
     answer = told({"projections": [PROJECTION | change]})
-    assert type(await failure(nursery, lambda admin: admin.projections(), answer)) is ProtocolError
-    # NaN and Infinity are no JSON, and Python reads them.
-    answer = Response(200, (), json.dumps({"projections": [PROJECTION | {"progress": float("nan")}]}).encode())
     assert type(await failure(nursery, lambda admin: admin.projections(), answer)) is ProtocolError
 
 
@@ -313,9 +299,9 @@ def one_group(admin):
     return admin.group("jobs", "work")
 
 
-async def test_a_group(nursery):
-    found, office = await ask(nursery, lambda admin: admin.group("a/b", "w k"), told(GROUP))
-    assert office.requests[0].target == "/subscriptions/a%252Fb/w%2520k/info"
+async def test_the_details_of_a_group_are_parsed(nursery):
+    found, server = await run_call(nursery, lambda admin: admin.group("a/b", "w k"), told(GROUP))
+    assert server.requests[0].target == "/subscriptions/a%252Fb/w%2520k/info"
     assert found == GroupDetails(
         GroupSummary("jobs", "work", "Behind", consumers=1, in_flight=0, processed=9, checkpoint=3, last_known=12),
         PersistentSettings(
@@ -354,22 +340,22 @@ async def test_a_group(nursery):
         ({"lastCheckpointedEventPosition": "9" * 5000}, None, None),
     ],
 )
-async def test_places_of_groups(nursery, members, checkpoint, known):
-    ((found,), _) = await ask(nursery, lambda admin: admin.groups(), told([SUMMARY | members]))
+async def test_event_numbers_of_groups_in_the_old_and_new_form(nursery, members, checkpoint, known):
+    ((found,), _) = await run_call(nursery, lambda admin: admin.groups(), told([SUMMARY | members]))
     assert (found.checkpoint, found.last_known) == (checkpoint, known)
 
 
-async def test_settings_of_a_group_that_we_would_refuse(nursery):
+async def test_invalid_settings_of_a_group_become_none(nursery):
     for change in ({"readBatchSize": 200}, {"namedConsumerStrategy": "Mine"}, {"messageTimeoutMilliseconds": 10**400}):
-        found, _ = await ask(nursery, one_group, told(GROUP | {"config": CONFIG | change}))
+        found, _ = await run_call(nursery, one_group, told(GROUP | {"config": CONFIG | change}))
         assert found.settings is None
 
 
-async def test_a_replay(nursery):
+async def test_a_partial_replay_checks_the_server_version_first(nursery):
     for version in ("20.10.6.0", "23.10", "unknown", "", "9" * 50):
         answers = told({"esVersion": version}), told({"result": "Success"})
-        _, office = await ask(nursery, lambda admin: admin.replay_parked("a/b", "g", stop_at=2), *answers)
-        assert [(request.method, request.target) for request in office.requests] == [
+        _, server = await run_call(nursery, lambda admin: admin.replay_parked("a/b", "g", stop_at=2), *answers)
+        assert [(request.method, request.target) for request in server.requests] == [
             ("GET", "/info"),
             ("POST", "/subscriptions/a%252Fb/g/replayParked?stopAt=2"),
         ]
@@ -386,16 +372,16 @@ async def test_a_replay(nursery):
     [{"eventStreamId": None}, {"connections": [1]}, {"config": {"bufferSize": "x"}}, {"parkedMessageCount": None}],
     ids=["no name", "connections", "config", "parked"],
 )
-async def test_a_group_that_is_none(nursery, change):
+async def test_an_invalid_group_raises_protocol_error(nursery, change):
     assert type(await failure(nursery, one_group, told(GROUP | change))) is ProtocolError
     assert type(await failure(nursery, lambda admin: admin.groups(), told({"groups": []}))) is ProtocolError
     assert type(await failure(nursery, lambda admin: admin.groups(), told([1]))) is ProtocolError
 
 
-async def test_what_servers_leave_out(nursery):
-    found, _ = await ask(nursery, users, told({"data": [{"loginName": "x", "fullName": None}]}))
+async def test_missing_members_get_defaults(nursery):
+    found, _ = await run_call(nursery, users, told({"data": [{"loginName": "x", "fullName": None}]}))
     assert (found[0].full_name, found[0].groups, found[0].disabled) == ("", (), False)
-    (found, _) = await ask(nursery, lambda admin: admin.projections(), told({"projections": [{"name": "p"}]}))
+    (found, _) = await run_call(nursery, lambda admin: admin.projections(), told({"projections": [{"name": "p"}]}))
     assert found == [ProjectionDetails("p", "", "", "", "", progress=0.0, version=0, processed=0)]
 
 
@@ -404,11 +390,11 @@ async def test_what_servers_leave_out(nursery):
 
 async def test_no_secret_is_shown_where_a_server_repeats_it(nursery, caplog):
     caplog.set_level(logging.DEBUG)
-    said = b"you sent hidden-word, YWRtaW46aGlkZGVuLXdvcmQ= and {'password': 'new-hidden-word'}"
-    error = await failure(nursery, create, Response(500, (), said))
+    body = b"you sent hidden-word, YWRtaW46aGlkZGVuLXdvcmQ= and {'password': 'new-hidden-word'}"
+    error = await failure(nursery, create, Response(500, (), body))
     assert str(error).endswith("500: you sent …, … and {'password': '…'}")
-    said = rb'{"newPassword": "h\u00efdden"}'
-    error = await failure(nursery, lambda admin: admin.reset_password("jane", "hïdden"), Response(500, (), said))
+    body = rb'{"newPassword": "h\u00efdden"}'
+    error = await failure(nursery, lambda admin: admin.reset_password("jane", "hïdden"), Response(500, (), body))
     assert str(error).endswith('500: {"newPassword": "…"}')
     assert "idden" not in caplog.text
 
@@ -441,8 +427,7 @@ async def test_no_secret_is_shown_where_a_server_repeats_it(nursery, caplog):
         lambda admin: admin.user("jane", credentials=("jane", "hidden-word")),
         lambda admin: admin.create_user("jane", "hidden-word", groups=1),
     ],
-    ids=range(24),
 )
-async def test_what_cannot_be_meant_is_not_sent(nursery, call):
+async def test_invalid_arguments_are_refused(nursery, call):
     error = await failure(nursery, call, Response(200))
     assert type(error) is InvalidArgument

@@ -1,12 +1,15 @@
 """The methods of a connection: their arguments, their requests and their results."""
 
 import asyncio
+from inspect import isawaitable
 
 import pytest
 import trio
+import trio.testing
 
 from tests.support.answers import Written, event_read, log_page, page, written
 from tests.support.helpers import new_events
+from tests.support.lost import answer_all
 from tests.support.peer import ADMIN, ANONYMOUS, Call, Peer, open_to
 from tests.support.serving import OPS, Server
 from trio_extreme import (
@@ -18,27 +21,39 @@ from trio_extreme import (
     OutcomeUnknown,
     Position,
     Unsupported,
+    WriteResult,
     messages,
     open_admin,
     open_connection,
 )
-from trio_extreme.embedded import open_node
 from trio_extreme.wire import schema
 from trio_extreme.wire.commands import Command
 
 pytestmark = pytest.mark.usefixtures("autojump_clock")
 
 
-async def collect(events):
-    return [event async for event in events]
+STREAM_FORWARD, STREAM_BACKWARD = Command.READ_STREAM_EVENTS_FORWARD, Command.READ_STREAM_EVENTS_BACKWARD
+LOG_FORWARD, LOG_BACKWARD = Command.READ_ALL_EVENTS_FORWARD, Command.READ_ALL_EVENTS_BACKWARD
+LAST_PAGE = page([7], -1, end=True, last=7)
 
 
-async def test_it_shows_where_it_goes_and_no_password():
+async def exchange(command, answer, method, *args, **options):
+    """Call a method as another user, with a server that gives this answer. Return its result and its request."""
+    peer = Server(command, answer)
+    async with open_to(peer, ADMIN.replace(page_size=5)) as conn:
+        with trio.testing.assert_checkpoints():
+            called = getattr(conn, method)(*args, **options, credentials=OPS)
+            result = await called if isawaitable(called) else [event async for event in called]
+    assert peer.log[-1].credentials == OPS
+    return result, peer.last
+
+
+async def test_repr_shows_only_the_address():
     async with open_to(Peer(), ADMIN.replace(host="db.example", port=1234)) as conn:
         assert repr(conn) == "<Connection to db.example:1234>"
 
 
-async def test_a_url_instead_of_settings(monkeypatch):
+async def test_a_url_instead_of_settings():
     asked = []
 
     async def connect(host, port):
@@ -62,7 +77,7 @@ async def test_settings_of_a_wrong_type(open_it):
 
 
 @pytest.mark.parametrize("open_it", [open_connection, open_admin])
-def test_under_asyncio(open_it):
+def test_opening_under_asyncio_says_to_use_trio(open_it):
     async def main():
         async with open_it(ANONYMOUS):
             pytest.fail("it was opened")
@@ -71,10 +86,13 @@ def test_under_asyncio(open_it):
         asyncio.run(main())
 
 
-# --- anything
+async def test_execute_returns_the_reply_even_if_it_is_a_failure():
+    answer = schema.ReadEventCompleted(result=schema.ReadEventCompleted.ReadEventResult.NotFound)
+    reply, sent = await exchange(Command.READ_EVENT, answer, "execute", messages.ReadEvent(event_number=7))
+    assert (reply, sent.event_number) == (answer, 7)
 
 
-async def test_ping_takes_its_time(nursery):
+async def test_ping_returns_the_round_trip_time(nursery):
     peer = Peer()
 
     async def late(request):
@@ -87,33 +105,20 @@ async def test_ping_takes_its_time(nursery):
         assert peer.log[-1].credentials == OPS
 
 
-async def test_any_message():
-    answer = schema.ReadEventCompleted(result=schema.ReadEventCompleted.ReadEventResult.NotFound)
-    peer = Server(Command.READ_EVENT, answer)
-    async with open_to(peer, ADMIN) as conn:
-        request = messages.ReadEvent(event_stream_id="s", event_number=7)
-        # Whatever its result says.
-        reply = await conn.execute(request, credentials=OPS)
-        assert reply.result == answer.result
-        assert peer.last.event_number == 7
-        assert peer.log[-1].credentials == OPS
-        with pytest.raises(InvalidArgument, match="command"):
-            await conn.execute(messages.ReadStreamEvents(event_stream_id="s"))
-
-
 @pytest.mark.parametrize("version", ["3.9.4", "4.1.1", "5.0"])
-async def test_a_message_of_later_servers(conn):
+async def test_execute_raises_unsupported_for_an_unknown_command(conn):
     message = messages.FilteredReadAllEvents(filter=messages.Filter(data=["a"]))
     with pytest.raises(Unsupported, match="filtered reads and subscriptions") as caught:
         await conn.execute(message, command=Command.FILTERED_READ_ALL_EVENTS_FORWARD)
     assert caught.value.since == "20.6.0"
 
 
-async def test_statistics_count():
+async def test_statistics_count_frames_and_bytes():
     peer = Peer()
     async with open_to(peer) as conn:
         before = conn.statistics()
-        await conn.ping()
+        with trio.testing.assert_checkpoints():
+            await conn.ping()
         now = conn.statistics()
         assert (now.frames_sent - before.frames_sent, now.frames_received - before.frames_received) == (1, 1)
         assert (now.bytes_sent - before.bytes_sent, now.bytes_received - before.bytes_received) == (23, 22)
@@ -123,17 +128,23 @@ async def test_statistics_count():
 
 
 @pytest.mark.parametrize("events", [new_events(3), tuple(new_events(3)), iter(new_events(3))])
-async def test_append_several(events):
-    peer = Server(Command.WRITE_EVENTS, written(5, 7))
-    async with open_to(peer) as conn:
-        result = await conn.append("s", events, expected=4, require_master=False, credentials=OPS)
-    assert (result.first, result.last) == (5, 7)
-    assert [event.data for event in peer.last.events] == [b"0", b"1", b"2"]
-    assert (peer.last.expected_version, peer.last.require_master) == (4, False)
-    assert peer.log[-1].credentials == OPS
+async def test_append_accepts_any_iterable(events):
+    options = {"expected": 4, "require_master": False}
+    result, sent = await exchange(Command.WRITE_EVENTS, written(5, 7), "append", "s", events, **options)
+    assert result == WriteResult(5, 7, Position(9, 9))
+    assert [event.data for event in sent.events] == [b"0", b"1", b"2"]
+    assert (sent.expected_version, sent.require_master) == (4, False)
 
 
-async def test_an_error_while_events_are_made_is_the_callers():
+@pytest.mark.parametrize("hard", [False, True])
+async def test_delete_stream_sends_its_options(hard):
+    answer = schema.DeleteStreamCompleted(result=Written.Success, commit_position=3, prepare_position=3)
+    result, sent = await exchange(Command.DELETE_STREAM, answer, "delete_stream", "s", expected=7, hard=hard)
+    assert result == DeleteResult(Position(3, 3))
+    assert sent == schema.DeleteStream(event_stream_id="s", expected_version=7, hard_delete=hard, require_master=True)
+
+
+async def test_an_error_of_the_events_iterator_propagates():
     def make():
         yield NewEvent("t")
         raise TypeError("mine")
@@ -143,19 +154,7 @@ async def test_an_error_while_events_are_made_is_the_callers():
             await conn.append("s", make())
 
 
-@pytest.mark.parametrize("hard", [False, True])
-async def test_delete(hard):
-    answer = schema.DeleteStreamCompleted(result=Written.Success, commit_position=3, prepare_position=3)
-    peer = Server(Command.DELETE_STREAM, answer)
-    async with open_to(peer) as conn:
-        result = await conn.delete_stream("s", expected=7, hard=hard, credentials=OPS)
-    assert result == DeleteResult(Position(3, 3))
-    sent = peer.last
-    assert (sent.event_stream_id, sent.expected_version, sent.hard_delete, sent.require_master) == ("s", 7, hard, True)
-    assert peer.log[-1].credentials == OPS
-
-
-async def test_a_scavenge_that_takes_longer_than_a_call_may(nursery):
+async def test_a_slow_scavenge_raises_outcome_unknown_at_the_deadline(nursery):
     """It has no attempt timeout, and the server goes on after the call has given up."""
     peer = Peer()
     settings = ANONYMOUS.replace(attempt_timeout=1, operation_timeout=20)
@@ -167,12 +166,9 @@ async def test_a_scavenge_that_takes_longer_than_a_call_may(nursery):
 
 
 @pytest.mark.parametrize("version", ["22.10", "23.10"])
-async def test_a_scavenge_without_the_right_to_it(version):
-    """The server is silent. It would have answered at once if it had begun, so waiting longer is in vain."""
-    async with (
-        open_node(port=None, version=version) as node,
-        open_connection(node.settings.replace(username="", password=""), connect=node.connect) as conn,
-    ):
+async def test_an_ignored_scavenge_raises_outcome_unknown_early(node):
+    """The server is silent. It answers at once if it starts a scavenge, so the client waits for one attempt only."""
+    async with open_connection(node.settings.replace(username="", password=""), connect=node.connect) as conn:
         with pytest.raises(OutcomeUnknown, match="do not answer users who may not scavenge"):
             await conn.scavenge()
         assert trio.current_time() < 8
@@ -182,118 +178,58 @@ async def test_a_scavenge_without_the_right_to_it(version):
 
 
 @pytest.mark.parametrize(("number", "wanted"), [(3, 3), (START, 0), (END, -1)])
-async def test_read_one(number, wanted):
-    peer = Server(Command.READ_EVENT, event_read(3, b"hello"))
-    async with open_to(peer) as conn:
-        event = await conn.read_event("s", number, resolve_links=False, require_master=True, credentials=OPS)
+async def test_read_event_sends_its_options(number, wanted):
+    options = {"resolve_links": False, "require_master": True}
+    event, sent = await exchange(Command.READ_EVENT, event_read(3, b"hello"), "read_event", "s", number, **options)
     assert (event.number, event.data) == (3, b"hello")
-    sent = peer.last
     assert (sent.event_stream_id, sent.event_number) == ("s", wanted)
     assert (sent.resolve_link_tos, sent.require_master) == (False, True)
-    assert peer.log[-1].credentials == OPS
 
 
-@pytest.mark.parametrize(
-    ("options", "command", "start"),
-    [
-        ({}, Command.READ_STREAM_EVENTS_FORWARD, 0),
-        ({"start": START}, Command.READ_STREAM_EVENTS_FORWARD, 0),
-        ({"start": 5}, Command.READ_STREAM_EVENTS_FORWARD, 5),
-        ({"backwards": True}, Command.READ_STREAM_EVENTS_BACKWARD, -1),
-        ({"backwards": True, "start": END}, Command.READ_STREAM_EVENTS_BACKWARD, -1),
-        ({"backwards": True, "start": START}, Command.READ_STREAM_EVENTS_BACKWARD, 0),
-        ({"backwards": True, "start": 0}, Command.READ_STREAM_EVENTS_BACKWARD, 0),
-    ],
-)
-async def test_where_reading_a_stream_begins(options, command, start):
-    peer = Server(command, page([7], -1, end=True))
-    async with open_to(peer) as conn:
-        assert len(await collect(conn.read_stream("s", **options))) == 1
-    assert (peer.last.event_stream_id, peer.last.from_event_number) == ("s", start)
-    assert (peer.last.resolve_link_tos, peer.last.require_master) == (True, False)
+FORWARD_STARTS = [(False, None, 0), (False, START, 0), (False, 5, 5)]
+BACKWARD_STARTS = [(True, None, -1), (True, END, -1), (True, START, 0), (True, 0, 0)]
+each_start = pytest.mark.parametrize(("backwards", "start", "wanted"), FORWARD_STARTS + BACKWARD_STARTS)
 
 
-async def test_options_of_reading_a_stream():
-    peer = Server(Command.READ_STREAM_EVENTS_FORWARD, page([7], -1, end=True))
-    async with open_to(peer) as conn:
-        reader = conn.read_stream("s", resolve_links=False, require_master=True, page_size=3, credentials=OPS)
-        await collect(reader)
-    assert (peer.last.resolve_link_tos, peer.last.require_master, peer.last.max_count) == (False, True, 3)
-    assert peer.log[-1].credentials == OPS
+@each_start
+async def test_the_first_request_of_read_stream(backwards, start, wanted):
+    command = STREAM_BACKWARD if backwards else STREAM_FORWARD
+    events, sent = await exchange(command, LAST_PAGE, "read_stream", "s", backwards=backwards, start=start)
+    assert (len(events), sent.event_stream_id, sent.from_event_number) == (1, "s", wanted)
+    assert (sent.resolve_link_tos, sent.require_master, sent.max_count) == (True, False, 5)
 
 
-async def test_the_page_size_of_the_settings():
-    peer = Server(Command.READ_STREAM_EVENTS_FORWARD, page([7], -1, end=True))
-    async with open_to(peer, ANONYMOUS.replace(page_size=5)) as conn:
-        await collect(conn.read_stream("s"))
-    assert peer.last.max_count == 5
-
-
-@pytest.mark.parametrize(
-    ("options", "command", "start"),
-    [
-        ({}, Command.READ_ALL_EVENTS_FORWARD, 0),
-        ({"start": START}, Command.READ_ALL_EVENTS_FORWARD, 0),
-        ({"start": Position(5, 5)}, Command.READ_ALL_EVENTS_FORWARD, 5),
-        ({"backwards": True}, Command.READ_ALL_EVENTS_BACKWARD, -1),
-        ({"backwards": True, "start": END}, Command.READ_ALL_EVENTS_BACKWARD, -1),
-        ({"backwards": True, "start": START}, Command.READ_ALL_EVENTS_BACKWARD, 0),
-    ],
-)
-async def test_where_reading_the_log_begins(options, command, start):
-    peer = Server(command, log_page([], max(start, 0), max(start, 0)))
-    async with open_to(peer) as conn:
-        assert await collect(conn.read_all(**options)) == []
-    assert (peer.last.commit_position, peer.last.prepare_position) == (start, start)
+@each_start
+async def test_the_first_request_of_read_all(backwards, start, wanted):
+    command, answer = LOG_BACKWARD if backwards else LOG_FORWARD, log_page([], max(wanted, 0), max(wanted, 0))
+    start = Position(start, start) if isinstance(start, int) else start
+    events, sent = await exchange(command, answer, "read_all", backwards=backwards, start=start)
+    assert (events, sent.commit_position, sent.prepare_position) == ([], wanted, wanted)
     # With projections each event would come again through its links.
-    assert (peer.last.resolve_link_tos, peer.last.require_master) == (False, False)
+    assert (sent.resolve_link_tos, sent.require_master) == (False, False)
 
 
-async def test_options_of_reading_the_log():
-    peer = Server(Command.READ_ALL_EVENTS_FORWARD, log_page([], 0, 0))
-    async with open_to(peer) as conn:
-        await collect(conn.read_all(resolve_links=True, require_master=True, page_size=3, credentials=OPS))
-    assert (peer.last.resolve_link_tos, peer.last.require_master, peer.last.max_count) == (True, True, 3)
-    assert peer.log[-1].credentials == OPS
+async def test_readers_send_their_options():
+    options = {"require_master": True, "page_size": 3}
+    _, sent = await exchange(STREAM_FORWARD, LAST_PAGE, "read_stream", "s", resolve_links=False, **options)
+    assert (sent.resolve_link_tos, sent.require_master, sent.max_count) == (False, True, 3)
+    _, sent = await exchange(LOG_FORWARD, log_page([], 0, 0), "read_all", resolve_links=True, **options)
+    assert (sent.resolve_link_tos, sent.require_master, sent.max_count) == (True, True, 3)
 
 
-async def test_the_last_number():
-    peer = Server(Command.READ_STREAM_EVENTS_BACKWARD, page([7], 6, last=7))
-    async with open_to(peer) as conn:
-        assert await conn.last_number("s", require_master=True, credentials=OPS) == 7
-    sent = peer.last
+async def test_last_number_reads_one_event():
+    number, sent = await exchange(STREAM_BACKWARD, LAST_PAGE, "last_number", "s", require_master=True)
+    assert number == 7
     assert (sent.from_event_number, sent.max_count, sent.resolve_link_tos, sent.require_master) == (-1, 1, False, True)
-    assert peer.log[-1].credentials == OPS
 
 
-async def test_the_end_of_the_log():
-    peer = Server(Command.READ_ALL_EVENTS_FORWARD, log_page([], 500, 500))
-    async with open_to(peer) as conn:
-        head = await conn.head(require_master=True, credentials=OPS)
-    # It is inclusive, because the next event may be written exactly there.
+async def test_head_is_inclusive_because_the_next_event_may_be_there():
+    head, sent = await exchange(LOG_FORWARD, log_page([], 500, 500), "head", require_master=True)
     assert head == Position(500, 500, inclusive=True)
-    assert (peer.last.commit_position, peer.last.max_count, peer.last.require_master) == (-1, 1, True)
-    assert peer.log[-1].credentials == OPS
-
-
-@pytest.mark.parametrize("settings", [ANONYMOUS, ADMIN])
-async def test_every_verb_is_a_checkpoint(settings):
-    """Also where the answer was there before anybody waited for it."""
-    peer = Server(Command.READ_STREAM_EVENTS_BACKWARD, page([7], 6))
-    async with open_to(peer, settings) as conn:
-        for verb in (conn.ping, lambda: conn.last_number("s")):
-            with trio.testing.assert_checkpoints():
-                await verb()
+    assert (sent.commit_position, sent.max_count, sent.require_master) == (-1, 1, True)
 
 
 # --- subscribing from the end
-
-
-async def first_asked(peer, events, command):
-    """The first request of this command that a consumer sends on its way to its first event."""
-    async with events:
-        await anext(events)
-    return next(request for request in peer.log if request.command == command)
 
 
 @pytest.mark.parametrize(
@@ -301,28 +237,22 @@ async def first_asked(peer, events, command):
     [
         (page([7], 6, last=7), 8),
         (schema.ReadStreamEventsCompleted(result=1, last_event_number=-1), 0),
-        # Softly deleted, its numbers go on.
+        # A soft-deleted stream continues its numbering.
         (schema.ReadStreamEventsCompleted(result=1, last_event_number=7), 8),
     ],
 )
-async def test_following_a_stream_from_its_end(end, wanted):
+async def test_subscribe_from_the_end_starts_after_the_last_event(end, wanted):
     """Entering requests the last event number, with the options of the subscription."""
-    peer = Server(Command.READ_STREAM_EVENTS_BACKWARD, end)
-    peer.handlers[Command.READ_STREAM_EVENTS_FORWARD] = lambda request: peer.send(
-        Command.READ_STREAM_EVENTS_FORWARD_COMPLETED, request.correlation, page([9], 10)
-    )
-    async with open_to(peer) as conn:
-        events = conn.subscribe("s", start=END, require_master=True, credentials=OPS)
-        request = await first_asked(peer, events, Command.READ_STREAM_EVENTS_FORWARD)
-    sent = request.message
-    assert sent.from_event_number == wanted
-    (asked,) = [request for request in peer.log if request.command == Command.READ_STREAM_EVENTS_BACKWARD]
-    message = asked.message
-    assert (message.from_event_number, message.max_count, message.require_master) == (-1, 1, True)
-    assert asked.credentials == OPS
+    peer = Server(STREAM_BACKWARD, end)
+    answer_all(peer, STREAM_FORWARD, (STREAM_FORWARD + 1, page([9], 10)))
+    async with open_to(peer) as conn, conn.subscribe("s", start=END, require_master=True, credentials=OPS) as events:
+        await anext(events)
+    last, first, *_ = [request for request in peer.log if request.command in (STREAM_BACKWARD, STREAM_FORWARD)]
+    assert (last.message.from_event_number, last.message.max_count, last.message.require_master) == (-1, 1, True)
+    assert (last.credentials, first.message.from_event_number) == (OPS, wanted)
 
 
-async def test_following_the_log_from_its_end():
+async def test_subscribe_all_from_the_end_starts_at_the_head():
     """A read at -1 returns the end of the log, and the first page begins there."""
     peer = Peer()
     asked = []

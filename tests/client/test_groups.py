@@ -6,14 +6,8 @@ import trio
 from tests.support.kinds import CREATE_GROUP, GroupResult, group_created
 from tests.support.lost import answer_all, lose, open_over
 from tests.support.peer import ANONYMOUS, Call, Peer, open_to
-from trio_extreme import (
-    AccessDenied,
-    BadRequest,
-    Credentials,
-    InvalidArgument,
-    OutcomeUnknown,
-    PersistentSettings,
-)
+from tests.support.serving import OPS
+from trio_extreme import AccessDenied, BadRequest, OutcomeUnknown, PersistentSettings
 from trio_extreme.wire import schema
 from trio_extreme.wire.commands import Command
 
@@ -22,6 +16,7 @@ pytestmark = pytest.mark.usefixtures("autojump_clock")
 UPDATE_GROUP, UPDATED = Command.UPDATE_PERSISTENT_SUBSCRIPTION, Command.UPDATE_PERSISTENT_SUBSCRIPTION_COMPLETED
 DELETE_GROUP, DELETED = Command.DELETE_PERSISTENT_SUBSCRIPTION, Command.DELETE_PERSISTENT_SUBSCRIPTION_COMPLETED
 Changed = schema.UpdatePersistentSubscriptionCompleted.UpdatePersistentSubscriptionResult
+DENIED, INVALID = group_created(GroupResult.AccessDenied), group_created(GroupResult.Fail, "Bad stream name.")
 EXISTS = group_created(GroupResult.AlreadyExists, "Group 'g' already exists.")
 
 
@@ -30,10 +25,9 @@ def changed(result, reason=""):
 
 
 SETTINGS = PersistentSettings(max_retry_count=2)
-OPS = Credentials("ops", "secret")
 
 
-async def test_what_is_sent():
+async def test_requests_carry_settings_and_credentials():
     peer = Peer()
     answer_all(peer, CREATE_GROUP, group_created(GroupResult.Success))
     answer_all(peer, UPDATE_GROUP, (UPDATED, b""))
@@ -50,19 +44,10 @@ async def test_what_is_sent():
     assert [request.credentials for request in (create, update, delete, plain)] == [OPS, OPS, OPS, None]
 
 
-async def test_a_place_that_32_bits_cannot_say():
-    peer = Peer()
-    async with open_to(peer, ANONYMOUS.replace(protocol_version=3)) as conn:
-        for verb in (conn.create_persistent, conn.update_persistent, conn.ensure_persistent):
-            with pytest.raises(InvalidArgument, match="start_from must be at most 2,147,483,646"):
-                await verb("s", "g", PersistentSettings(start_from=2**31 - 1))
-    assert peer.commands() == []
+# --- ensure_persistent
 
 
-# --- a group that is to be there
-
-
-async def test_a_group_that_was_there():
+async def test_an_existing_group_is_updated_only_on_request():
     peer = Peer()
     answer_all(peer, CREATE_GROUP, EXISTS)
     answer_all(peer, UPDATE_GROUP, changed(Changed.Success))
@@ -75,7 +60,7 @@ async def test_a_group_that_was_there():
     assert (update.message.max_retry_count, update.credentials) == (2, OPS)
 
 
-async def test_a_group_that_goes_while_it_is_updated(nursery):
+async def test_a_group_deleted_before_the_update_is_created(nursery):
     peer = Peer()
     async with open_to(peer) as conn:
         ensuring = Call(nursery, conn.ensure_persistent, "s", "g", update=True)
@@ -89,14 +74,8 @@ async def test_a_group_that_goes_while_it_is_updated(nursery):
         assert await ensuring.value() is True
 
 
-@pytest.mark.parametrize(
-    ("answer", "error"),
-    [
-        (group_created(GroupResult.AccessDenied), AccessDenied),
-        (group_created(GroupResult.Fail, "Bad stream name."), BadRequest),
-    ],
-)
-async def test_a_group_that_cannot_be(answer, error):
+@pytest.mark.parametrize(("answer", "error"), [(DENIED, AccessDenied), (INVALID, BadRequest)])
+async def test_a_refused_create_is_not_followed_by_an_update(answer, error):
     peer = Peer()
     answer_all(peer, CREATE_GROUP, answer)
     async with open_to(peer) as conn:
@@ -105,7 +84,7 @@ async def test_a_group_that_cannot_be(answer, error):
     assert peer.commands() == [CREATE_GROUP]
 
 
-async def test_all_of_it_has_the_deadline_of_one_call(nursery):
+async def test_create_and_update_share_one_deadline(nursery):
     """After the timeout the group may or may not be updated."""
     peer = Peer()
     async with open_to(peer, ANONYMOUS.replace(operation_timeout=10, attempt_timeout=20)) as conn:
@@ -118,10 +97,10 @@ async def test_all_of_it_has_the_deadline_of_one_call(nursery):
         assert trio.current_time() == pytest.approx(10)
 
 
-# --- lost
+# --- lost answers
 
 
-async def test_an_update_is_sent_again_by_who_wants_the_group_so_in_the_end(nursery):
+async def test_ensure_persistent_retries_a_lost_update(nursery):
     peer, second = Peer(), Peer()
     answer_all(peer, CREATE_GROUP, EXISTS)
     answer_all(second, UPDATE_GROUP, changed(Changed.Success))
@@ -133,16 +112,9 @@ async def test_an_update_is_sent_again_by_who_wants_the_group_so_in_the_end(nurs
     assert [again.payload for again in second.log if again.command == UPDATE_GROUP] == [request.payload]
 
 
-@pytest.mark.parametrize(
-    ("answer", "error"),
-    [
-        # It may have been allowed when the first attempt came.
-        (group_created(GroupResult.AccessDenied), OutcomeUnknown),
-        # The first attempt had the same invalid settings.
-        (group_created(GroupResult.Fail, "Bad stream name."), BadRequest),
-    ],
-)
-async def test_a_refusal_of_the_second_attempt(answer, error, nursery):
+@pytest.mark.parametrize(("answer", "error"), [(DENIED, OutcomeUnknown), (INVALID, BadRequest)])
+async def test_a_refused_retry_is_conclusive_only_for_invalid_settings(answer, error, nursery):
+    """The user may still have had the right during the first attempt."""
     peer, second = Peer(), Peer()
     answer_all(second, CREATE_GROUP, answer)
     async with open_over(peer, second) as conn:

@@ -7,10 +7,7 @@ import trio
 import trio.testing
 
 from tests.support.helpers import new_events
-from trio_extreme import ANY, NO_STREAM, Filter, PersistentSettings, open_connection
-from trio_extreme.embedded import open_node
-
-pytestmark = pytest.mark.usefixtures("autojump_clock")
+from trio_extreme import ANY, NO_STREAM, Filter, PersistentSettings
 
 SETTINGS = PersistentSettings(start_from=0)
 
@@ -53,49 +50,41 @@ CALLS = {
 @pytest.mark.parametrize(
     "version", ["3.9.4", "23.10", *(pytest.param(other, marks=pytest.mark.long) for other in ("5.0", "20.10"))]
 )
-async def test_every_call_outlasts_a_restart(version):
-    async with (
-        open_node(port=None, version=version) as node,
-        open_connection(node.settings, connect=node.connect) as conn,
-    ):
-        await conn.append("s", new_events(1))
-        await conn.create_persistent("s", "g", SETTINGS)
-        names = map(str, count())
+async def test_every_call_outlasts_a_restart(node, conn):
+    await conn.append("s", new_events(1))
+    await conn.create_persistent("s", "g", SETTINGS)
+    names = map(str, count())
 
-        async def call_now_and_then(name):
-            # The server stops for 0.1 s, and is complete again after 7 s.
-            for pause in [0.02] * 8 + [0.5] * 15:
-                await CALLS[name](conn, f"{name} {next(names)}")
-                await trio.sleep(pause)
+    async def call_now_and_then(name):
+        # The server stops for 0.1 s, and is complete again after 7 s.
+        for pause in [0.02] * 8 + [0.5] * 15:
+            await CALLS[name](conn, f"{name} {next(names)}")
+            await trio.sleep(pause)
 
-        node.faults.restart(graceful=True)
-        async with trio.open_nursery() as nursery:
-            # The server carries out the first write, but answers that the commit timed out.
-            nursery.start_soon(conn.append, "once", new_events(1))
-            await trio.testing.wait_all_tasks_blocked()
-            for name in CALLS:
-                nursery.start_soon(call_now_and_then, name)
-            await trio.sleep(0.1)
-            node.faults.starting()
-        assert await conn.last_number("once") == 0
+    node.faults.restart(graceful=True)
+    async with trio.open_nursery() as nursery:
+        # The server carries out the first write, but answers that the commit timed out.
+        nursery.start_soon(conn.append, "once", new_events(1))
+        await trio.testing.wait_all_tasks_blocked()
+        for name in CALLS:
+            nursery.start_soon(call_now_and_then, name)
+        await trio.sleep(0.1)
+        node.faults.starting()
+    assert await conn.last_number("once") == 0
 
 
 @pytest.mark.parametrize("version", ["5.0", "20.10", "23.10"])
-async def test_a_rolling_restart_stops_no_consumer(version):
+async def test_a_rolling_restart_stops_no_consumer(node, conn):
     """A server that stops ends the subscription, and answers acks that are under way with NotHandled."""
-    async with (
-        open_node(port=None, version=version) as node,
-        open_connection(node.settings, connect=node.connect) as conn,
-    ):
-        await conn.create_persistent("s", "g", SETTINGS)
-        await conn.append("s", new_events(60))
-        node.faults.delay(0.02)
-        handled = set()
-        async with conn.subscribe_persistent("s", "g", in_flight=3) as events:
-            while len(handled) < 60:
-                event = await anext(events)
-                if event.number in (10, 30) and event.number not in handled:
-                    node.faults.restart(graceful=True)
-                await trio.sleep(0.01)
-                await events.ack(event)
-                handled.add(event.number)
+    await conn.create_persistent("s", "g", SETTINGS)
+    await conn.append("s", new_events(60))
+    node.faults.delay(0.02)
+    handled = set()
+    async with conn.subscribe_persistent("s", "g", in_flight=3) as events:
+        while len(handled) < 60:
+            event = await anext(events)
+            if event.number in (10, 30) and event.number not in handled:
+                node.faults.restart(graceful=True)
+            await trio.sleep(0.01)
+            await events.ack(event)
+            handled.add(event.number)

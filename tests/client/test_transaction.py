@@ -7,7 +7,7 @@ import trio.testing
 from tests.support.answers import Written, committed
 from tests.support.helpers import new_events
 from tests.support.kinds import ADDED, COMMITTED, NO_STREAM_YET, READ_BACKWARD, STARTED
-from tests.support.lost import AT_ONCE, MUCH_LATER, answer_all, asked, block_writer, lose, open_over
+from tests.support.lost import AT_ONCE, MUCH_LATER, answer_all, asked, block_writer, lose, open_over, settle
 from tests.support.peer import ANONYMOUS, Call, Network, Peer, open_to
 from tests.support.serving import OPS
 from trio_extreme import (
@@ -37,8 +37,7 @@ START, WRITE, COMMIT = Command.TRANSACTION_START, Command.TRANSACTION_WRITE, Com
 TWO = new_events(2)
 
 
-def willing(commit=COMMITTED[1]):
-    """A server that does what it is asked for."""
+def accepting_peer(commit=COMMITTED[1]):
     peer = Peer()
     answer_all(peer, START, STARTED)
     answer_all(peer, WRITE, ADDED)
@@ -46,73 +45,75 @@ def willing(commit=COMMITTED[1]):
     return peer
 
 
-async def write_two(conn, expected=3):
-    async with conn.transaction("s", expected=expected) as tx:
+@pytest.fixture
+async def peer():
+    return accepting_peer()
+
+
+@pytest.fixture
+async def conn(peer):
+    async with open_to(peer) as opened:
+        yield opened
+
+
+async def write_two(conn):
+    async with conn.transaction("s", expected=3) as tx:
         await tx.write(TWO)
     return tx
 
 
-# --- a block that ends well
+# --- commits
 
 
-async def test_events_are_gathered_and_committed():
-    peer = willing(committed(4, 6))
-    async with open_to(peer) as conn:
-        async with conn.transaction("s", expected=3) as tx:
-            assert tx.id == 7
-            await tx.write(TWO[0])
-            assert tx.result is None
-            await tx.write(iter([TWO[1], NewEvent("t")]))
-            assert peer.commands() == [START, WRITE, WRITE]
-        assert tx.result == WriteResult(4, 6, Position(9, 9))
-    start, first, second, commit = [request.message for request in asked(peer)]
+async def test_events_are_gathered_and_committed(conn, peer):
+    answer_all(peer, COMMIT, (COMMITTED[0], committed(4, 6)))
+    async with conn.transaction("s", expected=3) as tx:
+        assert tx.id == 7
+        await tx.write(TWO[0])
+        assert tx.result is None
+        await tx.write(iter([TWO[1], NewEvent("t")]))
+        assert peer.commands() == [START, WRITE, WRITE]
+    assert tx.result == WriteResult(4, 6, Position(9, 9))
+    start, *writes, commit = [request.message for request in asked(peer)]
     assert start == schema.TransactionStart(event_stream_id="s", expected_version=3, require_master=True)
-    assert isinstance(first, schema.TransactionWrite)
-    assert isinstance(second, schema.TransactionWrite)
-    assert [first.transaction_id, second.transaction_id] == [7, 7]
-    assert [len(first.events), len(second.events)] == [1, 2]
+    assert [(write.transaction_id, len(write.events)) for write in writes] == [(7, 1), (7, 2)]
     assert commit == schema.TransactionCommit(transaction_id=7, require_master=True)
 
 
-async def test_options_go_with_every_request():
-    peer = willing()
-    async with open_to(peer) as conn:
-        async with conn.transaction("s", expected=ANY, require_master=False, credentials=OPS) as tx:
-            await tx.write(TWO)
-        async with conn.continue_transaction(7, require_master=False, credentials=OPS) as tx:
-            await tx.write(TWO)
+async def test_options_go_with_every_request(conn, peer):
+    async with conn.transaction("s", expected=ANY, require_master=False, credentials=OPS) as tx:
+        await tx.write(TWO)
+    async with conn.continue_transaction(7, require_master=False, credentials=OPS) as tx:
+        await tx.write(TWO)
     messages = [request.message for request in asked(peer)]
     assert [message.require_master for message in messages] == [False] * 5
     assert {request.credentials for request in asked(peer)} == {OPS}
 
 
-async def test_a_transaction_that_was_begun_elsewhere():
+async def test_a_continued_transaction_is_not_started_again(conn, peer):
     """Entering sends nothing, but is still a checkpoint."""
-    peer = willing()
-    async with open_to(peer) as conn:
-        tx = conn.continue_transaction(7)
-        assert tx.id == 7
-        with trio.testing.assert_checkpoints():
-            await tx.__aenter__()
-        assert peer.commands() == []
-        await tx.write(TWO)
-        await tx.__aexit__(None, None, None)
-        assert tx.result == WriteResult(4, 5, Position(9, 9))
+    tx = conn.continue_transaction(7)
+    assert tx.id == 7
+    with trio.testing.assert_checkpoints():
+        await tx.__aenter__()
+    assert peer.commands() == []
+    await tx.write(TWO)
+    await tx.__aexit__(None, None, None)
+    assert tx.result == WriteResult(4, 5, Position(9, 9))
     assert peer.commands() == [WRITE, COMMIT]
 
 
-# --- a block that does not
+# --- errors and cancellation
 
 
 @pytest.mark.parametrize("error", [ValueError("mine"), KeyboardInterrupt(), GeneratorExit()])
-async def test_an_error_commits_nothing(error):
-    peer = willing()
-    async with open_to(peer) as conn:
-        tx = conn.transaction("s", expected=3)
-        with pytest.raises(type(error)) as caught:
-            await write_and_raise(tx, error)
-        assert caught.value is error
-        assert tx.result is None
+async def test_an_error_commits_nothing(conn, peer, error):
+    tx = conn.transaction("s", expected=3)
+    with pytest.raises(type(error)) as caught:
+        await write_and_raise(tx, error)
+    assert caught.value is error
+    assert tx.result is None
+    await settle()
     assert peer.commands() == [START, WRITE]
 
 
@@ -122,25 +123,24 @@ async def write_and_raise(tx, error):
         raise error
 
 
-async def test_a_cancellation_commits_nothing():
+async def test_a_cancellation_commits_nothing(conn, peer):
     """This holds even if the last write was answered."""
-    peer = willing()
-    async with open_to(peer) as conn:
-        with trio.move_on_after(5) as scope:
-            async with conn.transaction("s", expected=3) as tx:
-                await tx.write(TWO)
-                await trio.sleep_forever()
-        assert scope.cancelled_caught
-        assert tx.result is None
+    with trio.move_on_after(5) as scope:
+        async with conn.transaction("s", expected=3) as tx:
+            await tx.write(TWO)
+            await trio.sleep_forever()
+    assert scope.cancelled_caught
+    assert tx.result is None
+    await settle()
     assert peer.commands() == [START, WRITE]
 
 
 # --- misuse
 
 
-async def test_what_cannot_be_written_was_not():
+async def test_an_invalid_write_leaves_the_transaction_usable():
     """An invalid write sends nothing, so the valid ones are committed."""
-    peer = willing()
+    peer = accepting_peer()
     async with open_to(peer, ANONYMOUS.replace(max_frame_size=1024)) as conn:
         async with conn.transaction("s", expected=3) as tx:
             with pytest.raises(InvalidArgument, match="events must be NewEvent objects, not str"):
@@ -152,84 +152,75 @@ async def test_what_cannot_be_written_was_not():
     assert peer.commands() == [START, WRITE, COMMIT]
 
 
-async def test_outside_its_block():
-    peer = willing()
-    async with open_to(peer) as conn:
-        tx = conn.transaction("s", expected=3)
-        with pytest.raises(RuntimeError, match="inside its block"):
-            await tx.write(TWO)
-        with pytest.raises(RuntimeError, match="only inside its block"):
-            _ = tx.id
-        async with tx:
-            await tx.write(TWO)
-        with pytest.raises(InvalidTransaction, match="its block has ended"):
-            await tx.write(TWO)
-        with pytest.raises(RuntimeError, match="entered only once"):
-            await tx.__aenter__()
+async def test_use_outside_the_block_is_refused(conn, peer):
+    tx = conn.transaction("s", expected=3)
+    with pytest.raises(RuntimeError, match="inside its block"):
+        await tx.write(TWO)
+    with pytest.raises(RuntimeError, match="only inside its block"):
+        _ = tx.id
+    async with tx:
+        await tx.write(TWO)
+    with pytest.raises(InvalidTransaction, match="its block has ended"):
+        await tx.write(TWO)
+    with pytest.raises(RuntimeError, match="entered only once"):
+        await tx.__aenter__()
     assert peer.commands() == [START, WRITE, COMMIT]
 
 
-async def test_two_tasks_cannot_write_at_once(nursery):
+async def test_two_tasks_cannot_write_at_once(conn, peer, nursery):
     """The order of the events would be random."""
-    peer = willing()
     del peer.handlers[WRITE]
-    async with open_to(peer) as conn:
-        async with conn.transaction("s", expected=3) as tx:
-            first = Call(nursery, tx.write, TWO[0])
-            request = await peer.receive(WRITE)
-            with pytest.raises(trio.BusyResourceError, match="another task is writing"):
-                await tx.write(TWO[1])
-            peer.send(ADDED[0], request.correlation, ADDED[1])
-            await first.value()
-            answer_all(peer, WRITE, ADDED)
+    async with conn.transaction("s", expected=3) as tx:
+        first = Call(nursery, tx.write, TWO[0])
+        request = await peer.receive(WRITE)
+        with pytest.raises(trio.BusyResourceError, match="another task is writing"):
             await tx.write(TWO[1])
-        assert tx.result is not None
+        peer.send(ADDED[0], request.correlation, ADDED[1])
+        await first.value()
+        answer_all(peer, WRITE, ADDED)
+        await tx.write(TWO[1])
+    assert tx.result is not None
     assert peer.commands() == [START, WRITE, WRITE, COMMIT]
 
 
-async def test_it_cannot_end_while_another_task_writes(nursery):
-    peer = willing()
+async def test_the_commit_is_refused_while_another_task_writes(conn, peer, nursery):
     del peer.handlers[WRITE]
-    async with open_to(peer) as conn:
-        tx = await conn.transaction("s", expected=3).__aenter__()
-        writing = Call(nursery, tx.write, TWO)
-        request = await peer.receive(WRITE)
-        with pytest.raises(trio.BusyResourceError, match="another task is writing"):
-            await tx.__aexit__(None, None, None)
-        peer.send(ADDED[0], request.correlation, ADDED[1])
-        await writing.value()
-        assert tx.result is None
+    tx = await conn.transaction("s", expected=3).__aenter__()
+    writing = Call(nursery, tx.write, TWO)
+    request = await peer.receive(WRITE)
+    with pytest.raises(trio.BusyResourceError, match="another task is writing"):
+        await tx.__aexit__(None, None, None)
+    peer.send(ADDED[0], request.correlation, ADDED[1])
+    await writing.value()
+    assert tx.result is None
+    await settle()
     assert peer.commands() == [START, WRITE]
 
 
 # --- writes with an unknown outcome
 
 
-async def lose_the_session(peer):
-    await lose(peer)
-
-
-async def say_nothing(_):
+async def stay_silent(_):
     await trio.sleep(AT_ONCE.attempt_timeout + 0.1)
 
 
-async def not_agree(peer):
+async def answer_commit_timeout(peer):
     (request,) = peer.log[-1:]
     answer = schema.TransactionWriteCompleted(transaction_id=7, result=Written.CommitTimeout)
     peer.send(ADDED[0], request.correlation, answer)
 
 
-@pytest.mark.parametrize("trouble", [lose_the_session, say_nothing, not_agree])
-async def test_a_write_without_an_answer_is_never_committed(trouble, nursery):
+@pytest.mark.parametrize("fault", [lose, stay_silent, answer_commit_timeout])
+async def test_a_write_without_an_answer_is_never_committed(fault, nursery):
     """The write may have been executed, so it is not retried. Catching the error does not save the transaction."""
-    peer = willing()
+    peer = accepting_peer()
     del peer.handlers[WRITE]
-    peers = (peer, willing()) if trouble is lose_the_session else (peer,)
+    peers = (peer, accepting_peer()) if fault is lose else (peer,)
     async with open_over(*peers) as conn:
         tx = await conn.transaction("s", expected=3).__aenter__()
         writing = Call(nursery, tx.write, TWO)
         await peer.receive(WRITE)
-        await trouble(peer)
+        await fault(peer)
         unknown = await writing.error()
         assert isinstance(unknown, OutcomeUnknown)
         assert unknown.event_ids == tuple(event.id for event in TWO)
@@ -241,15 +232,14 @@ async def test_a_write_without_an_answer_is_never_committed(trouble, nursery):
     assert [request.command for peer in peers for request in asked(peer)] == [START, WRITE]
 
 
-async def test_a_cancelled_write_is_never_committed():
-    peer = willing()
+async def test_a_cancelled_write_is_never_committed(conn, peer):
     peer.handlers[WRITE] = lambda request: None
-    async with open_to(peer) as conn:
-        tx = await conn.transaction("s", expected=3).__aenter__()
-        with trio.move_on_after(1):
-            await tx.write(TWO)
-        with pytest.raises(InvalidTransaction, match="a write was cancelled"):
-            await tx.__aexit__(None, None, None)
+    tx = await conn.transaction("s", expected=3).__aenter__()
+    with trio.move_on_after(1):
+        await tx.write(TWO)
+    with pytest.raises(InvalidTransaction, match="a write was cancelled"):
+        await tx.__aexit__(None, None, None)
+    await settle()
     assert peer.commands() == [START, WRITE]
 
 
@@ -260,20 +250,18 @@ async def test_a_cancelled_write_is_never_committed():
         ((WRITE + 1, schema.TransactionWriteCompleted(result=Written.AccessDenied)), AccessDenied),
     ],
 )
-async def test_a_refused_write_added_nothing(answer, error):
-    peer = willing()
-    async with open_to(peer) as conn:
-        async with conn.transaction("s", expected=3) as tx:
-            answer_all(peer, WRITE, answer)
-            with pytest.raises(error):
-                await tx.write(new_events(5))
-            answer_all(peer, WRITE, ADDED)
-            await tx.write(TWO)
-        assert tx.result == WriteResult(4, 5, Position(9, 9))
+async def test_a_refused_write_added_nothing(conn, peer, answer, error):
+    async with conn.transaction("s", expected=3) as tx:
+        answer_all(peer, WRITE, answer)
+        with pytest.raises(error):
+            await tx.write(new_events(5))
+        answer_all(peer, WRITE, ADDED)
+        await tx.write(TWO)
+    assert tx.result == WriteResult(4, 5, Position(9, 9))
 
 
 async def test_a_write_that_was_never_sent_added_nothing(nursery):
-    peer, second = willing(), willing()
+    peer, second = accepting_peer(), accepting_peer()
     settings = AT_ONCE.replace(operation_timeout=10, heartbeat_timeout=100)
     async with open_over(peer, second, settings=settings) as conn, conn.transaction("s", expected=3) as tx:
         await block_writer(peer)
@@ -300,7 +288,7 @@ async def test_a_commit_without_an_answer(expected, again, nursery):
             await tx.write(TWO[1])
         return tx
 
-    peer, second = willing(), willing()
+    peer, second = accepting_peer(), accepting_peer()
     del peer.handlers[COMMIT]
     answer_all(second, READ_BACKWARD, NO_STREAM_YET)
     async with open_over(peer, second) as conn:
@@ -331,13 +319,10 @@ def events_page(*found, created):
     )
 
 
-async def test_events_are_as_old_as_their_write(nursery):
-    """They are looked for as far back as the transaction was begun, which may be long before its commit.
-
-    Servers date an event when it is written to the transaction. So are those of somebody else's, which lie above.
-    """
+async def test_a_lost_commit_is_searched_back_to_the_start_of_the_transaction(nursery):
+    """Servers date an event when it is written to a transaction, which may be long before the commit."""
     noon = 1_700_000_000.0
-    peer, second = willing(), Peer()
+    peer, second = accepting_peer(), Peer()
     del peer.handlers[COMMIT]
     pages = [
         events_page((6, bytes(range(16))), created=noon + 100),
@@ -361,22 +346,22 @@ async def test_events_are_as_old_as_their_write(nursery):
     assert [request.command for request in asked(second)] == [READ_BACKWARD, READ_BACKWARD]
 
 
-async def test_a_server_that_lost_what_it_had_acknowledged():
-    """Servers up to 5.0 acknowledge first, and one that is killed has not stored it: pitfall 52."""
-    async with open_to(willing(committed(4, 4))) as conn:
+async def test_a_commit_of_fewer_events_than_written_raises_outcome_unknown():
+    """Servers up to 5.0 acknowledge first, and lose the write if they are killed: pitfall 52."""
+    async with open_to(accepting_peer(committed(4, 4))) as conn:
         with pytest.raises(OutcomeUnknown, match="1 of 2 events were committed") as caught:
             await write_two(conn)
         assert caught.value.event_ids == tuple(event.id for event in TWO)
 
 
-async def test_others_may_have_written_to_it_too():
-    async with open_to(willing(committed(4, 9))) as conn:
+async def test_a_commit_may_include_events_of_other_connections():
+    async with open_to(accepting_peer(committed(4, 9))) as conn:
         tx = await write_two(conn)
         assert tx.result == WriteResult(4, 9, Position(9, 9))
 
 
-async def test_the_connection_is_left_before_the_transaction():
-    peer = willing()
+async def test_write_and_commit_fail_after_the_connection_is_closed():
+    peer = accepting_peer()
     async with open_connection(MUCH_LATER, connect=peer.connect) as conn:
         tx = conn.transaction("s", expected=3)
         await tx.__aenter__()

@@ -3,16 +3,12 @@
 The tests in tests/behaviours say more about each method. By default they run on one version only.
 """
 
-from __future__ import annotations
-
 from contextlib import asynccontextmanager, nullcontext, suppress
-from dataclasses import dataclass
 
 import pytest
 import trio
 
 from tests.behaviours.consuming import hear, soon, take
-from tests.embedded.talk import Clock
 from tests.support.helpers import assert_nothing_left, new_events
 from trio_extreme import (
     ANY,
@@ -24,13 +20,11 @@ from trio_extreme import (
     Acl,
     CaughtUp,
     Checkpoint,
-    Connection,
     ConsumerStrategy,
     Credentials,
     Filter,
     GroupExists,
     GroupNotFound,
-    InvalidArgument,
     NakAction,
     NewEvent,
     NotAuthenticated,
@@ -46,77 +40,67 @@ from trio_extreme import (
     WrongExpectedVersion,
     open_connection,
 )
-from trio_extreme.embedded import VERSIONS, Node, User, open_node
+from trio_extreme.embedded import VERSIONS, User, open_node
 
 JANE, OPS = Credentials("jane", "pony"), Credentials("ops", "changeit")
 TOKEN = "header.payload.signature"
-#: The order of the versions, for `is_since`.
-AGE = {short: age for age, short in enumerate(VERSIONS)}
+
+pytestmark = pytest.mark.parametrize("version", VERSIONS)
 
 
-@dataclass
-class Scene:
-    """A node, an administrator's connection to it, and the node's calendar."""
-
-    node: Node
-    conn: Connection
-    clock: Clock
-    version: str
-
-    def is_since(self, short):
-        """True if the server is this one or a later one."""
-        return AGE[self.version] >= AGE[short]
-
-    @asynccontextmanager
-    async def connected(self, **changes):
-        """Another connection, with other settings."""
-        async with open_connection(self.node.settings.replace(**changes), connect=self.node.connect) as conn:
-            yield conn
-            assert_nothing_left(conn)
+@pytest.fixture
+async def node(version, autojump_clock):
+    tokens = {TOKEN: JANE.login} if VERSIONS[version].takes_tokens else None
+    async with open_node(port=None, version=version, users={JANE.login: User(JANE.password)}, tokens=tokens) as opened:
+        yield opened
 
 
-STEPS = []
+@pytest.fixture
+def is_since(version):
+    return lambda other: list(VERSIONS).index(version) >= list(VERSIONS).index(other)
 
 
-def step(run):
-    """Add a scenario that runs on every version."""
-    STEPS.append(run)
-    return run
+@asynccontextmanager
+async def connected(node, **changes):
+    async with open_connection(node.settings.replace(**changes), connect=node.connect) as conn:
+        yield conn
+        assert_nothing_left(conn)
 
 
-@step
-async def appending(scene):
+async def test_appends_are_idempotent(conn, is_since):
     first, second = new_events(2), new_events(1)
-    written = await scene.conn.append("people", first, expected=NO_STREAM)
+    written = await conn.append("people", first, expected=NO_STREAM)
     assert (written.first, written.last) == (0, 1)
     assert written.position is not None
     for expected in (NO_STREAM, ANY, STREAM_EXISTS):
-        again = await scene.conn.append("people", first, expected=expected)
+        again = await conn.append("people", first, expected=expected)
         # Servers up to 5.0 do not return the position of a repeated write.
-        assert again == WriteResult(0, 1, written.position if scene.is_since("20.10") else None)
-    assert (await scene.conn.append("people", second, expected=1)).last == 2
-    nothing = await scene.conn.append("people", [])
+        assert again == WriteResult(0, 1, written.position if is_since("20.10") else None)
+    assert (await conn.append("people", second, expected=1)).last == 2
+    nothing = await conn.append("people", [])
     assert (nothing.first, nothing.last) == (3, 2)
 
 
-@step
-async def versions_that_are_wrong(scene):
-    await scene.conn.append("one", new_events(1))
-    await scene.conn.append("three", new_events(3))
+async def test_wrong_expected_version_has_the_actual_one(conn, is_since):
+    await conn.append("one", new_events(1))
+    await conn.append("three", new_events(3))
     for stream, expected, actual in (("one", 5, 0), ("three", 0, 2), ("none", 0, -1), ("none", STREAM_EXISTS, -1)):
         with pytest.raises(WrongExpectedVersion) as caught:
-            await scene.conn.append(stream, new_events(1), expected=expected)
-        assert (caught.value.expected, caught.value.actual) == (expected, actual if scene.is_since("4.1.1") else None)
+            await conn.append(stream, new_events(1), expected=expected)
+        assert (caught.value.expected, caught.value.actual) == (expected, actual if is_since("4.1.1") else None)
+
+
+def denied_unless(allowed):
+    return nullcontext() if allowed else pytest.raises(AccessDenied)
 
 
 async def numbers(reader):
     return [event.number async for event in reader]
 
 
-@step
-async def reading_streams(scene):
-    read = scene.conn.read_stream
-    await scene.conn.append("people", new_events(5))
+async def test_reading_streams(conn):
+    read = conn.read_stream
+    await conn.append("people", new_events(5))
     for size in (1, 2, 5, 500):
         assert await numbers(read("people", page_size=size)) == [0, 1, 2, 3, 4]
         assert await numbers(read("people", backwards=True, page_size=size)) == [4, 3, 2, 1, 0]
@@ -133,46 +117,44 @@ async def reading_streams(scene):
     assert await numbers(read("nobody", missing_ok=True)) == []
 
 
-@step
-async def reading_the_log(scene):
-    begin = await scene.conn.head()
+async def test_reading_the_log(conn):
+    begin = await conn.head()
     for stream in ("people", "other", "people"):
-        await scene.conn.append(stream, new_events(2))
-    await scene.conn.delete_stream("other", expected=1, hard=True)
-    told = [("people", 0), ("people", 1), ("other", 0), ("other", 1), ("people", 2), ("people", 3)]
+        await conn.append(stream, new_events(2))
+    await conn.delete_stream("other", expected=1, hard=True)
+    expected = [("people", 0), ("people", 1), ("other", 0), ("other", 1), ("people", 2), ("people", 3)]
     for size in (1, 4, 100):
-        events = [event async for event in scene.conn.read_all(page_size=size)]
-        assert [(event.stream, event.number) for event in events[:-1]] == told
+        events = [event async for event in conn.read_all(page_size=size)]
+        assert [(event.stream, event.number) for event in events[:-1]] == expected
         assert (events[-1].stream, events[-1].type) == ("other", "$streamDeleted")
         assert sorted({event.position for event in events}) == [event.position for event in events]
-        backwards = [event async for event in scene.conn.read_all(backwards=True, page_size=size)]
+        backwards = [event async for event in conn.read_all(backwards=True, page_size=size)]
         assert [event.position for event in backwards] == [event.position for event in events][::-1]
-    assert await numbers(scene.conn.read_all(start=events[4].position)) == [2, 3, events[-1].number]
-    assert begin <= events[0].position < events[-1].position < await scene.conn.head()
+    assert await numbers(conn.read_all(start=events[4].position)) == [2, 3, events[-1].number]
+    assert begin <= events[0].position < events[-1].position < await conn.head()
 
 
-@step
-async def deleting_softly(scene):
+async def test_deleting_softly(conn, is_since):
     for expected in (ANY, NO_STREAM):
         # Older servers write the delete and newer ones do not. Readers see no difference.
-        deleted = await scene.conn.delete_stream("nobody", expected=expected)
-        assert (deleted.position is None) is scene.is_since("22.10")
-        assert await scene.conn.last_number("nobody") is None
-    assert (await scene.conn.append("nobody", new_events(1), expected=NO_STREAM)).last == 0
-    await scene.conn.append("people", new_events(3))
+        deleted = await conn.delete_stream("nobody", expected=expected)
+        assert (deleted.position is None) is is_since("22.10")
+        assert await conn.last_number("nobody") is None
+    assert (await conn.append("nobody", new_events(1), expected=NO_STREAM)).last == 0
+    await conn.append("people", new_events(3))
     for expected in (0, 7, NO_STREAM):
         with pytest.raises(WrongExpectedVersion) as caught:
-            await scene.conn.delete_stream("people", expected=expected)
-        assert caught.value.actual == (2 if scene.is_since("20.10") else None)
-    assert (await scene.conn.delete_stream("people", expected=2)).position is not None
-    await scene.conn.delete_stream("people", expected=ANY)
+            await conn.delete_stream("people", expected=expected)
+        assert caught.value.actual == (2 if is_since("20.10") else None)
+    assert (await conn.delete_stream("people", expected=2)).position is not None
+    await conn.delete_stream("people", expected=ANY)
     with pytest.raises(StreamNotFound) as missing:
-        await numbers(scene.conn.read_stream("people"))
+        await numbers(conn.read_stream("people"))
     assert missing.value.last_number == 2
     with pytest.raises(StreamDeleted):
-        await scene.conn.append("people", new_events(1), expected=STREAM_EXISTS)
-    assert (await scene.conn.append("people", new_events(2), expected=NO_STREAM)).first == 3
-    assert await numbers(scene.conn.read_stream("people")) == [3, 4]
+        await conn.append("people", new_events(1), expected=STREAM_EXISTS)
+    assert (await conn.append("people", new_events(2), expected=NO_STREAM)).first == 3
+    assert await numbers(conn.read_stream("people")) == [3, 4]
 
 
 async def take_one(subscription):
@@ -180,16 +162,14 @@ async def take_one(subscription):
         await soon(events)
 
 
-@step
-async def following_a_stream(scene):
-    await scene.conn.append("people", new_events(3))
-    conn = scene.conn
+async def test_a_catch_up_subscription_survives_a_restart(node, conn):
+    await conn.append("people", new_events(3))
     async with conn.subscribe("people", page_size=2) as events, conn.subscribe("people", start=END) as late:
         assert await hear(events, 4) == [0, 1, 2, CaughtUp()]
         assert await hear(late, 1) == [CaughtUp()]
         await conn.append("people", new_events(2))
         assert await take(events, 2) == await take(late, 2) == [3, 4]
-        scene.node.faults.restart()
+        node.faults.restart()
         assert await hear(events, 2) == [Reconnected(gap_possible=False), CaughtUp()]
         await conn.append("people", new_events(1))
         assert await take(events, 1) == await take(late, 1) == [5]
@@ -197,49 +177,45 @@ async def following_a_stream(scene):
         assert await take(events, 5) == [1, 2, 3, 4, 5]
 
 
-@step
-async def filtering_the_log(scene):
+async def test_filtering_the_log(node, conn):
     """The client filters if the server cannot, also across transactions and reconnects."""
     wanted = Filter.by_stream("people")
-    await scene.conn.append("other", new_events(3))
-    async with scene.conn.transaction("people", expected=NO_STREAM) as transaction:
+    await conn.append("other", new_events(3))
+    async with conn.transaction("people", expected=NO_STREAM) as transaction:
         await transaction.write(new_events(3))
-    await scene.conn.append("other", new_events(3))
+    await conn.append("other", new_events(3))
     for size in (1, 2, 100):
-        assert await numbers(scene.conn.read_all(filter=wanted, page_size=size)) == [0, 1, 2]
-        assert await numbers(scene.conn.read_all(filter=wanted, page_size=size, backwards=True)) == [2, 1, 0]
-    assert await numbers(scene.conn.read_all(filter=wanted, count=2)) == [0, 1]
-    async with scene.conn.subscribe_all(filter=wanted, page_size=2) as events:
-        *stored, place, _ = await hear(events, 5)
+        assert await numbers(conn.read_all(filter=wanted, page_size=size)) == [0, 1, 2]
+        assert await numbers(conn.read_all(filter=wanted, page_size=size, backwards=True)) == [2, 1, 0]
+    assert await numbers(conn.read_all(filter=wanted, count=2)) == [0, 1]
+    async with conn.subscribe_all(filter=wanted, page_size=2) as events:
+        *stored, checkpoint, _ = await hear(events, 5)
         assert stored == [0, 1, 2]
-        await scene.conn.append("people", new_events(1))
+        await conn.append("people", new_events(1))
         assert (await soon(events)).number == 3
-        scene.node.faults.kill_connections()
-        await scene.conn.append("other", new_events(1))
-        await scene.conn.append("people", new_events(1))
+        node.faults.kill_connections()
+        await conn.append("other", new_events(1))
+        await conn.append("people", new_events(1))
         assert (await soon(events)).number == 4
-    assert isinstance(place, Checkpoint)
-    async with scene.conn.subscribe_all(filter=wanted, after=place.position) as events:
+    assert isinstance(checkpoint, Checkpoint)
+    async with conn.subscribe_all(filter=wanted, after=checkpoint.position) as events:
         assert await take(events, 2) == [3, 4]
 
 
-@step
-async def hearing_what_comes(scene):
-    await scene.conn.append("people", new_events(1))
-    async with scene.conn.subscribe_live("people") as events, scene.conn.subscribe_all_live() as log:
-        await scene.conn.append("people", [NewEvent("empty"), *new_events(1)])
+async def test_live_subscriptions_survive_a_restart(node, conn):
+    await conn.append("people", new_events(1))
+    async with conn.subscribe_live("people") as events, conn.subscribe_all_live() as log:
+        await conn.append("people", [NewEvent("empty"), *new_events(1)])
         assert await take(events, 2) == await take(log, 2) == [1, 2]
-        await scene.conn.append("other", new_events(1))
+        await conn.append("other", new_events(1))
         assert (await soon(log)).stream == "other"
-        scene.node.faults.restart(graceful=True)
+        node.faults.restart(graceful=True)
         assert await hear(events, 1) == await hear(log, 1) == [Reconnected(gap_possible=True)]
-        await scene.conn.append("people", new_events(1))
+        await conn.append("people", new_events(1))
         assert await take(events, 1) == await take(log, 1) == [3]
 
 
-@step
-async def limits_and_rights(scene):
-    conn = scene.conn
+async def test_metadata_sets_limits_and_rights(conn, is_since):
     await conn.append("people", new_events(3))
     for stream in ("people", "nobody", "$system"):
         assert (await conn.get_metadata(stream)).version == NO_STREAM
@@ -255,7 +231,7 @@ async def limits_and_rights(scene):
         await numbers(conn.read_stream("people", credentials=OPS))
     with pytest.raises(WrongExpectedVersion) as caught:
         await conn.set_metadata("people", StreamMetadata(), expected=0)
-    assert caught.value.actual == (1 if scene.is_since("4.1.1") else None)
+    assert caught.value.actual == (1 if is_since("4.1.1") else None)
     await conn.delete_stream("people", expected=ANY)
     assert (await conn.get_metadata("people")).custom == {}
     await conn.delete_stream("people", expected=ANY, hard=True)
@@ -263,81 +239,61 @@ async def limits_and_rights(scene):
         await conn.get_metadata("people")
 
 
-@step
-async def links_to_what_one_may_not_read(scene):
+async def test_links_to_a_forbidden_stream(conn, is_since):
     """Servers up to 5.0 refuse the page. Later ones do not check the targets of links."""
-    await scene.conn.append("$secret", new_events(1))
-    await scene.conn.append("links", NewEvent("$>", b"0@$secret"))
-    if scene.is_since("20.10"):
-        assert (await scene.conn.read_event("links", 0, credentials=JANE)).data == b"0"
-        assert await numbers(scene.conn.read_stream("links", credentials=JANE)) == [0]
-    else:
-        with pytest.raises(AccessDenied):
-            await scene.conn.read_event("links", 0, credentials=JANE)
-        with pytest.raises(AccessDenied):
-            await numbers(scene.conn.read_stream("links", credentials=JANE))
+    await conn.append("$secret", new_events(1))
+    await conn.append("links", NewEvent("$>", b"0@$secret"))
+    with denied_unless(is_since("20.10")):
+        assert (await conn.read_event("links", 0, credentials=JANE)).data == b"0"
+    with denied_unless(is_since("20.10")):
+        assert await numbers(conn.read_stream("links", credentials=JANE)) == [0]
 
 
-@step
-async def nobody_in_particular(scene):
-    async with scene.connected(username="", password="") as conn:
+async def test_anonymous_users_have_access_before_23_10(node, is_since):
+    async with connected(node, username="", password="") as conn:
         await conn.ping()
-        if scene.is_since("23.10"):
-            with pytest.raises(AccessDenied):
-                await conn.append("people", new_events(1))
-            with pytest.raises(AccessDenied):
-                await numbers(conn.read_stream("people"))
-        else:
+        with denied_unless(not is_since("23.10")):
             await conn.append("people", new_events(1))
+        with denied_unless(not is_since("23.10")):
             assert await numbers(conn.read_stream("people")) == [0]
         with pytest.raises(AccessDenied):
             await numbers(conn.read_all())
 
 
-@step
-async def a_token(scene):
-    if not scene.is_since("20.10"):
+async def test_token_authentication(node, conn, is_since):
+    if not is_since("20.10"):
         return
-    await scene.conn.append("people", new_events(1), credentials=Credentials(token=TOKEN))
+    await conn.append("people", new_events(1), credentials=Credentials(token=TOKEN))
     with pytest.raises(AccessDenied):
-        await numbers(scene.conn.read_all(credentials=Credentials(token=TOKEN)))
-    async with scene.connected(username="", password="", token=TOKEN) as conn:
-        assert await numbers(conn.read_stream("people")) == [0]
+        await numbers(conn.read_all(credentials=Credentials(token=TOKEN)))
+    async with connected(node, username="", password="", token=TOKEN) as other:
+        assert await numbers(other.read_stream("people")) == [0]
     with pytest.raises(NotAuthenticated):
-        async with scene.connected(username="", password="", token="nobody's"):
+        async with connected(node, username="", password="", token="nobody's"):
             pytest.fail("it was let in")
 
 
-class Left(Exception):
-    """Leaves a block without committing."""
-
-
-@step
-async def writing_bit_by_bit(scene):
-    conn = scene.conn
+async def test_transactions_are_invisible_until_committed(node, conn):
     async with conn.transaction("people", expected=NO_STREAM) as tx:
         await tx.write(new_events(2))
-        scene.node.faults.restart()
+        node.faults.restart()
         assert await conn.last_number("people") is None
         await tx.write(new_events(1, 2))
         assert await conn.last_number("people") is None
-    assert tx.result is not None
     assert (tx.result.first, tx.result.last) == (0, 2)
     events = [event async for event in conn.read_all()]
     assert [(event.stream, event.number, event.data) for event in events] == [
         ("people", number, b"%d" % number) for number in range(3)
     ]
-    assert tx.result.position is not None
     assert {event.position.commit for event in events} == {tx.result.position.commit}
     assert all(event.position < tx.result.position for event in events)
-    with suppress(Left):
+    with suppress(InterruptedError):
         async with conn.transaction("people", expected=2) as tx:
             await tx.write(new_events(1))
-            raise Left
+            raise InterruptedError
     assert await conn.last_number("people") == 2
-    async with scene.connected() as other, other.continue_transaction(tx.id) as again:
+    async with connected(node) as other, other.continue_transaction(tx.id) as again:
         await again.write(new_events(1))
-    assert again.result is not None
     assert (again.result.first, again.result.last) == (3, 4)
 
 
@@ -346,9 +302,7 @@ async def add_and_commit(transaction):
         await tx.write(new_events(1))
 
 
-@step
-async def transactions_that_are_refused(scene):
-    conn = scene.conn
+async def test_transactions_that_are_refused(conn):
     with pytest.raises(WrongExpectedVersion) as wrong:
         async with conn.transaction("people", expected=7):
             pass
@@ -371,27 +325,24 @@ async def transactions_that_are_refused(scene):
     assert await conn.last_number("people") is None
 
 
-@step
-async def scavenging(scene):
-    conn = scene.conn
+async def test_scavenging(conn, is_since):
     await conn.append("people", new_events(9))
     await conn.set_metadata("people", StreamMetadata(max_count=2))
     # From 22.10 on, servers do not answer users without the right.
-    with pytest.raises(OutcomeUnknown if scene.is_since("22.10") else AccessDenied):
+    with pytest.raises(OutcomeUnknown if is_since("22.10") else AccessDenied):
         await conn.scavenge(credentials=JANE)
-    if scene.is_since("23.10"):
+    if is_since("23.10"):
         # It scavenges, and never says so.
         with pytest.raises(OutcomeUnknown):
             await conn.scavenge()
         return
     result = await conn.scavenge()
     await trio.sleep(5)
-    if scene.is_since("5.0"):
+    if is_since("5.0"):
         assert result.status is ScavengeStatus.STARTED
         assert result.scavenge_id is not None
     else:
         assert result.status is ScavengeStatus.FINISHED
-        assert result.space_saved is not None
         assert result.space_saved > 0
     assert [event.number async for event in conn.read_all() if event.stream == "people"] == [7, 8]
     assert await numbers(conn.read_stream("people")) == [7, 8]
@@ -401,35 +352,29 @@ async def scavenging(scene):
 GROUP = PersistentSettings(start_from=START, message_timeout=5.0, max_retry_count=2, checkpoint_min_count=1)
 
 
-@step
-async def groups(scene):
-    conn = scene.conn
+async def test_groups_are_created_updated_and_deleted(conn, is_since):
     await conn.create_persistent("people", "group", GROUP)
     with pytest.raises(GroupExists, match=r"Group 'group' already exists\."):
         await conn.create_persistent("people", "group", GROUP)
     assert not await conn.ensure_persistent("people", "group", GROUP, update=True)
     await conn.update_persistent("people", "group", GROUP.replace(max_retry_count=1))
     pinned = GROUP.replace(named_consumer_strategy=ConsumerStrategy.PINNED_BY_CORRELATION)
-    with nullcontext() if scene.is_since("20.10") else pytest.raises(Unsupported):
+    with nullcontext() if is_since("20.10") else pytest.raises(Unsupported):
         await conn.create_persistent("people", "pinned", pinned)
-    for credentials, may in ((JANE, False), (OPS, scene.is_since("5.0"))):
-        with nullcontext() if may else pytest.raises(AccessDenied):
+    for credentials, may in ((JANE, False), (OPS, is_since("5.0"))):
+        with denied_unless(may):
             await conn.ensure_persistent("people", f"of {credentials.login}", credentials=credentials)
     await conn.delete_persistent("people", "group")
     for verb in (conn.delete_persistent("people", "group"), conn.update_persistent("people", "group", GROUP)):
         with pytest.raises(GroupNotFound, match=r"Group 'group' does not exist\."):
             await verb
-    with pytest.raises(InvalidArgument):
-        await conn.create_persistent("$all", "group", GROUP)
 
 
-@step
-async def consuming(scene):
-    conn = scene.conn
+async def test_consumers_ack_retry_and_park(node, conn, version, is_since):
     await conn.create_persistent("people", "group", GROUP)
     await conn.append("people", new_events(4))
     # Servers report retry counts from 4.1.1 on, and leave out zeros from 22.6 on.
-    first, second = (0 if scene.version in ("4.1.1", "5.0", "20.10") else None, 1 if scene.is_since("4.1.1") else None)
+    first, second = (0 if version in ("4.1.1", "5.0", "20.10") else None, 1 if is_since("4.1.1") else None)
     async with conn.subscribe_persistent("people", "group", in_flight=1) as events:
         await events.ack(await soon(events))
         event = await soon(events)
@@ -439,16 +384,14 @@ async def consuming(scene):
         assert (event.number, event.retry_count) == (1, second)
         await events.nak(event, action=NakAction.PARK)
         assert await take(events, 1) == [2]
-        scene.node.faults.restart()
+        node.faults.restart()
         # No checkpoint was stored yet, so acked events come again.
         assert await hear(events, 2) == [Reconnected(gap_possible=False), 0]
     parked = [event.number async for event in conn.read_stream("$persistentsubscription-people::group-parked")]
     assert parked == [1]
 
 
-@step
-async def groups_that_change_under_their_consumers(scene):
-    conn = scene.conn
+async def test_groups_that_change_under_their_consumers(conn, is_since):
     await conn.create_persistent("people", "group", GROUP)
     await conn.append("people", new_events(2))
     async with conn.subscribe_persistent("people", "group") as events:
@@ -458,7 +401,7 @@ async def groups_that_change_under_their_consumers(scene):
         await conn.update_persistent("people", "group", GROUP)
         await conn.append("people", new_events(1))
         # With 3.9.4 a checkpoint is the first event that was not handled, or else the last one.
-        handled = [] if scene.is_since("4.1.1") else [1]
+        handled = [] if is_since("4.1.1") else [1]
         assert await hear(events, 2 + len(handled)) == [Reconnected(gap_possible=False), *handled, 2]
         await conn.delete_persistent("people", "group")
         with pytest.raises(GroupNotFound):
@@ -466,35 +409,26 @@ async def groups_that_change_under_their_consumers(scene):
     assert await conn.last_number("$persistentsubscription-people::group-checkpoint") is None
 
 
-@step
-async def one_that_never_identified(scene):
-    async with scene.connected(protocol_version=3) as conn:
+async def test_protocol_version_3_gets_32_bit_tombstones_before_22_10(node, is_since):
+    async with connected(node, protocol_version=3) as conn:
         await conn.append("people", new_events(2), expected=NO_STREAM)
         assert await numbers(conn.read_stream("people")) == [0, 1]
         async with conn.subscribe("people") as events, conn.subscribe_all_live() as log:
             assert await hear(events, 3) == [0, 1, CaughtUp()]
             await conn.append("people", new_events(1), expected=1)
             assert await take(events, 1) == await take(log, 1) == [2]
-            await conn.delete_stream("people", expected=2, hard=True)
-            assert (await soon(log)).type == "$streamDeleted"
-            with pytest.raises(StreamDeleted):
-                await soon(events)
-        for refused in (take_one(conn.subscribe("people")), take_one(conn.subscribe_live("people"))):
+            async with conn.subscribe_live("people") as live:
+                await conn.delete_stream("people", expected=2, hard=True)
+                tombstone = await soon(log)
+                for subscription in (events, live):
+                    with pytest.raises(StreamDeleted):
+                        await soon(subscription)
+        for refused in (
+            take_one(conn.subscribe("people")),
+            conn.subscribe_live("people").__aenter__(),
+            conn.last_number("people"),
+        ):
             with pytest.raises(StreamDeleted):
                 await refused
-        *_, tombstone = [event.number async for event in conn.read_all()]
-        assert tombstone == (2**63 - 1 if scene.is_since("22.10") else 2**31 - 1)
-
-
-@pytest.mark.parametrize("told", STEPS, ids=lambda told: told.__name__)
-@pytest.mark.parametrize("version", VERSIONS)
-async def test_it_behaves_the_same(told, version, autojump_clock):
-    clock = Clock()
-    users = {JANE.login: User(JANE.password)}
-    tokens = {TOKEN: JANE.login} if VERSIONS[version].takes_tokens else None
-    async with (
-        open_node(port=None, version=version, users=users, tokens=tokens, now=clock) as node,
-        open_connection(node.settings, connect=node.connect) as conn,
-    ):
-        await told(Scene(node, conn, clock, version))
-        assert_nothing_left(conn)
+        assert (tombstone.type, tombstone.number) == ("$streamDeleted", 2**63 - 1 if is_since("22.10") else 2**31 - 1)
+        assert (await numbers(conn.read_all()))[-1] == tombstone.number

@@ -1,4 +1,4 @@
-"""New events, refused where they cannot be stored; stored ones, as views on the message they came in."""
+"""New events, recorded events, and sequences of them."""
 
 import json
 import math
@@ -9,14 +9,7 @@ import pytest
 from hypothesis import given, strategies as st
 
 from trio_extreme.errors import InvalidArgument, ProtocolError
-from trio_extreme.model.events import (
-    LINK_TYPE,
-    MAX_EVENT_SIZE,
-    Event,
-    Events,
-    NewEvent,
-    RecordedEvent,
-)
+from trio_extreme.model.events import LINK_TYPE, MAX_EVENT_SIZE, Event, Events, NewEvent, RecordedEvent
 from trio_extreme.wire import schema
 
 ID = UUID("01234567-89ab-cdef-0123-456789abcdef")
@@ -27,8 +20,8 @@ OTHER = UUID("11111111-2222-3333-4444-555555555555")
 
 
 def test_defaults():
-    event = NewEvent("Created")
-    assert (event.type, event.data, event.metadata, event.is_json) == ("Created", b"", b"", False)
+    event = NewEvent("\u0160ta \U0001f600")
+    assert (event.type, event.data, event.metadata, event.is_json) == ("\u0160ta \U0001f600", b"", b"", False)
     assert event.id == event.id
     assert event.id_bytes == event.id.bytes_le
 
@@ -55,21 +48,21 @@ def test_json():
     assert NewEvent.json("t", {}).metadata == b""
 
 
-def test_json_of_what_the_caller_converts():
+def test_json_uses_the_default_function():
     event = NewEvent.json("t", {"at": datetime(2020, 1, 1, tzinfo=UTC)}, {"id": ID}, default=str)
     assert event.data == b'{"at":"2020-01-01 00:00:00+00:00"}'
     assert json.loads(event.metadata) == {"id": str(ID)}
 
 
-def endless():
+def deeply_nested():
     value = []
     for _ in range(100_000):
         value = [value]
     return value
 
 
-@pytest.mark.parametrize("value", [math.nan, math.inf, -math.inf, object(), b"", {1, 2}, "\ud800", endless()])
-def test_what_json_cannot_say(value):
+@pytest.mark.parametrize("value", [math.nan, math.inf, -math.inf, object(), b"", {1, 2}, "\ud800", deeply_nested()])
+def test_values_without_a_json_form_are_refused(value):
     with pytest.raises(InvalidArgument, match=r"^data cannot be written as JSON"):
         NewEvent.json("t", {"x": value})
     with pytest.raises(InvalidArgument, match=r"^metadata cannot be written as JSON"):
@@ -92,13 +85,9 @@ def test_what_json_cannot_say(value):
         ({"type": "t", "id": 0}, "^id must be a uuid.UUID"),
     ],
 )
-def test_what_cannot_be_an_event(arguments, text):
+def test_invalid_arguments_are_refused(arguments, text):
     with pytest.raises(InvalidArgument, match=text):
         NewEvent(**arguments)
-
-
-def test_types_of_any_script():
-    assert NewEvent("\u0160ta \U0001f600").type == "\u0160ta \U0001f600"
 
 
 def test_the_largest_event():
@@ -115,18 +104,12 @@ def test_link():
     assert (event.type, event.data, event.is_json, event.id) == (LINK_TYPE, b"7@people", False, ID)
 
 
-def test_repr_of_a_new_event_shows_no_data():
-    assert repr(NewEvent("t", b"secret", id=ID)) == f"<NewEvent t {ID}, 6 bytes>"
-
-
 # Recorded events.
 
 
 def record(number=3, *, id=ID.bytes_le, **changes):
-    message = schema.EventRecord(event_stream_id="people", event_number=number, event_id=id, event_type="Created")
-    for name, value in changes.items():
-        setattr(message, name, value)
-    return message
+    fields = {"event_stream_id": "people", "event_number": number, "event_id": id, "event_type": "Created"}
+    return schema.EventRecord(**fields | changes)
 
 
 def test_fields():
@@ -134,6 +117,7 @@ def test_fields():
     assert (event.stream, event.number, event.type, event.data) == ("people", 3, "Created", b'{"a":1}')
     assert (event.metadata, event.id, event.is_json, event.is_system) == (b"m", ID, True, False)
     assert event.json() == {"a": 1}
+    assert RecordedEvent(record(event_type="$metadata")).is_system
 
 
 @pytest.mark.parametrize(("content", "is_json"), [(0, False), (1, True), (2, False)])
@@ -141,11 +125,7 @@ def test_only_content_type_1_is_json(content, is_json):
     assert RecordedEvent(record(data_content_type=content)).is_json is is_json
 
 
-def test_system_events():
-    assert RecordedEvent(record(event_type="$metadata")).is_system
-
-
-def test_json_that_is_none():
+def test_invalid_json_raises_value_error():
     with pytest.raises(ValueError, match="Expecting value"):
         RecordedEvent(record(data=b"x", data_content_type=1)).json()
 
@@ -183,7 +163,7 @@ def test_odd_ids_and_times_are_protocol_errors(id, created, epoch):
             assert name in {"id", "created"}, error  # noqa: PT017 - most are fine
 
 
-def test_equal_where_stream_number_and_id_are():
+def test_equality_compares_stream_number_and_id():
     event = RecordedEvent(record(data=b"1"))
     assert event == RecordedEvent(record(data=b"2"))
     assert hash(event) == hash(RecordedEvent(record(data=b"2")))
@@ -194,6 +174,7 @@ def test_equal_where_stream_number_and_id_are():
 
 
 def test_repr_shows_no_data():
+    assert repr(NewEvent("t", b"secret", id=ID)) == f"<NewEvent t {ID}, 6 bytes>"
     assert repr(RecordedEvent(record(data=b"secret"))) == "<RecordedEvent people/3 Created>"
 
 
@@ -218,7 +199,7 @@ def test_events_that_came_together_are_a_sequence():
     assert repr(events) == "<Events: 5>"
 
 
-def test_they_equal_any_sequence_of_the_same():
+def test_events_equal_any_sequence_of_the_same_events():
     events = events_read(3)
     assert events == events_read(3)
     assert events == list(events)

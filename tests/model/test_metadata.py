@@ -31,7 +31,7 @@ FULL_JSON = (
 # --- arguments
 
 
-def test_nothing_is_said_by_default():
+def test_metadata_is_empty_by_default():
     nothing = StreamMetadata()
     assert (nothing.max_age, nothing.max_count, nothing.truncate_before, nothing.cache_control) == (None,) * 4
     assert (nothing.acl, nothing.custom, nothing.problem) == (Acl(), {}, None)
@@ -89,7 +89,7 @@ def test_a_stored_max_age_that_makes_the_stream_unreadable_can_be_removed():
     assert stored.changed({"max_age": None}) == StreamMetadata(max_count=3)
 
 
-def test_what_was_given_can_change_and_this_does_not():
+def test_metadata_is_frozen_and_copies_custom():
     custom = {"a": 1}
     metadata = StreamMetadata(custom=custom)
     custom["a"] = 2
@@ -98,27 +98,29 @@ def test_what_was_given_can_change_and_this_does_not():
         metadata.max_count = 3
 
 
+@pytest.mark.parametrize(
+    "source",
+    ["StreamMetadata(truncate_before=0, custom={'a': 1}, version=0)", "Acl()", "Acl(read=(), write=('a',))", "KEEP"],
+)
+def test_repr_shows_only_the_given_values(source):
+    assert repr(eval(source)) == source  # noqa: S307 - from the list above
+
+
 # --- stored JSON
 
 
-def test_all_of_it_there_and_back():
+def test_all_fields_survive_a_round_trip():
     assert FULL.to_json() == FULL_JSON
     assert StreamMetadata.parse(FULL_JSON, version=4) == FULL
     assert StreamMetadata.parse(FULL_JSON, version=4).version == 4
     assert StreamMetadata.parse(FULL_JSON).to_json() == FULL_JSON
 
 
-def test_only_what_is_said_is_shown():
-    assert repr(StreamMetadata.parse(b'{"$tb":0,"a":1}', version=0)) == (
-        "StreamMetadata(truncate_before=0, custom={'a': 1}, version=0)"
-    )
-
-
-def test_numbers_that_limit_nothing_are_as_good_as_not_there():
+def test_limits_without_an_effect_become_none():
     assert StreamMetadata.parse(b'{"$maxCount":0,"$maxAge":-1,"$cacheControl":0,"$tb":-1}') == StreamMetadata()
 
 
-def test_keys_nobody_here_knows_come_back():
+def test_unknown_keys_are_preserved():
     data = rb'{"$later":{"$r":1},"\ud800":"\udfff","n":1e-7,"big":%d}' % 10**40
     assert StreamMetadata.parse(data).replace(max_count=3).to_json() == b'{"$maxCount":3,' + data[1:].replace(
         b"1e-7", b"1e-07"
@@ -170,21 +172,25 @@ UNREADABLE = {
     b'{"$cacheControl":[]}': "$cacheControl is no whole number that a server can count",
     b'{"$tmp":0}': "$tmp is neither true nor false",
     b'{"$acl":null}': "$acl is not an object",
+    b'{"$acl":[]}': "$acl is not an object",
+    b'{"$acl":{"$r":"a","$x":"b"}}': "$acl has an unknown right '$x'",
+    b'{"$acl":{"$r":null}}': "$r in $acl is neither a role nor a list of roles",
+    b'{"$acl":{"$mw":[1]}}': "$mw in $acl is neither a role nor a list of roles",
+    b'{"$acl":{"$w":{"a":1}}}': "$w in $acl is neither a role nor a list of roles",
     b'{"$acl":{"$r":3}}': "$r in $acl is neither a role nor a list of roles",
 }
 
 
 @pytest.mark.parametrize("data", UNREADABLE, ids=lambda data: repr(data[:16]))
-def test_what_cannot_be_read_is_no_metadata_and_says_why(data):
+def test_unreadable_metadata_is_empty_and_has_a_problem(data):
     metadata = StreamMetadata.parse(data, version=3)
-    assert metadata.problem is not None
     assert metadata.problem.startswith(UNREADABLE[data])
     assert metadata.version == 3
     assert (metadata.max_count, metadata.acl, metadata.custom) == (None, Acl(), {})
     assert metadata != StreamMetadata()
 
 
-def test_what_cannot_be_read_cannot_be_changed_or_written():
+def test_unreadable_metadata_cannot_be_changed_or_written():
     metadata = StreamMetadata.parse(b"not json", version=3)
     for attempt in (metadata.to_json, lambda: metadata.replace(max_count=3), lambda: metadata.changed({})):
         with pytest.raises(InvalidArgument, match=r"^metadata: .* a new StreamMetadata\(\) would overwrite it"):
@@ -192,7 +198,7 @@ def test_what_cannot_be_read_cannot_be_changed_or_written():
 
 
 @pytest.mark.parametrize("version", VERSIONS)
-def test_what_servers_were_seen_to_take(version):
+def test_recorded_metadata_is_parsed(version):
     """The metadata in the recordings, written again as other clients wrote it."""
     stored = [
         event
@@ -201,7 +207,7 @@ def test_what_servers_were_seen_to_take(version):
         for event in (frame.message or {}).get("events", ())
         if event["event_type"] == "$metadata"
     ]
-    parsed = [StreamMetadata.parse(_bytes(event["data"])) for event in stored]
+    parsed = [StreamMetadata.parse(base64.b64decode(event["data"])) for event in stored]
     assert [metadata.problem for metadata in parsed[:-1]] == [None] * 5
     assert parsed[-1].problem
     admins = ("$admins",)
@@ -212,11 +218,7 @@ def test_what_servers_were_seen_to_take(version):
         StreamMetadata(acl=Acl(read=admins, write=admins, delete=admins, read_metadata=admins, write_metadata=admins)),
     ]
     # One role alone may be a list too; we write it as a string.
-    assert parsed[3].to_json() == _bytes(stored[3]["data"]).replace(b'["$admins"]', b'"$admins"')
-
-
-def _bytes(text):
-    return base64.b64decode(text)
+    assert parsed[3].to_json() == base64.b64decode(stored[3]["data"]).replace(b'["$admins"]', b'"$admins"')
 
 
 # --- changes
@@ -235,14 +237,10 @@ def test_changes_keep_remove_and_set():
     assert StreamMetadata(custom={"a": None}).changed({"custom": {"b": 1}}).custom == {"a": None, "b": 1}
 
 
-def test_keep_says_what_it_is():
-    assert repr(KEEP) == "KEEP"
-
-
 # --- default rights
 
 
-def test_default_rights_there_and_back():
+def test_default_rights_survive_a_round_trip():
     acl = DefaultAcl(user_streams=Acl(read="$all"), system_streams=Acl(read=("$ops", "jane")), custom={"a": 1})
     data = b'{"$userStreamAcl":{"$r":"$all"},"$systemStreamAcl":{"$r":["$ops","jane"]},"a":1}'
     assert acl.to_json() == data
@@ -265,7 +263,6 @@ def test_default_rights_there_and_back():
 )
 def test_default_rights_that_cannot_be_read(data, problem):
     acl = DefaultAcl.parse(data, version=3)
-    assert acl.problem is not None
     assert acl.problem.startswith(problem)
     assert (acl.user_streams, acl.system_streams, acl.version) == (Acl(), Acl(), 3)
     with pytest.raises(
@@ -274,14 +271,14 @@ def test_default_rights_that_cannot_be_read(data, problem):
         acl.to_json()
 
 
-def test_default_rights_that_nobody_means():
+def test_invalid_default_rights_are_refused():
     with pytest.raises(InvalidArgument, match="user_streams must be an Acl, not 'a'"):
         DefaultAcl(user_streams="a")
     with pytest.raises(InvalidArgument, match=r"custom: '\$userStreamAcl' has its own argument"):
         DefaultAcl(custom={"$userStreamAcl": {}})
 
 
-# --- whatever it is
+# --- generated values
 
 
 TEXT = st.text(max_size=5)
@@ -309,12 +306,12 @@ CUSTOM = st.dictionaries(KEYS, VALUES, max_size=3)
         custom=CUSTOM,
     )
 )
-def test_whatever_is_said_comes_back(metadata):
+def test_any_metadata_survives_a_round_trip(metadata):
     assert StreamMetadata.parse(metadata.to_json()) == metadata
 
 
 @given(st.binary() | VALUES.map(lambda value: json.dumps(value).encode()) | CUSTOM.map(dump), st.booleans())
-def test_no_bytes_make_it_fail(data, is_json):
+def test_parse_never_raises(data, is_json):
     for document in (StreamMetadata.parse(data, is_json=is_json), DefaultAcl.parse(data)):
         # Every readable document survives a round trip.
         if document.problem is None:
@@ -324,7 +321,7 @@ def test_no_bytes_make_it_fail(data, is_json):
 # --- ACLs
 
 
-def test_nothing_said_is_not_the_same_as_nobody():
+def test_an_unset_right_differs_from_one_without_roles():
     assert Acl().read is None
     assert Acl(read=()).read == ()
     assert Acl() != Acl(read=())
@@ -352,7 +349,7 @@ def test_roles_are_names(roles):
             Acl(**{right: roles})
 
 
-def test_what_changes():
+def test_replace_changes_and_checks_single_rights():
     acl = Acl(read="a", write="b")
     assert acl.replace(read=None, delete="c") == Acl(write="b", delete="c")
     with pytest.raises(InvalidArgument, match=r"^read must be the name"):
@@ -361,38 +358,15 @@ def test_what_changes():
         acl.replace(reed="a")
 
 
-def test_its_repr_is_what_makes_it():
-    for acl in (Acl(), Acl(read=()), Acl(write="a", read_metadata=("b", "c"))):
-        assert eval(repr(acl), {"Acl": Acl}) == acl  # noqa: S307 - our own text
-    assert repr(Acl(read="a")) == "Acl(read=('a',))"
-
-
-def test_it_cannot_be_changed():
+def test_an_acl_is_frozen_and_hashable():
     with pytest.raises(AttributeError):
         Acl().read = ("a",)
     assert len({Acl(read="a"), Acl(read=["a"]), NO_ACL}) == 2
 
 
-def test_what_is_stored():
+def test_a_stored_acl_is_parsed():
     assert read_acl("$acl", {"$r": "a", "$mw": ["b", "c"], "$d": []}) == Acl(
         read="a", write_metadata=["b", "c"], delete=()
     )
     # Servers accept an empty role and obey the rest.
     assert read_acl("$acl", {"$r": "", "$w": "a"}).read == ("",)
-
-
-@pytest.mark.parametrize(
-    ("members", "problem"),
-    [
-        (None, "$acl is not an object"),
-        ([], "$acl is not an object"),
-        ({"$r": None}, "$r in $acl is neither a role nor a list of roles"),
-        ({"$mw": [1]}, "$mw in $acl is neither a role nor a list of roles"),
-        ({"$w": {"a": 1}}, "$w in $acl is neither a role nor a list of roles"),
-        ({"$r": "a", "$x": "b"}, "$acl has an unknown right '$x'"),
-    ],
-)
-def test_what_servers_do_not_take_for_rights(members, problem):
-    with pytest.raises(ValueError, match=r"\$acl") as info:
-        read_acl("$acl", members)
-    assert str(info.value) == problem

@@ -21,44 +21,23 @@ from trio_extreme.model.nodes import Seed, map_endpoint, read_seed
         ({"host": "h", "port": 2114}, Seed("h", 2114), "h:2114"),
     ],
 )
-def test_what_names_a_node(value, seed, text):
+def test_every_form_of_a_seed_is_parsed(value, seed, text):
     assert read_seed(value) == seed
     assert str(seed) == text
 
 
-@pytest.mark.parametrize(
-    "value",
-    [
-        "",
-        ":2113",
-        "h:x",
-        "h:0",
-        "h:70000",
-        "h/path",
-        "ftp://h",
-        "h?x=1",
-        ("h", 0),
-        ("h", "x"),
-        ("h", True),
-        ("h",),
-        5,
-        None,
-        ("", 2113),
-        ("h", 1, 2, 3),
-    ],
-)
-def test_what_names_none(value):
-    with pytest.raises(InvalidArgument, match=r"^nodes: give the address of a node's gossip as 'host:2113'"):
+INVALID_TEXTS = ["", ":2113", "h:x", "h:0", "h:70000", "h/path", "ftp://h", "h?x=1", "http://u:secret@h:2113"]
+INVALID_TUPLES = [("h", 0), ("h", "x"), ("h", True), ("h",), ("", 2113), ("h", 1, 2, 3)]
+
+
+@pytest.mark.parametrize("value", [*INVALID_TEXTS, *INVALID_TUPLES, 5, None])
+def test_an_invalid_seed_is_refused_without_showing_a_password(value):
+    with pytest.raises(InvalidArgument, match=r"^nodes: give the address of a node's gossip as 'host:2113'") as caught:
         read_seed(value)
-
-
-def test_a_password_that_came_here_is_not_shown():
-    with pytest.raises(InvalidArgument, match="not shown") as caught:
-        read_seed("http://u:secret@h:2113")
     assert "secret" not in str(caught.value)
 
 
-def test_tables_and_functions_of_addresses():
+def test_endpoint_map_is_a_mapping_or_a_function():
     table = {("10.0.0.1", 1113): ("localhost", 31113)}
     assert map_endpoint(None, "10.0.0.1", 1113) == ("10.0.0.1", 1113)
     assert map_endpoint(table, "10.0.0.1", 1113) == ("localhost", 31113)

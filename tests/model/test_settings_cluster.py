@@ -27,14 +27,11 @@ def test_the_web_interface_is_where_gossip_is():
     assert Settings(host="h", http_host="w").web_endpoint == ("w", 2113)
     assert Settings(nodes=["h1:2114", "h2"]).web_endpoint == ("h1", 2114)
     assert Settings(cluster_dns="es", gossip_port=7).web_endpoint == ("es", 7)
-    assert [Settings(tls=tls, gossip_tls=web).web_tls for tls, web in ((None, None), (True, None), (True, False))] == [
-        False,
-        True,
-        False,
-    ]
+    for tls, gossip_tls, web_tls in ((None, None, False), (True, None, True), (True, False, False)):
+        assert Settings(tls=tls, gossip_tls=gossip_tls).web_tls is web_tls
 
 
-def test_nodes_as_they_stand_in_configuration_files():
+def test_nodes_may_be_text_lists_or_mappings():
     for nodes in (
         "h1:2113, https://h2:2114",
         [{"host": "h1", "port": "2113"}, {"host": "https://h2", "port": 2114}],
@@ -47,13 +44,8 @@ def test_nodes_as_they_stand_in_configuration_files():
 
 
 def test_modes():
-    for given, mode in (
-        ("Leader", "write"),
-        ("master", "write"),
-        ("follower", "read"),
-        ("slave", "read"),
-        ("any", "any"),
-    ):
+    modes = {"Leader": "write", "master": "write", "follower": "read", "slave": "read", "any": "any"}
+    for given, mode in modes.items():
         assert Settings(mode=given).mode == mode
         assert Settings.from_url(f"eventstore+seeds://h?mode={given}").mode == mode
 
@@ -82,52 +74,6 @@ def test_clusters_and_tls_that_are_refused(changes, words):
 
 
 @pytest.mark.parametrize(
-    ("url", "expected"),
-    [
-        ("eventstore+seeds://h1:2113,https://h2:2114", Settings(nodes=NODES)),
-        (
-            "eventstore+seeds://a:p%40@h1,[::1]:5?mode=read",
-            Settings(nodes=["h1", "[::1]:5"], username="a", password="p@", mode="read"),
-        ),
-        ("eventstores+seeds://h1", Settings(nodes=["h1"], tls=True)),
-        ("eventstore+dns://es.example", Settings(cluster_dns="es.example")),
-        (
-            "eventstore+dns://a:b@es:5?gossip_timeout=2",
-            Settings(cluster_dns="es", gossip_port=5, username="a", password="b", gossip_timeout=2),
-        ),
-        ("eventstores+dns://es?gossip_tls=false", Settings(cluster_dns="es", tls=True, gossip_tls=False)),
-        ("discover://es:2113", Settings(cluster_dns="es")),
-        ("eventstores://h?tls_server_name=n", Settings(host="h", tls=True, tls_server_name="n")),
-        ("eventstore://h?tls=true", Settings(host="h", tls=True)),
-    ],
-)
-def test_urls(url, expected):
-    assert Settings.from_url(url) == expected
-
-
-@pytest.mark.parametrize(
-    ("url", "words"),
-    [
-        ("eventstore+seeds://", "the nodes are missing, as in"),
-        ("eventstore+seeds://u:secret@", "the nodes are missing"),
-        ("eventstore+seeds://u:secret@h:x", "write the nodes like h1:2113,h2:2113"),
-        ("eventstore+seeds://u:12#secret@h", "in a password write #"),
-        ("eventstore+dns://", "the name of the cluster is missing"),
-        ("eventstore+dns://u:secret@:2113", "the name of the cluster is missing"),
-        ("eventstore+seeds://h?nodes=x", "unknown option 'nodes'"),
-        ("eventstores://h?tls_ca_file=/none", "^tls_ca_file: '/none' must be a file of certificates"),
-        ("eventstores://h?tls_cafile=x", "did you mean 'tls_ca_file'"),
-        ("eventstore://h?mode=rite", "^mode must be .* not 'rite'"),
-        ("eventstore+seeds://a:secret@h1,a:secret@h2", "write the user once"),
-    ],
-)
-def test_urls_that_are_refused(url, words):
-    with pytest.raises(InvalidArgument, match=words) as caught:
-        Settings.from_url(url)
-    assert "secret" not in str(caught.value)
-
-
-@pytest.mark.parametrize(
     ("options", "tls", "web"),
     [
         ("", True, True),
@@ -138,7 +84,7 @@ def test_urls_that_are_refused(url, words):
         ("&tls=false&gossip_tls=false", False, False),
     ],
 )
-def test_where_the_authority_of_a_ca_file_is_trusted(tmp_path, options, tls, web):
+def test_a_ca_file_applies_wherever_tls_is_used(tmp_path, options, tls, web):
     """From 20.10 on, many servers have certificates for the web interface, and plain TCP."""
     path = tmp_path / "ca.pem"
     trustme.CA().cert_pem.write_to_path(path)
@@ -188,6 +134,6 @@ def test_environments_that_are_refused(variable, text, words):
     assert "secret" not in str(caught.value)
 
 
-def test_the_environment_is_the_processes_own(monkeypatch):
+def test_from_env_reads_os_environ_by_default(monkeypatch):
     monkeypatch.setenv("TRIO_EXTREME_URL", "eventstore://from-the-environment")
     assert Settings.from_env().host == "from-the-environment"

@@ -6,29 +6,9 @@ from typing import get_args
 import pytest
 from hypothesis import given, strategies as st
 
-from trio_extreme.errors import ConnectionLost, InvalidArgument
-from trio_extreme.model.notices import (
-    AheadOfServer,
-    CaughtUp,
-    Change,
-    Checkpoint,
-    Closed,
-    Connected,
-    FellBehind,
-    Lost,
-    Notice,
-    Reconnected,
-    Reconnecting,
-    Redirected,
-    StreamMissing,
-)
-from trio_extreme.model.values import (
-    MAX_NAME_SIZE,
-    MAX_NUMBER,
-    MAX_TOKEN_SIZE,
-    Credentials,
-    Position,
-)
+from trio_extreme.errors import InvalidArgument
+from trio_extreme.model.notices import CaughtUp, Change, Notice
+from trio_extreme.model.values import MAX_NAME_SIZE, MAX_NUMBER, MAX_TOKEN_SIZE, Credentials, Position
 
 numbers = st.integers(-1, MAX_NUMBER)
 positions = st.builds(Position, numbers, numbers, st.booleans())
@@ -54,7 +34,7 @@ def test_positions_are_ordered():
 
 
 @given(positions, positions)
-def test_order_is_one_of_three(first, second):
+def test_the_order_of_positions_is_total(first, second):
     assert (first < second) + (first > second) + (first == second) == 1
     assert (first <= second) == (not first > second)
     assert (first >= second) == (not first < second)
@@ -67,7 +47,7 @@ def test_positions_come_back_from_their_text(position):
 
 
 @pytest.mark.parametrize("other", [5, None, "C:1/P:1", (1, 1, False)])
-def test_what_a_position_cannot_be_compared_with(other):
+def test_a_position_cannot_be_compared_with_other_types(other):
     position = Position(1, 1)
     assert position != other
     for compare in (operator.lt, operator.le, operator.gt, operator.ge):
@@ -97,7 +77,7 @@ def test_the_text_of_a_position():
         "C:0/P:" + "9" * 5000,
     ],
 )
-def test_what_is_no_position(text):
+def test_parse_refuses_other_texts(text):
     with pytest.raises(InvalidArgument, match="position must look like"):
         Position.parse(text)
 
@@ -111,7 +91,7 @@ def test_the_longest_credentials():
     ("login", "password", "token", "text"),
     [
         ("l" * 256, "secret", "", "username: 256 bytes of UTF-8; the protocol's limit is 255"),
-        # One that wrapped its length byte was refused as a wrong password elsewhere.
+        # If the length byte overflowed, servers would report a wrong password.
         ("l" * 300, "secret", "", "username: 300 bytes"),
         ("\u00e9" * 128, "secret", "", "username: 256 bytes"),
         ("l", "secret" * 50, "", "password: 300 bytes"),
@@ -124,7 +104,7 @@ def test_the_longest_credentials():
         ("", "secret", "", "credentials: give a login"),
     ],
 )
-def test_credentials_no_frame_can_carry(login, password, token, text):
+def test_invalid_credentials_are_refused_and_not_shown(login, password, token, text):
     with pytest.raises(InvalidArgument, match=text) as caught:
         Credentials(login, password, token)
     assert "secret" not in str(caught.value)
@@ -136,32 +116,10 @@ def test_repr_hides_secrets():
     assert repr(Credentials(token="secret")) == "Credentials(token=…)"
 
 
-# --- notices
-
-
-LOST = ConnectionLost("gone")
-
-NOTICES = [
-    (CaughtUp, {}),
-    (FellBehind, {}),
-    (Reconnected, {"gap_possible": True}),
-    (StreamMissing, {"stream": "s"}),
-    (AheadOfServer, {"ours": 5, "servers_last": None}),
-    (AheadOfServer, {"ours": Position(5, 5), "servers_last": Position(3, 3)}),
-    (Checkpoint, {"position": Position(5, 0, inclusive=True)}),
-]
-CHANGES = [
-    (Connected, {"host": "h", "port": 1113}),
-    (Lost, {"reason": LOST}),
-    (Reconnecting, {"attempt": 1, "delay": 0.5, "reason": LOST}),
-    (Redirected, {"endpoint": ("h", 1113)}),
-    (Closed, {"reason": LOST}),
-]
-
-
-def test_each_is_a_notice_or_a_change():
+def test_the_unions_of_notices_and_changes_are_complete():
     """Users rely on `isinstance(item, Notice)`."""
-    assert set(get_args(Notice)) == {kind for kind, _ in NOTICES}
-    assert set(get_args(Change)) == {kind for kind, _ in CHANGES}
+    notices = {"CaughtUp", "FellBehind", "Reconnected", "StreamMissing", "AheadOfServer", "Checkpoint"}
+    assert {kind.__name__ for kind in get_args(Notice)} == notices
+    assert {kind.__name__ for kind in get_args(Change)} == {"Connected", "Lost", "Reconnecting", "Redirected", "Closed"}
     assert isinstance(CaughtUp(), Notice)
     assert not isinstance("event", Notice)

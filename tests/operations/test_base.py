@@ -36,7 +36,7 @@ from trio_extreme.wire.commands import Command
 
 Info = schema.NotHandled.MasterInfo
 
-EVERY = [
+OPERATIONS = [
     Ping(),
     Identify("name"),
     Append("s", [], ANY, require_master=True),
@@ -56,7 +56,7 @@ EVERY = [
     CommitTransaction(7, None, [], require_master=True),
     Scavenge(),
 ]
-every = pytest.mark.parametrize("operation", EVERY, ids=lambda operation: type(operation).__name__)
+each_operation = pytest.mark.parametrize("operation", OPERATIONS, ids=lambda operation: type(operation).__name__)
 
 
 def not_handled(reason, info=b""):
@@ -64,7 +64,7 @@ def not_handled(reason, info=b""):
     return schema.NotHandled(reason=reason, additional_info=extra).SerializeToString()
 
 
-@every
+@each_operation
 def test_answers_that_any_request_can_get(operation):
     with pytest.raises(NotAuthenticated, match="does not accept the credentials") as refused:
         operation.decide(Command.NOT_AUTHENTICATED, b"IDX10223: the token has expired\r\n   at System.IdentityModel")
@@ -78,10 +78,10 @@ def test_answers_that_any_request_can_get(operation):
     assert not operation.is_conclusive(refusal)
 
 
-@every
+@each_operation
 @settings(max_examples=settings().max_examples // 4)
 @given(payload=st.binary(max_size=60), command=st.sampled_from([None, *Command]))
-def test_garbage_as_an_answer(operation, command, payload):
+def test_garbage_raises_only_our_errors(operation, command, payload):
     with suppress(RetryLater, TrioExtremeError):
         operation.decide(operation.answer if command is None else command, payload)
 
@@ -108,7 +108,6 @@ def test_a_busy_node_asks_for_a_retry(reason):
         (Info(external_tcp_address="h\nERROR", external_tcp_port=1113), None, None, "does not know its address"),
         (Info(external_tcp_address="h" * 254, external_tcp_port=1113), None, None, "does not know its address"),
     ],
-    ids=range(7),
 )
 def test_the_address_of_the_master(info, endpoint, secure, text):
     with pytest.raises(NotMaster, match=text) as caught:
@@ -134,7 +133,7 @@ def test_text_from_a_peer_is_short_and_on_one_line():
 
 
 @pytest.mark.parametrize(
-    ("stream", "right", "whose", "text"),
+    ("stream", "right", "attributes", "text"),
     [
         ("s", "$d", ("s", "$d"), "delete stream 's' (the right $d)"),
         ("$$s", "$r", ("s", "$mr"), "read the metadata of stream 's' (the right $mr)"),
@@ -148,9 +147,9 @@ def test_text_from_a_peer_is_short_and_on_one_line():
         ("$all", "$r", ("$all", "$r"), "read the log of all streams ($all) (the right $r; by default only"),
     ],
 )
-def test_the_missing_right(stream, right, whose, text):
+def test_access_denied_names_the_missing_right(stream, right, attributes, text):
     error = right_denied(stream, right)
-    assert (error.stream, error.right) == whose
+    assert (error.stream, error.right) == attributes
     assert str(error).startswith(f"access denied: the user may not {text}")
 
 
@@ -179,7 +178,7 @@ def test_the_number_of_an_unknown_command(text, unknown):
     assert is_unknown(186, text.encode()) is unknown
 
 
-def test_a_missing_feature():
+def test_an_unknown_command_raises_unsupported():
     filtered = Raw(schema.FilteredReadAllEvents(), Command.FILTERED_READ_ALL_EVENTS_FORWARD)
     with pytest.raises(Unsupported, match=r"filtered reads and subscriptions.*20\.6\.0") as caught:
         filtered.decide(Command.BAD_REQUEST, b"Could not unwrap network package for command 186.\n")

@@ -26,7 +26,7 @@ WRITES = [
 
 
 @pytest.mark.parametrize(("message", "command", "code", "answer"), READS + WRITES)
-def test_any_request(message, command, code, answer):
+def test_raw_finds_command_answer_and_retry_rule(message, command, code, answer):
     raw = Raw(message, command)
     assert (raw.command, raw.answer) == (code, answer)
     assert raw.resend is (Resend.AGAIN if code >= 0xB0 and code < 0xC0 else Resend.NEVER)
@@ -37,7 +37,7 @@ def test_any_request(message, command, code, answer):
     assert message.ListFields() == []
 
 
-def test_the_reply_of_any_request():
+def test_raw_returns_failures_as_messages():
     done = messages.WriteEventsCompleted(result=messages.OperationResult.WrongExpectedVersion)
     raw = Raw(messages.WriteEvents(), None)
     assert raw.decide(Command.WRITE_EVENTS_COMPLETED, done.SerializeToString()) == done
@@ -73,6 +73,7 @@ def new(result, scavenge_id="an id"):
         (old(1), ScavengeResult(ScavengeStatus.IN_PROGRESS)),
         (new(0), ScavengeResult(ScavengeStatus.STARTED, scavenge_id="an id")),
         (new(None), ScavengeResult(ScavengeStatus.STARTED, scavenge_id="an id")),
+        (new(None, None), ScavengeResult(ScavengeStatus.STARTED)),
         (new(1, None), ScavengeResult(ScavengeStatus.IN_PROGRESS)),
     ],
 )

@@ -1,5 +1,7 @@
 """Appends, deletes and transactions: the request, whether it may be sent twice, and each result of the answer."""
 
+from functools import partial
+
 import pytest
 
 from tests.conformance.recorded import VERSIONS, load
@@ -27,7 +29,7 @@ from trio_extreme.operations.writing import (
     WriteTransaction,
 )
 from trio_extreme.wire import schema
-from trio_extreme.wire.commands import Command
+from trio_extreme.wire.commands import MESSAGES, Command
 
 Result = schema.OperationResult
 EVENTS = [NewEvent.json("a", {"x": 1}, {"m": 2}), NewEvent("b", b"binary")]
@@ -55,37 +57,15 @@ def commit(expected=3, ids=IDS):
     return CommitTransaction(7, origin, ids, require_master=True)
 
 
-COMPLETED = {
-    Append: schema.WriteEventsCompleted,
-    Delete: schema.DeleteStreamCompleted,
-    StartTransaction: schema.TransactionStartCompleted,
-    WriteTransaction: schema.TransactionWriteCompleted,
-    CommitTransaction: schema.TransactionCommitCompleted,
-}
-
-
 def answer(operation, **fields):
-    return operation.decide(operation.answer, COMPLETED[type(operation)](**fields).SerializeToString())
+    return operation.decide(operation.answer, MESSAGES[operation.answer](**fields).SerializeToString())
 
 
 def test_requests():
+    event = partial(schema.NewEvent, metadata_content_type=0)
     events = [
-        schema.NewEvent(
-            event_id=IDS[0].bytes_le,
-            event_type="a",
-            data_content_type=1,
-            metadata_content_type=0,
-            data=b'{"x":1}',
-            metadata=b'{"m":2}',
-        ),
-        schema.NewEvent(
-            event_id=IDS[1].bytes_le,
-            event_type="b",
-            data_content_type=0,
-            metadata_content_type=0,
-            data=b"binary",
-            metadata=b"",
-        ),
+        event(event_id=IDS[0].bytes_le, event_type="a", data_content_type=1, data=b'{"x":1}', metadata=b'{"m":2}'),
+        event(event_id=IDS[1].bytes_le, event_type="b", data_content_type=0, data=b"binary", metadata=b""),
     ]
     for operation, message in (
         (append(4), schema.WriteEvents(event_stream_id="s", expected_version=4, require_master=True, events=events)),
@@ -141,17 +121,17 @@ def test_more_than_a_frame_is_refused_before_it_is_encoded():
 
 
 def test_success():
-    place = {"prepare_position": 100, "commit_position": 101}
-    before = {"prepare_position": -1, "commit_position": -1}
+    position = {"prepare_position": 100, "commit_position": 101}
+    no_position = {"prepare_position": -1, "commit_position": -1}
     numbers = {"first_event_number": 5, "last_event_number": 6}
     for operation in (append(), commit()):
-        assert answer(operation, result=0, **numbers, **place) == WriteResult(5, 6, Position(101, 100))
+        assert answer(operation, result=0, **numbers, **position) == WriteResult(5, 6, Position(101, 100))
         # The server had the events before.
-        assert answer(operation, result=0, **numbers, **before) == WriteResult(5, 6, None)
+        assert answer(operation, result=0, **numbers, **no_position) == WriteResult(5, 6, None)
         # Servers from 22.6 leave out zeros.
         assert answer(operation) == WriteResult(0, 0, Position(0, 0))
-    assert answer(delete(), result=0, **place) == DeleteResult(Position(101, 100))
-    assert answer(delete(), result=0, **before) == DeleteResult(None)
+    assert answer(delete(), result=0, **position) == DeleteResult(Position(101, 100))
+    assert answer(delete(), result=0, **no_position) == DeleteResult(None)
     assert answer(start(), result=0, transaction_id=2**40) == 2**40
     assert answer(write(), result=0, transaction_id=7) is None
 

@@ -1,4 +1,4 @@
-"""Every command, what it carries, and payloads that are none."""
+"""Commands, their messages, and invalid payloads."""
 
 from uuid import UUID
 
@@ -13,7 +13,7 @@ from trio_extreme.wire.commands import MESSAGES, Command, command_name, decode_p
 ID = UUID("01234567-89ab-cdef-0123-456789abcdef")
 # 0xD1 has two names, one for each of its forms.
 NAMES = [(code, name) for code, name, _ in protocol.COMMANDS if name != "SCAVENGE_DATABASE_RESPONSE"]
-carrying = st.sampled_from(sorted(MESSAGES))
+commands_with_message = st.sampled_from(sorted(MESSAGES))
 
 
 def test_commands_are_those_of_the_servers():
@@ -37,6 +37,7 @@ def test_names():
     ("payload", "text"),
     [
         (b"", ""),
+        pytest.param(b"y" * 1_000_000, "y" * 2000, id="long"),
         (b"  Not Authenticated\r\n", "Not Authenticated"),
         # Line breaks of any kind could forge a log entry.
         (b"no\n\nERROR: a lie", "no ERROR: a lie"),
@@ -48,19 +49,15 @@ def test_names():
         ("\u0160ta \U0001f600".encode(), "\u0160ta \U0001f600"),
     ],
 )
-def test_a_peers_text(payload, text):
+def test_decode_text_removes_control_characters_and_truncates(payload, text):
     assert decode_text(payload) == text
 
 
 @given(st.binary() | st.text().map(str.encode))
-def test_any_text_of_a_peers_is_one_line_to_print(payload):
+def test_decode_text_always_returns_one_printable_line(payload):
     text = decode_text(payload)
     assert text.isprintable()
     assert text == text.strip()
-
-
-def test_a_peers_text_is_no_page():
-    assert decode_text(b"y" * 1_000_000) == "y" * 2000
 
 
 @pytest.mark.parametrize("command", [command for command in Command if command not in MESSAGES] + [0x05, 0xBD, 0xFF])
@@ -69,9 +66,9 @@ def test_commands_without_a_message(command):
         decode_payload(command, b"")
 
 
-@given(carrying, st.binary(max_size=80))
+@given(commands_with_message, st.binary(max_size=80))
 def test_garbage_is_a_message_or_a_protocol_error(command, payload):
-    check(command, payload)
+    assert_decoded_or_refused(command, payload)
 
 
 def full_example():
@@ -82,15 +79,15 @@ def full_example():
     return schema.StreamEventAppeared(event=event).SerializeToString()
 
 
-@given(carrying, st.data())
+@given(commands_with_message, st.data())
 def test_damaged_messages_are_messages_or_protocol_errors(command, data):
     payload = bytearray(full_example())
     for _ in range(data.draw(st.integers(1, 3))):
         payload[data.draw(st.integers(0, len(payload) - 1))] = data.draw(st.integers(0, 255))
-    check(command, bytes(payload[: data.draw(st.integers(0, len(payload)))]))
+    assert_decoded_or_refused(command, bytes(payload[: data.draw(st.integers(0, len(payload)))]))
 
 
-def check(command, payload):
+def assert_decoded_or_refused(command, payload):
     try:
         message = decode_payload(command, payload)
     except ProtocolError:
@@ -100,23 +97,6 @@ def check(command, payload):
     assert decode_payload(command, message.SerializeToString()) == message
 
 
-def test_a_text_that_is_no_utf8():
+def test_invalid_utf8_in_a_message_raises_protocol_error():
     with pytest.raises(ProtocolError, match="the peer sent 3 bytes that are no WriteEventsCompleted"):
         decode_payload(Command.WRITE_EVENTS_COMPLETED, b"\x12\x01\xff")
-
-
-@pytest.mark.parametrize(
-    "message",
-    [
-        schema.ScavengeDatabaseCompleted(result=0, total_time_ms=0, total_space_saved=0),
-        schema.ScavengeDatabaseCompleted(result=2, error="why", total_time_ms=5, total_space_saved=-1),
-        schema.ScavengeDatabaseResponse(result=0, scavengeId="id"),
-        schema.ScavengeDatabaseResponse(result=1),
-        schema.ScavengeDatabaseResponse(),
-    ],
-    ids=["4.1", "4.1 failed", "5.0", "5.0 refused", "22.6 writes no zeros"],
-)
-def test_both_forms_of_the_answer_to_scavenge(message):
-    decoded = decode_payload(Command.SCAVENGE_DATABASE_COMPLETED, message.SerializeToString())
-    assert type(decoded) is type(message)
-    assert decoded == message

@@ -1,4 +1,4 @@
-"""Frames: the vectors of the protocol, any split of the bytes, any bytes at all, and what they may cost."""
+"""Frames and credentials: known vectors, arbitrary splits, damaged bytes, and memory use."""
 
 import os
 import struct
@@ -29,7 +29,7 @@ ADMIN = Credentials("admin", "changeit")
 
 
 def raw_head(length, command=3, correlation=b"i" * 16):
-    """The head of a frame that says any length, as no encoder of ours would."""
+    """The head of a frame that claims this length."""
     return struct.pack("<iBB16s", length, command, 0, correlation)
 
 
@@ -44,7 +44,7 @@ def reference(data, limit):
     frames = []
     while len(data) >= LENGTH_SIZE:
         length = int.from_bytes(data[:4], "little", signed=True)
-        # A frame above the limit is refused when its header is there, for the header says whom it concerns.
+        # A frame above the limit is refused when its header is there, because that has the correlation id.
         if length < HEADER_SIZE or (length > limit and len(data) >= LENGTH_SIZE + HEADER_SIZE):
             return frames, True
         if len(data) < LENGTH_SIZE + length:
@@ -110,7 +110,7 @@ def test_a_large_frame_in_pieces_of_one_size(size):
 
 
 @given(st.lists(st.sampled_from([1, 2, 100, 4095, 4096, 5000]), min_size=1, max_size=8))
-def test_chunks_of_mixed_sizes_and_types_stay_the_callers_own(sizes):
+def test_the_buffer_copies_mutable_chunks(sizes):
     """TLS streams return bytearrays, which the buffer must neither change nor keep."""
     data = encode_frame(0xB3, ID.bytes_le, bytes(range(256)) * (sum(sizes) // 256 + 1))
     buffer = FrameBuffer()
@@ -127,11 +127,6 @@ def test_chunks_of_mixed_sizes_and_types_stay_the_callers_own(sizes):
 # Any bytes at all.
 
 
-@given(st.binary(max_size=400), st.lists(st.integers(0, 400)))
-def test_garbage_is_frames_or_a_protocol_error_whatever_the_split(data, cuts):
-    check_against_reference(data, cuts, limit=100)
-
-
 mutated_st = st.builds(
     lambda parts, at, new: (joined := b"".join(encode_frame(*part) for part in parts))[:at] + new + joined[at + 2 :],
     frames_st,
@@ -140,12 +135,10 @@ mutated_st = st.builds(
 )
 
 
-@given(mutated_st, st.lists(st.integers(0, 400)))
-def test_damaged_frames_are_frames_or_a_protocol_error(data, cuts):
-    check_against_reference(data, cuts, limit=70)
-
-
-def check_against_reference(data, cuts, limit):
+@pytest.mark.parametrize("source", [st.binary(max_size=400), mutated_st], ids=["garbage", "damaged frames"])
+@given(st.data(), st.lists(st.integers(0, 400)))
+def test_any_bytes_are_frames_or_a_protocol_error(source, choices, cuts):
+    data, limit = choices.draw(source), 70
     expected, broken = reference(data, limit)
     buffer = FrameBuffer(limit)
     got = []
@@ -162,7 +155,7 @@ def check_against_reference(data, cuts, limit):
     assert got == expected
 
 
-def test_after_the_damage_there_is_nothing_but_the_error():
+def test_an_error_is_raised_again_by_every_later_call():
     buffer = FrameBuffer()
     good = encode_frame(3, ID.bytes_le)
     assert buffer.feed(good + bytes(4)) == [(3, 0, ID.bytes_le, b"")]
@@ -175,7 +168,7 @@ def test_after_the_damage_there_is_nothing_but_the_error():
 
 @pytest.mark.parametrize("length", [0, 17, -1])
 def test_a_bad_length_is_seen_when_its_four_bytes_are_there(length):
-    """Else a peer that sends no more would be waited for."""
+    """Otherwise we would wait for a peer that sends nothing more."""
     head = raw_head(length)
     with pytest.raises(ProtocolError):
         FrameBuffer().feed(head[:4])
@@ -195,16 +188,6 @@ def test_above_the_limit_is_refused(length):
         FrameBuffer().feed(raw_head(length))
 
 
-class Oversize:
-    """Takes every frame that is too large, and remembers it."""
-
-    def __init__(self):
-        self.seen = []
-
-    def __call__(self, correlation, length):
-        self.seen.append((correlation, length))
-
-
 @given(
     st.lists(st.tuples(st.binary(min_size=16, max_size=16), st.integers(0, 120)), max_size=6),
     st.lists(st.integers(0, 900)),
@@ -212,8 +195,8 @@ class Oversize:
 def test_frames_above_the_limit_are_skipped_whatever_the_split(parts, cuts):
     limit = HEADER_SIZE + 60
     data = b"".join(encode_frame(3, correlation, b"\xff" * size) for correlation, size in parts)
-    oversize = Oversize()
-    buffer = FrameBuffer(limit, oversize)
+    oversize = []
+    buffer = FrameBuffer(limit, lambda *frame: oversize.append(frame))
     got = []
     for chunk in splits(data, cuts):
         got += buffer.feed(chunk)
@@ -222,7 +205,7 @@ def test_frames_above_the_limit_are_skipped_whatever_the_split(parts, cuts):
         (SKIPPED, correlation, HEADER_SIZE + size) if size > 60 else (3, correlation, size)
         for correlation, size in parts
     ]
-    assert oversize.seen == [(correlation, HEADER_SIZE + size) for correlation, size in parts if size > 60]
+    assert oversize == [(correlation, HEADER_SIZE + size) for correlation, size in parts if size > 60]
     assert buffer.buffered == 0
 
 
@@ -239,7 +222,7 @@ def test_a_peer_that_sends_the_command_of_skipped_frames(body):
         too_large(frame[3])
 
 
-def test_what_on_oversize_raises_is_raised():
+def test_an_error_of_on_oversize_propagates():
     def refuse(correlation, length):
         raise FrameTooLarge("mine", length, 1000)
 
@@ -274,13 +257,13 @@ logins_st = names_st.filter(bool)
 
 
 @given(logins_st, names_st, st.binary(max_size=50))
-def test_logins_come_back(login, password, payload):
+def test_logins_survive_a_round_trip(login, password, payload):
     credentials = Credentials(login, password)
     assert decode_credentials(encode_credentials(credentials) + payload) == (credentials, payload)
 
 
 @given(st.text(st.characters(max_codepoint=127), min_size=1, max_size=300), st.binary(max_size=50))
-def test_tokens_come_back(token, payload):
+def test_tokens_survive_a_round_trip(token, payload):
     credentials = Credentials(token=token)
     assert decode_credentials(encode_credentials(credentials) + payload, tokens=True) == (credentials, payload)
 
@@ -306,7 +289,7 @@ def test_the_form_of_a_token():
 
 
 @pytest.mark.parametrize("tokens", [False, True])
-def test_cut_credentials(*, tokens):
+def test_truncated_credentials_raise_protocol_error(*, tokens):
     encoded = encode_credentials(Credentials("login", "password"))
     for size in range(len(encoded)):
         with pytest.raises(ProtocolError):
@@ -333,6 +316,6 @@ def test_any_bytes_are_credentials_or_a_protocol_error(*, body, tokens):
         (b"\x00\x00", "no login"),
     ],
 )
-def test_credentials_no_client_would_send(body, why):
+def test_invalid_credentials_raise_protocol_error(body, why):
     with pytest.raises(ProtocolError):
         decode_credentials(body, tokens=True)

@@ -8,6 +8,8 @@ from operator import attrgetter
 import pytest
 from google.protobuf import descriptor_pool
 from google.protobuf.descriptor import FieldDescriptor
+from google.protobuf.empty_pb2 import Empty
+from google.protobuf.unknown_fields import UnknownFieldSet
 
 from tests.wire.protocol import ENUMS, MESSAGES
 from trio_extreme.wire import schema
@@ -20,14 +22,13 @@ TYPES = {
     FieldDescriptor.TYPE_INT32: "int32",
     FieldDescriptor.TYPE_INT64: "int64",
 }
-# Names of servers up to 5.0 serve for what came under a new name only.
+# We use the terms of servers up to 5.0 for later fields too.
 OLD_NAMES = {
     "require_leader": "require_master",
     "http_address": "external_http_address",
     "http_port": "external_http_port",
 }
 OLD_MESSAGES = {"NotHandled.LeaderInfo": "NotHandled.MasterInfo"}
-VARINT, BYTES = 0, 2
 
 
 def message_class(name):
@@ -40,27 +41,8 @@ def type_name(field):
 
 
 def fields_on_the_wire(data):
-    """Decode the fields without our schema."""
-    found = {}
-    while data:
-        tag, data = varint(data)
-        size, data = varint(data)
-        value = size
-        if tag & 7 == BYTES:
-            value, data = data[:size], data[size:]
-        else:
-            assert tag & 7 == VARINT
-        found.setdefault(tag >> 3, []).append(value)
-    return found
-
-
-def varint(data):
-    value = 0
-    for at, byte in enumerate(data):
-        value |= (byte & 0x7F) << 7 * at
-        if byte < 0x80:
-            return value, data[at + 1 :]
-    raise AssertionError(data)
+    """Decode the fields without our schema, as (number, value)."""
+    return [(field.field_number, field.data) for field in UnknownFieldSet(Empty.FromString(data))]
 
 
 def all_messages(descriptors, prefix=""):
@@ -79,12 +61,7 @@ def test_fields_are_those_of_the_servers(name):
         assert type_name(mine) == field.types[-1]
         value = getattr(message_class(name)(), mine.name)
         assert hasattr(value, "extend") == (field.label == "repeated")
-
-
-@pytest.mark.parametrize("name", MESSAGES)
-def test_required_are_those_of_the_servers(name):
-    descriptor = message_class(name).DESCRIPTOR
-    required = [descriptor.fields_by_number[field.number].name for field in MESSAGES[name] if field.label == "required"]
+    required = [ours[field.number].name for field in required_fields(name)]
     assert list(REQUIRED.get(OLD_MESSAGES.get(name, name), ())) == required
 
 
@@ -114,17 +91,15 @@ def test_everything_required_is_written_when_nothing_is_set(name):
 
 
 def check_written(name, data):
-    written = fields_on_the_wire(data)
-    assert sorted(written) == [field.number for field in required_fields(name)]
-    for field in required_fields(name):
-        [value] = written[field.number]
+    for field, (number, value) in zip(required_fields(name), fields_on_the_wire(data), strict=True):
+        assert number == field.number
         assert not value or field.types[-1] in MESSAGES
         if field.types[-1] in MESSAGES:
             assert isinstance(value, bytes)
             check_written(field.types[-1], value)
 
 
-def test_what_is_set_stays():
+def test_fill_required_keeps_given_values():
     message = schema.ReadStreamEvents(event_stream_id="s", from_event_number=-1, require_master=True)
     schema.fill_required(message)
     assert message == schema.ReadStreamEvents(
@@ -132,14 +107,14 @@ def test_what_is_set_stays():
     )
 
 
-def test_messages_inside_are_filled_each():
+def test_fill_required_fills_repeated_messages():
     message = schema.WriteEvents(events=[schema.NewEvent(), schema.NewEvent(event_type="t"), schema.NewEvent()])
     schema.fill_required(message)
     for event in message.events:
-        assert sorted(fields_on_the_wire(event.SerializeToString())) == [1, 2, 3, 4, 5]
+        assert [number for number, _ in fields_on_the_wire(event.SerializeToString())] == [1, 2, 3, 4, 5]
 
 
-def test_optional_messages_stay_away_but_are_filled_where_they_are():
+def test_fill_required_fills_optional_messages_only_if_present():
     message = schema.ResolvedEvent()
     schema.fill_required(message)
     assert not message.HasField("link")
@@ -170,7 +145,7 @@ def test_an_unknown_result_is_not_taken_for_success(name):
 
 
 def test_unknown_fields_survive():
-    data = bytes.fromhex("f2 7d 03 61 62 63".replace(" ", ""))
+    data = bytes.fromhex("f2 7d 03 61 62 63")
     assert schema.Filter.FromString(data).SerializeToString() == data
 
 
