@@ -359,6 +359,7 @@ async def test_a_partial_replay_checks_the_server_version_first(nursery):
             ("GET", "/info"),
             ("POST", "/subscriptions/a%252Fb/g/replayParked?stopAt=2"),
         ]
+    await run_call(nursery, lambda admin: admin.replay_parked("s", "g", stop_at=2), Response(404), Response(200))
     # Nothing was replayed, so the outcome is not unknown.
     for old in ("20.6.0.0", "4.1.1.0"):
         error = await failure(nursery, lambda admin: admin.replay_parked("s", "g", stop_at=2), told({"esVersion": old}))

@@ -265,7 +265,7 @@ def _read_consumer(document: Any) -> GroupConsumer:
 def _read_settings(document: Any) -> PersistentSettings | None:
     start = member(document, "startFrom", int, 0)
     try:
-        # The times were checked by whoever created the group.
+        # A warning about milliseconds makes no sense for times that the server reports.
         with warnings.catch_warnings(action="ignore"):
             return PersistentSettings(
                 resolve_link_tos=member(document, "resolveLinktos", bool, default=False),

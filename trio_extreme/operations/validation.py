@@ -74,14 +74,12 @@ def check_filter(filter: Filter) -> Filter:
 
 
 def check_on_error(on_error: NakAction | None) -> NakAction | None:
-    """Accept what happens to a consumer's events when it fails."""
     if on_error is not None and not isinstance(on_error, NakAction):
         refuse("on_error", f"one of {_ACTIONS} or None", on_error)
     return on_error
 
 
 def check_nak(action: NakAction, message: str) -> tuple[NakAction, str]:
-    """Accept what happens to an event that was not handled, and the reason."""
     if not isinstance(action, NakAction):
         refuse("action", f"one of {_ACTIONS}", action)
     if (size := utf8_size("message", message)) > MAX_MESSAGE:
@@ -104,8 +102,9 @@ def check_expected(expected: int, *, narrow: bool = False, exists: bool = True) 
     """Accept an expected version; `exists` says whether STREAM_EXISTS is allowed."""
     if narrow:
         check_narrow("expected", expected)
-    is_exists = exists and expected == STREAM_EXISTS
-    if not is_integer(expected, STREAM_EXISTS if is_exists else ANY, MAX_NUMBER - 1):
+    # No expected version lies between STREAM_EXISTS (-4) and ANY (-2).
+    least = STREAM_EXISTS if exists and expected == STREAM_EXISTS else ANY
+    if not is_integer(expected, least, MAX_NUMBER - 1):
         names = "ANY, NO_STREAM or STREAM_EXISTS" if exists else "ANY or NO_STREAM"
         refuse("expected", f"the number of the stream's last event, {names}", expected)
     return int(expected)
