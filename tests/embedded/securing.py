@@ -9,7 +9,7 @@ import trustme
 NAME = "node.example"
 
 
-class Secret(NamedTuple):
+class TlsContexts(NamedTuple):
     """The TLS contexts of a server and of a client that trusts it."""
 
     server: ssl.SSLContext
@@ -25,7 +25,7 @@ def make_secret(*names):
     certificate.configure_cert(server)
     client = ssl.create_default_context()
     authority.configure_trust(client)
-    return Secret(server, client, certificate)
+    return TlsContexts(server, client, certificate)
 
 
 def write_files(secret, folder):

@@ -1,39 +1,58 @@
-"""Faults that kill, pause, refuse and half-open connections."""
+"""Faults of connections and of the node's process."""
 
 import pytest
 import trio
 from trio.testing import wait_all_tasks_blocked
 
+from tests.embedded.cluster.clustering import count_events
+from tests.embedded.groups.competing import CONNECT, CREATE, DELETE, UPDATE, ack, connect, create, delete_group, update
 from tests.embedded.talk import (
     ADMIN,
     append,
+    begin,
+    choose,
+    commit,
+    delete,
     is_alive,
     new_event,
     new_events,
     pack,
     read_event,
+    read_filtered,
+    read_log,
     read_stream,
     subscribe,
+    subscribe_filtered,
     talk_through_socket,
     talk_to,
+    write,
 )
-from trio_extreme.embedded import open_node
+from tests.embedded.web.visiting import get
+from trio_extreme.embedded import VERSIONS, open_node
+from trio_extreme.model.values import Credentials
+from trio_extreme.wire import schema
 from trio_extreme.wire.commands import Command
 
 MIB = 1024 * 1024
 FORWARD = Command.READ_STREAM_EVENTS_FORWARD
 
 
+@pytest.fixture
+async def talk(node):
+    return await talk_to(node)
+
+
 # Killed connections
 
 
-async def test_what_a_killed_connection_has_sent_is_not_done(node):
-    talk = await talk_to(node)
-    await is_alive(talk)
+@pytest.mark.parametrize("fault", ["kill_connections", "restart"])
+async def test_a_cut_keeps_acknowledged_writes_and_discards_unread_requests(node, talk, fault):
+    await talk.ask(Command.WRITE_EVENTS, append("people", new_events(3)))
+    await talk.ask(Command.SUBSCRIBE_TO_STREAM, subscribe("people"))
     await talk.tell(Command.WRITE_EVENTS, append("people", new_events(1)), ADMIN)
-    node.faults.kill_connections()
+    getattr(node.faults, fault)()
     assert await talk.hear() is None
-    assert node.store.last_number("people") == -1
+    assert await count_events(node) == 3
 
 
 async def test_a_connection_that_was_just_made_is_killed_too(node):
@@ -45,12 +64,15 @@ async def test_a_connection_that_was_just_made_is_killed_too(node):
 # A paused node
 
 
-async def test_a_paused_node_is_silent_and_then_goes_on(node):
-    talk = await talk_to(node)
+async def test_a_paused_node_handles_requests_only_after_it_resumes(node, talk):
     assert await is_alive(talk)
     node.faults.pause()
     await talk.tell(Command.PING, b"first")
     await talk.tell(Command.WRITE_EVENTS, append("people", new_events(1)), ADMIN)
+    await wait_all_tasks_blocked()
+    # The reader wakes up into the next pause.
+    node.faults.resume()
+    node.faults.pause()
     assert await talk.hear_for(60) == []
     assert node.store.last_number("people") == -1
     node.faults.resume()
@@ -59,8 +81,7 @@ async def test_a_paused_node_is_silent_and_then_goes_on(node):
     assert node.store.last_number("people") == 0
 
 
-async def test_a_client_that_was_silent_in_a_pause_is_asked_for_a_sign_of_life(node):
-    talk = await talk_to(node)
+async def test_a_client_that_was_silent_during_a_pause_gets_a_heartbeat(node, talk):
     await trio.sleep(1)
     with node.faults.pause(10):
         assert await talk.hear_for(9.9) == []
@@ -70,8 +91,7 @@ async def test_a_client_that_was_silent_in_a_pause_is_asked_for_a_sign_of_life(n
     assert await is_alive(talk)
 
 
-async def test_a_client_that_has_sent_something_in_a_pause_is_alive(node):
-    talk = await talk_to(node)
+async def test_a_client_that_sent_data_during_a_pause_does_not_time_out(node, talk):
     with node.faults.pause(10):
         await talk.tell(Command.PING, b"echo")
         # Some versions also send a heartbeat.
@@ -80,8 +100,7 @@ async def test_a_client_that_has_sent_something_in_a_pause_is_alive(node):
         assert None not in heard
 
 
-async def test_a_page_half_sent_stops_in_a_pause(node):
-    talk = await talk_to(node)
+async def test_a_pause_interrupts_a_frame_that_is_being_sent(node, talk):
     await talk.ask(Command.WRITE_EVENTS, append("people", [new_event(data=bytes(MIB))]))
     await talk.tell(FORWARD, read_stream("people"), ADMIN)
     await wait_all_tasks_blocked()
@@ -92,8 +111,7 @@ async def test_a_page_half_sent_stops_in_a_pause(node):
     assert len(page.message.events[0].event.data) == MIB
 
 
-async def test_a_client_that_leaves_in_a_pause_is_noticed_after_it(node):
-    talk = await talk_to(node)
+async def test_a_client_that_leaves_in_a_pause_is_noticed_after_it(node, talk):
     await talk.ask(Command.SUBSCRIBE_TO_STREAM, subscribe("people"))
     with node.faults.pause():
         await talk.stream.aclose()
@@ -103,7 +121,7 @@ async def test_a_client_that_leaves_in_a_pause_is_noticed_after_it(node):
     assert repr(node._service.hub) == "<Hub: 0 subscriptions>"
 
 
-async def test_leaving_a_paused_node_says_goodbye(autojump_clock):
+async def test_closing_a_paused_node_drops_its_subscriptions(autojump_clock):
     async with open_node(port=None) as node:
         talk = await talk_to(node)
         await talk.ask(Command.SUBSCRIBE_TO_STREAM, subscribe("people"))
@@ -117,17 +135,18 @@ async def test_leaving_a_paused_node_says_goodbye(autojump_clock):
 # Refused connections
 
 
-async def test_new_connections_are_refused_and_others_live_on(node):
-    talk = await talk_to(node)
+async def test_refuse_rejects_new_connections_on_both_ports_and_keeps_open_ones(node, talk):
     node.faults.refuse()
-    with pytest.raises(ConnectionRefusedError, match=r"in-memory.invalid:1113: .* refuses"):
-        await node.connect(node.host, node.port)
+    for port in (1113, 2113):
+        with pytest.raises(ConnectionRefusedError, match=f"in-memory.invalid:{port}: .* refuses"):
+            await node.connect(node.host, port)
     assert await is_alive(talk)
     node.faults.accept()
     assert await is_alive(await talk_to(node))
+    assert (await get(node, "/ping")).status == 200
 
 
-async def test_new_sockets_are_reset():
+async def test_refuse_resets_new_sockets():
     async with open_node() as node:
         talk = await talk_through_socket(node)
         assert await is_alive(talk)
@@ -146,7 +165,7 @@ async def test_new_sockets_are_reset():
 # Connections that are half open
 
 
-async def test_a_half_open_connection_says_nothing_any_more(node):
+async def test_a_half_open_connection_loses_data_in_both_directions(node):
     talk, writer = await talk_to(node), await talk_to(node)
     await talk.ask(Command.SUBSCRIBE_TO_STREAM, subscribe("people"))
     await writer.ask(Command.READ_EVENT, read_event("people", 0))
@@ -163,8 +182,7 @@ async def test_a_half_open_connection_says_nothing_any_more(node):
     assert await talk.hear_for(600) == []
 
 
-async def test_what_was_sent_before_it_was_half_open_arrives(node):
-    talk = await talk_to(node)
+async def test_frames_sent_before_half_open_still_arrive(node, talk):
     await talk.ask(Command.WRITE_EVENTS, append("people", [new_event(data=bytes(MIB))]))
     await talk.tell(Command.PING, b"echo")
     await talk.tell(FORWARD, read_stream("people"), ADMIN)
@@ -174,24 +192,21 @@ async def test_what_was_sent_before_it_was_half_open_arrives(node):
     assert pong.message == b"echo"
 
 
-async def test_a_killed_connection_is_not_half_open(node):
-    talk = await talk_to(node)
+async def test_a_killed_connection_is_not_half_open(node, talk):
     assert await is_alive(talk)
     node.faults.kill_connections()
     node.faults.half_open()
     assert await talk.hear_for(1) == [None]
 
 
-async def test_a_half_open_connection_ends_with_its_client(autojump_clock):
-    async with open_node(port=None) as node:
-        talk = await talk_to(node)
-        await is_alive(talk)
-        tasks = trio.lowlevel.current_statistics().tasks_living
-        node.faults.half_open()
-        await talk.stream.aclose()
-        await wait_all_tasks_blocked()
-        # A connection is four tasks.
-        assert trio.lowlevel.current_statistics().tasks_living == tasks - 4
+async def test_a_half_open_connection_ends_with_its_client(node, talk):
+    await is_alive(talk)
+    tasks = trio.lowlevel.current_statistics().tasks_living
+    node.faults.half_open()
+    await talk.stream.aclose()
+    await wait_all_tasks_blocked()
+    # A connection is four tasks.
+    assert trio.lowlevel.current_statistics().tasks_living == tasks - 4
 
 
 async def test_half_open_connections_end_with_the_node(autojump_clock):
@@ -201,3 +216,181 @@ async def test_half_open_connections_end_with_the_node(autojump_clock):
         node.faults.kill_connections()
         assert await talks[0].hear_for(60) == []
     assert [await talk.hear() for talk in talks] == [None, None]
+
+
+# Restarts
+
+
+@pytest.mark.parametrize("end", ["start", "clear", "timeout", "block"])
+async def test_a_killed_node_is_down_until_the_fault_ends(node, talk, end):
+    await talk.ask(Command.WRITE_EVENTS, append("people", new_events(3)))
+    with node.faults.kill(5 if end == "timeout" else None):
+        assert (await talk.hear(), node.faults.is_away) == (None, True)
+        with pytest.raises(ConnectionRefusedError):
+            await talk_to(node)
+        await trio.sleep(5.1)
+        if end in ("start", "clear"):
+            getattr(node.faults, end)()
+        assert node.faults.is_away is (end == "block")
+    assert await count_events(node) == 3
+    assert [name for _, name, _ in node.faults.history] == ["kill", "restart", "restart"]
+
+
+async def test_a_graceful_restart_drops_subscriptions_and_refuses_requests_before_it_closes(node):
+    talk, other, worker = await talk_to(node), await talk_to(node), await talk_to(node)
+    await talk.ask(Command.WRITE_EVENTS, append("people", new_events(1)))
+    await talk.ask(Command.SUBSCRIBE_TO_STREAM, subscribe("people"))
+    await worker.ask(CREATE, create())
+    confirmed = await worker.ask(CONNECT, connect())
+    node.faults.restart(1, graceful=True)
+    for one in (talk, worker):
+        dropped = await one.hear()
+        assert dropped.command == Command.SUBSCRIPTION_DROPPED
+        assert dropped.message.reason == schema.SubscriptionDropped.SubscriptionDropReason.Unsubscribed
+    acked = pack(Command.PERSISTENT_SUBSCRIPTION_ACK_EVENTS, ack([bytes(16)]), correlation=confirmed.correlation)
+    await worker.stream.send_all(acked)
+    refused = await worker.hear()
+    assert (refused.command, refused.correlation) == (Command.NOT_HANDLED, confirmed.correlation)
+    assert await is_alive(other)
+    for result in (schema.OperationResult.CommitTimeout, None):
+        written = await other.ask(Command.WRITE_EVENTS, append("people", new_events(1)))
+        assert (written.message.result if written.command == Command.WRITE_EVENTS_COMPLETED else None) == result
+    for request, message in REQUESTS:
+        reply = await other.ask(request, message)
+        assert reply.command == Command.NOT_HANDLED
+    assert [await one.hear() for one in (talk, other, worker)] == [None] * 3
+    with pytest.raises(ConnectionRefusedError):
+        await talk_to(node)
+    await trio.sleep(1.1)
+    assert await count_events(node) == 2
+
+
+async def test_a_kill_cancels_a_graceful_restart(node):
+    node.faults.restart(graceful=True)
+    node.faults.kill()
+    await trio.sleep(1)
+    assert node.faults.is_away
+    node.faults.start()
+    assert (await is_alive(await talk_to(node)), node.faults.deaths) == (True, 1)
+
+
+async def test_restart_and_refuse_end_independently(node):
+    with node.faults.refuse():
+        node.faults.restart(1)
+        await trio.sleep(2)
+        with pytest.raises(ConnectionRefusedError):
+            await talk_to(node)
+        node.faults.restart(1)
+    with pytest.raises(ConnectionRefusedError):
+        await talk_to(node)
+    await trio.sleep(1.1)
+    assert await is_alive(await talk_to(node))
+
+
+async def test_a_restart_ends_a_pause(node, talk):
+    node.faults.pause()
+    await talk.tell(Command.WRITE_EVENTS, append("people", new_events(1)), ADMIN)
+    await wait_all_tasks_blocked()
+    node.faults.restart()
+    assert await talk.hear() is None
+    assert node.store.last_number("people") == -1
+    assert await is_alive(await talk_to(node))
+
+
+# A node that is not ready
+
+REQUESTS = [
+    (Command.WRITE_EVENTS, append("people", new_events(1))),
+    (Command.DELETE_STREAM, delete("people")),
+    (Command.READ_EVENT, read_event("people", 0)),
+    (FORWARD, read_stream("people")),
+    (Command.READ_STREAM_EVENTS_BACKWARD, read_stream("people")),
+    (Command.READ_ALL_EVENTS_FORWARD, read_log()),
+    (Command.READ_ALL_EVENTS_BACKWARD, read_log()),
+    (Command.SUBSCRIBE_TO_STREAM, subscribe("people")),
+    (Command.TRANSACTION_START, begin("people")),
+    (Command.TRANSACTION_WRITE, write(1, [])),
+    (Command.TRANSACTION_COMMIT, commit(1)),
+    (CREATE, create()),
+    (UPDATE, update()),
+    (CONNECT, connect()),
+    (DELETE, delete_group()),
+]
+FILTERED = [
+    (Command.FILTERED_READ_ALL_EVENTS_FORWARD, read_filtered(choose("p"))),
+    (Command.FILTERED_READ_ALL_EVENTS_BACKWARD, read_filtered(choose("p"))),
+    (Command.FILTERED_SUBSCRIBE_TO_STREAM, subscribe_filtered(choose("p"))),
+]
+
+
+async def test_a_node_that_is_not_ready_refuses_each_request(node, version):
+    requests = [request for request in REQUESTS + FILTERED if request[0] not in VERSIONS[version].lacks]
+    assert {command for command, _ in requests} == node._service.requests
+    talk = await talk_to(node)
+    with node.faults.not_ready():
+        for command, message in requests:
+            reply = await talk.ask(command, message)
+            assert reply.command == Command.NOT_HANDLED
+            assert reply.message.HasField("reason") is not VERSIONS[version].omits_zeros
+            assert reply.message.reason == schema.NotHandled.NotHandledReason.NotReady
+        reply = await talk.ask(FORWARD, read_stream("people"), Credentials("admin", "wrong"))
+        assert reply.command == Command.NOT_AUTHENTICATED
+    assert (node.store.last_number("people"), repr(node._service.hub)) == (-1, "<Hub: 0 subscriptions>")
+    for command, message in requests:
+        reply = await talk.ask(command, message)
+        assert reply.command != Command.NOT_HANDLED
+
+
+async def test_a_node_that_is_not_ready_answers_pings_and_handshakes(node, version):
+    scavenged = Command.SCAVENGE_DATABASE_COMPLETED if VERSIONS[version].answers_scavenges else None
+    talk = await talk_to(node)
+    await talk.ask(Command.SUBSCRIBE_TO_STREAM, subscribe("people"))
+    node.faults.not_ready()
+    identity = schema.IdentifyClient(version=1, connection_name="test")
+    for command, message, answer in (
+        (Command.PING, b"echo", Command.PONG),
+        (Command.HEARTBEAT_REQUEST, b"x", Command.HEARTBEAT_RESPONSE),
+        (Command.AUTHENTICATE, b"x", Command.AUTHENTICATED),
+        (Command.IDENTIFY_CLIENT, identity, Command.CLIENT_IDENTIFIED),
+        (Command.UNSUBSCRIBE_FROM_STREAM, schema.UnsubscribeFromStream(), None),
+        (Command.SCAVENGE_DATABASE, schema.ScavengeDatabase(), scavenged),
+        (Command.CHECKPOINT_REACHED, schema.CheckpointReached(), Command.BAD_REQUEST),
+    ):
+        await talk.tell(command, message, ADMIN)
+        assert [reply and reply.command for reply in await talk.hear_for(0.1)] == ([] if answer is None else [answer])
+
+
+# A node that has just started
+
+
+async def test_a_starting_node_is_silent_then_refuses_logins_then_ignores_groups(node, version):
+    async def reply_to(command, message, credentials):
+        talk = await talk_to(node)
+        await talk.tell(command, message, credentials)
+        replies = await talk.hear_for(0.1)
+        return replies[0].command if replies and replies[0] else None
+
+    async def probe():
+        return [
+            await reply_to(Command.PING, b"x", None),
+            await reply_to(FORWARD, read_stream("people"), None),
+            await reply_to(Command.PING, b"x", ADMIN),
+            await reply_to(CREATE, create(), ADMIN),
+        ]
+
+    node.faults.kill()
+    node.faults.starting(silent=1, refusing=1, groupless=4)
+    await trio.sleep(10)
+    node.faults.start()
+    early = Command.NOT_HANDLED if VERSIONS[version].refuses_early_logins else None
+    read = Command.READ_STREAM_EVENTS_FORWARD_COMPLETED
+    assert await probe() == [Command.PONG, Command.NOT_HANDLED, early, early]
+    await trio.sleep(1)
+    assert await probe() == [Command.PONG, read, Command.NOT_AUTHENTICATED, Command.NOT_AUTHENTICATED]
+    await trio.sleep(1)
+    assert await probe() == [Command.PONG, read, Command.PONG, None]
+    await trio.sleep(2)
+    assert (await probe())[-1] == Command.CREATE_PERSISTENT_SUBSCRIPTION_COMPLETED
+    node.faults.starting()
+    node.faults.clear()
+    assert await reply_to(Command.PING, b"x", ADMIN) == Command.PONG

@@ -2,7 +2,6 @@
 
 import logging
 from contextlib import suppress
-from itertools import count
 from math import inf
 from random import Random
 
@@ -16,7 +15,7 @@ from trio_extreme.errors import InvalidArgument
 from trio_extreme.wire import schema
 from trio_extreme.wire.commands import Command
 
-FORWARD = Command.READ_STREAM_EVENTS_FORWARD
+FORWARD, WRITE = Command.READ_STREAM_EVENTS_FORWARD, Command.WRITE_EVENTS
 
 
 @pytest.mark.parametrize(("first", "second", "lasts"), [(1, 5, 5), (5, 1, 1), (None, 1, 1), (1, None, 60)])
@@ -40,12 +39,11 @@ async def test_a_fault_ends_once(node):
     assert [happening.details for happening in faults.history] == ["the process is stopped for 1 s", "over"]
 
 
-async def test_clearing_ends_all_that_lasts(node):
+async def test_clear_ends_all_lasting_faults(node):
     talk = await talk_to(node)
     faults = node.faults
     faults.restart(60)
-    again = faults.pause, faults.refuse, faults.not_ready
-    for begin in again:
+    for begin in (faults.pause, faults.refuse, faults.not_ready):
         begin()
     faults.delay(10)
     assert await talk.hear() is None
@@ -56,7 +54,7 @@ async def test_clearing_ends_all_that_lasts(node):
     assert reply.command == FORWARD + 1
 
 
-async def test_the_history_says_what_was_done_and_whom_it_hit(node, caplog):
+async def test_the_history_records_starts_hits_and_ends(node, caplog):
     caplog.set_level(logging.INFO, "trio_extreme.embedded")
     talk = await talk_to(node)
     await talk.ask(Command.IDENTIFY_CLIENT, schema.IdentifyClient(version=1, connection_name="mine"))
@@ -81,7 +79,7 @@ async def played(seed, **options):
         return node.faults.history
 
 
-async def test_the_same_seed_plays_the_same(autojump_clock):
+async def test_the_same_seed_plays_the_same_faults(autojump_clock):
     async def times(seed):
         start = trio.current_time()
         history = await played(seed, seconds=60)
@@ -92,14 +90,14 @@ async def test_the_same_seed_plays_the_same(autojump_clock):
     assert first != await times(8)
 
 
-async def test_it_plays_as_long_and_as_often_as_it_is_told(autojump_clock):
+async def test_play_keeps_its_duration_and_rate(autojump_clock):
     start = trio.current_time()
     history = await played(1, seconds=1000, rate=0.5, names=["kill_connections"])
     assert trio.current_time() - start == pytest.approx(1000)
     assert len(history) == pytest.approx(500, rel=0.2)
 
 
-async def test_no_fault_lasts_longer_than_it_may(autojump_clock):
+async def test_no_played_fault_exceeds_longest(autojump_clock):
     history = await played(1, seconds=1000, rate=0.1, longest=3, names=["pause"])
     begins = [time for time, _, details in history if details != "over"]
     ends = [time for time, _, details in history if details == "over"]
@@ -108,7 +106,7 @@ async def test_no_fault_lasts_longer_than_it_may(autojump_clock):
         assert end - max(begin for begin in begins if begin <= end) <= 3
 
 
-async def test_all_that_can_be_played_is(autojump_clock):
+async def test_play_uses_every_fault(autojump_clock):
     history = await played(1, seconds=300)
     assert {name for _, name, _ in history} == set(PLAYED)
 
@@ -131,65 +129,44 @@ async def test_when_playing_is_cancelled_all_faults_are_over(node):
         ({"seconds": 1, "names": ["pauze"]}, "names: 'pauze' is not a fault; choose from kill_connections, "),
     ],
 )
-async def test_what_cannot_be_played_is_refused(options, text, autojump_clock):
+async def test_play_refuses_invalid_arguments(options, text, autojump_clock):
     with pytest.raises(InvalidArgument, match=text):
         await played(1, **options)
 
 
-class Writers:
-    """Clients that ask for one thing after the other, and connect again whenever that fails."""
-
-    def __init__(self, node):
-        self.node = node
-        self.acknowledged = []
-        self._numbers = count(1)
-
-    async def run(self):
-        while True:
-            with suppress(OSError):
-                talk = await talk_to(self.node)
-                with suppress(trio.BrokenResourceError):
-                    await self.write_on(talk)
-                await talk.stream.aclose()
-            await trio.sleep(0.1)
-
-    async def write_on(self, talk):
-        """Write until an answer times out."""
-        await talk.tell(Command.SUBSCRIBE_TO_STREAM, subscribe("people"), ADMIN)
-        answered = True
-        while answered:
-            with trio.move_on_after(3) as patience:
-                answered = await self.write(talk)
-            answered = answered and not patience.cancelled_caught
-
-    async def write(self, talk):
-        number = next(self._numbers)
-        correlation = number.to_bytes(16, "big")
-        events = append("people", [new_event(id=correlation)])
-        await talk.tell(FORWARD, read_stream("people", 0, 10), ADMIN)
-        await talk.stream.send_all(pack(Command.WRITE_EVENTS, events, ADMIN, correlation))
-        reply = await talk.hear()
-        while reply is not None and reply.correlation != correlation:
-            reply = await talk.hear()
-        if reply is not None and reply.command == Command.WRITE_EVENTS_COMPLETED:
-            self.acknowledged.append(number)
+async def keep_writing(node, acknowledged):
+    """Subscribe, read and write, and reconnect after an error or a timeout."""
+    while True:
+        with suppress(OSError, trio.BrokenResourceError), trio.CancelScope() as timeout:
+            talk = await talk_to(node)
+            async with talk.stream:
+                await talk.tell(Command.SUBSCRIBE_TO_STREAM, subscribe("people"), ADMIN)
+                while True:
+                    timeout.deadline = trio.current_time() + 3
+                    event = new_event()
+                    await talk.tell(FORWARD, read_stream("people", 0, 10), ADMIN)
+                    await talk.stream.send_all(pack(WRITE, append("people", [event]), ADMIN, event.event_id))
+                    while (reply := await talk.hear()) and reply.correlation != event.event_id:
+                        pass
+                    if reply and reply.command == Command.WRITE_EVENTS_COMPLETED:
+                        acknowledged.append(event.event_id)
+                    await trio.sleep(0.1)
         await trio.sleep(0.1)
-        return reply is not None
 
 
 @pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(1, 4))])
-async def test_whatever_is_played_the_node_keeps_what_it_acknowledged(seed, node):
-    writers = Writers(node)
+async def test_acknowledged_writes_survive_random_faults(seed, node):
+    acknowledged = []
     async with trio.open_nursery() as nursery:
         for _ in range(3):
-            nursery.start_soon(writers.run)
+            nursery.start_soon(keep_writing, node, acknowledged)
         await node.faults.play(seed, seconds=30, rate=0.5)
-        before = len(writers.acknowledged)
+        before = len(acknowledged)
         # Longer than a writer's timeout.
         await trio.sleep(5)
         nursery.cancel_scope.cancel()
-    assert len(writers.acknowledged) > before + 20
-    written = [int.from_bytes(record.id, "big") for record in node.store.records("people")]
+    assert len(acknowledged) > before + 20
+    written = [record.id for record in node.store.records("people")]
     assert len(written) == len(set(written))
-    assert set(writers.acknowledged) <= set(written)
+    assert set(acknowledged) <= set(written)
     assert not node._injector.busy

@@ -1,3 +1,6 @@
+"""Opening and closing a node, and what a cluster has in common with it."""
+
+from contextlib import asynccontextmanager
 from random import Random
 
 import pytest
@@ -7,66 +10,78 @@ from trio.testing import wait_all_tasks_blocked
 from tests.embedded.talk import (
     ADMIN,
     Clock,
-    Talk,
     append,
     delete,
+    is_alive,
     new_event,
-    read_event,
     read_stream,
     subscribe,
+    talk_through_socket,
     talk_to,
 )
+from tests.embedded.web.visiting import document, get
 from trio_extreme import open_connection
-from trio_extreme.embedded import VERSIONS, User, open_node
+from trio_extreme.embedded import VERSIONS, User, open_cluster, open_node
 from trio_extreme.errors import InvalidArgument
 from trio_extreme.model.values import Credentials
 from trio_extreme.wire.commands import Command
 
-FORWARD = Command.READ_STREAM_EVENTS_FORWARD
 
-
-def tasks():
+def count_tasks():
     return trio.lowlevel.current_statistics().tasks_living
 
 
+@pytest.fixture(params=[open_node, open_cluster])
+def open_nodes(request):
+    """Opens a single node or a cluster, yields its nodes, and checks that no task outlives the block."""
+
+    @asynccontextmanager
+    async def open_checked(port=None, **options):
+        before = count_tasks()
+        try:
+            async with request.param(port=port, **options) as opened:
+                yield getattr(opened, "nodes", [opened])
+        finally:
+            assert count_tasks() == before
+
+    return open_checked
+
+
 @pytest.mark.parametrize("version", VERSIONS)
-async def test_a_node_without_sockets_is_reached_through_connect(version, autojump_clock):
-    async with open_node(port=None, version=version) as node:
-        talk = await talk_to(node)
-        reply = await talk.ask(Command.PING, b"echo")
-        assert reply.message == b"echo"
-        assert node.version == VERSIONS[version].name
-        assert repr(node) == f"<Node {node.version} at in-memory.invalid:1113, 1 connections>"
+async def test_a_node_without_sockets_is_reached_through_connect(node, version):
+    assert await is_alive(await talk_to(node))
+    assert node.version == VERSIONS[version].name
+    assert repr(node) == f"<Node {node.version} at in-memory.invalid:1113, 1 connections>"
 
 
-async def test_a_node_listens_on_a_free_port():
-    async with open_node() as one, open_node() as other:
-        assert one.port != other.port
-        for node in (one, other):
-            talk = Talk(await trio.open_tcp_stream(node.host, node.port))
-            reply = await talk.ask(Command.PING, b"echo")
-            assert reply.message == b"echo"
-            await talk.stream.aclose()
+async def test_nodes_listen_on_free_ports_until_they_are_closed(open_nodes):
+    async with open_nodes(port=0) as nodes, open_node() as other:
+        ports = [port for node in (*nodes, other) for port in (node.port, node.http_port)]
+        assert len(set(ports)) == len(ports)
+        assert document(await get(other, "/info", trio.open_tcp_stream))["state"] == "master"
+        talk = await talk_through_socket(nodes[0])
+        assert await is_alive(talk)
+    assert await talk.hear() is None
+    await talk.stream.aclose()
+    with pytest.raises(OSError, match="connect"):
+        await talk_through_socket(nodes[0])
 
 
-async def test_a_node_listens_where_it_is_told_to():
+@pytest.mark.parametrize("name", ["port", "http_port"])
+async def test_a_node_listens_on_the_given_port_unless_it_is_in_use(name):
     async with open_node() as node:
-        with pytest.raises(OSError, match="in use"):
-            async with open_node(port=node.port):
+        port = getattr(node, name)
+        with pytest.raises(OSError, match=f"in use.*127.0.0.1:{port}"):
+            async with open_node(**{name: port}):
                 pass
-        port = node.port
-    async with open_node(port=port) as node:
-        assert node.port == port
+    async with open_node(**{name: port}) as node:
+        assert getattr(node, name) == port
 
 
-async def test_an_unknown_version_is_refused():
-    with pytest.raises(InvalidArgument, match="version"):
-        async with open_node(version="4"):
-            pass
-
-
-async def test_without_a_web_interface_nothing_points_at_the_default_http_port():
-    async with open_node(version="23.10", http_port=None) as node:
+@pytest.mark.parametrize("port", [0, None])
+async def test_without_a_web_interface_nothing_points_at_the_default_http_port(port):
+    async with open_node(version="23.10", port=port, http_port=None) as node:
+        assert (node.http_port, node.endpoints.http) == (None, 0)
         assert node.settings.web_endpoint == ("in-memory.invalid", 2113)
         assert node.connection_string.endswith("?http_host=in-memory.invalid")
 
@@ -77,134 +92,102 @@ async def test_the_connection_string_works_with_and_without_grpc(options):
         assert await conn.last_number("people") is None
 
 
-async def test_users_can_be_given(autojump_clock):
+async def test_every_node_accepts_the_given_users_and_tokens(open_nodes, autojump_clock):
     users = {"jane": User("secret", ("$admins",)), "admin": User("other")}
-    async with open_node(port=None, users=users) as node:
-        assert node.settings.password == "other"
-        talk = await talk_to(node)
-        for credentials, accepted in (
-            (Credentials("jane", "secret"), True),
-            (Credentials("admin", "changeit"), False),
-            (Credentials("admin", "other"), True),
-            (Credentials("ops", "changeit"), True),
-        ):
-            reply = await talk.ask(Command.PING, b"x", credentials)
-            assert (reply.command == Command.PONG) is accepted
-
-
-async def test_tokens_can_be_given(autojump_clock):
-    users = {"jane": User("secret")}
-    async with open_node(port=None, version="20.10", users=users, tokens={"a.b.c": "jane", "d.e.f": "admin"}) as node:
-        talk = await talk_to(node)
-        for token, answer in (("a.b.c", Command.PONG), ("d.e.f", Command.PONG), ("x", Command.NOT_AUTHENTICATED)):
-            reply = await talk.ask(Command.PING, b"x", Credentials(token=token))
-            assert reply.command == answer
+    tokens = {"a.b.c": "jane", "d.e.f": "admin"}
+    accepted = [Credentials("jane", "secret"), Credentials("admin", "other"), Credentials("ops", "changeit")]
+    accepted += [Credentials(token=token) for token in tokens]
+    async with open_nodes(version="20.10", users=users, tokens=tokens) as nodes:
+        for node in nodes:
+            assert node.settings.password == "other"
+            talk = await talk_to(node)
+            for credentials in (*accepted, ADMIN, Credentials(token="x")):
+                reply = await talk.ask(Command.PING, b"x", credentials)
+                assert reply.command == (Command.PONG if credentials in accepted else Command.NOT_AUTHENTICATED)
 
 
 @pytest.mark.parametrize(
     ("version", "tokens", "text"),
     [
-        ("5.0", {"sesame": "admin"}, r"version 5\.0\.11 does not support them; open the node with version='20\.10'"),
-        ("22.10", {"sesame": "jane"}, "belongs to the unknown user 'jane'; the users are admin, ops"),
-        ("22.10", {"sésame": "admin"}, "must be ASCII"),
+        ("4", {}, "version.*not '4'"),
+        ("5.0", {"sesame": "admin"}, "^tokens: version 5.0.11 does not support them; open .* with version='20.10'"),
+        ("22.10", {"sesame": "jane"}, "^tokens: one belongs to the unknown user 'jane'; the users are admin, ops"),
+        ("22.10", {"sésame": "admin"}, "^token.*must be ASCII"),
     ],
 )
-async def test_tokens_that_a_node_cannot_take(version, tokens, text):
-    with pytest.raises(InvalidArgument, match=f"^token.*{text}") as info:
-        async with open_node(port=None, version=version, tokens=tokens):
+async def test_an_invalid_version_or_token_is_refused_without_showing_the_token(open_nodes, version, tokens, text):
+    with pytest.raises(InvalidArgument, match=text) as info:
+        async with open_nodes(version=version, tokens=tokens):
             pass
     assert "same" not in str(info.value)
 
 
-async def test_a_closed_node_refuses_connections(autojump_clock):
-    async with open_node(port=None) as node:
-        pass
-    with pytest.raises(ConnectionRefusedError):
-        await node.connect(node.host, node.port)
-
-
-async def test_the_same_chance_and_calendar_make_the_same_node(autojump_clock):
-    async def metadata():
-        async with open_node(port=None, now=Clock(), random=Random(7)) as node:
+async def test_the_same_seed_and_clock_give_the_same_events_links_and_gossip(autojump_clock):
+    async def run():
+        async with open_node(port=None, version="20.10", projections=True, now=Clock(), random=Random(7)) as node:
             talk = await talk_to(node)
-            await talk.ask(Command.DELETE_STREAM, delete("people"))
-            reply = await talk.ask(Command.READ_EVENT, read_event("$$people", -1), ADMIN)
-            return reply.message
+            await talk.ask(Command.WRITE_EVENTS, append("people-1", [new_event(id=b"1" * 16)]))
+            await talk.ask(Command.DELETE_STREAM, delete("people-1"))
+            await trio.sleep(1)
+            (metadata,), links = node.store.records("$$people-1"), node.store.records("$ce-people")
+            assert (metadata.event.data, len(links)) == (b'{"$tb":9223372036854775807}', 2)
+            return [record.field for record in (metadata, *links)], document(await get(node, "/gossip"))
 
-    first, second = await metadata(), await metadata()
-    assert first == second
-    assert first.event.event.data == b'{"$tb":9223372036854775807}'
-
-
-async def test_leaving_ends_every_connection_and_every_task(autojump_clock):
-    before = tasks()
-    async with open_node(port=None) as node:
-        talks = [await talk_to(node) for _ in range(3)]
-        await talks[0].ask(Command.SUBSCRIBE_TO_STREAM, subscribe("people"))
-    assert tasks() == before
-    dropped = await talks[0].hear()
-    assert dropped.command == Command.SUBSCRIPTION_DROPPED
-    assert [await talk.hear() for talk in talks] == [None] * 3
-    assert trio.current_time() < 0.1
+    assert await run() == await run()
 
 
-async def test_leaving_does_not_wait_for_who_does_not_read(autojump_clock):
-    before, start = tasks(), trio.current_time()
-    async with open_node(port=None) as node:
-        talk = await talk_to(node)
-        await talk.ask(Command.WRITE_EVENTS, append("people", [new_event(data=bytes(1_000_000))]))
-        await talk.tell(FORWARD, read_stream("people"))
+async def test_closing_drops_subscriptions_and_ends_all_connections_at_once(open_nodes, autojump_clock):
+    async with open_nodes() as nodes:
+        talks = [await talk_to(node) for node in nodes]
+        idle = [await node.connect(node.host, port) for node in nodes for port in (node.port, node.http_port)]
+        for talk in talks:
+            await talk.ask(Command.SUBSCRIBE_TO_STREAM, subscribe("people"))
+    for talk in talks:
+        assert ((await talk.hear()).command, await talk.hear()) == (Command.SUBSCRIPTION_DROPPED, None)
+    assert {await stream.receive_some() for stream in idle} == {b""}
+    assert trio.current_time() == 0
+    with pytest.raises(ConnectionRefusedError):
+        await talk_to(nodes[0])
+
+
+async def test_closing_waits_half_a_second_in_all_for_clients_that_do_not_read(open_nodes, autojump_clock):
+    async with open_nodes() as nodes:
+        talks = [await talk_to(node) for node in nodes]
+        await talks[0].ask(Command.WRITE_EVENTS, append("people", [new_event(data=bytes(1_000_000))]))
+        for talk in talks:
+            await talk.tell(Command.READ_STREAM_EVENTS_FORWARD, read_stream("people"))
         await wait_all_tasks_blocked()
-    assert tasks() == before
+        start = trio.current_time()
     assert trio.current_time() - start == pytest.approx(0.5)
 
 
-async def test_leaving_ends_connections_of_sockets():
-    before = tasks()
-    async with open_node() as node:
-        talk = Talk(await trio.open_tcp_stream(node.host, node.port))
-        await talk.ask(Command.PING)
-    assert tasks() == before
-    assert await talk.hear() is None
-    with pytest.raises(OSError, match="connect"):
-        await trio.open_tcp_stream(node.host, node.port)
-    await talk.stream.aclose()
-
-
-async def test_an_error_of_the_block_arrives_bare(autojump_clock):
-    before = tasks()
-    with pytest.raises(ZeroDivisionError):  # noqa: PT012 - the error belongs to the block
-        async with open_node(port=None) as node:
-            await talk_to(node)
-            raise ZeroDivisionError
-    assert tasks() == before
-
-
-async def test_in_a_cancelled_block_the_node_lives_until_it_is_left(autojump_clock):
-    before = tasks()
+async def test_nodes_keep_serving_until_a_cancelled_block_is_left(open_nodes, autojump_clock):
     with trio.move_on_after(1) as scope:
-        async with open_node(port=None) as node:
-            talk = await talk_to(node)
+        async with open_nodes() as nodes:
+            talk = await talk_to(nodes[0])
             try:
                 await trio.sleep_forever()
             finally:
                 with trio.CancelScope(shield=True):
-                    reply = await talk.ask(Command.PING)
-                    assert reply.command == Command.PONG
+                    assert (await talk.ask(Command.WRITE_EVENTS, append("people", [new_event()]))).message.result == 0
     assert scope.cancelled_caught
-    assert tasks() == before
 
 
-async def test_a_cancelled_opening_leaves_nothing():
-    before = tasks()
+async def test_a_cancelled_opening_leaves_no_task(open_nodes):
     with trio.CancelScope() as scope:
         scope.cancel()
-        async with open_node():
+        async with open_nodes(port=0):
             pytest.fail("it was cancelled")
-    assert tasks() == before
 
 
-async def test_a_bug_arrives_bare_where_the_node_was_opened(autojump_clock, monkeypatch):
+async def test_an_error_in_the_block_is_not_wrapped(open_nodes, autojump_clock):
+    with pytest.raises(ZeroDivisionError):  # noqa: PT012 - the error belongs to the block
+        async with open_nodes() as nodes:
+            await talk_to(nodes[0])
+            raise ZeroDivisionError
+
+
+async def test_a_bug_in_the_node_is_raised_unwrapped_from_its_block(autojump_clock, monkeypatch):
     with pytest.raises(ZeroDivisionError):  # noqa: PT012 - the error belongs to the block
         async with open_node(port=None) as node:
             monkeypatch.setattr(node._service, "receive", lambda *_: 1 // 0)

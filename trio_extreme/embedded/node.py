@@ -30,13 +30,7 @@ from trio_extreme.embedded.projections.projections import Projections
 from trio_extreme.embedded.requests.acl import User, with_default_users
 from trio_extreme.embedded.requests.clients import Client
 from trio_extreme.embedded.service import Service
-from trio_extreme.embedded.storage.committer import (
-    Committer,
-    RunSync,
-    in_a_thread,
-    open_storage,
-    run_inline,
-)
+from trio_extreme.embedded.storage.committer import Committer, RunSync, in_a_thread, open_storage, run_inline
 from trio_extreme.embedded.storage.storage import Storage
 from trio_extreme.embedded.storage.store import Store
 from trio_extreme.embedded.versions import VERSIONS, ServerVersion, find_version

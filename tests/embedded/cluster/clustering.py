@@ -1,8 +1,6 @@
 """Helpers for clusters under a mock clock."""
 
-from contextlib import asynccontextmanager
 from random import Random
-from typing import NamedTuple
 
 import trio
 
@@ -16,17 +14,12 @@ Result = schema.OperationResult
 FAILOVER = 1.0
 
 
-@asynccontextmanager
-async def small_cluster(size=3, seed=0, **options):
+def small_cluster(size=3, seed=0, failover_time=FAILOVER, **options):
     """Open a deterministic cluster in memory."""
-    options = {"port": None, "failover_time": FAILOVER, "now": Clock(), "random": Random(seed)} | options
-    async with open_cluster(size, **options) as cluster:
-        yield cluster
+    return open_cluster(size, port=None, failover_time=failover_time, now=Clock(), random=Random(seed), **options)
 
 
-class Awake(Talk):
-    """A connection that answers heartbeats."""
-
+class HeartbeatingTalk(Talk):
     async def hear(self):
         while (reply := await super().hear()) and reply.command == Command.HEARTBEAT_REQUEST:
             await self.stream.send_all(pack(Command.HEARTBEAT_RESPONSE, correlation=reply.correlation))
@@ -34,38 +27,26 @@ class Awake(Talk):
 
 
 async def talk_with(node):
-    return Awake(await node.connect(node.host, node.port))
+    return HeartbeatingTalk(await node.connect(node.host, node.port))
 
 
-class Told(NamedTuple):
-    """One member in gossip."""
-
-    port: int
-    state: str
-    is_alive: bool
-    epoch: int
-
-
-async def gossip(node):
-    told = document(await get(node, "/gossip"))
-    return [Told(one["externalTcpPort"], one["state"], one["isAlive"], one["epochNumber"]) for one in told["members"]]
+async def gossip(node, *fields):
+    """Return these fields of each member."""
+    return [tuple(member[field] for field in fields) for member in document(await get(node, "/gossip"))["members"]]
 
 
 async def states(node):
-    """Return the states in this node's gossip, with dead nodes in parentheses."""
-    return [told.state if told.is_alive else f"({told.state})" for told in await gossip(node)]
+    """Return the sorted states in this node's gossip, with dead nodes in parentheses."""
+    return sorted(state if is_alive else f"({state})" for state, is_alive in await gossip(node, "state", "isAlive"))
 
 
-async def write(talk, stream="people", count=1, expected=-2):
-    """Append to a stream, and return the answer."""
-    reply = await talk.ask(Command.WRITE_EVENTS, append(stream, new_events(count), expected))
-    return None if reply is None else reply.message
+async def write(talk, count=1):
+    return (await talk.ask(Command.WRITE_EVENTS, append("people", new_events(count)))).message
 
 
-async def count(node, stream="people"):
-    """Count the events that this node returns."""
+async def count_events(node):
     talk = await talk_to(node)
-    reply = await talk.ask(Command.READ_STREAM_EVENTS_FORWARD, read_stream(stream), ADMIN)
+    reply = await talk.ask(Command.READ_STREAM_EVENTS_FORWARD, read_stream("people"), ADMIN)
     await talk.stream.aclose()
     return len(reply.message.events)
 
@@ -80,7 +61,7 @@ def master_of(cluster):
     return cluster.master
 
 
-async def master_told_by(talk):
+async def redirect_target(talk):
     """Return the master to which a replica redirects a write."""
     request = append("people", new_events(1))
     request.require_master = True

@@ -1,4 +1,6 @@
-"""A node's copy of the log: received, shown, and taken back."""
+"""A node's copy of the log: receiving, showing and truncating batches."""
+
+import pytest
 
 from tests.embedded.talk import new_events
 from trio_extreme.embedded.cluster.log_copy import LogCopy
@@ -8,9 +10,14 @@ from trio_extreme.embedded.versions import find_version
 from trio_extreme.model.values import ANY
 
 
-def new_store():
-    copy = LogCopy()
-    return Store(find_version("4.1.1"), storage=copy), copy
+@pytest.fixture
+def copy():
+    return LogCopy()
+
+
+@pytest.fixture
+def store(copy):
+    return Store(find_version("4.1.1"), storage=copy)
 
 
 def contents(copy):
@@ -23,8 +30,7 @@ def contents(copy):
     return copy.end, copy.last, records, streams, begins, transactions
 
 
-def test_what_is_received_is_not_seen_before_it_is_shown():
-    store, copy = new_store()
+def test_received_batches_are_invisible_until_they_are_shown(store, copy):
     written = []
     copy.on_write = lambda: written.append(len(copy.journal))
     store.append("people", ANY, new_events(2))
@@ -36,17 +42,14 @@ def test_what_is_received_is_not_seen_before_it_is_shown():
     assert contents(other) == contents(copy)
 
 
-def test_what_is_taken_back_leaves_nothing():
-    store, copy = new_store()
+def test_truncating_restores_each_earlier_state(store, copy):
     store.append("people", ANY, new_events(2))
-    begun_as = store.begin("people", ANY)
-    store.write(begun_as, "people", new_events(1))
+    transaction = store.begin("people", ANY)
+    store.write(transaction, "people", new_events(1))
     states = [contents(copy)]
-    store.write(begun_as, "people", new_events(1))
+    store.write(transaction, "people", new_events(1))
     states.append(contents(copy))
-    begun = store.begun(begun_as)
-    assert begun is not None
-    assert isinstance(store.commit(begun_as, begun), Written)
+    assert isinstance(store.commit(transaction, store.begun(transaction)), Written)
     states.append(contents(copy))
     store.append("orders", ANY, [])
     states.append(contents(copy))
@@ -59,8 +62,7 @@ def test_what_is_taken_back_leaves_nothing():
         assert not copy.cut(index)
 
 
-def test_what_is_hidden_can_be_shown_again():
-    store, copy = new_store()
+def test_hidden_batches_can_be_shown_again(store, copy):
     for _ in range(3):
         store.append("people", ANY, new_events(1))
     before = contents(copy)
@@ -73,8 +75,7 @@ def test_what_is_hidden_can_be_shown_again():
     assert contents(copy) == before
 
 
-def test_what_a_scavenge_took_out_can_be_taken_back():
-    store, copy = new_store()
+def test_a_partly_scavenged_batch_can_be_truncated(store, copy):
     store.append("people", ANY, new_events(1))
     store.append("people", ANY, new_events(2))
     copy.remove(copy.events("people", 1, 1))
@@ -83,8 +84,7 @@ def test_what_a_scavenge_took_out_can_be_taken_back():
     assert not copy.begins(copy.end)
 
 
-def test_what_two_copies_have_in_common():
-    store, copy = new_store()
+def test_common_finds_where_two_copies_diverge(store, copy):
     other = LogCopy()
     for count in range(8):
         assert (copy.common(other), other.common(copy)) == (len(other.journal), len(other.journal))

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.embedded.cluster.clustering import small_cluster, talk_with
+from tests.embedded.cluster.clustering import talk_with
 from tests.embedded.groups.competing import ACK, CONNECT, ack, connect
 from tests.embedded.talk import ADMIN, append, commit, new_events, read_stream, subscribe
 from trio_extreme.embedded.cluster.gossip import Endpoints
@@ -22,32 +22,30 @@ def for_master(message):
 
 
 @pytest.mark.parametrize("state", [State.UNKNOWN, State.DISCOVERING, State.PRE_REPLICA, State.REPLICA])
-async def test_a_replica_serves_forwards_or_refuses_by_its_state(state, autojump_clock):
+async def test_a_replica_serves_forwards_or_refuses_by_its_state(cluster, state):
     follows = state in (State.PRE_REPLICA, State.REPLICA)
     refusal = Reason.NotMaster if follows else Reason.NotReady
-    async with small_cluster() as cluster:
-        talk = await talk_with(cluster.replicas[0])
-        for command, message, expected in (
-            (READ, read_stream("people"), [READ + 1]),
-            (SUBSCRIBE, subscribe("people"), [SUBSCRIBE + 1]),
-            (READ, for_master(read_stream("people")), [refusal]),
-            (Command.WRITE_EVENTS, for_master(append("people", new_events(1))), [refusal]),
-            (CONNECT, connect(), [refusal]),
-            (COMMIT, commit(1), [COMMIT + 1 if follows else refusal]),
-            # The master would refuse this id.
-            (ACK, ack([b"short"]), []),
-        ):
-            cluster.replicas[0]._service.role = state
-            await talk.tell(command, message, ADMIN)
-            replies = await talk.hear_for(0.1)
-            assert [getattr(reply.message, "reason", reply.command) for reply in replies] == expected
+    talk = await talk_with(cluster.replicas[0])
+    for command, message, expected in (
+        (READ, read_stream("people"), [READ + 1]),
+        (SUBSCRIBE, subscribe("people"), [SUBSCRIBE + 1]),
+        (READ, for_master(read_stream("people")), [refusal]),
+        (Command.WRITE_EVENTS, for_master(append("people", new_events(1))), [refusal]),
+        (CONNECT, connect(), [refusal]),
+        (COMMIT, commit(1), [COMMIT + 1 if follows else refusal]),
+        # The master would refuse this id.
+        (ACK, ack([b"short"]), []),
+    ):
+        cluster.replicas[0]._service.role = state
+        await talk.tell(command, message, ADMIN)
+        replies = await talk.hear_for(0.1)
+        assert [getattr(reply.message, "reason", reply.command) for reply in replies] == expected
 
 
-async def test_a_forwarded_commit_that_the_master_refuses_is_not_reported_as_a_success(autojump_clock):
-    async with small_cluster() as cluster:
-        cluster.master.faults.not_ready()
-        reply = await (await talk_with(cluster.replicas[0])).ask(COMMIT, commit(1))
-        assert (reply.command, reply.message.reason) == (Command.NOT_HANDLED, Reason.NotReady)
+async def test_a_forwarded_commit_that_the_master_refuses_is_not_reported_as_a_success(cluster):
+    cluster.master.faults.not_ready()
+    reply = await (await talk_with(cluster.replicas[0])).ask(COMMIT, commit(1))
+    assert (reply.command, reply.message.reason) == (Command.NOT_HANDLED, Reason.NotReady)
 
 
 @pytest.mark.parametrize(

@@ -1,10 +1,10 @@
 """Requests about groups, and a consumer for a `Desk`."""
 
-from tests.embedded.talk import ADMIN, new_id, pack
+from tests.embedded.talk import ADMIN, new_events, new_id, pack
 from trio_extreme.wire import schema
 from trio_extreme.wire.commands import Command
 
-CREATE, CREATED = Command.CREATE_PERSISTENT_SUBSCRIPTION, Command.CREATE_PERSISTENT_SUBSCRIPTION_COMPLETED
+CREATE = Command.CREATE_PERSISTENT_SUBSCRIPTION
 UPDATE, DELETE = Command.UPDATE_PERSISTENT_SUBSCRIPTION, Command.DELETE_PERSISTENT_SUBSCRIPTION
 CONNECT, CONFIRMED = Command.CONNECT_TO_PERSISTENT_SUBSCRIPTION, Command.PERSISTENT_SUBSCRIPTION_CONFIRMATION
 APPEARED = Command.PERSISTENT_SUBSCRIPTION_STREAM_EVENT_APPEARED
@@ -61,18 +61,21 @@ def nak(ids, action=NakAction.Retry, key="jobs::group", message="why"):
     )
 
 
+def link_or_event(push):
+    return push.event.link if push.event.HasField("link") else push.event.event
+
+
 class Worker:
     """A consumer of a group."""
 
-    def __init__(self, desk, size=10, *, key="jobs::group", caller=None):
-        self.caller = caller or desk.new_caller()
+    def __init__(self, server, size=10, *, key="jobs::group", caller=None):
+        self.caller = caller or server.new_caller()
         self.correlation = new_id()
         self.ids = {}
         self._key = key
-        self._seen = []
         stream, _, group = key.partition("::")
         self.tell(CONNECT, connect(size, group, stream))
-        self.confirmation = self._next(CONFIRMED)
+        self._next(CONFIRMED)
 
     def tell(self, command, message=b"", credentials=ADMIN):
         self.caller.tell(pack(command, message, credentials, self.correlation))
@@ -85,26 +88,16 @@ class Worker:
 
     def pushed(self):
         """Return the messages pushed since the last call."""
-        found = [reply for reply in self.caller.replies if reply.correlation == self.correlation]
-        events = []
-        for reply in found:
-            if reply.command == APPEARED:
-                self.caller.replies.remove(reply)
-                events.append(reply.message)
-                resolved = reply.message.event
-                record = resolved.link if resolved.HasField("link") else resolved.event
-                self.ids[record.event_number] = record.event_id
-        return events
+        replies = [reply for reply in self.caller.replies if reply[:2] == (APPEARED, self.correlation)]
+        for reply in replies:
+            self.caller.replies.remove(reply)
+            record = link_or_event(reply.message)
+            self.ids[record.event_number] = record.event_id
+        return [reply.message for reply in replies]
 
     def take(self):
         """Return the event number and retry count of each new message."""
-        return [
-            (
-                push.event.link.event_number if push.event.HasField("link") else push.event.event.event_number,
-                push.retryCount,
-            )
-            for push in self.pushed()
-        ]
+        return [(link_or_event(push).event_number, push.retryCount) for push in self.pushed()]
 
     def numbers(self):
         return [number for number, _ in self.take()]
@@ -117,27 +110,29 @@ class Worker:
 
     def unsubscribe(self):
         self.tell(UNSUBSCRIBE)
-        self.dropped()
-
-    def dropped(self):
-        """Assert that the subscription was dropped, ignoring earlier events."""
         self.pushed()
-        message = self._next(DROPPED)
-        assert not message.HasField("reason")
+        assert not self._next(DROPPED).HasField("reason")
         assert not self.pushed()
 
 
-def tick(desk, seconds=1.0):
+def tick(server, seconds=1.0):
     """Advance the clock and run the timers of all groups."""
-    desk.clock.seconds += seconds
-    desk.service.groups.tick()
+    server.clock.seconds += seconds
+    server.service.groups.tick()
 
 
-def start(desk, **changes):
-    """Create a group."""
-    assert desk.ask(CREATE, create(**changes)).result == 0
+def create_group(server, **changes):
+    assert server.ask(CREATE, create(**changes)).result == 0
 
 
-def texts(desk, stream):
-    """The data of all events of a stream."""
-    return [record.event.data for record in desk.store.records(stream)]
+def event_data(server, stream):
+    return [record.event.data for record in server.store.records(stream)]
+
+
+def worker_with_events(server, count, size=10, **changes):
+    """Create a group, write events, and return a consumer that has taken as many as it has room for."""
+    create_group(server, **changes)
+    worker = Worker(server, size)
+    server.write("jobs", new_events(count))
+    assert worker.numbers() == list(range(min(count, size)))
+    return worker

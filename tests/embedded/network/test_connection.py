@@ -1,20 +1,10 @@
-from contextlib import asynccontextmanager, suppress
-from random import Random
+from unittest.mock import AsyncMock
 
 import pytest
 import trio
 from trio.testing import wait_all_tasks_blocked
 
-from tests.embedded.talk import ADMIN, Talk, append, new_event, new_events, pack, read_stream, subscribe
-from trio_extreme.embedded.network.connection import Connection
-from trio_extreme.embedded.network.fault_injection import FaultInjector
-from trio_extreme.embedded.network.memory import MemoryStream, memory_connection
-from trio_extreme.embedded.network.scheduler import Scheduler
-from trio_extreme.embedded.requests.acl import DEFAULT_USERS
-from trio_extreme.embedded.service import Service
-from trio_extreme.embedded.storage.committer import Committer, run_inline
-from trio_extreme.embedded.storage.store import Store
-from trio_extreme.embedded.versions import find_version
+from tests.embedded.talk import append, new_event, new_events, pack, read_stream, subscribe, talk_to
 from trio_extreme.wire.commands import Command
 from trio_extreme.wire.framing import NO_CORRELATION
 
@@ -22,235 +12,172 @@ MIB = 1024 * 1024
 FORWARD = Command.READ_STREAM_EVENTS_FORWARD
 
 
-def new_service(version="4.1.1"):
-    return Service(Store(find_version(version)), DEFAULT_USERS)
+@pytest.fixture
+def version():
+    return "4.1.1"
 
 
-def new_connection(service, stream):
-    injector = FaultInjector(Scheduler())
-    return Connection(
-        service, stream, Random(1), injector, Committer(service.store.storage, run_inline, injector.go_on, lambda: None)
-    )
+@pytest.fixture
+async def talk(node):
+    return await talk_to(node)
 
 
-@asynccontextmanager
-async def serving(service, capacity=256 * 1024):
-    ours, theirs = memory_connection(capacity)
-    connection = new_connection(service, ours)
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(connection.run)
-        yield connection, Talk(theirs)
-        nursery.cancel_scope.cancel()
+@pytest.fixture
+def connection(node, talk):
+    """The node's end of `talk`."""
+    return next(iter(node._connections))
+
+
+async def request_pages(node, talk, size, count=1):
+    """Store an event of this size and request it, without reading the answers."""
+    node.store.append("people", -2, [new_event(data=bytes(size))])
+    for _ in range(count):
+        await talk.tell(FORWARD, read_stream("people", 0, 1))
+        await wait_all_tasks_blocked()
 
 
 # Answers
 
 
-async def test_many_pages_asked_for_at_once_reach_who_reads_them(autojump_clock):
-    service = new_service()
-    service.store.append("people", -2, [new_event(data=bytes(MIB)) for _ in range(4)])
-    async with serving(service) as (_, talk):
-        await talk.stream.send_all(b"".join(pack(FORWARD, read_stream("people", 0, 1)) for _ in range(30)))
-        pages = [await talk.hear() for _ in range(30)]
-    assert all(page is not None and len(page.message.events) == 1 for page in pages)
+async def test_a_client_that_reads_may_request_more_than_the_send_limit(node, talk):
+    node.store.append("people", -2, [new_event(data=bytes(MIB))])
+    await talk.stream.send_all(b"".join(pack(FORWARD, read_stream("people")) for _ in range(30)))
+    assert [len((await talk.hear()).message.events) for _ in range(30)] == [1] * 30
 
 
-async def test_small_frames_leave_together(autojump_clock):
-    async with serving(new_service()) as (_, talk):
-        await talk.stream.send_all(pack(Command.PING) * 20)
-        await wait_all_tasks_blocked()
-        assert len(await talk.stream.receive_some()) == 20 * len(pack(Command.PING))
+async def test_small_frames_are_sent_together(talk):
+    await talk.stream.send_all(pack(Command.PING) * 20)
+    await wait_all_tasks_blocked()
+    assert len(await talk.stream.receive_some()) == 20 * len(pack(Command.PING))
 
 
 # Ends
 
 
 @pytest.mark.parametrize("prefix", [3, 0, -1, 64 * MIB + 1, 2**31 - 1])
-async def test_a_frame_of_impossible_length_ends_it(prefix, autojump_clock):
-    async with serving(new_service()) as (_, talk):
-        # The length alone must be enough, even in pieces.
-        for byte in prefix.to_bytes(4, "little", signed=True):
-            await talk.stream.send_all(bytes([byte]))
-            await wait_all_tasks_blocked()
-        last_word = await talk.hear()
-        assert last_word[:2] == (Command.BAD_REQUEST, NO_CORRELATION)
-        assert await talk.hear() is None
-
-
-async def test_a_client_that_leaves_while_it_is_sent_to_is_forgotten(autojump_clock):
-    service = new_service()
-    service.store.append("people", -2, [new_event(data=bytes(MIB))])
-    async with serving(service) as (connection, talk):
-        await talk.tell(FORWARD, read_stream("people"))
+async def test_an_invalid_frame_length_ends_the_connection(talk, prefix):
+    # The length alone must be enough, even in pieces.
+    for byte in prefix.to_bytes(4, "little", signed=True):
+        await talk.stream.send_all(bytes([byte]))
         await wait_all_tasks_blocked()
-        assert connection._unsent > 0
-        await talk.stream.aclose()
-        await wait_all_tasks_blocked()
-        assert connection._scope.cancel_called
+    error = await talk.hear()
+    assert error[:2] == (Command.BAD_REQUEST, NO_CORRELATION)
+    assert await talk.hear() is None
 
 
-class Resetting(MemoryStream):
-    """A stream whose peer sent a reset."""
-
-    async def receive_some(self, max_bytes=None):
-        await trio.lowlevel.checkpoint()
-        raise trio.BrokenResourceError
-
-
-async def test_a_reset_ends_it(autojump_clock):
-    ours, theirs = memory_connection()
-    ours.__class__ = Resetting
-    await new_connection(new_service(), ours).run()
-    assert await theirs.receive_some() == b""
+async def test_a_client_that_closes_during_a_send_is_removed(node, talk):
+    await request_pages(node, talk, MIB)
+    assert node.traffic()[0].unsent > 0
+    await talk.stream.aclose()
+    await wait_all_tasks_blocked()
+    assert node.traffic() == []
 
 
-async def test_after_the_last_word_nothing_is_answered(autojump_clock):
-    bad, ping = pack(Command.PING), pack(Command.PING)
-    async with serving(new_service()) as (_, talk):
-        frame = bytearray(bad)
-        frame[5] = 0x02
-        await talk.stream.send_all(bytes(frame) + ping)
-        last_word = await talk.hear()
-        assert last_word.command == Command.BAD_REQUEST
-        assert await talk.hear() is None
+async def test_a_reset_ends_the_connection(talk, connection):
+    await wait_all_tasks_blocked()
+    connection._stream.receive_some = AsyncMock(side_effect=trio.BrokenResourceError)
+    await talk.tell(Command.HEARTBEAT_RESPONSE)
+    assert await talk.hear_for(1) == [None]
 
 
-async def test_last_words_that_nobody_reads_do_not_hold_it_up(autojump_clock):
-    async with serving(new_service(), capacity=30) as (connection, talk):
-        await talk.stream.send_all(pack(Command.PING, b"x" * 100))
-        await wait_all_tasks_blocked()
-        connection.shut_down()
-        start = trio.current_time()
-        await trio.sleep(5)
-        assert connection._scope.cancelled_caught
-        assert connection._scope.deadline - start == pytest.approx(1.0)
+async def test_a_closing_connection_waits_one_second_for_its_client_to_read(node, talk, connection):
+    await request_pages(node, talk, MIB)
+    connection.shut_down()
+    await trio.sleep(0.99)
+    assert node.traffic()
+    await trio.sleep(0.02)
+    assert node.traffic() == []
+
+
+async def test_requests_after_a_fatal_error_are_ignored(talk):
+    frame = bytearray(pack(Command.PING))
+    frame[5] = 0x02
+    await talk.stream.send_all(bytes(frame) + pack(Command.PING))
+    error = await talk.hear()
+    assert error.command == Command.BAD_REQUEST
+    assert await talk.hear() is None
 
 
 # Heartbeats
 
 
-async def test_any_byte_is_a_sign_of_life(autojump_clock):
-    async with serving(new_service()) as (_, talk):
-        for byte in pack(Command.PING) * 2:
-            await trio.sleep(2.9)
-            await talk.stream.send_all(bytes([byte]))
-        commands = []
-        while len(commands) < 3 or commands[-1] != Command.PONG:
-            reply = await talk.hear()
-            commands.append(reply.command)
-        assert set(commands) == {Command.HEARTBEAT_REQUEST, Command.PONG}
+async def test_any_byte_counts_as_an_answer_to_a_heartbeat(talk):
+    for byte in pack(Command.PING) * 2:
+        await trio.sleep(2.9)
+        await talk.stream.send_all(bytes([byte]))
+    commands = []
+    while len(commands) < 3 or commands[-1] != Command.PONG:
+        reply = await talk.hear()
+        commands.append(reply.command)
+    assert set(commands) == {Command.HEARTBEAT_REQUEST, Command.PONG}
 
 
-@pytest.mark.parametrize(("version", "asks"), [("4.1.1", 0), ("5.0", 3)])
-async def test_a_client_that_is_sent_nothing_is_asked_by_a_server_that_heartbeats_when_idle(
-    version, asks, autojump_clock
-):
+@pytest.mark.parametrize(("version", "heartbeats"), [("4.1.1", 0), ("5.0", 3)])
+async def test_later_servers_send_heartbeats_if_they_have_nothing_else_to_send(talk, version, heartbeats):
     """Only every other interval, because a heartbeat counts as traffic."""
-    async with serving(new_service(version)) as (_, talk):
-        for _ in range(11):
-            await talk.tell(Command.HEARTBEAT_RESPONSE)
-            await trio.sleep(1)
-        assert [reply and reply.command for reply in await talk.hear_for(0.1)] == [Command.HEARTBEAT_REQUEST] * asks
+    for _ in range(11):
+        await talk.tell(Command.HEARTBEAT_RESPONSE)
+        await trio.sleep(1)
+    assert [reply and reply.command for reply in await talk.hear_for(0.1)] == [Command.HEARTBEAT_REQUEST] * heartbeats
 
 
 @pytest.mark.parametrize(("version", "asked"), [("4.1.1", [2, 5]), ("5.0", [2, 6])])
-async def test_when_a_client_is_asked_that_answered_once(version, asked, autojump_clock):
+async def test_the_time_of_the_second_heartbeat_depends_on_the_version(talk, version, asked):
     """5.0 checks at fixed intervals. 4.1.1 restarts the interval after the timeout."""
-    async with serving(new_service(version)) as (_, talk):
-        times = []
-        start = trio.current_time()
-        while await talk.hear():
-            times.append(trio.current_time() - start)
-            if len(times) == 1:
-                await trio.sleep(0.5)
-                await talk.tell(Command.HEARTBEAT_RESPONSE)
-        assert times == [pytest.approx(time) for time in asked]
-        assert trio.current_time() - start == pytest.approx(asked[-1] + 1)
+    times = []
+    start = trio.current_time()
+    while await talk.hear():
+        times.append(trio.current_time() - start)
+        if len(times) == 1:
+            await trio.sleep(0.5)
+            await talk.tell(Command.HEARTBEAT_RESPONSE)
+    assert times == [pytest.approx(time) for time in asked]
+    assert trio.current_time() - start == pytest.approx(asked[-1] + 1)
 
 
-async def test_a_client_that_does_not_read_is_cut_off_for_its_silence_too(autojump_clock):
-    service = new_service()
-    service.store.append("people", -2, [new_event(data=bytes(MIB))])
-    async with serving(service) as (connection, talk):
-        await talk.tell(FORWARD, read_stream("people"))
-        await trio.sleep(5.1)
-        assert connection._scope.cancel_called
+async def test_the_heartbeat_timeout_applies_while_a_send_is_blocked(node, talk):
+    await request_pages(node, talk, MIB)
+    await trio.sleep(5.1)
+    assert node.traffic() == []
 
 
 # Limits
 
 
-async def ask_for_pages(talk, number):
-    for _ in range(number):
-        await talk.tell(FORWARD, read_stream("people", 0, 1))
-        await wait_all_tasks_blocked()
+@pytest.mark.parametrize("version", ["3.9.4", "4.1.1"])
+async def test_only_later_servers_have_a_send_limit(node, talk, version):
+    await request_pages(node, talk, 10 * MIB, count=12)
+    await trio.sleep(1.1)
+    if version == "3.9.4":
+        assert [(await talk.hear()).command for _ in range(12)] == [FORWARD + 1] * 12
+    else:
+        assert node.traffic() == []
 
 
-async def keep_alive(talk):
-    with suppress(trio.BrokenResourceError):
-        while True:
-            await trio.sleep(0.5)
-            await talk.tell(Command.HEARTBEAT_RESPONSE)
+async def test_one_frame_may_exceed_the_send_limit_and_the_next_closes_the_connection(node, talk, connection):
+    await request_pages(node, talk, 11 * MIB)
+    assert not connection.hanging_up
+    assert len((await talk.hear()).message.events) == 1
+    await request_pages(node, talk, 11 * MIB)
+    await talk.tell(Command.PING)
+    await trio.sleep(0.1)
+    page, reason, end = await talk.hear_for(1)
+    assert (page.command, reason[:2], end) == (FORWARD + 1, (Command.BAD_REQUEST, NO_CORRELATION), None)
+    assert b"Connection pending send bytes is too large" in reason.message
 
 
-@pytest.mark.parametrize(("version", "arrive"), [("3.9.4", 12), ("4.1.1", None)])
-async def test_a_client_that_does_not_read_its_pages(version, arrive, autojump_clock):
-    """As seen of real servers: twelve pages of 10 MiB asked for, and none read for three seconds."""
-    service = new_service(version)
-    service.store.append("people", -2, [new_event(data=bytes(10 * MIB))])
-    async with serving(service) as (connection, talk), trio.open_nursery() as nursery:
-        nursery.start_soon(keep_alive, talk)
-        await ask_for_pages(talk, 12)
-        await trio.sleep(0.9)
-        if arrive is None:
-            await trio.sleep(0.2)
-            assert connection._scope.cancelled_caught
-        else:
-            pages = [await talk.hear() for _ in range(arrive)]
-            assert all(page is not None and page.command == FORWARD + 1 for page in pages)
-        nursery.cancel_scope.cancel()
+@pytest.mark.parametrize("version", ["3.9.4"])
+async def test_too_many_queued_frames_close_the_connection(node, talk, connection):
+    await talk.ask(Command.SUBSCRIBE_TO_STREAM, subscribe("people"))
+    (record,) = node.store.append("people", -2, new_events(1)).records
+    for count, is_closing in ((50_001, False), (1, True), (1, True)):
+        node._service.hub.publish([record] * count)
+        assert connection.hanging_up is is_closing
+    assert [reply and reply.command for reply in await talk.hear_for(1)] == [Command.BAD_REQUEST, None]
 
 
-async def test_what_waits_is_counted_before_a_frame_is_queued(autojump_clock):
-    """One page above the limit is sent. The next frame closes the connection."""
-    service = new_service()
-    service.store.append("people", -2, [new_event(data=bytes(11 * MIB))])
-    async with serving(service) as (connection, talk):
-        await ask_for_pages(talk, 1)
-        assert not connection.hanging_up
-        page = await talk.hear()
-        assert len(page.message.events) == 1
-
-        await ask_for_pages(talk, 1)
-        await talk.tell(Command.PING)
-        await trio.sleep(0.1)
-        assert connection.hanging_up
-        assert (await talk.hear() or page).command == FORWARD + 1
-        reason = await talk.hear()
-        assert reason[:2] == (Command.BAD_REQUEST, NO_CORRELATION)
-        assert b"Connection pending send bytes is too large" in reason.message
-        assert await talk.hear() is None
-
-
-async def test_too_many_frames_close_it(autojump_clock):
-    service = new_service("3.9.4")
-    async with serving(service, capacity=100) as (connection, talk):
-        await talk.ask(Command.SUBSCRIBE_TO_STREAM, subscribe("people"))
-        (record,) = appended = service.store.append("people", -2, new_events(1)).records
-        service.hub.publish(appended)
-        await wait_all_tasks_blocked()
-        service.hub.publish([record] * 50_001)
-        assert not connection.hanging_up
-        service.hub.publish([record])
-        assert connection.hanging_up
-        service.hub.publish([record])
-        assert len(connection._queue) == 1
-
-
-async def test_a_slow_client_holds_up_nobody_else(autojump_clock):
-    service = new_service()
-    async with serving(service) as (_, slow), serving(service) as (_, other):
-        await slow.ask(Command.SUBSCRIBE_TO_STREAM, subscribe("people"))
-        for _ in range(15):
-            reply = await other.ask(Command.WRITE_EVENTS, append("people", [new_event(data=bytes(MIB))]), ADMIN)
-            assert reply.message.result == 0
+async def test_a_slow_subscriber_does_not_block_writers(node, talk):
+    await (await talk_to(node)).ask(Command.SUBSCRIBE_TO_STREAM, subscribe("people"))
+    for _ in range(15):
+        reply = await talk.ask(Command.WRITE_EVENTS, append("people", [new_event(data=bytes(MIB))]))
+        assert reply.message.result == 0

@@ -29,7 +29,7 @@ from trio_extreme.wire.framing import encode_frame
 
 # Deeper than Python 3.11 can recurse; much more would make a failing example unreadable.
 DEEP = 2000
-HIDES_ALL = b"9223372036854775807"
+MAX_INT64 = b"9223372036854775807"
 # These examples are expensive. The long run has a larger default.
 FEWER_EXAMPLES = settings(max_examples=settings.default.max_examples // 4)
 
@@ -43,10 +43,10 @@ WIDE = st.sampled_from([0, 1, 2, -1, -2, -3, -4, 2**31 - 1, 2**31, -(2**31), 2**
 WIDE_NUMBERS = WIDE | st.integers(-5, 1000) | st.integers(-(2**63), 2**63 - 1)
 NARROW_NUMBERS = st.sampled_from([0, 1, -1, 100, 4096, 4097, 2**31 - 1, -(2**31)])
 IDS = st.integers(0, 5).map(lambda number: number.to_bytes(16, "big")) | st.binary(max_size=20)
-IDS_THAT_ARE_RIGHT = st.builds(new_id)
+VALID_IDS = st.builds(new_id)
 
 NUMBERS_IN_JSON = st.sampled_from(
-    [HIDES_ALL, b"9" * 30, b"9223372036854775808", b"-9223372036854775809", b"2147483647", b"922337203686"]
+    [MAX_INT64, b"9" * 30, b"9223372036854775808", b"-9223372036854775809", b"2147483647", b"922337203686"]
 ) | st.sampled_from([b"0", b"1", b"-1", b"1e400", b"NaN", b"true", b"null", b'"\\ud800"', b"9" * 5000, b"[" * DEEP])
 ROLES_IN_JSON = st.sampled_from([b'"$all"', b'["ops","\\udfff"]', b"[]", b"[[]]", b"{}", b"[" * DEEP, b"1"])
 METADATA = st.builds(
@@ -71,7 +71,7 @@ DATA = METADATA | SETTINGS | LINKS | GARBAGE
 
 EVENTS = st.builds(
     schema.NewEvent,
-    event_id=IDS_THAT_ARE_RIGHT | IDS,
+    event_id=VALID_IDS | IDS,
     event_type=st.sampled_from(["$>", "$>", "$metadata", "$settings", "$streamDeleted", "x", ""]),
     data_content_type=st.sampled_from([1, 1, 0, -1, 2**31 - 1]),
     metadata_content_type=NARROW_NUMBERS,
@@ -98,27 +98,26 @@ MESSAGES = {
         schema.IdentifyClient, version=st.sampled_from([1, 1, 1, 0, 2, -1, 2**31 - 1]), connection_name=TEXTS
     ),
 }
-BOTH = st.sampled_from(["s", "l"])
+TWO_STREAMS = st.sampled_from(["s", "l"])
 # Valid requests with odd metadata and links.
-RIGHT_MESSAGES = [
+VALID_MESSAGES = [
     (
         Command.WRITE_EVENTS,
-        st.builds(append, BOTH.map("$$".__add__), st.tuples(st.builds(partial(new_event, "$metadata"), METADATA))),
+        st.builds(
+            append, TWO_STREAMS.map("$$".__add__), st.tuples(st.builds(partial(new_event, "$metadata"), METADATA))
+        ),
     ),
-    (Command.WRITE_EVENTS, st.builds(append, BOTH, st.tuples(st.builds(partial(new_event, "$>"), LINKS)))),
-    (Command.READ_EVENT, st.builds(read_event, BOTH, st.sampled_from([0, -1]), links=st.booleans())),
-    (Command.READ_STREAM_EVENTS_FORWARD, st.builds(read_stream, BOTH, links=st.booleans())),
-    (Command.READ_STREAM_EVENTS_BACKWARD, st.builds(read_stream, BOTH, st.just(-1), links=st.booleans())),
-    (Command.DELETE_STREAM, st.builds(delete, BOTH)),
+    (Command.WRITE_EVENTS, st.builds(append, TWO_STREAMS, st.tuples(st.builds(partial(new_event, "$>"), LINKS)))),
+    (Command.READ_EVENT, st.builds(read_event, TWO_STREAMS, st.sampled_from([0, -1]), links=st.booleans())),
+    (Command.READ_STREAM_EVENTS_FORWARD, st.builds(read_stream, TWO_STREAMS, links=st.booleans())),
+    (Command.READ_STREAM_EVENTS_BACKWARD, st.builds(read_stream, TWO_STREAMS, st.just(-1), links=st.booleans())),
+    (Command.DELETE_STREAM, st.builds(delete, TWO_STREAMS)),
 ]
-RIGHT_REQUESTS = st.one_of(
-    *(st.builds(pack, st.just(command), messages, st.just(ADMIN)) for command, messages in RIGHT_MESSAGES)
+VALID_REQUESTS = st.one_of(
+    *(st.builds(pack, st.just(command), messages, st.just(ADMIN)) for command, messages in VALID_MESSAGES)
 )
 REQUESTS = st.one_of(
-    *(
-        st.builds(pack, st.just(command), messages, CREDENTIALS, IDS_THAT_ARE_RIGHT)
-        for command, messages in MESSAGES.items()
-    ),
+    *(st.builds(pack, st.just(command), messages, CREDENTIALS, VALID_IDS) for command, messages in MESSAGES.items()),
     st.builds(pack, st.sampled_from([Command.UNSUBSCRIBE_FROM_STREAM, Command.PING, Command.AUTHENTICATE]), GARBAGE),
 )
 
@@ -132,7 +131,7 @@ FRAMES_OF_GARBAGE = st.builds(
     st.builds(encode_frame, st.integers(0, 255), st.sampled_from([bytes(16), b"\xff" * 16]), GARBAGE),
     st.integers(0, 255),
 )
-STREAMS_OF_BYTES = st.lists(REQUESTS | RIGHT_REQUESTS | FRAMES_OF_GARBAGE, max_size=30).map(b"".join)
+STREAMS_OF_BYTES = st.lists(REQUESTS | VALID_REQUESTS | FRAMES_OF_GARBAGE, max_size=30).map(b"".join)
 
 
 async def read_all(talk):
@@ -171,16 +170,16 @@ def test_no_requests_bring_the_node_down(attacks, version):
 
 
 @FEWER_EXAMPLES
-@given(requests=st.lists(RIGHT_REQUESTS, max_size=30), version=st.sampled_from(list(VERSIONS)))
+@given(requests=st.lists(VALID_REQUESTS, max_size=30), version=st.sampled_from(list(VERSIONS)))
 def test_no_metadata_and_no_links_bring_the_node_down(requests, version):
     run_attack([b"".join(requests)], version)
 
 
 def damage(data, changes):
     damaged = bytearray(data)
-    for place, byte in changes:
+    for offset, byte in changes:
         if damaged:
-            damaged[place % len(damaged)] = byte
+            damaged[offset % len(damaged)] = byte
     return bytes(damaged)
 
 

@@ -1,12 +1,12 @@
 import pytest
 import trio
-from hypothesis import given, settings, strategies as st
+from hypothesis import given, strategies as st
 from trio.testing import check_two_way_stream, wait_all_tasks_blocked
 
 from trio_extreme.embedded.network.memory import memory_connection
 
 
-async def test_it_keeps_the_contract_of_trios_streams():
+async def test_memory_streams_keep_trios_contract():
     async def make():
         return memory_connection()
 
@@ -19,7 +19,7 @@ async def test_it_keeps_the_contract_of_trios_streams():
     await check_two_way_stream(make, make_clogged)
 
 
-async def test_what_was_sent_before_closing_can_be_read():
+async def test_data_sent_before_closing_can_be_read():
     left, right = memory_connection()
     await left.send_all(b"last words")
     await left.aclose()
@@ -29,7 +29,7 @@ async def test_what_was_sent_before_closing_can_be_read():
         await right.send_all(b"too late")
 
 
-async def test_closing_while_the_peer_waits_ends_its_waiting():
+async def test_closing_wakes_up_the_reader_and_writer_of_the_other_end():
     left, right = memory_connection(1)
     await right.send_all(b"x")
 
@@ -47,7 +47,6 @@ async def test_closing_while_the_peer_waits_ends_its_waiting():
         await left.aclose()
 
 
-@settings(deadline=None)
 @given(st.lists(st.binary(max_size=30)), st.integers(1, 12), st.integers(1, 20))
 def test_bytes_arrive_as_they_were_sent(chunks, capacity, max_bytes):
     received = bytearray()

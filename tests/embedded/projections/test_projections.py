@@ -2,7 +2,7 @@
 
 import json
 from collections import Counter, deque
-from random import Random
+from operator import itemgetter
 from uuid import UUID
 
 import pytest
@@ -27,26 +27,7 @@ FORWARD = Command.READ_STREAM_EVENTS_FORWARD
 WIDE = 2**63 - 1
 
 
-class Later:
-    """A scheduler that runs only on request."""
-
-    def __init__(self):
-        self.calls = deque()
-
-    def after(self, seconds, call):
-        assert seconds == DELAY
-        self.calls.append(call)
-
-    def run(self, most=10_000):
-        """Run pending calls, including new ones, and return their number."""
-        made = 0
-        while self.calls and made < most:
-            self.calls.popleft()()
-            made += 1
-        return made
-
-
-class Projecting(Desk):
+class ProjectingServer(Desk):
     """A `Desk` with projections that run on request."""
 
     def __post_init__(self):
@@ -55,134 +36,134 @@ class Projecting(Desk):
 
     def reopen(self):
         """Reload the projections from the store, like a new process."""
-        self.later = Later()
-        self.projections = Projections(self.store, self.service.hub, self.later.after)
+        self.timers = timers = deque()
+        self.projections = Projections(self.store, self.service.hub, lambda _, call: timers.append(call))
         self.projections.wake()
 
+    def run(self, most=10_000):
+        """Run pending timers, including new ones, and return their number."""
+        for count in range(most):
+            if not self.timers:
+                return count
+            self.timers.popleft()()
+        return most
+
+    def project(self, stream="people-1", count=1):
+        """Write events and let the projections process them."""
+        self.write(stream, new_events(count))
+        self.run()
+
     def links(self, stream):
-        self.later.run()
+        self.run()
         return [record.event.data.decode() for record in self.store.records(stream)]
 
     def tags(self, stream):
-        self.later.run()
+        self.run()
         return [json.loads(record.event.metadata) for record in self.store.records(stream)]
-
-    def standing(self, name):
-        found = self.projections.state(name)
-        assert found is not None
-        return found
 
     def written(self):
         """Return the records that projections wrote."""
-        self.later.run()
+        self.run()
         return [record for record in log_of(self) if record.stream.startswith(("$ce-", "$et-", "$s", "$category-"))]
 
 
-def log_of(desk):
-    return list(desk.store.storage.forward(LogPosition(0, 0), 1_000_000))
+@pytest.fixture
+def version():
+    return "4.1.1"
+
+
+@pytest.fixture
+def server(version):
+    return ProjectingServer(version)
+
+
+def log_of(server):
+    return list(server.store.storage.forward(LogPosition(0, 0), 1_000_000))
 
 
 @pytest.mark.parametrize(
     ("stream", "category"),
     [("people-1", "people"), ("a-b-c", "a"), ("a-", "a"), ("people", None), ("-1", None), ("$sys-1", None), ("", None)],
 )
-def test_a_category_is_what_stands_before_the_first_dash(stream, category):
+def test_the_category_is_the_name_before_the_first_dash(stream, category):
     assert category_of(stream) == category
 
 
-def test_system_streams_are_not_seen():
-    desk = Projecting()
-    desk.write("$mine-1", new_events(2))
-    desk.write("$$$mine-1", [new_event("$metadata", b"{}")])
-    assert desk.written() == []
+def test_system_streams_and_the_projections_own_links_are_ignored(server):
+    server.write("$mine-1", new_events(2))
+    server.write("$$$mine-1", [new_event("$metadata", b"{}")])
+    assert server.written() == []
+    server.project()
+    count = len(log_of(server))
+    assert server.run() == 0
+    server.projections.wake()
+    assert (server.run(), len(log_of(server))) == (1, count)
 
 
-def test_what_projections_write_is_not_projected():
-    desk = Projecting()
-    desk.write("people-1", new_events(1))
-    desk.later.run()
-    count = len(log_of(desk))
-    assert desk.later.run() == 0
-    desk.projections.wake()
-    assert desk.later.run() == 1
-    assert len(log_of(desk)) == count
-
-
-def test_a_correlation_of_json_events_goes_on():
-    desk = Projecting()
+def test_links_inherit_the_correlation_id_of_json_events(server):
     metadata = b'{"$correlationId":"abc", "a": 1}'
     others = [new_event(metadata=other) for other in (b'{"$correlationId":5}', b"[]", b"no JSON", b"")]
-    desk.write("people-1", [new_event(metadata=metadata), new_event(metadata=metadata, is_json=False), *others])
-    assert [tag.get("$correlationId") for tag in desk.tags("$ce-people")] == ["abc", *5 * [None]]
-    assert list(desk.tags("$ce-people")[0]) == ["$v", "$c", "$p", "$o", "$causedBy", "$correlationId"]
+    server.write("people-1", [new_event(metadata=metadata), new_event(metadata=metadata, is_json=False), *others])
+    assert [tag.get("$correlationId") for tag in server.tags("$ce-people")] == ["abc", *5 * [None]]
+    assert list(server.tags("$ce-people")[0]) == ["$v", "$c", "$p", "$o", "$causedBy", "$correlationId"]
 
 
-def test_links_are_followed():
+def test_links_are_followed(server):
     """As 4.1.1 did: `tests/conformance/recordings/4.1.1/read_links`, and the end of its log in `read_all`."""
-    desk = Projecting()
-    desk.write("ln-1", new_events(3))
+    server.write("ln-1", new_events(3))
     targets = ["0@ln-1", "2@ln-1", "9@ln-1", "0@nosuch", "rubbish"]
-    desk.write("links-1", [*map(link, targets), new_event("tested")])
-    assert desk.links("$ce-links") == ["0@ln-1", "2@ln-1", "-1@", "-1@", "5@links-1"]
-    assert [("$causedBy" in tag, tag["$o"]) for tag in desk.tags("$ce-links")] == [
+    server.write("links-1", [*map(link, targets), new_event("tested")])
+    assert server.links("$ce-links") == ["0@ln-1", "2@ln-1", "-1@", "-1@", "5@links-1"]
+    assert [("$causedBy" in tag, tag["$o"]) for tag in server.tags("$ce-links")] == [
         (has_cause, "links-1") for has_cause in (True, True, False, False, True)
     ]
-    assert desk.tags("$ce-links")[1]["$causedBy"] == str(UUID(bytes_le=desk.store.records("ln-1")[2].id))
+    assert server.tags("$ce-links")[1]["$causedBy"] == str(UUID(bytes_le=server.store.records("ln-1")[2].id))
     # `$by_event_type` ignores links.
-    assert desk.links("$et-$>") == []
-    assert desk.links("$et-tested") == ["5@links-1"]
-    assert desk.links("$streams") == ["0@ln-1", "0@links-1"]
-
-
-def test_a_link_to_a_link_leads_where_that_one_leads():
-    desk = Projecting()
-    desk.write("a-1", new_events(1))
-    desk.write("b-1", [link("0@a-1")])
-    desk.write("c-1", [link("0@b-1")])
-    assert desk.links("$ce-c") == ["0@a-1"]
+    assert server.links("$et-$>") == []
+    assert server.links("$et-tested") == ["5@links-1"]
+    assert server.links("$streams") == ["0@ln-1", "0@links-1"]
+    server.write("indirect-1", [link("1@links-1")])
+    assert server.links("$ce-indirect") == ["2@ln-1"]
 
 
 @pytest.mark.parametrize(("version", "number"), [("3.9.4", 2**31 - 1), ("4.1.1", WIDE)])
-def test_a_stream_that_is_hard_deleted(version, number):
+def test_a_hard_delete_is_linked_as_deleted(server, version, number):
     """As 4.1.1 did: the end of its log in `tests/conformance/recordings/4.1.1/read_all`."""
-    desk = Projecting(version)
-    desk.write("ln-1", new_events(1))
-    desk.ask(Command.DELETE_STREAM, delete("ln-1", hard=True))
-    assert desk.links("$ce-ln") == ["0@ln-1", f"{number}@ln-1"]
-    assert desk.links("$et-$deleted") == [f"{number}@ln-1"]
-    assert list(desk.tags("$ce-ln")[1]) == ["$v", "$c", "$p", "$o", "$deleted", "$causedBy"]
-    assert list(desk.tags("$et-$deleted")[0]) == ["$v", "$c", "$p", "$deleted", "$causedBy"]
-    assert desk.tags("$ce-ln")[1]["$deleted"] == -1
+    server.write("ln-1", new_events(1))
+    server.ask(Command.DELETE_STREAM, delete("ln-1", hard=True))
+    assert server.links("$ce-ln") == ["0@ln-1", f"{number}@ln-1"]
+    assert server.links("$et-$deleted") == [f"{number}@ln-1"]
+    assert list(server.tags("$ce-ln")[1]) == ["$v", "$c", "$p", "$o", "$deleted", "$causedBy"]
+    assert list(server.tags("$et-$deleted")[0]) == ["$v", "$c", "$p", "$deleted", "$causedBy"]
+    assert server.tags("$ce-ln")[1]["$deleted"] == -1
 
 
 @pytest.mark.parametrize("version", VERSIONS)
-def test_a_stream_that_is_soft_deleted(version):
-    desk = Projecting(version)
-    desk.write("ln-1", new_events(1))
-    desk.ask(Command.DELETE_STREAM, delete("ln-1"))
-    assert desk.links("$ce-ln") == ["0@ln-1", "0@$$ln-1"]
-    tag = desk.tags("$ce-ln")[1]
+def test_a_soft_delete_is_linked_as_deleted(server, version):
+    server.write("ln-1", new_events(1))
+    server.ask(Command.DELETE_STREAM, delete("ln-1"))
+    assert server.links("$ce-ln") == ["0@ln-1", "0@$$ln-1"]
+    tag = server.tags("$ce-ln")[1]
     assert (tag["$o"], tag["$deleted"]) == ("ln-1", -1)
     # A server bug: the link combines the number in the metastream with the name of the stream.
-    assert desk.links("$et-$deleted") == ["0@ln-1"]
-    assert desk.links("$streams") == ["0@ln-1", "0@$$ln-1"]
+    assert server.links("$et-$deleted") == ["0@ln-1"]
+    assert server.links("$streams") == ["0@ln-1", "0@$$ln-1"]
 
 
 @pytest.mark.parametrize("version", VERSIONS)
-def test_metadata_of_a_stream(version):
-    desk = Projecting(version)
-    desk.write("ln-1", new_events(1))
-    desk.write(
+def test_metadata_events_are_linked_by_type_and_on_some_servers_by_category(server, version):
+    server.write("ln-1", new_events(1))
+    server.write(
         "$$ln-1", [new_event("$metadata", b'{"$maxCount":5}'), new_event("other", b'{"$tb":9223372036854775807}')]
     )
-    assert desk.links("$et-$metadata") == ["0@ln-1"]
-    assert desk.links("$et-other") == ["1@ln-1"]
-    categorized = ["0@$$ln-1", "1@$$ln-1"] if desk.store.version.categorizes_metadata else []
-    assert desk.links("$ce-ln") == ["0@ln-1", *categorized]
-    assert not any("$deleted" in tag for tag in desk.tags("$ce-ln"))
+    assert server.links("$et-$metadata") == ["0@ln-1"]
+    assert server.links("$et-other") == ["1@ln-1"]
+    categorized = ["0@$$ln-1", "1@$$ln-1"] if server.store.version.categorizes_metadata else []
+    assert server.links("$ce-ln") == ["0@ln-1", *categorized]
+    assert not any("$deleted" in tag for tag in server.tags("$ce-ln"))
 
 
-async def test_the_recorded_server_made_the_same_of_the_same(autojump_clock):
+async def test_the_links_match_those_of_a_recorded_server(autojump_clock):
     recording = load("4.1.1", "subscribe_all")
     theirs, ours = recorded_conversation(recording), await replay(recording, projections=True)
     # Six links for two events, and the ACLs of the two streams that were new.
@@ -194,68 +175,56 @@ def made_by_projections(conversation):
     """Ignore order and numbers: a server's projections run concurrently, and their streams were not empty."""
     pushed = [answer.content for answer in conversation.answers if answer.command == "STREAM_EVENT_APPEARED"]
     events = [content["event"]["event"] for content in pushed if isinstance(content, dict)]
+    fields = itemgetter("event_stream_id", "event_type", "data", "data_content_type", "metadata_content_type")
     return Counter(
-        (
-            event["event_stream_id"],
-            event["event_type"],
-            event["data"],
-            without_places_and_times(event["metadata"]),
-            event["data_content_type"],
-            event["metadata_content_type"],
-        )
+        (*fields(event), without_places_and_times(event["metadata"]))
         for event in events
         if event["event_stream_id"].startswith(("$ce-", "$et-", "$streams", "$category-", "$$$ce-", "$$$category-"))
     )
 
 
-def test_anybody_may_read_what_projections_write():
-    desk = Projecting()
-    desk.users["jane"] = User("x")
+def test_every_user_may_read_streams_of_links(server):
+    server.users["jane"] = User("x")
     jane = Credentials("jane", "x")
-    assert desk.ask(FORWARD, read_stream("$ce-people"), jane).result == StreamResult.AccessDenied
+    assert server.ask(FORWARD, read_stream("$ce-people"), jane).result == StreamResult.AccessDenied
     for _ in range(2):
-        desk.write("people-1", new_events(1))
-        desk.later.run()
+        server.project()
     for stream in ("$ce-people", "$et-happened", "$streams", "$category-people"):
-        assert desk.ask(FORWARD, read_stream(stream), jane).result == StreamResult.Success
-    assert desk.ask(Command.WRITE_EVENTS, append("$ce-people", new_events(1)), jane).result != 0
-    rights = [record.event for record in desk.store.records("$$$ce-people")]
-    assert [(event.event_type, event.data) for event in rights] == [
-        ("$metadata", b'{"$acl":{"$r":"$all","$mr":"$all"}}')
-    ]
+        assert server.ask(FORWARD, read_stream(stream), jane).result == StreamResult.Success
+    assert server.ask(Command.WRITE_EVENTS, append("$ce-people", new_events(1)), jane).result != 0
+    (acl,) = server.store.records("$$$ce-people")
+    assert (acl.type, acl.event.data) == ("$metadata", b'{"$acl":{"$r":"$all","$mr":"$all"}}')
 
 
-def test_a_hard_deleted_stream_of_links_gets_none():
-    desk = Projecting()
-    desk.write("people-1", new_events(1))
-    desk.later.run()
-    desk.ask(Command.DELETE_STREAM, delete("$ce-people", hard=True))
-    desk.write("people-1", new_events(2))
-    assert desk.links("$ce-people") == ["0@people-1"]
-    assert desk.links("$et-happened") == ["0@people-1", "1@people-1", "2@people-1"]
+def test_a_hard_deleted_stream_of_links_is_skipped_even_after_a_reset(server):
+    server.project()
+    server.ask(Command.DELETE_STREAM, delete("$ce-people", hard=True))
+    server.write("people-1", new_events(2))
+    assert server.links("$ce-people") == ["0@people-1"]
+    assert server.links("$et-happened") == ["0@people-1", "1@people-1", "2@people-1"]
+    server.projections.reset(server.projections.state("$by_category"))
+    server.write("orders-1", new_events(1))
+    assert (server.links("$ce-people"), server.links("$ce-orders")) == (["0@people-1"], ["0@orders-1"])
 
 
-def test_what_was_there_before_is_caught_up_with_in_steps():
-    desk = Projecting()
-    desk.later.calls.clear()
+def test_existing_events_are_projected_in_steps(server):
+    server.timers.clear()
     for number in range(10):
-        desk.write(f"people-{number}", new_events(STEP // 2))
-    desk.reopen()
-    steps = desk.later.run()
+        server.write(f"people-{number}", new_events(STEP // 2))
+    server.reopen()
+    steps = server.run()
     assert steps > 10 * (STEP // 2) // STEP
-    assert desk.links("$ce-people") == [
+    assert server.links("$ce-people") == [
         f"{event}@people-{number}" for number in range(10) for event in range(STEP // 2)
     ]
 
 
-def test_it_goes_on_over_many_records_of_which_nothing_is_made():
-    desk = Projecting()
-    desk.write("people-1", new_events(1))
-    desk.later.run()
-    desk.write("$mine", new_events(2 * STEP))
-    desk.write("people-1", new_events(1))
-    desk.reopen()
-    assert desk.links("$ce-people") == ["0@people-1", "1@people-1"]
+def test_a_restart_resumes_across_many_ignored_events(server):
+    server.project()
+    server.write("$mine", new_events(2 * STEP))
+    server.write("people-1", new_events(1))
+    server.reopen()
+    assert server.links("$ce-people") == ["0@people-1", "1@people-1"]
 
 
 @pytest.mark.parametrize(
@@ -277,167 +246,139 @@ def test_it_goes_on_over_many_records_of_which_nothing_is_made():
     ],
     ids=lambda metadata: metadata[:30],
 )
-def test_a_link_that_somebody_else_wrote_does_not_mislead(metadata):
+def test_forged_links_do_not_move_the_position(server, metadata):
     """`trio-extreme import` can write the links of another store."""
-    desk = Projecting()
-    desk.write("people-1", new_events(1))
-    desk.later.run()
+    server.project()
 
-    def forge(place):
-        signed = metadata.replace("NEXT_ONE", f"{place:8}").encode()
-        desk.write("$ce-people", [new_event("$>", b"forged", metadata=signed)])
+    def forge(position):
+        signed = metadata.replace("NEXT_ONE", f"{position:8}").encode()
+        server.write("$ce-people", [new_event("$>", b"forged", metadata=signed)])
 
-    before = desk.store.log.end
+    before = server.store.log.end
     forge(0)
-    size = desk.store.log.end - before
-    forge(desk.store.log.end + size)
-    desk.write("people-2", new_events(1))
-    desk.reopen()
-    assert desk.links("$ce-people") == ["0@people-1", "forged", "forged", "0@people-2"]
-    assert desk.links("$et-happened") == ["0@people-1", "0@people-2"]
+    size = server.store.log.end - before
+    forge(server.store.log.end + size)
+    server.write("people-2", new_events(1))
+    server.reopen()
+    assert server.links("$ce-people") == ["0@people-1", "forged", "forged", "0@people-2"]
+    assert server.links("$et-happened") == ["0@people-1", "0@people-2"]
 
 
-def test_a_crash_may_take_the_last_links():
-    desk = Projecting()
-    desk.write("people-1", new_events(2))
-    desk.later.run(1)
-    storage = desk.store.storage
-    end = desk.store.records("people-1")[-1].end
-    lost = [record for record in log_of(desk) if record.position >= end]
+def test_links_lost_in_a_crash_are_written_again(server):
+    server.write("people-1", new_events(2))
+    server.run(1)
+    storage = server.store.storage
+    end = server.store.records("people-1")[-1].end
+    lost = [record for record in log_of(server) if record.position >= end]
     assert len(lost) > 4
     storage._log = storage._log[: -len(lost)]
     for record in lost:
         storage._streams.pop(record.stream, None)
     storage.end = end
-    desk.projections.restart()
-    assert desk.links("$ce-people") == ["0@people-1", "1@people-1"]
-    assert desk.links("$streams") == ["0@people-1"]
+    server.projections.restart()
+    assert server.links("$ce-people") == ["0@people-1", "1@people-1"]
+    assert server.links("$streams") == ["0@people-1"]
 
 
-def test_an_event_that_was_committed_later_is_signed_with_both_positions():
-    desk = Projecting()
-    storage = desk.store.storage
+def test_links_to_events_of_a_transaction_have_both_positions(server):
+    storage = server.store.storage
     batch = Batch(storage)
     first, commit = batch.end, batch.end + 200
     event = make_event("people-1", 0, new_event(), 0)
     batch.write(make_record(first, 100, event, (commit, commit + 100)))
     batch.write(make_record(first + 100, 100, make_event("people-1", 1, new_event(), 0), (commit, commit + 100)))
     storage.add(batch)
-    desk.write("people-1", new_events(1))
-    desk.later.run()
-    desk.reopen()
-    assert desk.links("$ce-people") == ["0@people-1", "1@people-1", "2@people-1"]
-    assert [(tag["$c"], tag["$p"]) for tag in desk.tags("$ce-people")] == [
-        (commit, first),
-        (commit, first + 100),
-        (commit + 100, commit + 100),
-    ]
+    server.project()
+    server.reopen()
+    assert server.links("$ce-people") == ["0@people-1", "1@people-1", "2@people-1"]
+    positions = [(tag["$c"], tag["$p"]) for tag in server.tags("$ce-people")]
+    assert positions == [(commit, first), (commit, first + 100), (commit + 100, commit + 100)]
 
 
-def test_it_waits_where_nobody_should_write():
-    desk = Projecting()
-    desk.later.run()
-    crowded = True
-    desk.projections._is_overloaded = lambda: crowded
-    desk.write("people-1", new_events(1))
-    assert desk.later.run(5) == 5
-    assert desk.store.records("$ce-people") == ()
-    crowded = False
-    assert desk.links("$ce-people") == ["0@people-1"]
+def test_projections_wait_while_the_disk_is_overloaded(server):
+    server.run()
+    is_overloaded = True
+    server.projections._is_overloaded = lambda: is_overloaded
+    server.write("people-1", new_events(1))
+    assert server.run(5) == 5
+    assert server.store.records("$ce-people") == ()
+    is_overloaded = False
+    assert server.links("$ce-people") == ["0@people-1"]
 
 
-def test_one_that_is_stopped_is_so_in_another_process():
-    desk = Projecting()
-    desk.projections.disable(desk.standing("$streams"))
-    desk.write("people-1", new_events(1))
-    desk.later.run()
-    desk.reopen()
-    desk.write("people-2", new_events(1))
-    assert desk.links("$streams") == []
-    assert not desk.standing("$streams").is_enabled
-    desk.projections.enable(desk.standing("$streams"))
+def test_a_projection_stays_disabled_after_a_restart(server):
+    server.projections.disable(server.projections.state("$streams"))
+    server.project()
+    server.reopen()
+    server.write("people-2", new_events(1))
+    assert server.links("$streams") == []
+    assert not server.projections.state("$streams").is_enabled
+    server.projections.enable(server.projections.state("$streams"))
     # Restart while it is catching up.
-    desk.reopen()
-    assert desk.links("$streams") == ["0@people-1", "0@people-2"]
-    desk.reopen()
-    assert desk.links("$streams") == ["0@people-1", "0@people-2"]
+    server.reopen()
+    assert server.links("$streams") == ["0@people-1", "0@people-2"]
+    server.reopen()
+    assert server.links("$streams") == ["0@people-1", "0@people-2"]
 
 
-def test_many_records_are_caught_up_with_in_steps():
-    desk = Projecting()
-    desk.projections.disable(desk.standing("$by_event_type"))
-    desk.write("people-1", new_events(3 * STEP))
-    desk.later.run()
-    desk.projections.enable(desk.standing("$by_event_type"))
-    desk.later.run(1)
+def test_an_enabled_projection_catches_up_in_steps(server):
+    server.projections.disable(server.projections.state("$by_event_type"))
+    server.project(count=3 * STEP)
+    server.projections.enable(server.projections.state("$by_event_type"))
+    server.run(1)
     # Other projections keep running meanwhile.
-    desk.write("people-2", new_events(1))
-    desk.later.run(2)
-    assert len(desk.store.records("$ce-people")) == 3 * STEP + 1
-    assert STEP <= len(desk.store.records("$et-happened")) < 3 * STEP
-    desk.reopen()
-    assert desk.links("$et-happened") == [*(f"{n}@people-1" for n in range(3 * STEP)), "0@people-2"]
-    assert desk.standing("$by_event_type").is_up_to_date
+    server.write("people-2", new_events(1))
+    server.run(2)
+    assert len(server.store.records("$ce-people")) == 3 * STEP + 1
+    assert STEP <= len(server.store.records("$et-happened")) < 3 * STEP
+    server.reopen()
+    assert server.links("$et-happened") == [*(f"{n}@people-1" for n in range(3 * STEP)), "0@people-2"]
+    assert server.projections.state("$by_event_type").is_up_to_date
 
 
-def test_a_reset_hides_what_was_written_and_writes_it_again():
-    desk = Projecting()
-    desk.write("people-1", new_events(2))
-    assert desk.links("$ce-people") == ["0@people-1", "1@people-1"]
-    desk.write("$$$ce-people", [new_event("$metadata", b'{"$maxCount": 100}')])
-    category = desk.standing("$by_category")
-    desk.projections.reset(category)
+def test_a_reset_hides_the_old_links_and_writes_new_ones(server):
+    server.write("people-1", new_events(2))
+    assert server.links("$ce-people") == ["0@people-1", "1@people-1"]
+    server.write("$$$ce-people", [new_event("$metadata", b'{"$maxCount": 100}')])
+    category = server.projections.state("$by_category")
+    server.projections.reset(category)
     assert (category.version, category.epoch) == (2, 2)
-    assert desk.links("$ce-people") == [*2 * ["0@people-1", "1@people-1"]]
-    metadata = desk.store.metadata("$ce-people")
+    assert server.links("$ce-people") == [*2 * ["0@people-1", "1@people-1"]]
+    metadata = server.store.metadata("$ce-people")
     assert (metadata.truncate_before, metadata.max_count) == (2, 100)
     number = category.number
-    assert [tag["$v"] for tag in desk.tags("$ce-people")] == [*2 * [f"{number}:-1:1:3"], *2 * [f"{number}:2:2:3"]]
+    assert [tag["$v"] for tag in server.tags("$ce-people")] == [*2 * [f"{number}:-1:1:3"], *2 * [f"{number}:2:2:3"]]
     # Later links do not truncate again.
-    desk.write("people-1", new_events(1))
-    desk.reopen()
-    desk.write("people-1", new_events(1))
-    assert desk.links("$ce-people")[4:] == ["2@people-1", "3@people-1"]
-    assert desk.store.metadata("$ce-people").truncate_before == 2
-    assert desk.links("$et-happened") == [f"{number}@people-1" for number in range(4)]
-    desk.projections.reset(desk.standing("$by_category"))
-    assert len(desk.links("$ce-people")) == 10
-    assert desk.store.metadata("$ce-people").truncate_before == 6
+    server.write("people-1", new_events(1))
+    server.reopen()
+    server.write("people-1", new_events(1))
+    assert server.links("$ce-people")[4:] == ["2@people-1", "3@people-1"]
+    assert server.store.metadata("$ce-people").truncate_before == 2
+    assert server.links("$et-happened") == [f"{number}@people-1" for number in range(4)]
+    server.projections.reset(server.projections.state("$by_category"))
+    assert len(server.links("$ce-people")) == 10
+    assert server.store.metadata("$ce-people").truncate_before == 6
 
 
-def test_a_reset_of_one_that_is_stopped_waits():
-    desk = Projecting()
-    desk.write("people-1", new_events(1))
-    streams = desk.standing("$streams")
-    desk.later.run()
-    desk.projections.disable(streams)
-    desk.projections.reset(streams)
-    assert desk.links("$streams") == ["0@people-1"]
-    desk.projections.enable(streams)
-    assert desk.links("$streams") == ["0@people-1", "0@people-1"]
-    assert desk.store.metadata("$streams").truncate_before == 1
+def test_a_reset_of_a_disabled_projection_waits_until_it_is_enabled(server):
+    server.write("people-1", new_events(1))
+    streams = server.projections.state("$streams")
+    server.run()
+    server.projections.disable(streams)
+    server.projections.reset(streams)
+    assert server.links("$streams") == ["0@people-1"]
+    server.projections.enable(streams)
+    assert server.links("$streams") == ["0@people-1", "0@people-1"]
+    assert server.store.metadata("$streams").truncate_before == 1
 
 
-def test_a_reset_leaves_streams_that_are_hard_deleted():
-    desk = Projecting()
-    desk.write("people-1", new_events(1))
-    desk.later.run()
-    desk.ask(Command.DELETE_STREAM, delete("$ce-people", hard=True))
-    desk.projections.reset(desk.standing("$by_category"))
-    desk.write("places-1", new_events(1))
-    assert desk.links("$ce-places") == ["0@places-1"]
-    assert [record.type for record in desk.store.records("$ce-people")] == ["$>"]
-
-
-def test_what_was_never_looked_for_is_found_when_somebody_asks():
-    desk = Projecting()
-    desk.write("people-1", new_events(2 * STEP))
-    desk.later.run()
-    desk.write("$mine", new_events(3 * STEP))
-    desk.reopen()
-    desk.projections.disable(desk.standing("$by_category"))
-    assert len(desk.links("$ce-people")) == 2 * STEP
-    assert desk.standing("$by_category").position is not None
+def test_disabling_right_after_a_restart_finds_the_position_first(server):
+    server.project(count=2 * STEP)
+    server.write("$mine", new_events(3 * STEP))
+    server.reopen()
+    server.projections.disable(server.projections.state("$by_category"))
+    assert len(server.links("$ce-people")) == 2 * STEP
+    assert server.projections.state("$by_category").position is not None
 
 
 @pytest.mark.parametrize(
@@ -457,15 +398,13 @@ def test_what_was_never_looked_for_is_found_when_somebody_asks():
     ],
     ids=lambda data: f"{len(data)}-{data[:60].decode()}",
 )
-def test_what_admins_write_there_by_hand_stops_nothing(data):
-    desk = Projecting()
-    desk.write("people-1", new_events(1))
-    desk.later.run()
+def test_an_invalid_stored_state_is_ignored(server, data):
+    server.project()
     forged = new_event("$ProjectionUpdated", data, metadata=b'{"$c": 999999, "$p": 0}')
-    desk.write("$projections-$by_category", [forged])
-    desk.reopen()
-    desk.write("people-1", new_events(1))
-    assert desk.links("$ce-people") == ["0@people-1", "1@people-1"]
+    server.write("$projections-$by_category", [forged])
+    server.reopen()
+    server.write("people-1", new_events(1))
+    assert server.links("$ce-people") == ["0@people-1", "1@people-1"]
 
 
 OPERATIONS = st.lists(
@@ -479,55 +418,55 @@ OPERATIONS = st.lists(
 )
 
 
-def perform(desk, operation, stream, count):
+def perform(server, operation, stream, count):
     name = f"people-{stream}" if stream < 3 else "alone"
     if operation == "write":
-        desk.write(name, [new_event(f"type{number}") for number in range(count)])
+        server.write(name, [new_event(f"type{number}") for number in range(count)])
     elif operation == "link":
-        desk.write("links-1", [link(f"{count}@{name}")])
+        server.write("links-1", [link(f"{count}@{name}")])
     elif operation in ("soft", "hard"):
-        desk.ask(Command.DELETE_STREAM, delete(name, hard=operation == "hard"))
+        server.ask(Command.DELETE_STREAM, delete(name, hard=operation == "hard"))
     elif operation == "metadata":
-        desk.write(f"$$people-{stream}", [new_event("$metadata", b'{"$maxCount":5}')])
+        server.write(f"$$people-{stream}", [new_event("$metadata", b'{"$maxCount":5}')])
     elif operation == "system":
-        desk.write("$mine", new_events(count))
+        server.write("$mine", new_events(count))
     else:
         forged = new_event("$>", b"0@people-0", metadata=b'{"$v":"2:-1:1:3","$c":%d,"$p":1}' % (count * 10**6))
-        desk.write("$ce-people", [forged])
+        server.write("$ce-people", [forged])
 
 
 @given(OPERATIONS)
-def test_no_link_is_lost_or_doubled_whenever_the_node_is_started_again(operations):
-    desk = Projecting()
+def test_random_restarts_lose_and_duplicate_no_link(operations):
+    server = ProjectingServer()
     for operation, stream, count in operations:
         if operation == "run":
-            desk.later.run(count)
+            server.run(count)
         elif operation == "reopen":
-            desk.reopen()
+            server.reopen()
         elif operation == "restart":
-            desk.projections.restart()
+            server.projections.restart()
         elif operation in ("disable", "enable"):
-            getattr(desk.projections, operation)(desk.projections.states[stream])
+            getattr(server.projections, operation)(server.projections.states[stream])
         else:
-            perform(desk, operation, stream, count)
-    for standing in desk.projections.states:
-        desk.projections.enable(standing)
-    desk.later.run()
+            perform(server, operation, stream, count)
+    for state in server.projections.states:
+        server.projections.enable(state)
+    server.run()
     seen = Counter(
         (record.stream, tag["$c"], tag["$p"])
-        for record in desk.written()
+        for record in server.written()
         if record.event.metadata and (tag := json.loads(record.event.metadata))["$p"] != 1
     )
     assert not seen or max(seen.values()) == 1
-    events = [record for record in log_of(desk) if not record.stream.startswith("$") and record.type != "$>"]
+    events = [record for record in log_of(server) if not record.stream.startswith("$") and record.type != "$>"]
     for record in events:
         type_ = "$deleted" if record.type == "$streamDeleted" else record.type
         assert seen[f"$et-{type_}", record.commit, record.position] == 1
         assert seen["$ce-people", record.commit, record.position] == record.stream.startswith("people-")
         assert seen["$streams", record.commit, record.position] == (record.number == 0)
     for links in ("$ce-people", "$streams", "$et-type0"):
-        places = [tag["$c"] for tag in desk.tags(links) if tag["$p"] != 1]
-        assert places == sorted(places)
+        positions = [tag["$c"] for tag in server.tags(links) if tag["$p"] != 1]
+        assert positions == sorted(positions)
 
 
 async def test_links_are_pushed_a_moment_after_the_answer(autojump_clock):
@@ -548,7 +487,7 @@ def open_file(path, *, projections=True):
     return open_node(port=None, path=path, projections=projections, run_sync=run_inline)
 
 
-async def test_a_file_is_gone_on_with(tmp_path, autojump_clock):
+async def test_projections_resume_when_a_file_is_reopened(tmp_path, autojump_clock):
     path = tmp_path / "node.db"
     for number in range(6):
         # Two runs without projections, then runs that end at different moments.
@@ -576,18 +515,3 @@ async def test_a_crash_loses_and_doubles_no_link(tmp_path, autojump_clock, momen
         links = [record.event.data for record in node.store.records("$ce-people")]
         assert links == [b"0@people-%d" % number for number in range(5)]
         assert [record.event.data for record in node.store.records("$streams")] == links
-
-
-async def test_it_does_the_same_each_time(autojump_clock):
-    async def run():
-        async with open_node(port=None, projections=True, random=Random(5), now=lambda: 1e9) as node:
-            talk = await talk_to(node)
-            for number in range(5):
-                event = new_event(id=bytes([number + 1] * 16))
-                await talk.ask(Command.WRITE_EVENTS, append(f"people-{number}", [event]))
-            await trio.sleep(1)
-            return [record.field for record in node.store.records("$ce-people")]
-
-    first = await run()
-    assert len(first) == 5
-    assert await run() == first

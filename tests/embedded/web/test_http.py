@@ -14,16 +14,16 @@ TOKEN = "a.b.c"
 
 @pytest.fixture
 def web():
-    desk = Desk("20.10", tokens={TOKEN: "admin"})
-    desk.users["jane"] = User("secret")
-    return Web(desk.service)
+    server = Desk("20.10", tokens={TOKEN: "admin"})
+    server.users["jane"] = User("secret")
+    return Web(server.service)
 
 
 def echo(visit):
     return plain(200, "|".join(f"{name}={value}" for name, value in {**visit.parts, **visit.query}.items()))
 
 
-def who(visit):
+def show_login(visit):
     return plain(200, visit.identity.login if visit.identity else "nobody")
 
 
@@ -68,18 +68,18 @@ def test_a_path_leads_to_its_page(web, target, status, body):
     ],
     ids=str,
 )
-def test_a_page_is_for_some(web, headers, statuses):
-    web.add("GET", "/open", who)
-    web.add("GET", "/users", who, roles=ANY_USER)
-    web.add("GET", "/admin", who, roles=frozenset((ADMINS, OPERATORS)))
+def test_pages_check_credentials_and_roles(web, headers, statuses):
+    web.add("GET", "/open", show_login)
+    web.add("GET", "/users", show_login, roles=ANY_USER)
+    web.add("GET", "/admin", show_login, roles=frozenset((ADMINS, OPERATORS)))
     answers = [ask(web, target, *headers.items()) for target in ("/open", "/users", "/admin")]
     assert tuple(response.status for response in answers) == statuses
 
 
-def test_a_server_that_knows_no_tokens_takes_none():
+def test_old_servers_refuse_bearer_tokens():
     web = Web(Desk("5.0", tokens={TOKEN: "admin"}).service)
-    web.add("GET", "/who", who)
-    assert ask(web, "/who", ("authorization", f"Bearer {TOKEN}")).status == 401
+    web.add("GET", "/show_login", show_login)
+    assert ask(web, "/show_login", ("authorization", f"Bearer {TOKEN}")).status == 401
 
 
 @pytest.mark.parametrize(
@@ -97,18 +97,15 @@ def test_a_server_that_knows_no_tokens_takes_none():
         ("/data", "text/plain", None),
     ],
 )
-def test_the_kind_of_content_is_chosen(web, target, accept, content_type):
+def test_the_content_type_is_negotiated(web, target, accept, content_type):
     web.add("GET", "/page", lambda visit: plain(200, visit.content_type), kinds=(JSON, TEXT))
     web.add("GET", "/data", lambda visit: plain(200, visit.content_type))
     response = ask(web, target, *([("accept", accept)] if accept else []))
     assert (response.status, response.body.decode()) == ((406, "") if content_type is None else (200, content_type))
 
 
-def test_a_bug_costs_an_answer_and_no_more(web, caplog):
-    def fail(_):
-        raise ZeroDivisionError
-
-    web.add("GET", "/bug", fail)
+def test_a_bug_in_a_page_is_logged_and_answered_with_500(web, caplog):
+    web.add("GET", "/bug", lambda _: 1 / 0)
     with caplog.at_level(logging.ERROR, "trio_extreme.embedded"):
         response = ask(web, "/bug")
     assert (response.status, b"ZeroDivisionError" in response.body) == (500, True)
