@@ -79,15 +79,16 @@ async def played(seed, **options):
         return node.faults.history
 
 
-async def test_the_same_seed_plays_the_same_faults(autojump_clock):
+async def test_play_draws_from_all_faults_and_repeats_with_its_seed(autojump_clock):
     async def times(seed):
         start = trio.current_time()
-        history = await played(seed, seconds=60)
+        history = await played(seed, seconds=300)
         return [(round(time - start, 6), name, details) for time, name, details in history]
 
     first = await times(7)
     assert first == await times(7) == await times(Random(7))
     assert first != await times(8)
+    assert {name for _, name, _ in first} == set(PLAYED)
 
 
 async def test_play_keeps_its_duration_and_rate(autojump_clock):
@@ -104,11 +105,6 @@ async def test_no_played_fault_exceeds_longest(autojump_clock):
     assert len(ends) > 50
     for end in ends:
         assert end - max(begin for begin in begins if begin <= end) <= 3
-
-
-async def test_play_uses_every_fault(autojump_clock):
-    history = await played(1, seconds=300)
-    assert {name for _, name, _ in history} == set(PLAYED)
 
 
 async def test_when_playing_is_cancelled_all_faults_are_over(node):

@@ -182,14 +182,6 @@ async def test_a_node_from_outside_the_cluster_is_refused(autojump_clock):
                 call(stranger)
 
 
-async def test_waiting_for_a_master_can_be_cancelled(cluster):
-    cluster.kill()
-    with trio.move_on_after(0.1) as scope:
-        await cluster.wait_for_master()
-    assert scope.cancelled_caught
-    assert await cluster.wait_for_master() is cluster.master
-
-
 async def test_forwarding_and_failover_work_over_sockets(caplog):
     caplog.set_level(logging.INFO, "trio_extreme.embedded")
     async with open_cluster(failover_time=0.05) as cluster:

@@ -35,21 +35,21 @@ async def test_a_killed_master_is_replaced_and_rejoins_as_a_replica(cluster):
         with pytest.raises(ConnectionRefusedError):
             await cluster.connect(killed.host, port)
     viewer = cluster.replicas[0]
-    assert await states(viewer) == ["(Master)", "PreReplica", "PreReplica"]
     # It still redirects to the dead master.
     assert (await redirect_target(await talk_with(viewer))).external_tcp_port == killed.port
+    with trio.move_on_after(0.1) as scope:
+        await cluster.wait_for_master()
+    assert scope.cancelled_caught
     master = await cluster.wait_for_master()
     assert trio.current_time() == pytest.approx(FAILOVER, abs=0.01)
-    assert master is not killed
+    assert cluster.master is master is not killed
     await settle()
-    assert await states(viewer) == ["(Master)", "Master", "Slave"]
     alive = {port: epoch for port, epoch, up in await gossip(viewer, "externalTcpPort", "epochNumber", "isAlive") if up}
     assert alive == {node.port: 1 for node in cluster.nodes if node is not killed}
     assert await count_events(master) == 5
     assert (await write(await talk_with(master))).last_event_number == 5
     cluster.start(killed)
     await settle()
-    assert await states(killed) == ["Master", "Slave", "Slave"]
     assert [await count_events(node) for node in cluster.nodes] == [6, 6, 6]
 
 

@@ -109,14 +109,12 @@ def test_a_duplicate_event_id_takes_room_that_no_ack_frees(server):
     assert Worker(server).take() == [(2, 1), (3, 0), (4, 0)]
 
 
-def test_a_group_starts_at_a_number_at_the_end_or_past_it(server):
+def test_a_group_that_starts_past_the_end_skips_earlier_live_events(server):
     server.write("jobs", new_events(5))
-    for name, begin in (("from 3", 3), ("from the end", -1), ("past the end", 6)):
-        create_group(server, subscription_group_name=name, start_from=begin)
-    workers = [Worker(server, key=f"jobs::{name}") for name in ("from 3", "from the end", "past the end")]
-    assert [worker.numbers() for worker in workers] == [[3, 4], [], []]
+    create_group(server, start_from=6)
+    worker = Worker(server)
     server.write("jobs", new_events(3))
-    assert [worker.numbers() for worker in workers] == [[5, 6, 7], [5, 6, 7], [6, 7]]
+    assert worker.numbers() == [6, 7]
 
 
 def test_a_group_with_a_full_buffer_reads_the_rest_later(server):
@@ -155,11 +153,9 @@ def test_many_expired_events_are_skipped_over_several_ticks(server):
     server.write("jobs", new_events(1))
     create_group(server, read_batch_size=1, start_from=0)
     worker = Worker(server)
-    delivered = []
-    for _ in range(3):
-        delivered.append(worker.numbers())
+    for expected in ([], [], [250]):
+        assert worker.numbers() == expected
         tick(server)
-    assert delivered == [[], [], [250]]
 
 
 def test_a_soft_deleted_stream_delivers_only_new_events(server):

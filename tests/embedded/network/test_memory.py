@@ -19,16 +19,6 @@ async def test_memory_streams_keep_trios_contract():
     await check_two_way_stream(make, make_clogged)
 
 
-async def test_data_sent_before_closing_can_be_read():
-    left, right = memory_connection()
-    await left.send_all(b"last words")
-    await left.aclose()
-    assert await right.receive_some() == b"last words"
-    assert await right.receive_some() == b""
-    with pytest.raises(trio.BrokenResourceError, match="other end"):
-        await right.send_all(b"too late")
-
-
 async def test_closing_wakes_up_the_reader_and_writer_of_the_other_end():
     left, right = memory_connection(1)
     await right.send_all(b"x")

@@ -219,7 +219,8 @@ def test_existing_events_are_projected_in_steps(server):
     ]
 
 
-def test_a_restart_resumes_across_many_ignored_events(server):
+def test_a_restart_finds_its_position_among_many_streams_and_ignored_events(server):
+    server.write("types", [new_event(f"type{number}") for number in range(STEP)])
     server.project()
     server.write("$mine", new_events(2 * STEP))
     server.write("people-1", new_events(1))
