@@ -18,7 +18,8 @@ class _Pipe:
     """One direction. Its ends share a parking lot, because they never both wait."""
 
     capacity: int
-    data: bytearray = field(default_factory=bytearray)
+    #: Not a bytearray, so that a reader that takes everything needs no copy.
+    data: bytes = b""
     lot: trio.lowlevel.ParkingLot = field(default_factory=trio.lowlevel.ParkingLot)
     #: True if either end was closed.
     is_closed: bool = False
@@ -60,15 +61,14 @@ class MemoryStream(trio.abc.Stream):
             while not (pipe.data or pipe.is_closed):
                 await pipe.lot.park()
             self._check_open()
-            data = bytes(pipe.data[:most])
-            del pipe.data[:most]
+            data, pipe.data = pipe.data[:most], pipe.data[most:]
             pipe.lot.unpark_all()
             return data
 
     async def aclose(self) -> None:
         """Close both directions. The peer can still read the data that was already sent."""
         self._closed = True
-        self._incoming.data.clear()
+        self._incoming.data = b""
         for pipe in (self._incoming, self._outgoing):
             pipe.is_closed = True
             pipe.lot.unpark_all()
