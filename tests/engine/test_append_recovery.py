@@ -3,21 +3,18 @@
 The verdicts are tested in tests/operations/test_append_lookup.py.
 """
 
-from contextlib import asynccontextmanager
+from typing import NamedTuple
 
 import pytest
 import trio
 
-from tests.support.answers import NotHandled, Read, not_handled, page, written
+from tests.engine.scripting import SEARCH, SEARCH_DONE, WRITE, received, stored
+from tests.support.answers import NotHandled, Read, not_handled, written
 from tests.support.helpers import new_events
-from tests.support.kinds import NO_STREAM_YET, READ_BACKWARD
-from tests.support.lost import AT_ONCE, answer_all, asked, open_over
+from tests.support.lost import AT_ONCE, answer_all, open_over
 from tests.support.peer import Call, Peer
-from trio_extreme import (
-    Credentials,
-    OutcomeUnknown,
-    WriteResult,
-)
+from tests.support.serving import OPS
+from trio_extreme import Connection, OutcomeUnknown, WriteResult
 from trio_extreme.client.connection import open_engine
 from trio_extreme.engine.engine import Engine
 from trio_extreme.wire import schema
@@ -25,128 +22,88 @@ from trio_extreme.wire.commands import Command
 
 pytestmark = pytest.mark.usefixtures("autojump_clock")
 
-PAGE_DONE = READ_BACKWARD + 1
-WRITE_DONE = Command.WRITE_EVENTS_COMPLETED
-OPS = Credentials("ops", "secret")
+
+EVENTS = new_events(2)
+TOO_LARGE = bytes(500_000)
 
 
-def stored(numbers, ours=None, *, end=False, last=None):
-    """Return a backward page with these numbers. `ours` has our events by number."""
-    numbers = list(numbers)
-    message = page(numbers, numbers[-1] - 1, end=end, last=numbers[0] if last is None else last)
-    for number, found in zip(numbers, message.events, strict=True):
-        new = ours.get(number) if ours else None
-        found.event.event_id = new.id_bytes if new is not None else b"somebody else's "
-    return message
-
-
-class Doubtful:
-    """An append that got no answer, and the peer on which its events are searched for."""
-
-    def __init__(self, conn, peer, call, first, events):
-        self.conn = conn
-        self.peer = peer
-        self.call = call
-        self.first = first
-        self.events = events
+class Unanswered(NamedTuple):
+    conn: Connection
+    call: Call
+    #: The peer that gets the search.
+    peer: Peer
 
     @property
-    def pages(self):
-        """How many events were asked for each time."""
-        messages = [request.message for request in asked(self.peer) if request.command == READ_BACKWARD]
-        return [message.max_count for message in messages]
-
-    @property
-    def again(self):
-        """The appends that were sent after the first one."""
-        appends = [request for request in asked(self.peer) if request.command == Command.WRITE_EVENTS]
-        return [request for request in appends if request.correlation != self.first.correlation]
+    def page_sizes(self):
+        return [request.message.max_count for request in received(self.peer, SEARCH)]
 
 
-@asynccontextmanager
-async def doubtful(how, nursery, settings=AT_ONCE, **options):
-    """Append two events without an answer, because the attempt times out or the session is lost."""
-    peers = (Peer(),) if how == "overdue" else (Peer(), Peer())
-    events = new_events(2)
-    async with open_over(*peers, settings=settings) as conn:
-        call = Call(nursery, conn.append, "s", events, **options)
-        first = await peers[0].receive(Command.WRITE_EVENTS)
-        if how == "lost":
+@pytest.fixture(params=["lost", "overdue"])
+async def append(request, nursery):
+    """An append of two events that gets no answer, and must not be sent again."""
+    peers = (Peer(),) if request.param == "overdue" else (Peer(), Peer())
+    async with open_over(*peers, settings=AT_ONCE.replace(max_frame_size=len(TOO_LARGE))) as conn:
+        call = Call(nursery, conn.append, "s", EVENTS, credentials=OPS)
+        await peers[0].receive(WRITE)
+        if request.param == "lost":
             peers[0].hang_up()
-        yield Doubtful(conn, peers[-1], call, first, events)
-
-
-each_doubt = pytest.mark.parametrize("how", ["lost", "overdue"])
+        yield Unanswered(conn, call, peers[-1])
+        await conn.ping()
+        assert conn.statistics().reconnects == len(peers) - 1
+    assert sum(len(received(peer, WRITE)) for peer in peers) == 1
 
 
 # --- the search and its result
 
 
-@each_doubt
-async def test_what_is_asked_for(how, nursery):
-    """The search reads backwards on the master, with the append's credentials, and resolves no links."""
-    async with doubtful(how, nursery, credentials=OPS) as append:
-        request = await append.peer.receive(READ_BACKWARD)
+async def test_search_reads_growing_pages_from_the_master_with_the_credentials_of_the_append(append):
+    for first, count, message in (
+        (-1, 8, stored(range(99, 91, -1))),
+        (91, 64, stored(range(91, 27, -1), EVENTS[::-1])),
+    ):
+        request = await append.peer.receive(SEARCH)
         assert request.message == schema.ReadStreamEvents(
-            event_stream_id="s", from_event_number=-1, max_count=8, resolve_link_tos=False, require_master=True
+            event_stream_id="s", from_event_number=first, max_count=count, resolve_link_tos=False, require_master=True
         )
         assert request.credentials == OPS
-        append.peer.send(*as_answer(request, NO_STREAM_YET[1]))
-        again = await append.peer.receive(Command.WRITE_EVENTS)
-        append.peer.send(WRITE_DONE, again.correlation, written(4, 5))
-        await append.call.value()
+        append.peer.reply(request, message)
+    assert await append.call.value() == WriteResult(90, 91, None)
 
 
-def as_answer(request, message):
-    return request.command + 1, request.correlation, message
-
-
-async def test_it_goes_on_where_a_page_ended(nursery):
-    """Pages grow if the events are small."""
-    async with doubtful("lost", nursery) as append:
-        first, second = append.events
-        append.peer.send(*as_answer(await append.peer.receive(READ_BACKWARD), stored(range(999, 991, -1))))
-        request = await append.peer.receive(READ_BACKWARD)
-        message = request.message
-        assert (message.from_event_number, message.max_count) == (991, 64)
-        assert message.require_master
-        append.peer.send(*as_answer(request, stored(range(991, 927, -1), {991: second, 990: first})))
-        assert await append.call.value() == WriteResult(990, 991, None)
+async def test_search_shrinks_pages_that_are_too_large(append):
+    for message in (TOO_LARGE, TOO_LARGE, stored([5], EVENTS[1:]), stored([4], EVENTS[:1])):
+        append.peer.reply(await append.peer.receive(SEARCH), message)
+    assert await append.call.value() == WriteResult(4, 5, None)
+    assert append.page_sizes[:3] == [8, 2, 1]
 
 
 NOW = 1_700_000_000.0
 
 
-@pytest.mark.parametrize(("age", "sure"), [(301, True), (299, False)])
-async def test_an_event_older_than_the_call(age, sure, nursery):
+@pytest.mark.parametrize(("age", "is_retried"), [(301, True), (299, False)])
+async def test_much_older_event_proves_that_the_append_is_missing(age, is_retried, nursery, peer):
     """It must be five minutes older, because the server's clock may differ from ours."""
-    peer = Peer()
+    last_event = stored([10], end=True)
+    last_event.events[0].event.created_epoch = int((NOW + 1000 - age) * 1000)
     engine = Engine(AT_ONCE, peer.connect, now=lambda: NOW + trio.current_time())
     async with open_engine(engine) as conn:
         await trio.sleep(1000)
         append = Call(nursery, conn.append, "s", new_events(1))
-        answer_all(peer, READ_BACKWARD, (PAGE_DONE, written_at(NOW + 1000 - age)))
-        await peer.receive(Command.WRITE_EVENTS)
-        if sure:
-            again = await peer.receive(Command.WRITE_EVENTS)
-            peer.send(WRITE_DONE, again.correlation, written(11, 11))
+        answer_all(peer, SEARCH, (SEARCH_DONE, last_event))
+        await peer.receive(WRITE)
+        if is_retried:
+            again = await peer.receive(WRITE)
+            peer.reply(again, written(11, 11))
             assert (await append.value()).first == 11
         else:
             assert isinstance(await append.error(), OutcomeUnknown)
             assert trio.current_time() == pytest.approx(1000 + AT_ONCE.attempt_timeout)
 
 
-def written_at(seconds):
-    """A page of the last event of a long stream."""
-    message = stored([10], end=True)
-    message.events[0].event.created_epoch = int(seconds * 1000)
-    return message
-
-
 # --- inconclusive searches
 
 
-UNSURE = {
+INCONCLUSIVE = {
     "not the master": (Command.NOT_HANDLED, not_handled(NotHandled.NotMaster)),
     "access denied": schema.ReadStreamEventsCompleted(result=Read.AccessDenied),
     "an error": schema.ReadStreamEventsCompleted(result=Read.Error, error="no"),
@@ -161,70 +118,28 @@ UNSURE = {
 }
 
 
-@each_doubt
-@pytest.mark.parametrize("answer", UNSURE)
-async def test_not_sure(how, answer, nursery):
-    async with doubtful(how, nursery) as append:
-        message = UNSURE[answer]
-        answer_all(append.peer, READ_BACKWARD, message if isinstance(message, tuple) else (PAGE_DONE, message))
-        await check_unknown(append)
-        # The connection goes on: nothing was wrong with it.
-        await append.conn.ping()
-        assert append.conn.statistics().reconnects == (how == "lost")
-
-
-async def check_unknown(append):
+async def assert_unknown(append):
     error = await append.call.error()
     assert isinstance(error, OutcomeUnknown)
-    assert error.event_ids == tuple(event.id for event in append.events)
-    assert append.again == []
+    assert error.event_ids == tuple(event.id for event in EVENTS)
 
 
-@each_doubt
-async def test_too_many_events_to_look_through(how, nursery):
-    async with doubtful(how, nursery) as append:
-        append.peer.handlers[READ_BACKWARD] = lambda request: answer_page(append.peer, request)
-        await check_unknown(append)
-        assert append.pages == [8, 64, 512, 3512]
+@pytest.mark.parametrize("answer", INCONCLUSIVE.values(), ids=INCONCLUSIVE.keys())
+async def test_inconclusive_answer_raises_outcome_unknown(answer, append):
+    answer_all(append.peer, SEARCH, answer if isinstance(answer, tuple) else (SEARCH_DONE, answer))
+    await assert_unknown(append)
 
 
-def answer_page(peer, request, size=0):
-    """Answer with a full page of an endless stream."""
-    message = request.message
-    first = 100_000 if message.from_event_number == -1 else message.from_event_number
-    answer = stored(range(first, first - message.max_count, -1))
-    for found in answer.events:
-        found.event.data = bytes(size)
-    peer.send(*as_answer(request, answer))
+async def test_search_gives_up_after_4096_events(append):
+    last = 100_000
+    for count in (8, 64, 512, 3512):
+        append.peer.reply(await append.peer.receive(SEARCH), stored(range(last, last - count, -1)))
+        last -= count
+    await assert_unknown(append)
+    assert append.page_sizes == [8, 64, 512, 3512]
 
 
-@each_doubt
-async def test_a_page_that_is_too_large(how, nursery):
-    """A smaller one may be had."""
-    settings = AT_ONCE.replace(max_frame_size=2000)
-    async with doubtful(how, nursery, settings) as append:
-        append.peer.handlers[READ_BACKWARD] = lambda request: answer_page(append.peer, request, 900)
-        first, second = append.events
-        for count in (8, 2):
-            request = await take(append, count)
-            append.peer.send(*as_answer(request, b"x" * 3000))
-        request = await take(append, 1)
-        append.peer.send(*as_answer(request, stored([5], {5: second})))
-        request = await append.peer.receive(READ_BACKWARD)
-        append.peer.send(*as_answer(request, stored([4], {4: first})))
-        assert await append.call.value() == WriteResult(4, 5, None)
-
-
-async def take(append, count):
-    append.peer.handlers.pop(READ_BACKWARD, None)
-    request = await append.peer.receive(READ_BACKWARD)
-    assert request.message.max_count == count
-    return request
-
-
-@each_doubt
-async def test_an_event_that_is_too_large(how, nursery):
-    async with doubtful(how, nursery, AT_ONCE.replace(max_frame_size=2000)) as append:
-        answer_all(append.peer, READ_BACKWARD, (PAGE_DONE, b"x" * 3000))
-        await check_unknown(append)
-        assert append.pages == [8, 2, 1]
+async def test_search_gives_up_at_an_event_that_is_too_large(append):
+    answer_all(append.peer, SEARCH, (SEARCH_DONE, TOO_LARGE))
+    await assert_unknown(append)
+    assert append.page_sizes == [8, 2, 1]

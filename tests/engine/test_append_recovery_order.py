@@ -3,263 +3,205 @@
 import pytest
 import trio
 
-from tests.engine.test_append_recovery_waiting import absent, write_all
-from tests.support.answers import Written, event_read, not_written, page
+from tests.engine.scripting import READ, SEARCH, WRITE, finish, serve, start
+from tests.engine.test_append_recovery_waiting import answer_no_stream
+from tests.support.answers import Written, not_written, page
 from tests.support.helpers import assert_nothing_left
-from tests.support.kinds import READ_BACKWARD
 from tests.support.lost import AT_ONCE, MUCH_LATER, answer_all, asked, lose, open_over, settle
-from tests.support.peer import Call, Network, Peer
-from trio_extreme import (
-    ANY,
-    ConnectionClosed,
-    Credentials,
-    NewEvent,
-    OperationTimedOut,
-    OutcomeUnknown,
-    open_connection,
-)
+from tests.support.peer import Network, Peer
+from tests.support.serving import OPS
+from trio_extreme import ANY, ConnectionClosed, NewEvent, OperationTimedOut, OutcomeUnknown, open_connection
 from trio_extreme.engine.append_recovery import MAX_SEARCHES
 from trio_extreme.wire.commands import Command
 
 pytestmark = pytest.mark.usefixtures("autojump_clock")
 
-WRITE, WRITE_DONE = Command.WRITE_EVENTS, Command.WRITE_EVENTS_COMPLETED
-
 
 async def append(nursery, conn, name, expected=ANY, *, stream="s", **options):
-    """An append of an event of this type, which has gone as far as it can."""
-    call = Call(nursery, conn.append, stream, NewEvent(name), expected=expected, **options)
-    await settle()
-    return call
+    return await start(nursery, conn.append, stream, NewEvent(name), expected=expected, **options)
 
 
 def names(peer):
-    """Return the event type of each append that a peer received, and "look" for each search."""
-    found = []
-    for request in asked(peer):
-        message = request.message
-        found.append("look" if request.command == READ_BACKWARD else message.events[0].event_type)
-    return found
+    """Return the event type of each append that a peer received, and "search" for each search."""
+    return ["search" if each.command == SEARCH else each.message.events[0].event_type for each in asked(peer)]
 
 
-async def finish(*calls):
-    for call in calls:
-        await call.value()
-
-
-async def test_the_original_order(nursery):
-    """Earlier appends are retried at once, and later ones wait for the search."""
-    peer, second = Peer(), Peer()
-    write_all(second)
+async def test_earlier_appends_are_retried_at_once_and_later_ones_wait(nursery, peer, second):
+    serve(second, WRITE)
     async with open_over(peer, second) as conn:
         before = await append(nursery, conn, "before", 3)
-        looked_for = await append(nursery, conn, "looked for")
-        behind = await append(nursery, conn, "behind", 5)
+        uncertain = await append(nursery, conn, "uncertain")
+        later = await append(nursery, conn, "later", 5)
         await lose(peer)
         new = await append(nursery, conn, "new", 6)
-        look = await second.receive(READ_BACKWARD)
-        assert names(second) == ["before", "look"]
-        absent(second, look)
-        await finish(before, looked_for, behind, new)
-    assert names(second) == ["before", "look", "looked for", "behind", "new"]
+        search = await second.receive(SEARCH)
+        assert names(second) == ["before", "search"]
+        answer_no_stream(second, search)
+        await finish(before, uncertain, later, new)
+    assert names(second) == ["before", "search", "uncertain", "later", "new"]
 
 
-async def test_what_was_sent_goes_before_what_already_waited_when_its_session_died(nursery):
-    peer, second = Peer(), Peer()
-    write_all(second)
+async def test_sent_append_is_retried_before_one_that_was_held_back(nursery, peer, second):
+    serve(second, WRITE)
     async with open_over(peer, second) as conn:
-        looked_for = await append(nursery, conn, "looked for")
+        uncertain = await append(nursery, conn, "uncertain")
         await peer.receive(WRITE)
         await trio.sleep(3)
         sent = await append(nursery, conn, "sent", 5)
         await peer.receive(WRITE)
-        # No answer to the first is waited for any longer.
-        await peer.receive(READ_BACKWARD)
-        behind = await append(nursery, conn, "behind", 6)
+        # The first attempt has timed out.
+        await peer.receive(SEARCH)
+        later = await append(nursery, conn, "later", 6)
         await lose(peer)
-        absent(second, await second.receive(READ_BACKWARD))
-        await finish(looked_for, sent, behind)
-    assert names(peer) == ["looked for", "sent", "look"]
-    assert names(second) == ["look", "looked for", "sent", "behind"]
+        answer_no_stream(second, await second.receive(SEARCH))
+        await finish(uncertain, sent, later)
+    assert names(peer) == ["uncertain", "sent", "search"]
+    assert names(second) == ["search", "uncertain", "sent", "later"]
 
 
-async def test_everything_else_goes_on(nursery):
-    """Reads and appends to other streams do not wait."""
-    peer, second = Peer(), Peer()
-    answer_all(second, Command.READ_EVENT, (Command.READ_EVENT_COMPLETED, event_read()))
-    async with open_over(peer, second) as conn:
-        looked_for = await append(nursery, conn, "looked for")
-        await lose(peer)
-        look = await second.receive(READ_BACKWARD)
-        write_all(second)
-        await conn.append("other", NewEvent("other"))
-        await conn.read_event("s", 0)
-        await conn.ping()
-        absent(second, look)
-        await looked_for.value()
+async def test_reads_and_other_streams_do_not_wait(nursery, conn, peer, second):
+    serve(second, READ)
+    uncertain = await append(nursery, conn, "uncertain")
+    await lose(peer)
+    search = await second.receive(SEARCH)
+    serve(second, WRITE)
+    await conn.append("other", NewEvent("other"))
+    await conn.read_event("s", 0)
+    await conn.ping()
+    answer_no_stream(second, search)
+    await uncertain.value()
 
 
-async def test_over_another_lost_session(nursery):
-    peer, second, third = Peer(), Peer(), Peer()
-    write_all(third)
+async def test_order_survives_a_second_lost_session(nursery, peer, second, third):
+    serve(third, WRITE)
     async with open_over(peer, second, third) as conn:
-        looked_for = await append(nursery, conn, "looked for")
+        uncertain = await append(nursery, conn, "uncertain")
         await lose(peer)
-        await second.receive(READ_BACKWARD)
-        behind = await append(nursery, conn, "behind", 3)
+        await second.receive(SEARCH)
+        later = await append(nursery, conn, "later", 3)
         await lose(second)
         newest = await append(nursery, conn, "newest", 4)
-        absent(third, await third.receive(READ_BACKWARD))
-        await finish(looked_for, behind, newest)
-    assert names(second) == ["look"]
-    assert names(third) == ["look", "looked for", "behind", "newest"]
+        answer_no_stream(third, await third.receive(SEARCH))
+        await finish(uncertain, later, newest)
+    assert names(second) == ["search"]
+    assert names(third) == ["search", "uncertain", "later", "newest"]
 
 
-async def test_behind_all_looks_into_a_stream(nursery):
-    """There is one for each that asked as somebody else."""
-    peer, second = Peer(), Peer()
-    write_all(second)
+async def test_later_append_waits_for_the_search_of_each_user(nursery, peer, second):
+    serve(second, WRITE)
     async with open_over(peer, second) as conn:
-        one = await append(nursery, conn, "one", credentials=Credentials("one", "secret"))
-        other = await append(nursery, conn, "other", credentials=Credentials("other", "secret"))
-        behind = await append(nursery, conn, "behind", 3)
+        one = await append(nursery, conn, "one")
+        other = await append(nursery, conn, "other", credentials=OPS)
+        later = await append(nursery, conn, "later", 3)
         await lose(peer)
-        looks = [await second.receive(READ_BACKWARD) for _ in range(2)]
-        absent(second, looks[0])
+        searches = [await second.receive(SEARCH) for _ in range(2)]
+        assert {search.credentials for search in searches} == {None, OPS}
+        answer_no_stream(second, searches[0])
         await settle()
-        assert "behind" not in names(second)
-        absent(second, looks[1])
-        await finish(one, other, behind)
-    assert names(second)[-1] == "behind"
+        assert "later" not in names(second)
+        answer_no_stream(second, searches[1])
+        await finish(one, other, later)
+    assert names(second)[-1] == "later"
+    assert names(second).count("search") == 2
 
 
-async def test_when_nothing_comes_of_the_look(nursery):
-    peer, second = Peer(), Peer()
-    write_all(second)
-    answer_all(second, READ_BACKWARD, (Command.BAD_REQUEST, b"what?"))
+async def test_failed_search_releases_later_appends(nursery, peer, second):
+    serve(second, WRITE)
+    answer_all(second, SEARCH, (Command.BAD_REQUEST, b"what?"))
     async with open_over(peer, second) as conn:
-        looked_for = await append(nursery, conn, "looked for")
-        behind = await append(nursery, conn, "behind", 3)
+        uncertain = await append(nursery, conn, "uncertain")
+        later = await append(nursery, conn, "later", 3)
         await lose(peer)
-        assert isinstance(await looked_for.error(), OutcomeUnknown)
-        await behind.value()
-    assert names(second) == ["look", "behind"]
+        assert isinstance(await uncertain.error(), OutcomeUnknown)
+        await later.value()
+    assert names(second) == ["search", "later"]
 
 
-async def test_when_the_refusal_is_looked_for(nursery):
-    """The refused append is not retried, and the next one is sent."""
-    peer, second = Peer(), Peer()
+async def test_search_after_a_refused_retry_holds_back_later_appends(nursery, peer, second):
     async with open_over(peer, second) as conn:
         refused = await append(nursery, conn, "refused", 3)
         await lose(peer)
         again = await second.receive(WRITE)
-        second.send(WRITE_DONE, again.correlation, not_written(Written.WrongExpectedVersion))
-        look = await second.receive(READ_BACKWARD)
-        behind = await append(nursery, conn, "behind", 4)
-        write_all(second)
-        stored = page([4], 3, last=4)
-        message = again.message
-        stored.events[0].event.event_id = message.events[0].event_id
-        second.send(READ_BACKWARD + 1, look.correlation, stored)
+        second.reply(again, not_written(Written.WrongExpectedVersion))
+        search = await second.receive(SEARCH)
+        later = await append(nursery, conn, "later", 4)
+        serve(second, WRITE)
+        found = page([4], 3, last=4)
+        found.events[0].event.event_id = again.message.events[0].event_id
+        second.reply(search, found)
         assert (await refused.value()).last == 4
-        await behind.value()
-    assert names(second) == ["refused", "look", "behind"]
+        await later.value()
+    assert names(second) == ["refused", "search", "later"]
 
 
-async def test_so_many_looks_at_a_time(nursery):
-    """Pages that come faster than they are read would get us cut off."""
-    peer, second = Peer(), Peer()
-    write_all(second)
-    async with open_over(peer, second) as conn:
-        calls = [await append(nursery, conn, "t", stream=f"s-{number}") for number in range(3 * MAX_SEARCHES)]
-        await lose(peer)
-        for done in range(len(calls)):
-            look = await second.receive(READ_BACKWARD)
-            await settle()
-            assert names(second).count("look") == min(done + MAX_SEARCHES, len(calls))
-            absent(second, look)
-            await settle()
-        await finish(*calls)
+async def test_concurrent_searches_are_limited(nursery, conn, peer, second):
+    """Servers disconnect clients that request pages faster than they read them."""
+    serve(second, WRITE)
+    calls = [await append(nursery, conn, "t", stream=f"s-{number}") for number in range(3 * MAX_SEARCHES)]
+    await lose(peer)
+    for done in range(len(calls)):
+        search = await second.receive(SEARCH)
+        await settle()
+        assert names(second).count("search") == min(done + MAX_SEARCHES, len(calls))
+        answer_no_stream(second, search)
+        await settle()
+    await finish(*calls)
 
 
 # --- cancellation, timeouts and closing
 
 
-async def test_cancelled(nursery):
-    """The cancelled append is never sent, but later ones are."""
-    peer, second = Peer(), Peer()
-    write_all(second)
+async def test_cancelled_appends_are_dropped_and_the_others_keep_their_order(nursery, peer, second):
+    serve(second, WRITE)
     async with open_over(peer, second) as conn:
-        looked_for = await append(nursery, conn, "looked for")
+        cancelled = await append(nursery, conn, "cancelled")
+        uncertain = await append(nursery, conn, "uncertain")
         await lose(peer)
-        look = await second.receive(READ_BACKWARD)
-        calls = [await append(nursery, conn, f"behind {number}") for number in range(3)]
+        search = await second.receive(SEARCH)
+        calls = [await append(nursery, conn, f"later {number}") for number in range(3)]
         before = conn.statistics().queued_bytes
+        cancelled.scope.cancel()
         calls[1].scope.cancel()
         await settle()
         assert conn.statistics().queued_bytes == before * 2 // 3
-        absent(second, look)
-        await finish(looked_for, calls[0], calls[2])
-    assert names(second) == ["look", "looked for", "behind 0", "behind 2"]
+        answer_no_stream(second, search)
+        await finish(uncertain, calls[0], calls[2])
+    assert names(second) == ["search", "uncertain", "later 0", "later 2"]
 
 
-async def test_who_was_looked_for_is_cancelled(nursery):
-    """There is nothing to find out any more."""
-    peer, second = Peer(), Peer()
-    write_all(second)
+async def test_cancelling_the_uncertain_append_releases_later_ones(nursery, peer, second):
+    serve(second, WRITE)
     async with open_over(peer, second) as conn:
-        looked_for = await append(nursery, conn, "looked for")
+        uncertain = await append(nursery, conn, "uncertain")
         await lose(peer)
-        await second.receive(READ_BACKWARD)
-        behind = await append(nursery, conn, "behind")
-        looked_for.scope.cancel()
-        await behind.value()
-    assert names(second) == ["look", "behind"]
+        await second.receive(SEARCH)
+        later = await append(nursery, conn, "later")
+        uncertain.scope.cancel()
+        await later.value()
+    assert names(second) == ["search", "later"]
 
 
-@pytest.mark.parametrize("when", ["offline", "looking"])
-async def test_all_are_cancelled(when, nursery):
-    """Trio runs the cancelled tasks in random order."""
+@pytest.mark.parametrize("settings", [MUCH_LATER, AT_ONCE], ids=["offline", "searching"])
+@pytest.mark.parametrize("ending", [trio.Cancelled, OperationTimedOut, ConnectionClosed])
+async def test_appends_that_all_end_at_once_leave_nothing(settings, ending, nursery):
+    """Trio runs their tasks in random order. Appends that were held back were never sent, so their outcome is known."""
     for _ in range(10):
         peer, second = Peer(), Peer()
-        settings = MUCH_LATER if when == "offline" else AT_ONCE
         async with open_connection(settings, connect=Network(peer, second).connect) as conn:
-            calls = [await append(nursery, conn, "looked for")]
+            uncertain = await append(nursery, conn, "uncertain")
             await lose(peer)
-            calls += [await append(nursery, conn, "behind") for _ in range(5)]
-            for call in calls:
-                call.scope.cancel()
-            await settle()
-            assert_nothing_left(conn)
-
-
-@pytest.mark.parametrize("when", ["offline", "looking"])
-async def test_all_are_out_of_time(when, nursery):
-    """The waiting appends were never sent, so their outcome is known."""
-    peer, second = Peer(), Peer()
-    settings = MUCH_LATER if when == "offline" else AT_ONCE
-    async with open_connection(settings, connect=Network(peer, second).connect) as conn:
-        looked_for = await append(nursery, conn, "looked for")
-        await lose(peer)
-        behind = [await append(nursery, conn, "behind") for _ in range(5)]
-        assert isinstance(await looked_for.error(), OutcomeUnknown)
-        for call in behind:
-            assert isinstance(await call.error(), OperationTimedOut)
-        await settle()
-        assert_nothing_left(conn)
-    assert "behind" not in names(second)
-
-
-@pytest.mark.parametrize("when", ["offline", "looking"])
-async def test_the_block_is_left(when, nursery):
-    for _ in range(10):
-        peer, second = Peer(), Peer()
-        settings = MUCH_LATER if when == "offline" else AT_ONCE
-        async with open_connection(settings, connect=Network(peer, second).connect) as conn:
-            looked_for = await append(nursery, conn, "looked for")
-            await lose(peer)
-            behind = [await append(nursery, conn, "behind") for _ in range(5)]
-        assert isinstance(await looked_for.error(), OutcomeUnknown)
-        for call in behind:
-            assert isinstance(await call.error(), ConnectionClosed)
+            later = [await append(nursery, conn, "later") for _ in range(5)]
+            if ending is trio.Cancelled:
+                for call in (uncertain, *later):
+                    call.scope.cancel()
+                await settle()
+                assert_nothing_left(conn)
+                continue
+            if ending is OperationTimedOut:
+                await uncertain.error()
+                await settle()
+                assert_nothing_left(conn)
+        assert isinstance(await uncertain.error(), OutcomeUnknown)
+        assert {type(await call.error()) for call in later} == {ending}
+        assert "later" not in names(second)
         assert_nothing_left(conn)

@@ -3,307 +3,233 @@
 import pytest
 import trio
 
-from tests.support.answers import NotHandled, Written, event_read, not_handled, not_written, page, written
+from tests.engine.scripting import NOT_READY, READ_DONE, SEARCH, WRITE, finish, serve, stored, streams
+from tests.support.answers import NotHandled, Written, event_read, not_written, page, written
 from tests.support.helpers import assert_nothing_left, new_events
-from tests.support.kinds import NO_STREAM_YET, READ_BACKWARD
+from tests.support.kinds import NO_STREAM_YET
 from tests.support.lost import AT_ONCE, answer_all, asked, lose, not_handled_by, open_over, settle
-from tests.support.peer import ANONYMOUS, Call, Peer, open_to
-from trio_extreme import (
-    Credentials,
-    OutcomeUnknown,
-    WriteResult,
-    WrongExpectedVersion,
-)
+from tests.support.peer import ANONYMOUS, Call, Peer
+from trio_extreme import OutcomeUnknown, WriteResult, WrongExpectedVersion
 from trio_extreme.engine.pending import RETRY_DELAY
 from trio_extreme.wire.commands import Command
 
 pytestmark = pytest.mark.usefixtures("autojump_clock")
 
-WRITE_DONE = Command.WRITE_EVENTS_COMPLETED
 ATTEMPT = ANONYMOUS.attempt_timeout
 
 
 async def append(nursery, conn, peer, stream="s", **options):
     """An append whose request has come to the peer."""
     call = Call(nursery, conn.append, stream, new_events(1), **options)
-    await peer.receive(Command.WRITE_EVENTS)
+    await peer.receive(WRITE)
     return call
 
 
-def absent(peer, request):
-    peer.send(request.command + 1, request.correlation, NO_STREAM_YET[1])
-
-
-def write_all(peer):
-    answer_all(peer, Command.WRITE_EVENTS, (WRITE_DONE, written(7, 7)))
-
-
-def streams(peer, command):
-    """The streams of the requests of a command that came."""
-    messages = [request.message for request in asked(peer) if request.command == command]
-    return [message.event_stream_id for message in messages]
+def answer_no_stream(peer, request):
+    peer.reply(request, NO_STREAM_YET[1])
 
 
 # --- shared searches
 
 
 @pytest.mark.parametrize("how", ["lost", "overdue"])
-async def test_one_look_a_stream(how, nursery):
+async def test_appends_to_a_stream_share_one_search(how, nursery, peer, second):
     """Missing appends are retried in their original order for each stream."""
-    peer, second = Peer(), Peer()
     peers = (peer, second) if how == "lost" else (peer,)
     follower = peers[-1]
-    answer_all(follower, READ_BACKWARD, NO_STREAM_YET)
+    serve(follower, SEARCH)
     async with open_over(*peers) as conn:
         names = ["s", "t", "s", "u", "s", "t"]
         batches = [new_events(1, number) for number in range(6)]
         calls = []
         for stream, events in zip(names, batches, strict=True):
             calls.append(Call(nursery, conn.append, stream, events))
-            await peer.receive(Command.WRITE_EVENTS)
+            await peer.receive(WRITE)
         if how == "lost":
             peer.hang_up()
-        again = [await follower.receive(Command.WRITE_EVENTS) for _ in names]
+        again = [await follower.receive(WRITE) for _ in names]
         for request in again:
-            follower.send(WRITE_DONE, request.correlation, written())
-        for call in calls:
-            await call.value()
-    assert sorted(streams(follower, READ_BACKWARD)) == ["s", "t", "u"]
+            follower.reply(request, written())
+        await finish(*calls)
+    assert sorted(streams(follower, SEARCH)) == ["s", "t", "u"]
     for stream in "stu":
         wanted = [events[0].data for name, events in zip(names, batches, strict=True) if name == stream]
         messages = [request.message for request in again]
         assert [message.events[0].data for message in messages if message.event_stream_id == stream] == wanted
 
 
-async def test_each_is_told_its_own(nursery):
+async def test_shared_search_gives_each_append_its_own_result(nursery, conn, peer, second):
     """The search finds one append completely, one partly and one not at all."""
-    peer, second = Peer(), Peer()
-    async with open_over(peer, second) as conn:
-        batches = [new_events(2) for _ in range(3)]
-        calls = [Call(nursery, conn.append, "s", events) for events in batches]
-        for _ in calls:
-            await peer.receive(Command.WRITE_EVENTS)
-        peer.hang_up()
-        request = await second.receive(READ_BACKWARD)
-        message = page([2, 1, 0], -1, end=True, last=2)
-        for found, event in zip(message.events, [batches[1][0], batches[0][1], batches[0][0]], strict=True):
-            found.event.event_id = event.id_bytes
-        second.send(READ_BACKWARD + 1, request.correlation, message)
-        assert await calls[0].value() == WriteResult(0, 1, None)
-        assert isinstance(await calls[1].error(), OutcomeUnknown)
-        again = (request := await second.receive(Command.WRITE_EVENTS)).message
-        assert again.events[0].event_id == batches[2][0].id_bytes
-        second.send(WRITE_DONE, request.correlation, written(3, 4))
-        assert (await calls[2].value()).first == 3
+    batches = [new_events(2) for _ in range(3)]
+    calls = [Call(nursery, conn.append, "s", events) for events in batches]
+    for _ in calls:
+        await peer.receive(WRITE)
+    peer.hang_up()
+    second.reply(await second.receive(SEARCH), stored([2, 1, 0], [batches[1][0], *batches[0][::-1]], end=True))
+    assert await calls[0].value() == WriteResult(0, 1, None)
+    assert isinstance(await calls[1].error(), OutcomeUnknown)
+    again = (request := await second.receive(WRITE)).message
+    assert again.events[0].event_id == batches[2][0].id_bytes
+    second.reply(request, written(3, 4))
+    assert (await calls[2].value()).first == 3
 
 
-async def test_others_may_not_read_what_we_may(nursery):
-    """Appends with different credentials get separate searches."""
-    peer, second = Peer(), Peer()
-    write_all(second)
-    answer_all(second, READ_BACKWARD, NO_STREAM_YET)
-    async with open_over(peer, second) as conn:
-        asking = [None, Credentials("ops", "secret"), None]
-        calls = [await append(nursery, conn, peer, credentials=credentials) for credentials in asking]
-        peer.hang_up()
-        for call in calls:
-            await call.value()
-    looks = [request.credentials for request in asked(second) if request.command == READ_BACKWARD]
-    assert len(looks) == 2
-    assert set(looks) == set(asking)
-
-
-async def test_who_comes_while_there_is_a_look_waits_for_the_next(nursery):
+async def test_append_that_expires_during_a_search_waits_for_the_next(nursery, conn, peer):
     """The running search may have read the stream before the later append was executed."""
-    peer = Peer()
-    async with open_to(peer) as conn:
-        first = await append(nursery, conn, peer)
-        await trio.sleep(1)
-        later = await append(nursery, conn, peer)
-        look = await peer.receive(READ_BACKWARD)
-        await trio.sleep(2)
-        assert streams(peer, READ_BACKWARD) == ["s"]
-        write_all(peer)
-        absent(peer, look)
-        await first.value()
-        absent(peer, await peer.receive(READ_BACKWARD))
-        await later.value()
+    first = await append(nursery, conn, peer)
+    await trio.sleep(1)
+    later = await append(nursery, conn, peer)
+    search = await peer.receive(SEARCH)
+    await trio.sleep(2)
+    assert streams(peer, SEARCH) == ["s"]
+    serve(peer, WRITE)
+    answer_no_stream(peer, search)
+    await first.value()
+    answer_no_stream(peer, await peer.receive(SEARCH))
+    await later.value()
 
 
 # --- a node that does not answer
 
 
-async def test_a_node_that_is_not_ready_to_be_asked(nursery):
-    peer, second = Peer(), Peer()
-    write_all(second)
-    async with open_over(peer, second) as conn:
-        call = await append(nursery, conn, peer)
-        peer.hang_up()
-        for reason in (NotHandled.NotReady, NotHandled.TooBusy):
-            not_handled_by(second, await second.receive(READ_BACKWARD), reason)
-        absent(second, await second.receive(READ_BACKWARD))
-        await call.value()
-        assert trio.current_time() == pytest.approx(2 * RETRY_DELAY)
+async def test_search_is_retried_while_the_node_is_not_ready(nursery, conn, peer, second):
+    serve(second, WRITE)
+    call = await append(nursery, conn, peer)
+    peer.hang_up()
+    for reason in (NotHandled.NotReady, NotHandled.TooBusy):
+        not_handled_by(second, await second.receive(SEARCH), reason)
+    answer_no_stream(second, await second.receive(SEARCH))
+    await call.value()
+    assert trio.current_time() == pytest.approx(2 * RETRY_DELAY)
 
 
-async def test_a_look_that_nobody_answers_in_time(nursery):
-    """The retry has a new correlation id, so the late answer is ignored."""
-    peer, second = Peer(), Peer()
-    write_all(second)
-    async with open_over(peer, second) as conn:
-        call = await append(nursery, conn, peer)
-        peer.hang_up()
-        first = await second.receive(READ_BACKWARD)
-        look = await second.receive(READ_BACKWARD)
-        assert trio.current_time() == pytest.approx(ATTEMPT)
-        absent(second, first)
-        await settle()
-        assert not call.done
-        absent(second, look)
-        await call.value()
-        assert conn.statistics().stray_frames == 1
+async def test_unanswered_search_is_retried_under_a_new_id(nursery, conn, peer, second):
+    serve(second, WRITE)
+    call = await append(nursery, conn, peer)
+    peer.hang_up()
+    first = await second.receive(SEARCH)
+    search = await second.receive(SEARCH)
+    assert trio.current_time() == pytest.approx(ATTEMPT)
+    answer_no_stream(second, first)
+    await settle()
+    assert not call.done
+    answer_no_stream(second, search)
+    await call.value()
+    assert conn.statistics().stray_frames == 1
 
 
 # --- the session dies
 
 
-def hang_up(peer, look):
+ENDS = {
+    "hang-up": lambda peer, search: peer.hang_up(),
+    "invalid frame": lambda peer, search: peer.send_bytes(bytes(4)),
+    "invalid page": lambda peer, search: peer.reply(search, b"\xff\xff"),
+    "wrong command": lambda peer, search: peer.send(READ_DONE, search.correlation, event_read()),
+}
+each_end = pytest.mark.parametrize("end", ENDS.values(), ids=ENDS.keys())
+
+
+@each_end
+async def test_search_restarts_in_the_next_session(end, *, nursery, conn, peer, second, third):
+    serve(third, WRITE)
+    call = await append(nursery, conn, peer)
     peer.hang_up()
-
-
-def break_for_all(peer, look):
-    """Send invalid bytes that belong to no request."""
-    peer.send_bytes(bytes(4))
-
-
-def garble(peer, look):
-    """Answer the search with an invalid payload."""
-    peer.send(look.command + 1, look.correlation, b"\xff\xff")
-
-
-def answer_another_request(peer, look):
-    peer.send(Command.READ_EVENT_COMPLETED, look.correlation, event_read())
-
-
-each_end = pytest.mark.parametrize("end", [hang_up, break_for_all, garble, answer_another_request])
+    first = await second.receive(SEARCH)
+    second.reply(first, page([9, 8], 7, last=9))
+    end(second, await second.receive(SEARCH))
+    search = await third.receive(SEARCH)
+    assert (search.message.from_event_number, search.message.max_count) == (-1, 8)
+    answer_no_stream(third, search)
+    assert (await call.value()).first == 7
 
 
 @each_end
-async def test_a_look_is_begun_again(end, nursery):
-    """Pages from the lost session are discarded."""
-    peer, second, third = Peer(), Peer(), Peer()
-    write_all(third)
-    async with open_over(peer, second, third) as conn:
-        call = await append(nursery, conn, peer)
-        peer.hang_up()
-        first = await second.receive(READ_BACKWARD)
-        second.send(READ_BACKWARD + 1, first.correlation, page([9, 8], 7, last=9))
-        end(second, await second.receive(READ_BACKWARD))
-        look = await third.receive(READ_BACKWARD)
-        message = look.message
-        assert (message.from_event_number, message.max_count) == (-1, 8)
-        absent(third, look)
-        assert (await call.value()).first == 7
-
-
-@each_end
-async def test_two_sessions_that_died_while_looking(end, nursery):
+async def test_search_is_given_up_after_two_lost_sessions(end, nursery, peer, second, third):
     """The search may be the cause, so it is given up. Other calls continue."""
-    peer, second, third, fourth = Peer(), Peer(), Peer(), Peer()
+    fourth = Peer()
     async with open_over(peer, second, third, fourth) as conn:
         call = await append(nursery, conn, peer)
         peer.hang_up()
         for follower in (second, third):
-            end(follower, await follower.receive(READ_BACKWARD))
+            end(follower, await follower.receive(SEARCH))
         assert isinstance(await call.error(), OutcomeUnknown)
         await conn.ping()
     assert [request.command for request in asked(fourth)] == [Command.PING]
 
 
-async def test_a_session_that_died_while_looking_for_who_has_gone(nursery):
-    """The lost session does not count against a later append."""
+async def test_lost_search_of_a_cancelled_append_does_not_count_for_later_ones(nursery):
     peers = peer, second, third, fourth = [Peer() for _ in range(4)]
     async with open_over(*peers) as conn:
         first = await append(nursery, conn, peer)
         peer.hang_up()
-        await second.receive(READ_BACKWARD)
+        await second.receive(SEARCH)
         await lose(second)
         first.scope.cancel()
         await settle()
         third.unanswered()
         later = await append(nursery, conn, third)
-        await third.receive(READ_BACKWARD)
+        await third.receive(SEARCH)
         third.hang_up()
-        write_all(fourth)
-        absent(fourth, await fourth.receive(READ_BACKWARD))
+        serve(fourth, WRITE)
+        answer_no_stream(fourth, await fourth.receive(SEARCH))
         await later.value()
 
 
-async def test_a_refusal_is_remembered_over_a_lost_session(nursery):
-    """It is looked for, and not sent again: it was refused."""
-    peer, second, third = Peer(), Peer(), Peer()
+async def test_refused_retry_is_not_sent_again_after_a_lost_search(nursery, peer, second, third):
     async with open_over(peer, second, third) as conn:
         call = await append(nursery, conn, peer, expected=3)
         peer.hang_up()
-        again = await second.receive(Command.WRITE_EVENTS)
-        second.send(WRITE_DONE, again.correlation, not_written(Written.WrongExpectedVersion))
-        await second.receive(READ_BACKWARD)
+        again = await second.receive(WRITE)
+        second.reply(again, not_written(Written.WrongExpectedVersion))
+        await second.receive(SEARCH)
         # An answer that comes twice means nothing the second time.
-        second.send(WRITE_DONE, again.correlation, written(9, 9))
+        second.reply(again, written(9, 9))
         await settle()
         assert not call.done
         second.hang_up()
-        absent(third, await third.receive(READ_BACKWARD))
+        answer_no_stream(third, await third.receive(SEARCH))
         unknown = await call.error()
         assert isinstance(unknown, OutcomeUnknown)
         assert isinstance(unknown.__cause__, WrongExpectedVersion)
-    assert [request.command for request in asked(third)] == [READ_BACKWARD]
+    assert [request.command for request in asked(third)] == [SEARCH]
+
+
+async def test_search_that_is_due_while_offline_waits_for_the_next_session(nursery, peer, second):
+    async with open_over(peer, None, serve(second, SEARCH, WRITE)) as conn:
+        call = Call(nursery, conn.append, "s", new_events(1))
+        peer.reply(await peer.receive(WRITE), not_written(Written.CommitTimeout))
+        peer.hang_up()
+        await call.value()
+    assert second.commands() == [SEARCH, WRITE]
 
 
 # --- cancellation and timeouts
 
 
-async def test_cancelled_while_there_is_a_look(nursery):
-    """The search ends at once, and the next append starts a new one."""
-    peer, second = Peer(), Peer()
+async def test_cancelling_ends_the_search_and_the_next_append_starts_another(nursery, peer, second):
     async with open_over(peer, second) as conn:
         call = await append(nursery, conn, peer)
         peer.hang_up()
-        look = await second.receive(READ_BACKWARD)
+        search = await second.receive(SEARCH)
         call.scope.cancel()
         await settle()
         assert_nothing_left(conn)
-        absent(second, look)
+        answer_no_stream(second, search)
         await conn.ping()
         assert conn.statistics().stray_frames == 1
         other = await append(nursery, conn, second)
-        absent(second, await second.receive(READ_BACKWARD))
-        again = await second.receive(Command.WRITE_EVENTS)
-        second.send(WRITE_DONE, again.correlation, written())
+        answer_no_stream(second, await second.receive(SEARCH))
+        again = await second.receive(WRITE)
+        second.reply(again, written())
         await other.value()
-    assert streams(second, READ_BACKWARD) == ["s", "s"]
-
-
-async def test_one_of_two_is_cancelled(nursery):
-    peer, second = Peer(), Peer()
-    write_all(second)
-    async with open_over(peer, second) as conn:
-        gone, staying = await append(nursery, conn, peer), await append(nursery, conn, peer)
-        peer.hang_up()
-        look = await second.receive(READ_BACKWARD)
-        gone.scope.cancel()
-        await settle()
-        absent(second, look)
-        assert (await staying.value()).first == 7
-    assert len(streams(second, Command.WRITE_EVENTS)) == 1
+    assert streams(second, SEARCH) == ["s", "s"]
 
 
 @pytest.mark.parametrize("answer", ["silence", "not ready"])
-async def test_out_of_time_while_there_is_a_look(answer, nursery):
-    """The search ends with its append."""
-    peer, second = Peer(), Peer()
+async def test_search_ends_when_its_append_times_out(answer, nursery, peer, second):
     if answer == "not ready":
-        answer_all(second, READ_BACKWARD, (Command.NOT_HANDLED, not_handled(NotHandled.NotReady)))
+        answer_all(second, SEARCH, NOT_READY)
     async with open_over(peer, second, settings=AT_ONCE.replace(operation_timeout=20)) as conn:
         call = await append(nursery, conn, peer)
         peer.hang_up()
@@ -311,22 +237,21 @@ async def test_out_of_time_while_there_is_a_look(answer, nursery):
         assert trio.current_time() == pytest.approx(20)
         await settle()
         assert_nothing_left(conn)
-        looks = len(streams(second, READ_BACKWARD))
+        searches = len(streams(second, SEARCH))
         await trio.sleep(100)
-        assert len(streams(second, READ_BACKWARD)) == looks
+        assert len(streams(second, SEARCH)) == searches
 
 
-async def test_out_of_time_in_the_moment_it_is_told(nursery, autojump_clock):
-    """The tasks run in random order, but an append that has timed out is never sent."""
+async def test_append_that_times_out_as_its_search_ends_is_not_retried(nursery, autojump_clock):
     for _ in range(20):
         peer, second = Peer(), Peer()
         async with open_over(peer, second, settings=AT_ONCE.replace(operation_timeout=8)) as conn:
             call = await append(nursery, conn, peer)
             await trio.sleep(6)
             peer.hang_up()
-            absent(second, await second.receive(READ_BACKWARD))
-            # Time passes while everybody has something to do, as it does outside of tests.
+            answer_no_stream(second, await second.receive(SEARCH))
+            # Time passes while tasks are runnable, as it does with a real clock.
             autojump_clock.jump(2)
             assert isinstance(await call.error(), OutcomeUnknown)
             await settle()
-            assert streams(second, Command.WRITE_EVENTS) == []
+            assert streams(second, WRITE) == []

@@ -4,7 +4,9 @@ import pytest
 import trio
 import trio.testing
 
+from tests.engine.scripting import finish
 from tests.support.lost import settle
+from tests.support.peer import Call
 from trio_extreme.engine.changes import KEPT, Changes
 from trio_extreme.errors import ConnectionClosed, ConnectionLost
 from trio_extreme.model.notices import Closed, Connected, Lost, Reconnecting
@@ -17,18 +19,8 @@ CLOSED = Closed(ConnectionClosed("left"))
 REASON = LOST.reason
 
 
-class Watcher:
-    """A task that watches to the end, and what it saw."""
-
-    def __init__(self, nursery, changes):
-        self.seen = []
-        self.ended = False
-        nursery.start_soon(self._watch, changes)
-
-    async def _watch(self, changes):
-        async for change in changes:
-            self.seen.append(change)
-        self.ended = True
+async def collect(changes):
+    return [change async for change in changes]
 
 
 def connected(*more):
@@ -38,61 +30,45 @@ def connected(*more):
     return changes
 
 
-async def test_it_begins_with_the_present_state_and_ends_after_closed(nursery):
-    changes = connected(LOST, Reconnecting(1, 0.5, REASON))
-    watcher = Watcher(nursery, changes.watch())
-    await settle()
-    assert watcher.seen == [Reconnecting(1, 0.5, REASON)]
-    changes.note(CONNECTED)
-    await settle()
-    assert watcher.seen == [Reconnecting(1, 0.5, REASON), CONNECTED]
-    changes.note(CLOSED)
-    await settle()
-    assert watcher.seen == [Reconnecting(1, 0.5, REASON), CONNECTED, CLOSED]
-    assert watcher.ended
-
-
-async def test_who_watches_after_the_end_is_told_so():
+async def test_closed_is_the_last_change():
     watching = connected(CLOSED, LOST).watch()
-    assert [change async for change in watching] == [CLOSED]
-    assert [change async for change in watching] == []
-    with pytest.raises(StopAsyncIteration):
-        await anext(watching)
+    assert await collect(watching) == [CLOSED]
+    assert await collect(watching) == []
 
 
-async def test_each_goes_its_own_way():
+async def test_each_iterator_starts_with_the_present_state():
     changes = connected()
     first = changes.watch()
     assert await anext(first) == CONNECTED
     changes.note(LOST)
     second = changes.watch()
     changes.note(CLOSED)
-    assert [change async for change in second] == [LOST, CLOSED]
-    assert [change async for change in first] == [LOST, CLOSED]
+    assert await collect(second) == [LOST, CLOSED]
+    assert await collect(first) == [LOST, CLOSED]
 
 
-async def test_two_tasks_at_one_iterator_share_what_comes(nursery):
+async def test_two_tasks_share_an_iterator_and_both_end(nursery):
     changes = connected()
     watching = changes.watch()
     await anext(watching)
-    watchers = [Watcher(nursery, watching) for _ in range(2)]
+    watchers = [Call(nursery, collect, watching) for _ in range(2)]
     await settle()
     for attempt in range(10):
         changes.note(Reconnecting(attempt, 0, REASON))
         await settle()
-    assert sorted(change.attempt for watcher in watchers for change in watcher.seen) == list(range(10))
     changes.note(CLOSED)
-    await settle()
-    assert all(watcher.ended for watcher in watchers)
+    with trio.fail_after(1):
+        one, other = await finish(*watchers)
+    assert sorted(change.attempt for change in one + other if change is not CLOSED) == list(range(10))
 
 
-async def test_who_is_far_behind_misses_the_oldest():
+async def test_slow_iterator_misses_the_oldest_changes():
     changes = connected()
     watching = changes.watch()
     for attempt in range(3 * KEPT):
         changes.note(Reconnecting(attempt, 0, REASON))
     changes.note(CLOSED)
-    seen = [change async for change in watching]
+    seen = await collect(watching)
     assert seen == [*(Reconnecting(attempt, 0, REASON) for attempt in range(2 * KEPT + 1, 3 * KEPT)), CLOSED]
     assert len(seen) == KEPT
 

@@ -6,8 +6,9 @@ from random import Random
 
 import pytest
 
+from tests.engine.scripting import fail_to_open
 from tests.support.peer import ANONYMOUS, Network
-from trio_extreme import ConnectFailed, ConnectionLost, open_connection
+from trio_extreme import ConnectionLost
 from trio_extreme.engine.connecting import KEPT_ATTEMPTS, Backoff, ConnectAttempts, open_stream
 
 pytestmark = pytest.mark.usefixtures("autojump_clock")
@@ -18,32 +19,22 @@ HERE = ANONYMOUS.replace(host="db.example", port=1234)
 # --- a stream
 
 
-def refused_by_both_addresses():
-    """Return the error that Trio raises for a host with two addresses."""
-    error = OSError("all attempts to connect to localhost:1113 failed")
-    error.__cause__ = ExceptionGroup("both", [ConnectionRefusedError(111, "Connection refused"), OSError("other")])
-    return error
-
-
-def refused_by_the_only_address():
-    error = OSError("all attempts to connect to localhost:1113 failed")
-    error.__cause__ = ConnectionRefusedError(111, "Connection refused")
-    return error
+REFUSED = ConnectionRefusedError(111, "Connection refused")
+ADVICE = "([Errno 111] Connection refused): is the server up"
 
 
 @pytest.mark.parametrize(
-    ("error", "words"),
+    ("error", "cause", "words"),
     [
-        (ConnectionRefusedError(111, "Connection refused"), "([Errno 111] Connection refused): is the server up"),
-        (refused_by_both_addresses(), "([Errno 111] Connection refused): is the server up"),
-        (refused_by_the_only_address(), "([Errno 111] Connection refused): is the server up"),
-        (
-            socket.gaierror(socket.EAI_NONAME, "Name or service not known"),
-            "'db.example' cannot be looked up (Name or service not known): check the host",
-        ),
+        (REFUSED, None, ADVICE),
+        # Trio raises these for a host with one address, and with two.
+        (OSError("all attempts failed"), REFUSED, ADVICE),
+        (OSError("all attempts failed"), ExceptionGroup("both", [REFUSED, OSError("other")]), ADVICE),
+        (socket.gaierror(socket.EAI_NONAME, "Unknown"), None, "'db.example' cannot be looked up (Unknown): check the"),
     ],
 )
-async def test_why_there_is_none(error, words):
+async def test_failed_connection_names_the_system_error(error, cause, words):
+    error.__cause__ = cause
     with pytest.raises(ConnectionLost) as info:
         await open_stream(HERE, Network(error).connect)
     assert words in str(info.value)
@@ -58,7 +49,7 @@ async def test_a_bug_is_not_taken_for_a_refusal():
 # --- delays
 
 
-def test_where_the_first_attempt_comes_at_once_the_next_ones_do_not():
+def test_zero_delay_applies_only_to_the_first_attempt():
     """Otherwise reconnecting would be a busy loop."""
     backoff, same = Backoff(HERE.replace(reconnect_delay=0, max_reconnect_delay=5), Random(7)), Random(7)
     delays = [backoff.next() for _ in range(100)]
@@ -77,9 +68,8 @@ def test_the_first_delay_is_bounded_too():
 async def test_connect_failed_keeps_only_the_newest_errors():
     count = 3 * KEPT_ATTEMPTS
     network = Network(*(OSError(number) for number in range(count)))
-    with pytest.raises(ConnectFailed, match=f"in {count} attempts") as info:
-        await open_connection(HERE.replace(first_attempts=count), connect=network.connect).__aenter__()
-    assert [attempt.__cause__.args[0] for attempt in info.value.attempts] == list(range(200, 300))
+    error = await fail_to_open(HERE.replace(first_attempts=count), network.connect, match=f"in {count} attempts")
+    assert [attempt.__cause__.args[0] for attempt in error.attempts] == list(range(200, 300))
 
 
 @pytest.mark.parametrize("report", [ConnectAttempts.lost, ConnectAttempts.failed])

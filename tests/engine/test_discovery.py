@@ -1,14 +1,16 @@
 """Choosing a node of a cluster, with seeds that answer, fail, hang or are wrong."""
 
 import json
-import logging
+import re
 import socket
+from contextlib import suppress
 from random import Random
 
 import pytest
 import trio
 import trio.testing
 
+from tests.engine.scripting import NOT_AUTHENTICATED, answering_ping, fail_to_open
 from tests.support.peer import Peer
 from trio_extreme import (
     Connected,
@@ -20,25 +22,24 @@ from trio_extreme import (
     open_connection,
 )
 from trio_extreme.engine.nodes import MAX_GOSSIP, Discovery
-from trio_extreme.wire.commands import Command
 
 pytestmark = pytest.mark.usefixtures("autojump_clock")
 
 SEEDS = Settings(nodes=["s1", "s2", "s3"])
-_UTTER = "HTTP/1.1 {} X\r\ncontent-length: {}\r\n{}\r\n"
+_HEAD = "HTTP/1.1 {} X\r\ncontent-length: {}\r\n{}\r\n"
 
 
 def gossip(*members):
     """A document, of (state, host, port) and whether it is alive."""
-    told = [
+    listed = [
         {"state": state, "isAlive": (*rest, True)[0], "externalTcpIp": host, "externalTcpPort": port}
         for state, host, port, *rest in members
     ]
-    return json.dumps({"members": told, "serverIp": "x", "serverPort": 1}).encode()
+    return json.dumps({"members": listed, "serverIp": "x", "serverPort": 1}).encode()
 
 
 def answer(body, status=200, headers=""):
-    return _UTTER.format(status, len(body), headers).encode() + body
+    return _HEAD.format(status, len(body), headers).encode() + body
 
 
 THREE = gossip(("Slave", "n1", 1113), ("Master", "n2", 1113), ("Slave", "n3", 1113))
@@ -58,31 +59,28 @@ class Web:
     async def connect(self, host, port):
         await trio.lowlevel.checkpoint()
         self.log.append(host)
-        said = self.nodes.get(host, self.seeds.get(host, OSError(f"no {host}")))
-        if isinstance(said, list):
-            said = said.pop(0) if len(said) > 1 else said[0]
-        if isinstance(said, Exception):
-            raise said
-        if isinstance(said, Peer):
-            return said.stream
+        outcome = self.nodes.get(host, self.seeds.get(host, OSError(f"no {host}")))
+        if isinstance(outcome, list):
+            outcome = outcome.pop(0) if len(outcome) > 1 else outcome[0]
+        if isinstance(outcome, Exception):
+            raise outcome
+        if isinstance(outcome, Peer):
+            return outcome.stream
         ours, theirs = trio.testing.memory_stream_pair()
-        self._nursery.start_soon(self._serve, theirs, said)
+        self._nursery.start_soon(self._serve, theirs, outcome)
         return ours
 
-    async def _serve(self, stream, said):
+    async def _serve(self, stream, outcome):
         async with stream:
-            try:
+            with suppress(trio.BrokenResourceError):
                 await stream.receive_some()
-                if said is None:
+                if outcome is None:
                     await trio.sleep_forever()
-                await stream.send_all(said)
-            except trio.BrokenResourceError:
-                # The client has closed the connection.
-                pass
+                await stream.send_all(outcome)
 
 
-async def find(web, settings=SEEDS, seed=1, avoid=()):
-    found = await Discovery(settings, web.connect, Random(seed)).find(set(avoid))
+async def find(web, settings=SEEDS, seed=1):
+    found = await Discovery(settings, web.connect, Random(seed)).find()
     return str(found.address)
 
 
@@ -90,7 +88,7 @@ async def test_the_master_and_a_slave(nursery):
     web = Web(nursery, dict.fromkeys(("s1", "s2", "s3"), answer(THREE)))
     assert {await find(web, seed=seed) for seed in range(9)} == {"n2:1113"}
     assert {await find(web, SEEDS.replace(mode="read"), seed) for seed in range(9)} == {"n1:1113", "n3:1113"}
-    # Seeds are asked at random, and no more of them than need be.
+    # Seeds are asked in random order, until one answers.
     assert set(web.log) == {"s1", "s2", "s3"}
     assert len(web.log) == 18
 
@@ -105,7 +103,7 @@ HOSTILE = {
     "redirect": (answer(b"", 302, "location: http://elsewhere/\r\n"), "which was not followed"),
     "half": (answer(THREE)[:-100], "in the middle of its HTTP answer"),
     "half a JSON": (answer(THREE[:-100]), "the answer is not valid JSON"),
-    "50 MB": (_UTTER.format(200, 50_000_000, "").encode(), "the limit is 1,048,576"),
+    "50 MB": (_HEAD.format(200, 50_000_000, "").encode(), "the limit is 1,048,576"),
     "50 MB of unknown length": (b"HTTP/1.1 200 X\r\n\r\n" + b" " * (MAX_GOSSIP + 1), "the limit is 1,048,576"),
     "no HTTP": (b"\x16\x03\x01\x02\x00", "does not answer in HTTP"),
     "nothing": (b"", "without an HTTP answer"),
@@ -115,21 +113,20 @@ HOSTILE = {
 }
 
 
-async def test_hostile_seeds_are_passed_over_and_told_of(nursery):
-    for said, words in HOSTILE.values():
-        assert await find(Web(nursery, {"s1": said, "s2": said, "s3": answer(THREE)})) == "n2:1113"
+async def test_bad_seeds_are_skipped_and_reported(nursery):
+    for outcome, words in HOSTILE.values():
+        assert await find(Web(nursery, {"s1": outcome, "s2": outcome, "s3": answer(THREE)})) == "n2:1113"
         with pytest.raises(ConnectionLost) as caught:
-            await find(Web(nursery, dict.fromkeys(("s1", "s2", "s3"), said)))
+            await find(Web(nursery, dict.fromkeys(("s1", "s2", "s3"), outcome)))
         text = str(caught.value)
         assert text.startswith("none of the cluster's 3 seeds names a node to connect to: ")
         assert text.count(words) == 3, text
         assert all(f"http://s{number}:2113: " in text for number in (1, 2, 3))
 
 
-async def test_a_state_nobody_knows_comes_last_and_is_logged(nursery, caplog):
-    with caplog.at_level(logging.WARNING):
-        said = answer(gossip(("Novel", "n1", 1113), ("ReadOnlyReplica", "n2", 1113)))
-        assert await find(Web(nursery, {"s1": said, "s2": said, "s3": said})) == "n2:1113"
+async def test_unknown_state_ranks_last_and_is_logged(nursery, caplog):
+    outcome = answer(gossip(("Novel", "n1", 1113), ("ReadOnlyReplica", "n2", 1113)))
+    assert await find(Web(nursery, {"s1": outcome, "s2": outcome, "s3": outcome})) == "n2:1113"
     assert "the unknown state 'Novel'" in caplog.text
 
 
@@ -156,7 +153,6 @@ class Names(trio.abc.HostnameResolver):
             await trio.sleep_forever()
         if isinstance(answer, Exception):
             raise answer
-        assert answer is not None
         families = [(socket.AF_INET6 if ":" in address else socket.AF_INET, address) for address in answer]
         return [(family, socket.SOCK_STREAM, 6, "", (address, port)) for family, address in families]
 
@@ -177,23 +173,23 @@ async def test_every_address_of_a_name_is_a_seed(nursery):
 
 
 @pytest.mark.parametrize(
-    ("said", "words"),
+    ("outcome", "words"),
     [(NO_NAME, "cannot be looked up (Name or service not known): check cluster_dns"), (None, "within 3 s")],
     ids=["unknown", "hangs"],
 )
-async def test_names_that_fail(nursery, said, words):
-    trio.socket.set_custom_hostname_resolver(Names(said))
+async def test_failed_dns_lookup_says_why(nursery, outcome, words):
+    trio.socket.set_custom_hostname_resolver(Names(outcome))
     with pytest.raises(ConnectionLost) as caught:
         await find(Web(nursery, {}), DNS)
     assert words in str(caught.value)
 
 
-async def test_a_name_that_cannot_be_one(nursery):
+async def test_invalid_dns_name_is_refused(nursery):
     with pytest.raises(InvalidArgument, match=r"^cluster_dns: 'a\.\.b' cannot be the name of a cluster"):
         await find(Web(nursery, {}), Settings(cluster_dns="a..b"))
 
 
-async def test_names_that_fail_and_heal(nursery):
+async def test_failed_dns_lookup_is_retried(nursery):
     trio.socket.set_custom_hostname_resolver(Names(NO_NAME, None, NO_NAME, ["10.0.0.1"]))
     web = Web(nursery, {"10.0.0.1": answer(THREE)}, {"n2": Peer()})
     async with open_connection(DNS, connect=web.connect) as conn:
@@ -213,9 +209,9 @@ async def test_gossip_is_asked_for_again_at_every_attempt(nursery):
     assert web.log == ["s", "n2"] * 3 + ["s", "n1"]
 
 
-async def test_who_reads_goes_elsewhere_when_a_slave_cannot_be_reached(nursery):
-    told = answer(gossip(("Slave", "n1", 1113), ("Master", "n2", 1113)))
-    web = Web(nursery, {"s": told}, {"n1": OSError("gone"), "n2": Peer()})
+async def test_read_mode_avoids_an_unreachable_replica(nursery):
+    listed = answer(gossip(("Slave", "n1", 1113), ("Master", "n2", 1113)))
+    web = Web(nursery, {"s": listed}, {"n1": OSError("gone"), "n2": Peer()})
     async with open_connection(Settings(nodes=["s"], mode="read"), connect=web.connect) as conn:
         assert await anext(conn.changes()) == Connected("n2", 1113)
 
@@ -225,39 +221,32 @@ async def test_no_seed_is_an_attempt_like_any_other(nursery, caplog):
     web = Web(nursery, {"s": [OSError("gone"), None, answer(b"", 500), answer(THREE)]}, {"n2": Peer()})
     async with open_connection(Settings(nodes=["s"]), connect=web.connect):
         assert trio.current_time() > 1
-    assert [words in caplog.text for words in ("attempt 1 to", "attempt 2 to", "attempt 3 to", "attempt 4")] == [
-        *[True] * 3,
-        False,
-    ]
+    assert re.findall(r"attempt (\d+) to", caplog.text) == ["1", "2", "3"]
 
 
-async def test_attempts_that_run_out_tell_why(nursery):
+async def test_connect_failed_names_the_cluster_and_the_last_error(nursery):
     web = Web(nursery, {"s": OSError("gone")})
-    with pytest.raises(ConnectFailed, match="could not connect to the cluster of s:2113 in 2 attempts; the last: none"):
-        async with open_connection(Settings(nodes=["s"], first_attempts=2), connect=web.connect):
-            pass
+    words = "could not connect to the cluster of s:2113 in 2 attempts; the last: none"
+    await fail_to_open(Settings(nodes=["s"], first_attempts=2), web.connect, match=words)
     web = Web(nursery, {"s": answer(THREE)}, {"n2": OSError("gone")})
-    with pytest.raises(ConnectFailed, match=r"in 1 attempts; the last \(n2:1113\): nothing accepts") as caught:
-        async with open_connection(Settings(nodes=["s"], first_attempts=1), connect=web.connect):
-            pass
-    assert [type(error) for error in caught.value.attempts] == [ConnectionLost]
+    words = r"in 1 attempts; the last \(n2:1113\): nothing accepts"
+    error = await fail_to_open(Settings(nodes=["s"], first_attempts=1), web.connect, match=words)
+    assert [type(error) for error in error.attempts] == [ConnectionLost]
 
 
-async def test_a_node_that_cannot_be_is_an_attempt_that_failed(nursery):
-    told = [answer(gossip(("Master", "a..b", 1113))), answer(THREE)]
-    web = Web(nursery, {"s": told}, {"a..b": InvalidArgument("host: 'a..b' cannot be the name"), "n2": Peer()})
+async def test_invalid_advertised_host_is_a_failed_attempt(nursery):
+    listed = [answer(gossip(("Master", "a..b", 1113))), answer(THREE)]
+    web = Web(nursery, {"s": listed}, {"a..b": InvalidArgument("host: 'a..b' cannot be the name"), "n2": Peer()})
     async with open_connection(Settings(nodes=["s"]), connect=web.connect) as conn:
         assert await anext(conn.changes()) == Connected("n2", 1113)
 
 
 def refusing():
-    peer = Peer(mute=[Command.PING])
-    peer.handlers[Command.PING] = lambda request: peer.send(Command.NOT_AUTHENTICATED, request.correlation, b"no")
-    return peer
+    return answering_ping(NOT_AUTHENTICATED)
 
 
 @pytest.mark.parametrize(
-    ("states", "asked"),
+    ("states", "attempts"),
     [
         (["Master"], 1),
         (["Slave", "Slave"], 2),
@@ -266,19 +255,17 @@ def refusing():
     ],
     ids=["master", "two slaves", "one slave"],
 )
-async def test_a_wrong_password_is_believed_of_the_master_or_of_two(nursery, states, asked):
-    told = answer(gossip(*((state, f"n{number}", 1113) for number, state in enumerate(states))))
+async def test_wrong_password_is_final_at_the_master_or_at_two_nodes(nursery, states, attempts):
+    listed = answer(gossip(*((state, f"n{number}", 1113) for number, state in enumerate(states))))
     nodes = {f"n{number}": [refusing() for _ in range(9)] for number in range(len(states))}
-    web = Web(nursery, {"s": told}, nodes)
+    web = Web(nursery, {"s": listed}, nodes)
     settings = Settings(nodes=["s"], username="admin", password="secret", mode="read", first_attempts=4)
-    with pytest.raises(NotAuthenticated if asked else ConnectFailed) as caught:
-        async with open_connection(settings, connect=web.connect):
-            pass
-    assert web.log.count("s") == (asked or 4)
-    assert "secret" not in str(caught.value)
+    error = await fail_to_open(settings, web.connect, NotAuthenticated if attempts else ConnectFailed)
+    assert web.log.count("s") == (attempts or 4)
+    assert "secret" not in str(error)
 
 
-async def test_cancelled_while_looking_for_a_node(nursery):
+async def test_discovery_can_be_cancelled(nursery):
     """The check after every test proves that no task or socket is left."""
     web = Web(nursery, {"s1": answer(THREE), "s2": None, "s3": answer(THREE)}, {"n2": Peer()})
     for seconds in (0, 0.5, 1.5):
@@ -287,17 +274,15 @@ async def test_cancelled_while_looking_for_a_node(nursery):
         assert scope.cancelled_caught
 
 
-async def test_a_port_that_accepts_and_resets(nursery):
+async def test_a_port_that_accepts_and_resets():
     """A load balancer has no server for half a minute."""
-    healthy = Peer()
 
     async def connect(host, port):
-        await trio.lowlevel.checkpoint()
-        if trio.current_time() >= 30:
-            return healthy.stream
-        ours, theirs = trio.testing.memory_stream_pair()
-        await trio.aclose_forcefully(theirs)
-        return ours
+        peer = Peer()
+        if trio.current_time() < 30:
+            peer.hang_up()
+            peer.break_sending()
+        return await peer.connect(host, port)
 
     async with open_connection(Settings(first_attempts=None), connect=connect) as conn:
         assert 30 <= trio.current_time() < 36

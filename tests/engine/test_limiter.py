@@ -1,9 +1,9 @@
 """The limit on requests in flight."""
 
 import trio
-import trio.testing
 from hypothesis import given, settings, strategies as st
 
+from tests.support.lost import settle
 from trio_extreme.engine.pending import PendingRequest, RequestLimiter, State
 from trio_extreme.errors import ConnectionLost
 from trio_extreme.operations.node import Ping
@@ -11,9 +11,6 @@ from trio_extreme.operations.node import Ping
 
 class Sized(Ping):
     """A request whose frame has this many bytes."""
-
-    command = 3
-    answer = 4
 
     def __init__(self, size):
         self._size = size
@@ -24,7 +21,7 @@ class Sized(Ping):
 
 @settings(max_examples=50)
 @given(sizes=st.lists(st.integers(22, 1500), max_size=12), choose=st.randoms(use_true_random=False))
-async def test_whatever_happens_nobody_is_forgotten(sizes, choose):
+async def test_limits_hold_and_every_request_gets_its_turn(sizes, choose):
     """Requests are sent, answered, cancelled or failed in any order. In the end all counts are zero."""
     limiter = RequestLimiter(max_in_flight=3, max_queued_bytes=1000)
     requests = [PendingRequest(Sized(size), b"", 30, limiter) for size in sizes]
@@ -44,10 +41,10 @@ async def test_whatever_happens_nobody_is_forgotten(sizes, choose):
     async with trio.open_nursery() as nursery:
         for request in requests:
             nursery.start_soon(enter, request)
-            await trio.testing.wait_all_tasks_blocked()
+            await settle()
         while left := [request for request in requests if request.state is not State.DONE]:
             assert limiter.in_flight == len(left) - len(limiter.waiting) <= 3
-            # If anybody waits, somebody is in flight.
+            # No request waits while the limiter is empty.
             assert limiter.in_flight or not limiter.waiting
             request = choose.choice(left)
             what = choose.choice(["send", "fail", "cancel"])
@@ -60,5 +57,5 @@ async def test_whatever_happens_nobody_is_forgotten(sizes, choose):
                 request.send(0, 30)
             elif request.state is State.SENT:
                 request.deliver((4, 0, bytes(16), [b""]))
-            await trio.testing.wait_all_tasks_blocked()
+            await settle()
     assert (limiter.in_flight, limiter.queued_bytes, len(limiter.waiting)) == (0, 0, 0)

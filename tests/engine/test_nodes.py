@@ -3,8 +3,8 @@
 import pytest
 import trio
 import trio.lowlevel
-import trio.testing
 
+from tests.engine.scripting import SEARCH, WRITE, finish, serve, start, streams
 from tests.engine.test_discovery import Web, answer, gossip
 from tests.support.helpers import assert_nothing_left, new_events
 from tests.support.peer import Call, Peer, encode
@@ -23,12 +23,10 @@ from trio_extreme import (
 from trio_extreme.embedded import open_cluster
 from trio_extreme.messages import Command
 from trio_extreme.wire import schema
-from trio_extreme.wire.commands import decode_payload
 
 pytestmark = pytest.mark.usefixtures("autojump_clock")
 
 SEED = Settings(nodes=["s"])
-WRITE, WRITTEN = Command.WRITE_EVENTS, Command.WRITE_EVENTS_COMPLETED
 
 
 def not_master(host="", port=0, *, secure=False):
@@ -41,29 +39,15 @@ def not_master(host="", port=0, *, secure=False):
     return refusal.SerializeToString()
 
 
-def refuse(peer, said, *commands):
+def refuse(peer, refusal, *commands):
     for command in commands or (WRITE,):
-        peer.handlers[command] = lambda request: peer.send(Command.NOT_HANDLED, request.correlation, said)
+        peer.handlers[command] = lambda request: peer.send(Command.NOT_HANDLED, request.correlation, refusal)
     return peer
 
 
-def accept(peer):
-    def take(request):
-        done = schema.WriteEventsCompleted(result=0, first_event_number=0, last_event_number=0)
-        peer.send(WRITTEN, request.correlation, done)
-
-    peer.handlers[WRITE] = take
-    return peer
-
-
-def streams(peer):
-    """Return the streams that were written to, in order."""
-    return [decode_payload(WRITE, each.payload).event_stream_id for each in peer.log if each.command == WRITE]
-
-
-async def changes_of(conn, seen):
-    async for change in conn.changes():
-        seen.append(change)
+def open_at_slave(nursery, slave, master):
+    """Open a connection to n1, the only node in the gossip. The master is n2."""
+    return open_connection(SEED, connect=Web(nursery, {"s": slaves("n1")}, {"n1": slave, "n2": master}).connect)
 
 
 def slaves(*hosts):
@@ -72,16 +56,15 @@ def slaves(*hosts):
 
 async def test_what_is_refused_follows_to_the_master(nursery):
     """The connection moves to the node that the refusal names."""
-    slave, master = refuse(Peer(), not_master("n2", 1113)), accept(Peer())
+    slave, master = refuse(Peer(), not_master("n2", 1113)), serve(Peer(), WRITE)
     web = Web(nursery, {"s": slaves("n1")}, {"n1": slave, "n2": master})
-    seen = []
     async with open_connection(SEED, connect=web.connect) as conn:
-        nursery.start_soon(changes_of, conn, seen)
+        changes = conn.changes()
         await conn.append("orders", NewEvent("OrderPlaced"), expected=NO_STREAM)
         assert trio.current_time() < 0.1
         assert conn.statistics().reconnects == 1
         assert_nothing_left(conn)
-    await trio.testing.wait_all_tasks_blocked()
+    seen = [change async for change in changes]
     # A redirect is not reported as a lost connection.
     assert seen[:-1] == [Connected("n1", 1113), Redirected(("n2", 1113)), Connected("n2", 1113)]
     assert isinstance(seen[-1], Closed)
@@ -91,23 +74,22 @@ async def test_what_is_refused_follows_to_the_master(nursery):
 
 
 @pytest.mark.parametrize("named", [("n1", 1113), ("", 0), ("::", 1113)], ids=["itself", "nobody", "everywhere"])
-async def test_who_names_itself_or_nobody_is_not_believed(nursery, named):
-    """Pitfall 46: the cluster is asked, more and more seldom, until there is a master."""
-    told = [*[slaves("n1")] * 5, answer(gossip(("Master", "n2", 1113)))]
+async def test_useless_redirect_falls_back_to_gossip(nursery, named):
+    """Pitfall 46: gossip is requested, with growing delays, until there is a master."""
+    documents = [*[slaves("n1")] * 5, answer(gossip(("Master", "n2", 1113)))]
     peers = [refuse(Peer(), not_master(*named)) for _ in range(5)]
-    web = Web(nursery, {"s": told}, {"n1": list(peers), "n2": accept(Peer())})
-    seen = []
+    web = Web(nursery, {"s": documents}, {"n1": list(peers), "n2": serve(Peer(), WRITE)})
     async with open_connection(SEED, connect=web.connect) as conn:
-        nursery.start_soon(changes_of, conn, seen)
+        changes = conn.changes()
         await conn.append("orders", NewEvent("OrderPlaced"))
         assert conn.statistics().reconnects == 5
     assert web.log == ["s", "n1"] * 5 + ["s", "n2"]
-    assert seen.count(Redirected(None)) == 5
-    # It did not go round as fast as it could.
+    assert [change async for change in changes].count(Redirected(None)) == 5
+    # There is a delay between redirects.
     assert 0.2 < trio.current_time() < 5
 
 
-async def test_nodes_that_name_each_other(nursery):
+async def test_redirect_loop_is_slowed_down_and_times_out(nursery):
     others = {"n1": "n2", "n2": "n1"}
     peers = {name: [refuse(Peer(), not_master(other, 1113)) for _ in range(99)] for name, other in others.items()}
     web = Web(nursery, {"s": slaves("n1")}, peers)
@@ -118,44 +100,37 @@ async def test_nodes_that_name_each_other(nursery):
         assert conn.statistics().reconnects < 60
 
 
-async def test_a_named_node_that_cannot_be_reached(nursery):
+async def test_unreachable_master_falls_back_to_gossip(nursery):
     slave = refuse(Peer(), not_master("n2", 1113))
-    told = [slaves("n1"), answer(gossip(("Master", "n3", 1113)))]
-    web = Web(nursery, {"s": told}, {"n1": slave, "n2": OSError("gone"), "n3": accept(Peer())})
+    documents = [slaves("n1"), answer(gossip(("Master", "n3", 1113)))]
+    web = Web(nursery, {"s": documents}, {"n1": slave, "n2": OSError("gone"), "n3": serve(Peer(), WRITE)})
     async with open_connection(SEED, connect=web.connect) as conn:
         await conn.append("orders", NewEvent("OrderPlaced"))
     assert web.log == ["s", "n1", "n2", "s", "n3"]
 
 
-async def test_the_order_is_kept(nursery):
+async def test_redirected_appends_keep_their_order(nursery):
     """Tasks wake up in random order, and a new call arrives during the redirect."""
-    slave, master = Peer(), accept(Peer())
-    web = Web(nursery, {"s": slaves("n1")}, {"n1": slave, "n2": master})
-    async with open_connection(SEED, connect=web.connect) as conn:
-        calls = []
-        for number in range(20):
-            calls.append(Call(nursery, conn.append, f"s{number:02}", NewEvent("x"), expected=5))
-            await trio.testing.wait_all_tasks_blocked()
+    slave, master = Peer(), serve(Peer(), WRITE)
+    async with open_at_slave(nursery, slave, master) as conn:
+        calls = [await start(nursery, conn.append, f"s{number:02}", NewEvent("x"), expected=5) for number in range(20)]
         requests = slave.unanswered()
         # All at once, so that their tasks wake up in any order; the last one never.
-        said = [encode(Command.NOT_HANDLED, each.correlation, not_master("n2", 1113)) for each in requests[:-1]]
-        slave.send_bytes(b"".join(said))
+        refusal = [encode(Command.NOT_HANDLED, each.correlation, not_master("n2", 1113)) for each in requests[:-1]]
+        slave.send_bytes(b"".join(refusal))
         await trio.lowlevel.checkpoint()
         calls.append(Call(nursery, conn.append, "s20", NewEvent("x"), expected=5))
-        for call in calls:
-            await call.value()
-    assert streams(master) == [f"s{number:02}" for number in range(21)]
+        await finish(*calls)
+    assert streams(master, WRITE) == [f"s{number:02}" for number in range(21)]
     # It waited for the one answer that never came, but not for long.
     assert 1 <= trio.current_time() < 1.1
 
 
-async def test_what_is_under_way_gets_its_answer_before_the_node_is_left(nursery):
-    slave, master = Peer(), accept(Peer())
-    web = Web(nursery, {"s": slaves("n1")}, {"n1": slave, "n2": master})
-    async with open_connection(SEED, connect=web.connect) as conn:
+async def test_requests_in_flight_get_their_answers_before_the_move(nursery):
+    slave, master = Peer(), serve(Peer(), WRITE)
+    async with open_at_slave(nursery, slave, master) as conn:
         other = Call(nursery, conn.delete_stream, "t", expected=ANY)
-        refused = Call(nursery, conn.append, "s", NewEvent("x"))
-        await trio.testing.wait_all_tasks_blocked()
+        refused = await start(nursery, conn.append, "s", NewEvent("x"))
         delete, write = sorted(slave.unanswered(), key=lambda each: -each.command)
         slave.send(Command.NOT_HANDLED, write.correlation, not_master("n2", 1113))
         await trio.sleep(0.5)
@@ -165,12 +140,10 @@ async def test_what_is_under_way_gets_its_answer_before_the_node_is_left(nursery
     assert 0.5 <= trio.current_time() < 0.6
 
 
-async def test_what_nobody_can_repeat_and_has_no_answer_is_unknown(nursery):
-    slave, master = refuse(Peer(), not_master("n2", 1113)), accept(Peer())
-    web = Web(nursery, {"s": slaves("n1")}, {"n1": slave, "n2": master})
-    async with open_connection(SEED, connect=web.connect) as conn:
-        other = Call(nursery, conn.delete_stream, "t", expected=ANY)
-        await trio.testing.wait_all_tasks_blocked()
+async def test_unanswered_unsafe_request_is_unknown_after_the_move(nursery):
+    slave, master = refuse(Peer(), not_master("n2", 1113)), serve(Peer(), WRITE)
+    async with open_at_slave(nursery, slave, master) as conn:
+        other = await start(nursery, conn.delete_stream, "t", expected=ANY)
         await conn.append("s", NewEvent("x"))
         assert isinstance(await other.error(), OutcomeUnknown)
 
@@ -187,9 +160,9 @@ async def test_who_does_not_want_the_master_is_told(nursery, mode):
         assert conn.statistics().reconnects == 0
 
 
-async def test_modes_other_than_write_let_the_node_pass_writes_on(nursery):
+async def test_only_write_mode_requires_the_master(nursery):
     for mode, wanted in (("write", True), ("read", False), ("any", False)):
-        peer = accept(Peer())
+        peer = serve(Peer(), WRITE)
         web = Web(nursery, {"s": slaves("n1")}, {"n1": peer})
         async with open_connection(SEED.replace(mode=mode), connect=web.connect) as conn:
             await conn.append("orders", NewEvent("OrderPlaced"))
@@ -197,24 +170,23 @@ async def test_modes_other_than_write_let_the_node_pass_writes_on(nursery):
         assert request.message.require_master is wanted
 
 
-async def test_the_secure_address_and_those_that_are_mapped(nursery):
+async def test_redirects_have_secure_and_mapped_addresses(nursery):
     info = not_master("n2", 1115, secure=True)
     web = Web(nursery, {"s": slaves("n1")}, {"n1": refuse(Peer(), info)})
     async with open_connection(SEED.replace(mode="any"), connect=web.connect) as conn:
         with pytest.raises(NotMaster, match="which is n2:1115") as caught:
             await conn.append("orders", NewEvent("OrderPlaced"))
     assert (caught.value.endpoint, caught.value.secure_endpoint) == (None, ("n2", 1115))
-    web = Web(nursery, {"s": slaves("n1")}, {"n1": refuse(Peer(), not_master("n2", 1113)), "m": accept(Peer())})
+    web = Web(nursery, {"s": slaves("n1")}, {"n1": refuse(Peer(), not_master("n2", 1113)), "m": serve(Peer(), WRITE)})
     mapped = SEED.replace(endpoint_map={("n2", 1113): ("m", 5)})
     async with open_connection(mapped, connect=web.connect) as conn:
         await conn.append("orders", NewEvent("OrderPlaced"))
         assert await anext(conn.changes()) == Connected("m", 5)
 
 
-async def test_leaving_the_block_while_the_connection_moves(nursery):
+async def test_closing_during_a_redirect_fails_pending_calls(nursery):
     slave = refuse(Peer(), not_master("n2", 1113))
-    web = Web(nursery, {"s": slaves("n1")}, {"n1": slave, "n2": OSError("gone")})
-    async with open_connection(SEED, connect=web.connect) as conn:
+    async with open_at_slave(nursery, slave, OSError("gone")) as conn:
         hanging = Call(nursery, conn.delete_stream, "t", expected=ANY)
         call = Call(nursery, conn.append, "s", NewEvent("x"))
         await trio.sleep(0.5)
@@ -233,31 +205,18 @@ def settings_of(cluster, **changes):
     return Settings(**({"nodes": nodes, "username": "admin", "password": "changeit"} | changes))
 
 
-async def depose(cluster):
-    """Let the master lose the others from sight: its clients keep their connections."""
-    old = await cluster.wait_for_master()
-    cluster.isolate(old)
-    await trio.sleep(5)
-    cluster.rejoin(old)
-    assert await cluster.wait_for_master() is not old
-
-
-async def test_failing_over_without_anyone_noticing():
-    """Masters are killed under an appender and a consumer: each event once, in order, and nothing else is seen."""
+async def test_failover_loses_and_repeats_no_event():
     got = []
 
     async def consume(conn):
         async with conn.subscribe("orders") as events:
             async for event in events:
-                got.append(event.data)  # noqa: PERF401 - as above
+                got.append(event.data)  # noqa: PERF401 - the loop never ends
 
     async with open_cluster(3, port=None) as cluster:
         await cluster.wait_for_master()
-        async with (
-            open_connection(settings_of(cluster), connect=cluster.connect) as conn,
-            trio.open_nursery() as nursery,
-        ):
-            nursery.start_soon(consume, conn)
+        async with open_connection(settings_of(cluster), connect=cluster.connect) as conn, trio.open_nursery() as tasks:
+            tasks.start_soon(consume, conn)
             for number in range(30):
                 (event,) = new_events(1, number)
                 await conn.append("orders", event, expected=NO_STREAM if number == 0 else number - 1)
@@ -268,10 +227,10 @@ async def test_failing_over_without_anyone_noticing():
                     await trio.sleep(1)
             await trio.sleep(2)
             assert got == [str(number).encode() for number in range(30)]
-            nursery.cancel_scope.cancel()
+            tasks.cancel_scope.cancel()
 
 
-async def test_a_master_that_is_deposed():
+async def test_writers_and_consumers_leave_a_deposed_master():
     """The old master keeps its connections but refuses writes, so writers and consumers move to the new one."""
     got = []
 
@@ -283,20 +242,20 @@ async def test_a_master_that_is_deposed():
 
     async with open_cluster(3, port=None) as cluster:
         master = await cluster.wait_for_master()
-        async with (
-            open_connection(settings_of(cluster), connect=cluster.connect) as conn,
-            trio.open_nursery() as nursery,
-        ):
+        async with open_connection(settings_of(cluster), connect=cluster.connect) as conn, trio.open_nursery() as tasks:
             await conn.create_persistent("orders", "workers")
-            nursery.start_soon(work, conn)
+            tasks.start_soon(work, conn)
             await conn.append("orders", new_events(3), expected=NO_STREAM)
             await trio.sleep(1)
-            await depose(cluster)
+            cluster.isolate(master)
+            await trio.sleep(5)
+            cluster.rejoin(master)
+            assert await cluster.wait_for_master() is not master
             await conn.append("orders", new_events(3, 3), expected=2)
             await trio.sleep(5)
             assert set(got) == {str(number).encode() for number in range(6)}
             assert (await anext(conn.changes())) != Connected(master.host, master.port)
-            nursery.cancel_scope.cancel()
+            tasks.cancel_scope.cancel()
 
 
 async def test_persistent_commands_at_a_slave_go_to_the_master(nursery):
@@ -307,8 +266,8 @@ async def test_persistent_commands_at_a_slave_go_to_the_master(nursery):
         async def connect(host, port):
             """Serve gossip that lists only a slave."""
             if port == 1:
-                told = gossip(("Slave", slave.host, slave.port))
-                return await Web(nursery, {host: answer(told)}).connect(host, port)
+                documents = gossip(("Slave", slave.host, slave.port))
+                return await Web(nursery, {host: answer(documents)}).connect(host, port)
             return await cluster.connect(host, port)
 
         settings = settings_of(cluster, nodes=[("s", 1)])
@@ -318,16 +277,59 @@ async def test_persistent_commands_at_a_slave_go_to_the_master(nursery):
         async with open_connection(settings, connect=connect) as conn:
             await conn.create_persistent("orders", "workers")
             assert await anext(conn.changes()) == Connected(master.host, master.port)
-        async with (
-            open_connection(settings, connect=connect) as conn,
-            conn.subscribe_persistent("orders", "workers") as events,
-        ):
+        async with open_connection(settings, connect=connect) as conn, conn.subscribe_persistent("orders", "workers"):
             assert await anext(conn.changes()) == Connected(master.host, master.port)
-            await trio.lowlevel.checkpoint()
-            del events
         async with open_connection(settings.replace(mode="read"), connect=connect) as conn:
             with pytest.raises(NotMaster):
                 async with conn.subscribe_persistent("orders", "workers"):
                     pass
-            # Written by the slave, which has it done by the master.
+            # The slave forwards it to the master.
             await conn.append("orders", new_events(1, 1))
+
+
+# --- elections
+
+
+MASTER = answer(gossip(("Master", "n1", 1113)))
+
+
+@pytest.mark.parametrize(("mode", "age", "expected"), [("write", 0, 0), ("write", 0, NO_STREAM), ("read", 60, 0)])
+async def test_swallowed_append_is_retried_after_a_second(nursery, peer, mode, age, expected):
+    """The first write gets no answer (electing.jsonl). At a replica, that can happen any time."""
+    peer.handlers[WRITE] = lambda _: serve(peer, WRITE, SEARCH)
+    web = Web(nursery, {"s": MASTER if mode == "write" else slaves("n1")}, {"n1": peer})
+    async with open_connection(SEED.replace(mode=mode), connect=web.connect) as conn:
+        await trio.sleep(age)
+        await conn.append("orders", NewEvent("OrderPlaced"), expected=expected)
+    assert trio.current_time() < age + 1.1
+
+
+async def test_retry_comes_with_an_empty_write(nursery):
+    """After an election, 5.0 has the events and commits them with the next write."""
+    peer = serve(Peer(), WRITE)
+    take = peer.handlers[WRITE]
+    written = []
+
+    def write(request):
+        written.append(tuple(event.event_id for event in request.message.events))
+        if () in written:
+            take(request)
+
+    peer.handlers[WRITE] = write
+    async with open_connection(SEED, connect=Web(nursery, {"s": MASTER}, {"n1": peer}).connect) as conn:
+        await conn.append("orders", NewEvent("OrderPlaced"), expected=0)
+    assert trio.current_time() < 4
+    assert len(set(written)) == 2
+
+
+async def test_search_follows_redirects_to_the_master(nursery):
+    """The dead master may have written the events, and each node redirects to another."""
+    dying, *lost, master = Peer(), Peer(), Peer(), Peer(), serve(Peer(), WRITE, SEARCH)
+    dying.handlers[WRITE] = lambda _: dying.hang_up()
+    for number, peer in enumerate(lost, 2):
+        refuse(peer, not_master(f"n{number + 1}", 1113), SEARCH)
+    documents = [MASTER, slaves("n2")]
+    nodes = {f"n{number}": peer for number, peer in enumerate([dying, *lost, master], 1)}
+    async with open_connection(SEED, connect=Web(nursery, {"s": documents}, nodes).connect) as conn:
+        await conn.append("orders", NewEvent("OrderPlaced"), expected=NO_STREAM)
+    assert all(peer.closed for peer in lost)

@@ -2,12 +2,12 @@
 
 import pytest
 import trio
-import trio.testing
 
-from tests.support.answers import NotHandled, event_read, written
+from tests.engine.scripting import READ, READ_DONE, WRITE, WRITE_DONE, finish, serve, start
+from tests.support.answers import NotHandled, event_read
 from tests.support.helpers import assert_nothing_left, new_events
 from tests.support.lost import AT_ONCE, answer_all, not_handled_by, open_over, settle
-from tests.support.peer import ADMIN, ANONYMOUS, Call, Peer, answering, open_to
+from tests.support.peer import ADMIN, ANONYMOUS, Call, Peer, open_to
 from trio_extreme import (
     ConnectionClosed,
     Credentials,
@@ -24,27 +24,19 @@ from trio_extreme.wire.commands import Command
 
 pytestmark = pytest.mark.usefixtures("autojump_clock")
 
-READ_DONE = Command.READ_EVENT_COMPLETED
-WRITE_DONE = Command.WRITE_EVENTS_COMPLETED
 
-
-# --- calls
-
-
-async def test_credentials_of_a_call_and_of_the_settings(nursery):
-    peer = Peer()
+async def test_credentials_of_a_call_override_the_settings(peer):
     async with open_to(peer, ADMIN) as conn:
-        answer_all(peer, Command.READ_EVENT, (READ_DONE, event_read()))
+        serve(peer, READ)
         await conn.read_event("s", 0)
         await conn.read_event("s", 0, credentials=Credentials("ops", "secret"))
         assert [request.credentials for request in peer.log[-2:]] == [ADMIN.credentials, Credentials("ops", "secret")]
 
 
-async def test_an_answer_above_the_limit(nursery):
-    peer = Peer()
+async def test_oversized_answer_fails_only_its_call(peer):
     async with open_to(peer, ANONYMOUS.replace(max_frame_size=1024)) as conn:
-        answer_all(peer, Command.READ_EVENT, (READ_DONE, event_read(data=bytes(2000))))
-        answer_all(peer, Command.WRITE_EVENTS, (WRITE_DONE, bytes(2000)))
+        answer_all(peer, READ, (READ_DONE, event_read(data=bytes(2000))))
+        answer_all(peer, WRITE, (WRITE_DONE, bytes(2000)))
         with pytest.raises(FrameTooLarge):
             await conn.read_event("s", 0)
         # The answer was skipped, so the write may have succeeded or failed.
@@ -56,34 +48,51 @@ async def test_an_answer_above_the_limit(nursery):
         await conn.ping()
 
 
-# --- bytes that are none of this protocol
-
-
 @pytest.mark.parametrize(
     "answer", [(READ_DONE, b"\xff\xff"), (Command.PONG, b""), (0x77, b""), (Command.NOT_HANDLED, b"\xff")]
 )
-async def test_an_answer_that_is_none(answer, nursery):
+async def test_invalid_answer_raises_protocol_error(answer, nursery, peer, second):
     """The call raises without a retry. The session ends, and other calls continue in the next one."""
-    peer, second = Peer(), Peer()
-    answer_all(second, Command.READ_EVENT, (READ_DONE, event_read(7)))
+    serve(second, READ)
     async with open_over(peer, second) as conn:
         other = Call(nursery, conn.read_event, "other", 0)
-        await peer.receive(Command.READ_EVENT)
-        answer_all(peer, Command.READ_EVENT, answer)
+        await peer.receive(READ)
+        answer_all(peer, READ, answer)
         with pytest.raises(ProtocolError):
             await conn.read_event("s", 0)
         assert (await other.value()).number == 7
         await conn.ping()
     assert [request.message.event_stream_id for request in second.log[2:3]] == ["other"]
-    assert second.commands() == [Command.READ_EVENT]
+    assert second.commands() == [READ]
 
 
-# --- cancelled calls
+async def test_no_page_is_requested_ahead_while_closing(peer, nursery):
+    """The session is still alive, because it sends its last frames."""
+
+    async def read_ahead(requests):
+        await trio.sleep(0.1)
+        request = requests.begin(ReadEvent("s", -1, resolve_links=True, require_master=False), None)
+        await requests.finish(request, requests.deadline())
+
+    async with open_connection(ANONYMOUS, connect=peer.connect) as conn:
+        peer.hold()
+        call = Call(nursery, read_ahead, conn._engine.requests)
+    assert isinstance(await call.error(), ConnectionClosed)
+    assert peer.commands() == []
+    assert_nothing_left(conn)
 
 
-async def test_who_is_cancelled_already_sends_nothing():
+async def test_a_request_above_the_limit_is_not_sent(peer):
+    async with open_to(peer, ANONYMOUS.replace(max_frame_size=1024)) as conn:
+        with pytest.raises(FrameTooLarge, match=r"1,0\d\d bytes; the limit is 1,024") as info:
+            await conn.append("s", NewEvent("t", bytes(1000)))
+        assert info.value.limit == 1024
+        assert info.value.size > 1024
+    assert peer.commands() == []
+
+
+async def test_cancelled_caller_sends_nothing(peer):
     """Trio runs the caller and the writer in random order."""
-    peer = Peer()
     async with open_to(peer) as conn:
         for _ in range(20):
             with trio.CancelScope() as scope:
@@ -97,69 +106,42 @@ async def test_who_is_cancelled_already_sends_nothing():
 # --- the limiter
 
 
-async def test_so_many_at_once_and_in_order(nursery):
-    peer = Peer()
-    async with open_to(peer, ANONYMOUS.replace(max_in_flight=2)) as conn:
-        calls = []
-        for number in range(5):
-            calls.append(Call(nursery, conn.read_event, "s", number))
-            await settle()
-        now = conn.statistics()
-        assert (now.in_flight, now.waiting, now.queued_bytes) == (2, 3, 0)
-        for number in range(5):
-            request = await peer.receive()
-            assert request.message.event_number == number
-            await settle()
-            assert len(peer.commands()) == min(number + 2, 5)
-            peer.send(READ_DONE, request.correlation, event_read(number))
-            await calls[number].value()
-
-
-async def test_so_many_bytes_at_once(nursery):
-    peer = Peer()
+async def test_max_queued_bytes_holds_requests_back_in_order(nursery, peer):
     async with open_to(peer, ANONYMOUS.replace(max_queued_bytes=1000, heartbeat_timeout=60)) as conn:
-        answer_all(peer, Command.WRITE_EVENTS, (WRITE_DONE, written()))
+        serve(peer, WRITE)
         peer.hold()
-        calls = []
-        for size in (10, 900, 900, 5000, 10):
-            calls.append(Call(nursery, conn.append, "s", NewEvent("t", bytes(size))))
-            await settle()
+        calls = [
+            await start(nursery, conn.append, "s", NewEvent("t", bytes(size))) for size in (10, 900, 900, 5000, 10)
+        ]
         now = conn.statistics()
         # The first is with the socket, the second in the queue, and even the small one waits its turn.
         assert (now.in_flight, now.waiting) == (2, 3)
         assert 900 < now.queued_bytes <= 1000
         peer.release()
-        for call in calls:
-            await call.value()
-        sizes = [len(request.payload) for request in peer.log if request.command == Command.WRITE_EVENTS]
+        await finish(*calls)
+        sizes = [len(request.payload) for request in peer.log if request.command == WRITE]
         assert [size > 900 for size in sizes] == [False, True, True, True, False]
 
 
-async def test_many_that_are_not_handled_are_no_more_at_once_than_may_be():
-    peer = Peer()
-    peer.handlers[Command.READ_EVENT] = lambda request: not_handled_by(peer, request, NotHandled.NotReady)
+async def test_retries_respect_max_in_flight(peer):
+    peer.handlers[READ] = lambda request: not_handled_by(peer, request, NotHandled.NotReady)
     async with open_to(peer, ANONYMOUS.replace(max_in_flight=3)) as conn, trio.open_nursery() as nursery:
         calls = [Call(nursery, conn.read_event, "s", 7) for _ in range(20)]
         for _ in range(50):
             await trio.sleep(0.1)
             assert conn.statistics().in_flight <= 3
-        peer.handlers[Command.READ_EVENT] = answering(READ_DONE, event_read(7))(peer)
+        serve(peer, READ)
         for call in calls:
             assert (await call.value()).number == 7
 
 
 @pytest.mark.parametrize("cancelled", [True, False])
-async def test_who_waits_to_be_asked_again_can_be_stopped(cancelled):
-    """The retry waits in the limiter, which an unanswered request fills."""
-    peer = Peer()
-    async with (
-        trio.open_nursery() as nursery,
-        open_to(peer, ANONYMOUS.replace(max_in_flight=1, attempt_timeout=100)) as conn,
-    ):
+async def test_retry_in_the_limiter_can_be_cancelled_or_time_out(cancelled, nursery, peer):
+    async with open_to(peer, ANONYMOUS.replace(max_in_flight=1, attempt_timeout=100)) as conn:
         first = Call(nursery, conn.read_event, "s", 7)
-        not_handled_by(peer, await peer.receive(Command.READ_EVENT), NotHandled.NotReady)
+        not_handled_by(peer, await peer.receive(READ), NotHandled.NotReady)
         second = Call(nursery, conn.read_event, "s", 8)
-        await peer.receive(Command.READ_EVENT)
+        await peer.receive(READ)
         await trio.sleep(1)
         assert conn.statistics().waiting == 1
         if cancelled:
@@ -170,19 +152,17 @@ async def test_who_waits_to_be_asked_again_can_be_stopped(cancelled):
             assert isinstance(await second.error(), OperationTimedOut)
 
 
-async def test_who_waits_to_be_asked_again_goes_over_the_next_session(nursery):
-    """It is sent after the requests that were in flight."""
-    peer, second = Peer(), Peer()
+async def test_retry_in_the_limiter_follows_requests_in_flight_after_a_reconnect(nursery, peer, second):
     async with open_over(peer, second, settings=AT_ONCE.replace(max_in_flight=1)) as conn:
         first = Call(nursery, conn.read_event, "s", 7)
-        not_handled_by(peer, await peer.receive(Command.READ_EVENT), NotHandled.NotReady)
+        not_handled_by(peer, await peer.receive(READ), NotHandled.NotReady)
         second_call = Call(nursery, conn.read_event, "s", 8)
-        await peer.receive(Command.READ_EVENT)
+        await peer.receive(READ)
         await trio.sleep(2 * RETRY_DELAY)
         peer.hang_up()
         for number, call in ((8, second_call), (7, first)):
-            request = await second.receive(Command.READ_EVENT)
-            second.send(READ_DONE, request.correlation, event_read(number))
+            request = await second.receive(READ)
+            second.reply(request, event_read(number))
             assert (await call.value()).number == number
 
 
@@ -201,50 +181,6 @@ async def test_retry_that_gets_room_as_a_session_begins_is_sent_once(turns, nurs
                 await trio.lowlevel.checkpoint()
             blocking.scope.cancel()
             await settle()
-            assert second.commands().count(Command.WRITE_EVENTS) == 1
+            assert second.commands().count(WRITE) == 1
             assert conn.statistics().queued_bytes == 0
             retried.scope.cancel()
-
-
-# --- reading ahead
-
-
-def last_event():
-    return ReadEvent("s", -1, resolve_links=True, require_master=False)
-
-
-def calls_of(conn):
-    return conn._engine.requests
-
-
-async def test_nothing_is_begun_while_the_block_is_left(nursery):
-    """Its last words are being sent, so that there still is a session."""
-    peer = Peer()
-    errors = []
-
-    async def begin(conn):
-        await trio.sleep(0.1)
-        calls = calls_of(conn)
-        slot = calls.begin(last_event(), None)
-        assert slot is not None
-        try:
-            await calls.finish(slot, calls.deadline())
-        except ConnectionClosed as error:
-            errors.append(error)
-
-    async with open_connection(ANONYMOUS, connect=peer.connect) as conn:
-        peer.hold()
-        nursery.start_soon(begin, conn)
-    assert len(errors) == 1
-    assert peer.commands() == []
-    assert_nothing_left(conn)
-
-
-async def test_a_request_above_the_limit_is_not_sent():
-    peer = Peer()
-    async with open_to(peer, ANONYMOUS.replace(max_frame_size=1024)) as conn:
-        with pytest.raises(FrameTooLarge, match=r"1,0\d\d bytes; the limit is 1,024") as info:
-            await conn.append("s", NewEvent("t", bytes(1000)))
-        assert info.value.limit == 1024
-        assert info.value.size > 1024
-    assert peer.commands() == []

@@ -5,7 +5,7 @@ import trio
 
 from tests.support.kinds import KINDS, of_kind, ready, sample
 from tests.support.lost import MUCH_LATER, lose, open_over
-from tests.support.peer import ANONYMOUS, Peer, open_to
+from tests.support.peer import ANONYMOUS, open_to
 from trio_extreme import ReadOnly
 from trio_extreme.operations.resending import Resend
 from trio_extreme.wire.commands import HARMLESS, READS
@@ -18,8 +18,7 @@ OTHERS = [kind for kind in KINDS if kind.command in HARMLESS]
 
 
 @pytest.mark.parametrize("kind", CHANGING, ids=str)
-async def test_what_could_change_something(kind):
-    peer = Peer()
+async def test_changes_are_refused(kind, peer):
     async with open_to(peer, READ_ONLY) as conn:
         with pytest.raises(ReadOnly, match="nothing was sent"):
             await kind.verb(conn)
@@ -27,7 +26,7 @@ async def test_what_could_change_something(kind):
 
 
 @pytest.mark.parametrize("kind", OTHERS, ids=str)
-async def test_what_changes_nothing(kind):
+async def test_reads_are_allowed(kind):
     peer = ready(kind)
     async with open_to(peer, READ_ONLY) as conn:
         await kind.verb(conn)
@@ -35,8 +34,7 @@ async def test_what_changes_nothing(kind):
 
 
 @sample(CHANGING)
-async def test_offline_it_is_not_waited_for(kind):
-    peer = Peer()
+async def test_changes_are_refused_at_once_while_offline(kind, peer):
     async with open_over(peer, settings=MUCH_LATER.replace(read_only=True)) as conn:
         await lose(peer)
         with pytest.raises(ReadOnly):
@@ -44,16 +42,14 @@ async def test_offline_it_is_not_waited_for(kind):
         assert trio.current_time() == 0
 
 
-async def test_a_transaction_that_was_begun_elsewhere():
-    """It is not even entered, though entering asks nothing."""
-    peer = Peer()
+async def test_continuing_a_transaction_is_refused(peer):
     async with open_to(peer, READ_ONLY) as conn:
         with pytest.raises(ReadOnly):
             async with conn.continue_transaction(7):
                 pytest.fail("it was entered")
 
 
-def test_both_are_told_apart():
+def test_harmless_requests_are_safe_to_retry():
     """All harmless requests can simply be retried, and only one other can."""
     assert {kind.command for kind in OTHERS if kind.resend is not Resend.AGAIN} == set()
     again = {kind.name for kind in CHANGING if kind.resend is Resend.AGAIN}

@@ -1,24 +1,16 @@
 """Refused retries of writes whose first attempt may have been executed."""
 
-from contextlib import asynccontextmanager
+from collections.abc import Callable
+from functools import partial
+from typing import NamedTuple
 
 import pytest
 import trio
 
-from tests.support.answers import NotHandled, Written, event_read, not_handled, not_written, page
-from tests.support.helpers import assert_nothing_left
-from tests.support.kinds import (
-    EVENTS,
-    KINDS,
-    NO_STREAM_YET,
-    READ_BACKWARD,
-    each,
-    each_kind,
-    of_kind,
-    refusing,
-    sample,
-    send,
-)
+from tests.engine.scripting import NOT_READY, READ, SEARCH, SEARCH_DONE, WRITE, serve, start, stored
+from tests.support.answers import NotHandled, Written, not_handled, not_written
+from tests.support.helpers import assert_nothing_left, new_events
+from tests.support.kinds import EVENTS, KINDS, each, each_kind, of_kind, refusal, sample, send
 from tests.support.lost import (
     AT_ONCE,
     MUCH_LATER,
@@ -51,7 +43,7 @@ from trio_extreme.wire.commands import Command
 pytestmark = pytest.mark.usefixtures("autojump_clock")
 
 WRITES = [kind for kind in KINDS if kind.resend in {Resend.SAME_IDS, Resend.LOOK_UP}]
-APPENDS = [kind for kind in WRITES if kind.command in {Command.WRITE_EVENTS, Command.TRANSACTION_COMMIT}]
+APPENDS = [kind for kind in WRITES if kind.command in {WRITE, Command.TRANSACTION_COMMIT}]
 """This includes commits."""
 DELETES = [kind for kind in WRITES if kind.command == Command.DELETE_STREAM]
 each_append = sample([kind for kind in APPENDS if kind.event_ids])
@@ -67,183 +59,140 @@ REFUSALS = [
     ((Command.NOT_AUTHENTICATED, b"who?"), NotAuthenticated),
 ]
 
-each_refusal = pytest.mark.parametrize(("answer", "error"), REFUSALS, ids=lambda value: getattr(value, "__name__", ""))
 
-each_doubt = pytest.mark.parametrize("doubt", ["lost", "overdue", "not agreed"])
-
-
-SMALL = AT_ONCE.replace(max_frame_size=10_000)
-
-
-class Resent:
-    """A write that was sent once, may have been executed, and has been sent again."""
-
-    def __init__(self, call, peer, request):
-        self.call = call
-        self.peer = peer
-        self._request = request
-
-    def answer(self, kind, answer):
-        command, payload = answer if isinstance(answer, tuple) else refusing(kind, answer)
-        self.peer.send(command, self._request.correlation, payload)
+@pytest.fixture(params=["lost", "overdue", "commit timeout"])
+def doubt(request):
+    """The reason why the outcome of the first attempt is unknown."""
+    return request.param
 
 
-@asynccontextmanager
-async def resent(kind, doubt, nursery):
-    """Retry a write after a lost session, a missing answer or a CommitTimeout."""
-    peer = Peer()
+def refuse(peer, request, kind, answer):
+    command, payload = answer if isinstance(answer, tuple) else (kind.command + 1, refusal(kind, answer))
+    peer.send(command, request.correlation, payload)
+
+
+class Retry(NamedTuple):
+    call: Call
+    peer: Peer
+    refuse: Callable
+
+
+@pytest.fixture
+async def write(kind, doubt, peer, nursery):
+    """A write whose retry has arrived at the peer."""
     peers = (peer, Peer()) if doubt == "lost" else (peer,)
-    answer_all(peers[-1], READ_BACKWARD, NO_STREAM_YET)
-    async with open_over(*peers, settings=SMALL) as conn:
+    last = serve(peers[-1], SEARCH)
+    async with open_over(*peers) as conn:
         call, request = await send(nursery, conn, peer, kind)
         if doubt == "lost":
             peer.hang_up()
-        elif doubt == "not agreed":
-            command, payload = refusing(kind, Written.CommitTimeout)
-            peer.send(command, request.correlation, payload)
-        yield Resent(call, peers[-1], await peers[-1].receive(kind.command))
+        elif doubt == "commit timeout":
+            refuse(peer, request, kind, Written.CommitTimeout)
+        yield Retry(call, last, partial(refuse, last, await last.receive(kind.command), kind))
 
 
-@each_doubt
+async def assert_unknown(call, kind, cause):
+    error = await call.error()
+    assert isinstance(error, OutcomeUnknown)
+    assert isinstance(error.__cause__, cause)
+    assert kind.writes(error.event_ids)
+
+
 @each_append
-@each_refusal
-async def test_an_append_that_is_refused_when_sent_again(kind, doubt, answer, error, nursery):
-    """Whatever the server says now, the first attempt may have been executed before."""
-    async with resent(kind, doubt, nursery) as write:
-        answer_all(write.peer, READ_BACKWARD, (Command.BAD_REQUEST, b"not now"))
-        write.answer(kind, answer)
-        unknown = await write.call.error()
-        assert isinstance(unknown, OutcomeUnknown)
-        assert isinstance(unknown.__cause__, error)
-        assert kind.writes(unknown.event_ids)
+@pytest.mark.parametrize(("answer", "error"), REFUSALS)
+async def test_refused_retry_of_an_append_raises_outcome_unknown(kind, write, answer, error):
+    answer_all(write.peer, SEARCH, (Command.BAD_REQUEST, b"not now"))
+    write.refuse(answer)
+    await assert_unknown(write.call, kind, error)
 
 
-@each_doubt
 @each_append
-async def test_a_wrong_version_and_the_events_are_not_there(kind, doubt, nursery):
-    """No attempt was executed. None can be, where the stream is beyond the number: then it is the truth.
-
-    Without a number one may be: NO_STREAM is right again once the stream is deleted softly.
-    """
-    async with resent(kind, doubt, nursery) as write:
-        others = page(range(5, -1, -1), -1, end=True, last=5)
-        for event in others.events:
-            event.event.event_id = bytes([event.event.event_number + 100]) * 16
-        answer_all(write.peer, READ_BACKWARD, (READ_BACKWARD + 1, others))
-        write.answer(kind, Written.WrongExpectedVersion)
-        is_protected = kind.name.endswith("at a number")
-        assert type(await write.call.error()) is (WrongExpectedVersion if is_protected else OutcomeUnknown)
+async def test_wrong_version_stands_if_the_stream_has_passed_the_number(kind, write):
+    """Without a number, an attempt may still be executed: NO_STREAM is true again after a soft delete."""
+    answer_all(write.peer, SEARCH, (SEARCH_DONE, stored(range(5, -1, -1), end=True)))
+    write.refuse(Written.WrongExpectedVersion)
+    is_protected = kind.resend is Resend.SAME_IDS
+    assert type(await write.call.error()) is (WrongExpectedVersion if is_protected else OutcomeUnknown)
     # The write is not sent a third time.
-    assert asked(write.peer)[-1].command == READ_BACKWARD
+    await settle()
+    assert asked(write.peer)[-1].command == SEARCH
 
 
-@each_doubt
 @each_append
-async def test_a_wrong_version_that_may_come_yet(kind, doubt, nursery):
+async def test_wrong_version_is_unknown_if_the_stream_may_still_reach_it(kind, write):
     """The first attempt may still be queued in the server, after a write that brings the stream to that version."""
-    async with resent(kind, doubt, nursery) as write:
-        write.answer(kind, Written.WrongExpectedVersion)
-        unknown = await write.call.error()
-        assert isinstance(unknown, OutcomeUnknown)
-        assert isinstance(unknown.__cause__, WrongExpectedVersion)
-    assert asked(write.peer)[-1].command == READ_BACKWARD
+    write.refuse(Written.WrongExpectedVersion)
+    await assert_unknown(write.call, kind, WrongExpectedVersion)
+    await settle()
+    assert asked(write.peer)[-1].command == SEARCH
 
 
-@each_doubt
 @each_append
-async def test_a_wrong_version_and_the_events_are_there(kind, doubt, nursery):
-    """The first attempt was executed, which made the expected version wrong."""
-    async with resent(kind, doubt, nursery) as write:
-        stored = page([8, 7, 6], 5, last=8)
-        for event, new in zip(reversed(stored.events[1:]), EVENTS, strict=True):
-            event.event.event_id = new.id_bytes
-        answer_all(write.peer, READ_BACKWARD, (READ_BACKWARD + 1, stored))
-        write.answer(kind, Written.WrongExpectedVersion)
-        assert await write.call.value() == WriteResult(6, 7, None)
+async def test_wrong_version_is_success_if_the_events_are_found(kind, write):
+    answer_all(write.peer, SEARCH, (SEARCH_DONE, stored([8, 7, 6], [*new_events(1), *EVENTS[::-1]])))
+    write.refuse(Written.WrongExpectedVersion)
+    assert await write.call.value() == WriteResult(6, 7, None)
 
 
-@each_doubt
 @each_delete
-async def test_a_hard_delete_that_finds_its_own_tombstone(kind, doubt, nursery):
-    """The delete succeeds, but its position is unknown."""
-    async with resent(kind, doubt, nursery) as write:
-        write.answer(kind, Written.StreamDeleted)
-        assert await write.call.value() == DeleteResult(None)
+async def test_hard_delete_succeeds_if_its_retry_finds_the_tombstone(kind, write):
+    write.refuse(Written.StreamDeleted)
+    assert await write.call.value() == DeleteResult(None)
 
 
-@each_doubt
 @each_delete
 @pytest.mark.parametrize(
     ("answer", "error"), [case for case in REFUSALS if case[1] not in {StreamDeleted, WrongExpectedVersion}]
 )
-async def test_a_hard_delete_that_is_refused_when_sent_again(kind, doubt, answer, error, nursery):
-    async with resent(kind, doubt, nursery) as write:
-        write.answer(kind, answer)
-        unknown = await write.call.error()
-        assert isinstance(unknown, OutcomeUnknown)
-        assert isinstance(unknown.__cause__, error)
+async def test_refused_retry_of_a_hard_delete_raises_outcome_unknown(kind, write, answer, error):
+    write.refuse(answer)
+    await assert_unknown(write.call, kind, error)
 
 
-@each_doubt
 @each_delete
-async def test_a_hard_delete_that_finds_a_wrong_version(kind, doubt, nursery):
-    """It is that of a stream that is not hard-deleted: no attempt was executed."""
-    async with resent(kind, doubt, nursery) as write:
-        write.answer(kind, Written.WrongExpectedVersion)
-        assert isinstance(await write.call.error(), WrongExpectedVersion)
+async def test_wrong_version_stands_for_a_hard_delete(kind, write):
+    """The stream is not hard-deleted, so no attempt was executed."""
+    write.refuse(Written.WrongExpectedVersion)
+    assert isinstance(await write.call.error(), WrongExpectedVersion)
 
 
-@each_doubt
 @each(Resend.SAME_IDS, Resend.LOOK_UP)
-async def test_a_second_attempt_that_never_gets_through(kind, doubt, nursery):
-    """NotReady until the deadline proves nothing about the first attempt."""
-    async with resent(kind, doubt, nursery) as write:
-        answer_all(write.peer, kind.command, (Command.NOT_HANDLED, not_handled(NotHandled.NotReady)))
-        write.answer(kind, (Command.NOT_HANDLED, not_handled(NotHandled.NotReady)))
-        unknown = await write.call.error()
-        assert isinstance(unknown, OutcomeUnknown)
-        assert isinstance(unknown.__cause__, NotReady)
+async def test_retry_that_is_never_handled_raises_outcome_unknown(kind, write):
+    answer_all(write.peer, kind.command, NOT_READY)
+    write.refuse(NOT_READY)
+    await assert_unknown(write.call, kind, NotReady)
 
 
-@each_doubt
 @each(Resend.SAME_IDS, Resend.LOOK_UP)
 @pytest.mark.parametrize("when", ["waits", "was sent"])
-async def test_the_block_is_left_after_a_first_attempt(kind, doubt, when, nursery):
-    first, second = Peer(), Peer()
-    network = Network(first, second)
-    for peer in (first, second):
-        answer_all(peer, READ_BACKWARD, NO_STREAM_YET)
+async def test_closing_after_a_first_attempt_raises_outcome_unknown(kind, doubt, when, nursery):
+    first = serve(Peer(), SEARCH)
+    network = Network(first, serve(Peer(), SEARCH))
     settings = MUCH_LATER if when == "waits" else AT_ONCE
     async with open_connection(settings, connect=network.connect) as conn:
         call, request = await send(nursery, conn, first, kind)
         if doubt == "overdue":
             await trio.sleep(settings.attempt_timeout + 0.1)
-        elif doubt == "not agreed":
-            command, payload = refusing(kind, Written.CommitTimeout)
-            first.send(command, request.correlation, payload)
+        elif doubt == "commit timeout":
+            first.reply(request, refusal(kind, Written.CommitTimeout))
             await settle()
         if when == "waits" or doubt == "lost":
             await lose(first)
-    error = await call.error()
-    assert isinstance(error, OutcomeUnknown)
-    assert isinstance(error.__cause__, ConnectionClosed)
-    assert kind.writes(error.event_ids)
+    await assert_unknown(call, kind, ConnectionClosed)
     assert_nothing_left(conn)
 
 
 @each_append
 @pytest.mark.parametrize("turns", range(5))
-async def test_the_block_is_left_when_a_refusal_comes(kind, turns, nursery):
+async def test_closing_as_a_retry_is_refused_raises_outcome_unknown(kind, turns, nursery, peer):
     """The connection closes just before or after the refusal arrives, so no search is possible."""
-    peer = Peer()
     async with open_connection(AT_ONCE, connect=Network(peer, second := Peer()).connect) as conn:
-        answer_all(second, READ_BACKWARD, NO_STREAM_YET)
+        serve(second, SEARCH)
         call, _ = await send(nursery, conn, peer, kind)
         peer.hang_up()
         again = await second.receive(kind.command)
-        command, payload = refusing(kind, Written.WrongExpectedVersion)
-        second.send(command, again.correlation, payload)
-        del second.handlers[READ_BACKWARD]
+        second.reply(again, refusal(kind, Written.WrongExpectedVersion))
+        del second.handlers[SEARCH]
         for _ in range(turns):
             await trio.lowlevel.checkpoint()
     assert isinstance(await call.error(), OutcomeUnknown)
@@ -253,44 +202,20 @@ async def test_the_block_is_left_when_a_refusal_comes(kind, turns, nursery):
 # --- first attempts that were not executed
 
 
-@sample([*APPENDS, *DELETES])
+@sample(WRITES)
 @pytest.mark.parametrize(("answer", "error"), REFUSALS)
-async def test_the_first_attempt_was_not_handled(kind, answer, error, nursery):
-    """It was turned away for certain, and the second too."""
-    async with open_over(peer := Peer()) as conn:
-        call, request = await send(nursery, conn, peer, kind)
-        not_handled_by(peer, request, NotHandled.NotReady)
-        Resent(call, peer, await peer.receive(kind.command)).answer(kind, answer)
-        assert isinstance(await call.error(), error)
-
-
-@sample([*APPENDS, *DELETES])
-@pytest.mark.parametrize(("answer", "error"), REFUSALS)
-async def test_the_first_attempt_was_not_sent(kind, answer, error, nursery):
-    peer, second = Peer(), Peer()
-    async with open_over(peer, second) as conn:
-        await block_writer(peer)
-        call = Call(nursery, kind.verb, conn)
-        await lose(peer)
-        Resent(call, second, await second.receive(kind.command)).answer(kind, answer)
-        assert isinstance(await call.error(), error)
-
-
-@each_kind
-async def test_not_ready_until_the_deadline(kind, nursery):
-    """No attempt was executed, so there is nothing unknown about it."""
-    peer = Peer()
-    async with open_over(peer, settings=AT_ONCE.replace(operation_timeout=2)) as conn:
-        answer_all(peer, kind.command, (Command.NOT_HANDLED, not_handled(NotHandled.NotReady)))
-        with pytest.raises(NotReady):
-            await kind.verb(conn)
-        assert 1.5 <= trio.current_time() <= 2
+async def test_refusal_stands_if_no_attempt_was_executed(kind, answer, error, *, nursery, conn, peer, second):
+    await block_writer(peer)
+    call = await start(nursery, kind.verb, conn)
+    await lose(peer)
+    refuse(second, await second.receive(kind.command), kind, NOT_READY)
+    refuse(second, await second.receive(kind.command), kind, answer)
+    assert isinstance(await call.error(), error)
 
 
 @each_kind
 @pytest.mark.parametrize("lost", [False, True])
-async def test_the_block_is_left_after_it_was_not_handled(kind, lost, nursery):
-    peer = Peer()
+async def test_closing_after_not_handled_raises_connection_closed(kind, lost, nursery, peer):
     async with open_connection(MUCH_LATER, connect=peer.connect) as conn:
         call, request = await send(nursery, conn, peer, kind)
         not_handled_by(peer, request, NotHandled.NotReady)
@@ -301,17 +226,15 @@ async def test_the_block_is_left_after_it_was_not_handled(kind, lost, nursery):
     assert len(of_kind(peer, kind)) == 1
 
 
-async def test_the_last_answer_before_the_end_counts(nursery):
-    """Sending fails, but answers that the peer has already sent are still read."""
-    peer, second = Peer(), Peer()
-    answer_all(second, Command.READ_EVENT, (Command.READ_EVENT_COMPLETED, event_read(7)))
+async def test_answers_are_still_read_after_sending_fails(nursery, peer, second):
+    serve(second, READ)
     async with open_over(peer, second) as conn:
         call, request = await send(nursery, conn, peer, APPENDS[0])
         peer.break_sending()
         read = Call(nursery, conn.read_event, "s", 0)
         await trio.sleep(0.1)
-        peer.send(Command.WRITE_EVENTS_COMPLETED, request.correlation, not_written(Written.AccessDenied))
+        peer.reply(request, not_written(Written.AccessDenied))
         peer.hang_up()
         assert isinstance(await call.error(), AccessDenied)
         assert (await read.value()).number == 7
-    assert second.commands() == [Command.READ_EVENT]
+    assert second.commands() == [READ]

@@ -1,16 +1,17 @@
 """Servers that have just started refuse or ignore requests for some seconds."""
 
+from contextlib import nullcontext
+from functools import partial
+
 import pytest
 import trio
 
+from tests.engine.scripting import NOT_AUTHENTICATED, fail_to_open
+from tests.support import grouping
 from tests.support.following import ignore
 from tests.support.lost import AT_ONCE, open_over
 from tests.support.peer import ADMIN, ANONYMOUS, Network, Peer, answering, open_to
-from trio_extreme import (
-    ConnectFailed,
-    GroupExists,
-    open_connection,
-)
+from trio_extreme import GroupExists
 from trio_extreme.wire import schema
 from trio_extreme.wire.commands import Command
 
@@ -19,11 +20,7 @@ pytestmark = pytest.mark.usefixtures("autojump_clock")
 
 def after(seconds, late, early):
     """Answer with `early` until this many seconds have passed."""
-
-    def answer(request):
-        (late if trio.current_time() >= seconds else early)(request)
-
-    return answer
+    return lambda request: late(request) if trio.current_time() >= seconds else early(request)
 
 
 # --- opening
@@ -31,25 +28,19 @@ def after(seconds, late, early):
 
 @pytest.mark.parametrize("seconds", [0.5, 30])
 @pytest.mark.parametrize("how", ["refused", "no connection", "no answer to a ping"])
-async def test_opening_is_tried_for_a_time(how, seconds, caplog):
+async def test_opening_ends_at_opening_timeout(how, seconds, caplog):
     outcomes = {"no connection": None, "no answer to a ping": Peer(mute=[Command.PING])}
     network = Network(outcomes.get(how, ConnectionRefusedError("refused")))
-    with pytest.raises(ConnectFailed, match=f"within {seconds:g} s"):
-        async with open_connection(ANONYMOUS.replace(opening_timeout=seconds), connect=network.connect):
-            pytest.fail("it was opened")
+    await fail_to_open(ANONYMOUS.replace(opening_timeout=seconds), network.connect, match=f"within {seconds:g} s")
     assert seconds - 5 <= trio.current_time() <= seconds
     assert "attempt 1 to connect" in caplog.text
 
 
 @pytest.mark.parametrize("ignored", [0, 0.3, 2.3])
-async def test_a_server_that_does_not_know_its_users_yet(ignored):
+async def test_handshake_waits_until_the_server_has_its_users(ignored, peer):
     """It ignores credentials, then refuses them, then accepts them (starting.jsonl)."""
-    peer = Peer()
     accept = peer.handlers[Command.PING]
-
-    def refuse(request):
-        peer.send(Command.NOT_AUTHENTICATED, request.correlation, b"Not Authenticated")
-
+    refuse = answering(*NOT_AUTHENTICATED)(peer)
     peer.handlers[Command.PING] = after(ignored + 0.4, accept, after(ignored, refuse, ignore))
     async with open_to(peer, ADMIN):
         assert trio.current_time() < ignored + 0.4 + 1
@@ -67,38 +58,20 @@ async def test_earlier_failures_do_not_use_up_the_retries_of_refused_credentials
 # --- groups
 
 
-GROUP = Command.CONNECT_TO_PERSISTENT_SUBSCRIPTION
-
-
-async def test_a_consumer_of_a_group_that_is_not_loaded_yet():
-    peer = Peer()
-
-    def confirm(request):
-        confirmation = schema.PersistentSubscriptionConfirmation(
-            last_commit_position=1, subscription_id="s::g", last_event_number=1
-        )
-        peer.send(Command.PERSISTENT_SUBSCRIPTION_CONFIRMATION, request.correlation, confirmation)
-
-    peer.handlers[GROUP] = after(5.5, confirm, ignore)
+async def test_consumer_waits_until_the_server_has_loaded_its_groups(peer):
+    confirm = partial(peer.reply, message=grouping.confirmed())
+    peer.handlers[grouping.CONNECT] = after(5.5, confirm, ignore)
     peer.handlers[Command.UNSUBSCRIBE_FROM_STREAM] = ignore
     async with open_to(peer) as conn, conn.subscribe_persistent("s", "g"):
         assert trio.current_time() <= 6.5
 
 
 @pytest.mark.parametrize("exists", [False, True])
-async def test_a_group_is_created_on_a_server_that_has_not_loaded_its_groups(exists):
+async def test_a_group_is_created_on_a_server_that_has_not_loaded_its_groups(exists, conn, peer):
     """That the server ignores the request shows that it was not executed, so the later answer is the truth."""
-    peer = Peer()
     result = schema.CreatePersistentSubscriptionCompleted(result=1 if exists else 0, reason="it exists")
-
-    def answer(request):
-        peer.send(Command.CREATE_PERSISTENT_SUBSCRIPTION_COMPLETED, request.correlation, result)
-
+    answer = partial(peer.reply, message=result)
     peer.handlers[Command.CREATE_PERSISTENT_SUBSCRIPTION] = after(6, answer, ignore)
-    async with open_to(peer) as conn:
-        if exists:
-            with pytest.raises(GroupExists):
-                await conn.create_persistent("s", "g")
-        else:
-            await conn.create_persistent("s", "g")
-        assert trio.current_time() <= 8
+    with pytest.raises(GroupExists) if exists else nullcontext():
+        await conn.create_persistent("s", "g")
+    assert trio.current_time() <= 8

@@ -1,6 +1,8 @@
 """HTTP over a stream: client and server with each other, and each with invalid peers."""
 
+import re
 from contextlib import suppress
+from functools import partial
 
 import pytest
 import trio
@@ -16,6 +18,7 @@ from trio_extreme.net.nursery import open_plain_nursery
 pytestmark = pytest.mark.usefixtures("autojump_clock")
 
 GET = Request("GET", "/gossip?format=json")
+CHUNKED_PUT = b"PUT / HTTP/1.1\r\nHost: h\r\nTransfer-Encoding: chunked\r\n\r\n"
 
 
 async def echo(request):
@@ -23,43 +26,42 @@ async def echo(request):
     return Response(200, (("x-asked", f"{request.method} {request.target}"),), request.body)
 
 
-async def ask(handler, request, *, most=1000, wrap=Wrapped):
-    """One exchange with a server."""
+async def round_trip(handler, request, *, wrap=Wrapped):
     ours, theirs = memory_connection()
     async with open_plain_nursery() as nursery, ours:
         nursery.start_soon(serve, wrap(theirs), handler)
-        return await exchange(wrap(ours), "node:2113", request, max_body=most)
+        return await exchange(wrap(ours), "node:2113", request, max_body=1000)
 
 
-async def hear(*said, request=GET, most=1000):
-    """One exchange with a peer that says this, whatever it is asked, and closes."""
+async def parse_response(*data, request=GET, wrap=Wrapped):
+    """Return the response of a peer that sends these chunks and closes."""
     ours, theirs = memory_connection()
     async with open_plain_nursery() as nursery, ours:
-        nursery.start_soon(say, theirs, said)
-        return await exchange(ours, "node:2113", request, max_body=most)
+        nursery.start_soon(send_and_close, theirs, data)
+        return await exchange(wrap(ours), "node:2113", request, max_body=1000)
 
 
-async def say(stream, said):
+async def send_and_close(stream, data):
     async with stream:
         await stream.receive_some()
         with suppress(trio.BrokenResourceError):
-            for part in said:
+            for part in data:
                 await stream.send_all(part)
                 await trio.testing.wait_all_tasks_blocked()
 
 
-async def tell(*said, handler=echo, most=1000):
+async def send_to_server(*data, handler=echo):
     """Send these bytes to a server, and return its whole answer."""
     ours, theirs = memory_connection()
-    heard = b""
+    received = b""
     async with open_plain_nursery() as nursery, ours:
-        nursery.start_soon(lambda: serve(theirs, handler, max_body=most))
-        for part in said:
+        nursery.start_soon(lambda: serve(theirs, handler, max_body=1000))
+        for part in data:
             await ours.send_all(part)
             await trio.testing.wait_all_tasks_blocked()
         async for chunk in ours:
-            heard += chunk
-    return heard
+            received += chunk
+    return received
 
 
 # --- both sides
@@ -88,9 +90,9 @@ def test_any_request_and_response_arrive_unchanged(request, response, wrap):
         asked.append(request)
         return response
 
-    heard = trio.run(lambda: ask(handler, request, wrap=wrap))
-    assert (heard.status, heard.body) == (response.status, response.body)
-    assert heard.headers[: len(response.headers)] == response.headers
+    received = trio.run(lambda: round_trip(handler, request, wrap=wrap))
+    assert (received.status, received.body) == (response.status, response.body)
+    assert received.headers[: len(response.headers)] == response.headers
     (got,) = asked
     assert (got.method, got.target, got.body) == (request.method, request.target, request.body)
     assert got.headers[2 : 2 + len(request.headers)] == request.headers
@@ -102,11 +104,11 @@ def test_no_secret_is_shown(value):
     assert "secret" not in repr(Response(200, (("set-cookie", "secret"),), b"secret"))
 
 
-async def test_cancelled_anywhere_it_leaves_nothing():
+async def test_cancelling_at_any_checkpoint_leaves_nothing():
     for of_all in (False, True):
         for step in range(1, 200):
             with cancelled_at(step, of_all=of_all) as instrument:
-                await ask(echo, Request("POST", "/", (), b"body"))
+                await round_trip(echo, Request("POST", "/", (), b"body"))
             if not instrument.reached:
                 break
         else:
@@ -117,7 +119,7 @@ async def test_cancelled_anywhere_it_leaves_nothing():
 
 
 @pytest.mark.parametrize(
-    "said",
+    "data",
     [
         (b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok",),
         (b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\n", b"o", b"k"),
@@ -131,13 +133,13 @@ async def test_cancelled_anywhere_it_leaves_nothing():
         (b"HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 103 Early Hints\r\n\r\n", b"HTTP/1.1 200 OK\r\n\r\nok"),
     ],
 )
-async def test_valid_responses(said):
-    response = await hear(*said)
+async def test_valid_responses(data):
+    response = await parse_response(*data)
     assert (response.status, response.body) == (200, b"ok")
 
 
 @pytest.mark.parametrize(
-    "said",
+    "data",
     [
         (),
         (b"HTTP/1.1 200 OK\r\nContent-Le",),
@@ -147,14 +149,14 @@ async def test_valid_responses(said):
         (b"HTTP/1.1 100 Continue\r\n\r\n",),
     ],
 )
-async def test_an_incomplete_response(said):
-    where = "in the middle of its" if said else "without an"
+async def test_incomplete_response_raises_connection_lost(data):
+    where = "in the middle of its" if data else "without an"
     with pytest.raises(ConnectionLost, match=f"closed the connection {where} HTTP answer"):
-        await hear(*said)
+        await parse_response(*data)
 
 
 @pytest.mark.parametrize(
-    "said",
+    "data",
     [
         b"\x00\x01\x02\x03 garbage \r\n\r\n",
         b"SSH-2.0-OpenSSH_9.6\r\n\r\n",
@@ -172,37 +174,34 @@ async def test_an_incomplete_response(said):
         b"HTTP/1.1 200 OK\r\nX: " + b"x" * (MAX_HEAD + 70_000),
     ],
 )
-async def test_bytes_that_are_no_http(said):
+async def test_invalid_response_raises_protocol_error(data):
     with pytest.raises(ProtocolError, match="does not answer in HTTP"):
-        await hear(said)
+        await parse_response(data)
 
 
-@pytest.mark.parametrize("said", [b"HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\nhalf", b"HTTP/1.1 200 OK\r\n\r\nhalf"])
-async def test_a_broken_connection_does_not_end_a_body(said):
+@pytest.mark.parametrize("data", [b"HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\nhalf", b"HTTP/1.1 200 OK\r\n\r\nhalf"])
+async def test_a_broken_connection_does_not_end_a_body(data):
     class Breaking(Wrapped):
         async def receive_some(self, max_bytes=None):
             if chunk := await self.inner.receive_some(max_bytes):
                 return chunk
             raise trio.BrokenResourceError from ConnectionResetError("Connection reset by peer")
 
-    ours, theirs = memory_connection()
-    async with open_plain_nursery() as nursery, ours:
-        nursery.start_soon(say, theirs, [said])
-        with pytest.raises(ConnectionLost, match=r"broke \(Connection reset by peer\)"):
-            await exchange(Breaking(ours), "h", GET)
+    with pytest.raises(ConnectionLost, match=r"broke \(Connection reset by peer\)"):
+        await parse_response(data, wrap=Breaking)
 
 
 async def test_a_body_at_the_limit_and_above_it():
     head = b"HTTP/1.1 200 OK\r\n"
     for framed in (b"Content-Length: %d\r\n\r\n" % 1000, b"\r\n"):
-        assert len((await hear(head + framed + bytes(1000))).body) == 1000
+        assert len((await parse_response(head + framed + bytes(1000))).body) == 1000
     announced = head + b"Content-Length: 50000000\r\n\r\n"
     with pytest.raises(ProtocolError, match="body of 50,000,000 bytes or more; the limit is 1,000"):
-        await hear(announced)
+        await parse_response(announced)
     chunked = b"Transfer-Encoding: chunked\r\n\r\n" + b"1\r\nx\r\n" * 1001
     for unannounced in (b"\r\n" + bytes(1001), chunked):
         with pytest.raises(ProtocolError, match="body of 1,001 bytes or more; the limit is 1,000"):
-            await hear(head + unannounced)
+            await parse_response(head + unannounced)
 
 
 @pytest.mark.parametrize("piece", [b"HTTP/1.1 100 Continue\r\n\r\n", b"HTTP/1.1 103 Early\r\nX: y\r\n\r\n"])
@@ -225,19 +224,16 @@ async def test_a_response_without_end_uses_no_memory(piece):
 
 @pytest.mark.parametrize("status", [301, 302, 303, 307, 308])
 async def test_a_redirect_is_named_and_not_followed(status):
-    said = f"HTTP/1.1 {status} Elsewhere\r\nLocation: https://other:2113/gossip\r\nContent-Length: 0\r\n\r\n"
+    data = f"HTTP/1.1 {status} Elsewhere\r\nLocation: https://other:2113/gossip\r\nContent-Length: 0\r\n\r\n"
     with pytest.raises(
         ServerError, match=f"answers {status} and redirects to 'https://other:2113/gossip', which was not followed"
     ):
-        await hear(said.encode())
+        await parse_response(data.encode())
 
 
-async def test_a_refusal_while_the_request_is_sent():
-    """The server answers and closes while we still send."""
-    ours, theirs = memory_connection()
-    async with open_plain_nursery() as nursery, ours:
-        nursery.start_soon(say, theirs, [b"HTTP/1.1 413 Too Large\r\nContent-Length: 0\r\n\r\n"])
-        assert (await exchange(ours, "h", Request("PUT", "/", (), bytes(3_000_000)))).status == 413
+async def test_response_is_read_if_the_server_closes_while_we_send():
+    request = Request("PUT", "/", (), bytes(3_000_000))
+    assert (await parse_response(b"HTTP/1.1 413 Too Large\r\nContent-Length: 0\r\n\r\n", request=request)).status == 413
 
 
 @pytest.mark.parametrize(
@@ -265,10 +261,10 @@ async def test_invalid_characters_are_refused_before_anything_is_sent(request_):
 @given(
     st.lists(st.sampled_from([b"HTTP/1.1 200 OK\r\n", b"\r\n", b"Content-Length: 2\r\n", b"\0", b"ok"]) | st.binary())
 )
-def test_any_bytes_are_an_answer_or_an_error(said):
+def test_any_bytes_are_an_answer_or_an_error(data):
     async def main():
         with suppress(ConnectionLost, ProtocolError, ServerError):
-            assert (await hear(*said)).status
+            assert (await parse_response(*data)).status
 
     trio.run(main)
 
@@ -277,60 +273,51 @@ def test_any_bytes_are_an_answer_or_an_error(said):
 
 
 async def test_requests_one_after_another_on_one_stream():
-    heard = await tell(
-        b"GET /1 HTTP/1.1\r\nHost: h\r\n\r\n",
+    received = await send_to_server(
+        # A request to switch protocols is ignored.
+        b"GET /1 HTTP/1.1\r\nHost: h\r\nUpgrade: websocket\r\nConnection: upgrade\r\n\r\n",
         # Two in one piece.
         b"POST /2 HTTP/1.1\r\nHost: h\r\nContent-Length: 4\r\n\r\nbody"
         b"GET /3 HTTP/1.1\r\nHost: h\r\nConnection: close\r\n\r\n",
     )
-    assert [line for line in heard.split(b"\r\n") if b"/" in line and b"x-asked" in line] == [
-        b"x-asked: GET /1",
-        b"x-asked: POST /2",
-        b"x-asked: GET /3",
-    ]
+    assert re.findall(rb"200 OK\r\nx-asked: (.*)\r", received) == [b"GET /1", b"POST /2", b"GET /3"]
 
 
-async def test_an_old_client_gets_one_answer():
-    heard = await tell(b"GET / HTTP/1.0\r\n\r\n")
-    assert heard.startswith(b"HTTP/1.1 200 OK\r\n")
+def responding(response):
+    async def handler(request):
+        await trio.lowlevel.checkpoint()
+        return response
 
-
-async def test_a_head_has_no_body():
-    heard = await tell(
-        b"HEAD / HTTP/1.1\r\nHost: h\r\nConnection: close\r\n\r\n",
-        handler=lambda _: trio_return(Response(200, (), b"text")),
-    )
-    assert b"content-length: 4\r\n" in heard
-    assert heard.endswith(b"\r\n\r\n")
-
-
-async def trio_return(response):
-    await trio.lowlevel.checkpoint()
-    return response
-
-
-@pytest.mark.parametrize("status", [204, 304])
-async def test_statuses_without_a_body(status):
-    ask_for = b"GET / HTTP/1.1\r\nHost: h\r\nConnection: close\r\n\r\n"
-    heard = await tell(ask_for, handler=lambda _: trio_return(Response(status)))
-    assert b"content-length" not in heard
-
-
-async def test_a_status_that_nobody_has_named():
-    ask_for = b"GET / HTTP/1.1\r\nHost: h\r\nConnection: close\r\n\r\n"
-    assert (await tell(ask_for, handler=lambda _: trio_return(Response(599)))).startswith(b"HTTP/1.1 599 \r\n")
-
-
-async def test_expect_100_continue():
-    heard = await tell(
-        b"PUT / HTTP/1.1\r\nHost: h\r\nExpect: 100-continue\r\nContent-Length: 4\r\nConnection: close\r\n\r\n", b"body"
-    )
-    assert heard.startswith(b"HTTP/1.1 100 \r\n\r\nHTTP/1.1 200 OK\r\n")
-    assert heard.endswith(b"body")
+    return handler
 
 
 @pytest.mark.parametrize(
-    ("said", "status"),
+    ("line", "response", "head"),
+    [
+        (b"GET / HTTP/1.0", Response(200), b"200 OK\r\ncontent-length: 0"),
+        (b"HEAD / HTTP/1.0", Response(200, (), b"text"), b"200 OK\r\ncontent-length: 4"),
+        (b"GET / HTTP/1.0", Response(204), b"204 No Content"),
+        (b"GET / HTTP/1.0", Response(304), b"304 Not Modified"),
+        (b"GET / HTTP/1.0", Response(599), b"599 \r\ncontent-length: 0"),
+        # The handler ignores the method, and its 200 would open a tunnel.
+        (b"CONNECT other:443 HTTP/1.0", Response(200), b"501 Not Implemented\r\ncontent-length: 0"),
+    ],
+)
+async def test_responses_without_a_body(line, response, head):
+    received = await send_to_server(line + b"\r\n\r\n", handler=responding(response))
+    assert received == b"HTTP/1.1 " + head + b"\r\nConnection: close\r\n\r\n"
+
+
+async def test_expect_100_continue():
+    received = await send_to_server(
+        b"PUT / HTTP/1.1\r\nHost: h\r\nExpect: 100-continue\r\nContent-Length: 4\r\nConnection: close\r\n\r\n", b"body"
+    )
+    assert received.startswith(b"HTTP/1.1 100 \r\n\r\nHTTP/1.1 200 OK\r\n")
+    assert received.endswith(b"body")
+
+
+@pytest.mark.parametrize(
+    ("data", "status"),
     [
         (b"nonsense\r\n\r\n", b"400"),
         (b"GET / HTTP/1.1\r\n\r\n", b"400"),
@@ -342,43 +329,22 @@ async def test_expect_100_continue():
         (b"HEAD / HTTP/1.1\r\nHost: h\r\nContent-Length: 1001\r\n\r\n", b"413"),
         # A request that will be refused gets no 100 Continue.
         (b"PUT / HTTP/1.1\r\nHost: h\r\nExpect: 100-continue\r\nContent-Length: 1001\r\n\r\n", b"413"),
-        (
-            b"PUT / HTTP/1.1\r\nHost: h\r\nTransfer-Encoding: chunked\r\n\r\n" + b"1\r\nx\r\n" * 1001 + b"0\r\n\r\n",
-            b"413",
-        ),
+        (CHUNKED_PUT + b"1\r\nx\r\n" * 1001 + b"0\r\n\r\n", b"413"),
+        (CHUNKED_PUT + b"zz\r\n", b"400"),
     ],
 )
-async def test_an_invalid_request_is_refused(said, status):
-    heard = await tell(said)
-    assert heard.startswith(b"HTTP/1.1 " + status)
-    assert heard.count(b"HTTP/1.1") == 1
-    assert b"connection: close\r\n" in heard
-
-
-async def test_an_invalid_body_is_refused():
-    heard = await tell(b"PUT / HTTP/1.1\r\nHost: h\r\nTransfer-Encoding: chunked\r\n\r\n", b"zz\r\n")
-    assert heard.startswith(b"HTTP/1.1 400")
-
-
-async def test_a_request_to_switch_protocols_is_ignored():
-    heard = await tell(
-        b"GET /1 HTTP/1.1\r\nHost: h\r\nUpgrade: websocket\r\nConnection: upgrade\r\n\r\n",
-        b"GET /2 HTTP/1.1\r\nHost: h\r\nConnection: close\r\n\r\n",
-    )
-    assert heard.count(b"HTTP/1.1 200") == 2
-
-
-async def test_connect_is_not_implemented():
-    """The handler ignores the method, and its 200 would open a tunnel."""
-    heard = await tell(b"CONNECT other:443 HTTP/1.1\r\nHost: h\r\nConnection: close\r\n\r\n")
-    assert heard.startswith(b"HTTP/1.1 501 ")
+async def test_an_invalid_request_is_refused(data, status):
+    received = await send_to_server(data)
+    assert received.startswith(b"HTTP/1.1 " + status)
+    assert received.count(b"HTTP/1.1") == 1
+    assert b"connection: close\r\n" in received
 
 
 async def test_a_silent_client_is_disconnected():
-    for said in (b"", b"GET / HT", b"PUT / HTTP/1.1\r\nHost: h\r\nContent-Length: 5\r\n\r\nbo"):
+    for data in (b"", b"GET / HT", b"PUT / HTTP/1.1\r\nHost: h\r\nContent-Length: 5\r\n\r\nbo"):
         ours, theirs = memory_connection()
         started = trio.current_time()
-        await ours.send_all(said)
+        await ours.send_all(data)
         await serve(theirs, echo, patience=7)
         assert trio.current_time() - started == 7
         assert await ours.receive_some() == b""
@@ -387,28 +353,28 @@ async def test_a_silent_client_is_disconnected():
 async def test_a_client_that_does_not_read_is_disconnected():
     ours, theirs = memory_connection()
     await ours.send_all(b"GET / HTTP/1.1\r\nHost: h\r\n\r\n")
-    await serve(theirs, lambda _: trio_return(Response(200, (), bytes(3_000_000))), patience=7)
+    await serve(theirs, responding(Response(200, (), bytes(3_000_000))), patience=7)
     assert trio.current_time() == 7
 
 
 @pytest.mark.parametrize(
-    "said",
+    "data",
     [b"", b"GET / HT", b"GET / HTTP/1.1\r\nHost: h\r\n\r\n", b"PUT / HTTP/1.1\r\nHost: h\r\nContent-Length: 9\r\n\r\n"],
 )
-async def test_a_client_that_has_gone(said):
+async def test_serve_returns_if_the_client_has_closed(data):
     ours, theirs = memory_connection()
-    await ours.send_all(said)
+    await ours.send_all(data)
     await ours.aclose()
     await serve(theirs, echo)
 
 
-@pytest.mark.parametrize("said", [b"", b"GET / HT", b"nonsense\r\n\r\n"])
-async def test_a_client_whose_connection_breaks(said):
+@pytest.mark.parametrize("data", [b"", b"GET / HT", b"nonsense\r\n\r\n"])
+async def test_serve_returns_if_the_connection_breaks(data):
     class Breaking(Wrapped):
         async def receive_some(self, max_bytes=None):
-            nonlocal said
+            nonlocal data
             await trio.lowlevel.checkpoint()
-            now, said = said, b""
+            now, data = data, b""
             if not now:
                 raise trio.BrokenResourceError
             return now
@@ -419,7 +385,7 @@ async def test_a_client_whose_connection_breaks(said):
         pass
 
 
-async def test_a_bug_of_the_handler_is_one():
+async def test_error_of_the_handler_is_raised():
     async def handler(_):
         await trio.lowlevel.checkpoint()
         raise ZeroDivisionError
@@ -431,7 +397,7 @@ async def test_a_bug_of_the_handler_is_one():
     assert await ours.receive_some() == b""
 
 
-async def test_cancelled_the_server_closes():
+async def test_cancelled_server_closes_the_stream():
     ours, theirs = memory_connection()
     with trio.move_on_after(1) as scope:
         await serve(theirs, echo)
@@ -439,15 +405,11 @@ async def test_cancelled_the_server_closes():
     assert await ours.receive_some() == b""
 
 
-async def test_a_refusal_arrives_over_a_real_socket():
+async def test_a_refusal_arrives_over_a_real_socket(nursery):
     """Closing while the client still sends would reset the connection and lose the refusal."""
-    refused = Response(0)
-    async with open_plain_nursery() as nursery:
-        listeners = await nursery.start(trio.serve_tcp, lambda stream: serve(stream, echo, max_body=1000), 0)
-        stream = await trio.testing.open_stream_to_socket_listener(listeners[0])
-        async with stream:
-            refused = await exchange(stream, "h", Request("PUT", "/", (), bytes(20_000_000)))
-        nursery.cancel_scope.cancel()
+    (listener,) = await nursery.start(partial(trio.serve_tcp, partial(serve, handler=echo), 0, host="127.0.0.1"))
+    async with await trio.testing.open_stream_to_socket_listener(listener) as stream:
+        refused = await exchange(stream, "h", Request("PUT", "/", (), bytes(20_000_000)))
     assert refused.status == 413
 
 
@@ -457,16 +419,14 @@ async def test_a_refusal_arrives_over_a_real_socket():
         st.sampled_from([b"GET / HTTP/1.1\r\n", b"\r\n", b"Host: h\r\n", b"Content-Length: 2\r\n", b"\0"]) | st.binary()
     )
 )
-def test_any_bytes_are_a_request_or_refused(said):
+def test_any_bytes_are_a_request_or_refused(data):
     async def main():
         ours, theirs = memory_connection()
         async with open_plain_nursery() as nursery:
             nursery.start_soon(serve, theirs, echo)
-            for part in said:
-                try:
+            with suppress(trio.BrokenResourceError):
+                for part in data:
                     await ours.send_all(part)
-                except trio.BrokenResourceError:
-                    break
             await ours.aclose()
 
     trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0))

@@ -7,7 +7,7 @@ from trio_extreme.net.nursery import _raise_single, open_plain_nursery
 
 
 async def fail(error):
-    """At once, before anybody can cancel it."""
+    """Raise before the first checkpoint, where it could be cancelled."""
     raise error
 
 
@@ -22,7 +22,7 @@ async def run_together(*errors, body=None):
         await trio.sleep_forever()
 
 
-async def test_an_error_of_the_body_is_bare():
+async def test_error_of_the_body_is_unwrapped():
     error = KeyError("mine")
     with pytest.raises(KeyError) as info:
         await run_together(body=error)
@@ -32,13 +32,12 @@ async def test_an_error_of_the_body_is_bare():
     assert error.__cause__ is None
 
 
-async def test_what_led_to_an_error_stays():
+async def test_context_of_an_error_is_kept():
     async def fail_after_another():
         try:
             await fail(KeyError("first"))
         except KeyError:
             await fail(ValueError("second"))
-        raise AssertionError
 
     with pytest.raises(ValueError, match="second") as info:
         async with open_plain_nursery() as nursery:
@@ -46,7 +45,7 @@ async def test_what_led_to_an_error_stays():
     assert isinstance(info.value.__context__, KeyError)
 
 
-async def test_through_two_nurseries():
+async def test_error_passes_nested_nurseries_unwrapped():
     with pytest.raises(KeyError):
         async with open_plain_nursery():
             await run_together(KeyError())
@@ -67,7 +66,7 @@ async def test_an_interrupt_wins(interrupt):
     assert isinstance(info.value.__cause__, BaseExceptionGroup)
 
 
-async def test_an_error_met_by_a_cancellation_is_bare():
+async def test_error_wins_over_a_cancellation():
     with trio.CancelScope() as scope:
         scope.cancel()
         with pytest.raises(KeyError):
@@ -75,7 +74,7 @@ async def test_an_error_met_by_a_cancellation_is_bare():
     assert not scope.cancelled_caught
 
 
-async def test_an_error_met_by_cancelled_tasks_of_a_nursery_of_the_users_is_bare():
+async def test_error_wins_over_a_group_of_cancellations():
     """There are two of them, so that trio makes a group of their cancellations."""
 
     async def fail_when_cancelled():

@@ -8,11 +8,11 @@ import trio
 import trio.testing
 import trustme
 
+from tests.engine.scripting import fail_to_open
 from tests.engine.test_discovery import Names
 from trio_extreme import (
     CertificateRefused,
     Connected,
-    ConnectFailed,
     ConnectionLost,
     InvalidArgument,
     NewEvent,
@@ -45,15 +45,15 @@ TRUSTING = Settings(tls=client(), first_attempts=2)
 
 
 def listening(context, serving):
-    """A server that shakes hands and says nothing more."""
+    """Return a `connect` for a server that completes the handshake and sends nothing."""
 
     async def connect(host, port):
         await trio.lowlevel.checkpoint()
         ours, theirs = trio.testing.memory_stream_pair()
-        serving.start_soon(shake, trio.SSLStream(theirs, context, server_side=True))
+        serving.start_soon(handshake, trio.SSLStream(theirs, context, server_side=True))
         return ours
 
-    async def shake(stream):
+    async def handshake(stream):
         try:
             await stream.do_handshake()
             await stream.receive_some()
@@ -65,7 +65,7 @@ def listening(context, serving):
     return connect
 
 
-async def test_a_good_certificate(autojump_clock):
+async def test_trusted_certificate_is_accepted(autojump_clock):
     async with (
         open_node(port=None, tls=server()) as node,
         open_connection(node.settings.replace(host="localhost", tls=client()), connect=node.connect) as conn,
@@ -77,11 +77,7 @@ async def test_a_good_certificate(autojump_clock):
 @pytest.mark.parametrize(
     ("certificate", "changes", "words"),
     [
-        (
-            CA.issue_cert("elsewhere"),
-            {},
-            "it is not for 'localhost'; connect to a name in the certificate, or set tls_server_name",
-        ),
+        (CA.issue_cert("x"), {}, "not for 'localhost'; connect to a name in the certificate, or set tls_server_name"),
         (CA.issue_cert("localhost"), {"host": "127.0.0.1"}, "it is not for '127.0.0.1'"),
         (STRANGER.issue_cert("localhost"), {}, "name the authority's file with tls_ca_file= in a URL"),
         (CA.issue_cert("localhost", not_after=YESTERDAY), {}, "the clock of this machine is wrong"),
@@ -89,17 +85,15 @@ async def test_a_good_certificate(autojump_clock):
     ],
     ids=["other name", "other address", "stranger", "expired", "not a system's"],
 )
-async def test_certificates_that_are_refused(autojump_clock, nursery, certificate, changes, words):
-    """It raises at once, because a retry would not help."""
+async def test_bad_certificate_is_refused_at_once_with_advice(autojump_clock, nursery, certificate, changes, words):
     connect = listening(server(certificate), nursery)
-    with pytest.raises(CertificateRefused, match="the server's certificate is refused") as caught:
-        async with open_connection(TRUSTING.replace(**changes), connect=connect):
-            pass
-    assert words in str(caught.value)
+    words = "the server's certificate is refused"
+    error = await fail_to_open(TRUSTING.replace(**changes), connect, CertificateRefused, match=words)
+    assert words in str(error)
     assert trio.current_time() == 0
 
 
-async def test_another_name(autojump_clock, nursery):
+async def test_tls_server_name_replaces_the_host(autojump_clock, nursery):
     connect = listening(server(CA.issue_cert("node1")), nursery)
     stream = await open_stream(TRUSTING.replace(tls_server_name="node1"), connect)
     await trio.aclose_forcefully(stream)
@@ -109,28 +103,25 @@ async def test_another_name(autojump_clock, nursery):
 
 async def test_a_plain_client_at_a_tls_port(autojump_clock):
     async with open_node(port=None, tls=server()) as node:
-        with pytest.raises(ConnectFailed, match="TLS"):
-            async with open_connection(node.settings.replace(first_attempts=1), connect=node.connect):
-                pass
+        await fail_to_open(node.settings.replace(first_attempts=1), node.connect, match="TLS")
 
 
 async def test_a_tls_client_at_a_plain_port(autojump_clock):
     async with open_node(port=None) as node:
-        with pytest.raises(ConnectFailed, match=r"is it a port without TLS\?"):
-            async with open_connection(node.settings.replace(tls=client(), first_attempts=1), connect=node.connect):
-                pass
+        words = r"is it a port without TLS\?"
+        await fail_to_open(node.settings.replace(tls=client(), first_attempts=1), node.connect, match=words)
 
 
 @pytest.mark.parametrize(
-    ("said", "words"),
+    ("data", "words"),
     [(b"HTTP/1.1 400 Bad Request\r\n\r\n", "does not speak TLS on this port"), (b"", "the TLS handshake failed")],
     ids=["answers", "closes"],
 )
-async def test_other_servers_that_speak_no_tls(nursery, said, words):
+async def test_server_without_tls_is_reported(nursery, data, words):
     ours, theirs = trio.testing.memory_stream_pair()
 
     async def connect(host, port):
-        await theirs.send_all(said)
+        await theirs.send_all(data)
         await theirs.send_eof()
         return ours
 
@@ -138,31 +129,17 @@ async def test_other_servers_that_speak_no_tls(nursery, said, words):
         await open_stream(TRUSTING, connect)
 
 
-async def test_the_handshake_has_the_time_of_the_connecting(autojump_clock):
+@pytest.mark.parametrize("cancelled", [False, True])
+async def test_interrupted_handshake_closes_the_stream(autojump_clock, cancelled):
     ours, theirs = trio.testing.memory_stream_pair()
 
     async def connect(host, port):
         await trio.sleep(2)
         return ours
 
-    with pytest.raises(ConnectionLost, match=r"3 s \(connect_timeout\)"):
+    with trio.move_on_after(2.5) if cancelled else pytest.raises(ConnectionLost, match=r"3 s \(connect_timeout\)"):
         await open_stream(TRUSTING, connect)
-    assert trio.current_time() == 3
-    # The stream was closed.
-    with pytest.raises(trio.BrokenResourceError):
-        await theirs.send_all(b"x")
-
-
-async def test_cancelled_in_the_handshake(autojump_clock):
-    ours, theirs = trio.testing.memory_stream_pair()
-
-    async def connect(host, port):
-        await trio.lowlevel.checkpoint()
-        return ours
-
-    with trio.move_on_after(1) as scope:
-        await open_stream(TRUSTING, connect)
-    assert scope.cancelled_caught
+    assert trio.current_time() == (2.5 if cancelled else 3)
     with pytest.raises(trio.BrokenResourceError):
         await theirs.send_all(b"x")
 
@@ -195,45 +172,39 @@ async def test_gossip_and_tcp_each_with_their_own(autojump_clock, gossip):
 
 
 async def test_the_certificate_is_for_the_name_that_gossip_tells(autojump_clock):
-    """It says localhost, gossip another name: one node's refusal may be its own, the master's is believed."""
+    """The certificate is for localhost, but gossip has another name. At the master, that is final."""
     async with open_cluster(3, port=None, tls=server()) as cluster:
         await cluster.wait_for_master()
         settings = cluster_settings(gossip_tls=False)
-        with pytest.raises(CertificateRefused, match=r"it is not for 'in-memory\.invalid'.*tls_server_name"):
-            async with open_connection(settings, connect=cluster.connect):
-                pass
+        words = r"it is not for 'in-memory\.invalid'.*tls_server_name"
+        await fail_to_open(settings, cluster.connect, CertificateRefused, match=words)
         async with open_connection(settings.replace(tls_server_name="localhost"), connect=cluster.connect) as conn:
             await conn.ping()
 
 
-async def test_a_cluster_all_of_whose_seeds_are_strangers(autojump_clock):
+async def test_untrusted_seeds_are_refused_at_once(autojump_clock):
     async with open_cluster(3, port=None, http_tls=server(STRANGER.issue_cert("localhost"))) as cluster:
         settings = cluster_settings(tls=None, gossip_tls=client())
-        with pytest.raises(CertificateRefused, match=r"none of the cluster's 3 seeds .* no trusted authority"):
-            async with open_connection(settings, connect=cluster.connect):
-                pass
+        words = r"none of the cluster's 3 seeds .* no trusted authority"
+        await fail_to_open(settings, cluster.connect, CertificateRefused, match=words)
         assert trio.current_time() < 1
 
 
-async def test_a_plain_cluster_and_settings_that_want_tls(autojump_clock):
+async def test_cluster_without_secure_ports_is_reported(autojump_clock):
     async with open_cluster(3, port=None) as cluster:
         await cluster.wait_for_master()
-        with pytest.raises(ConnectFailed, match="usable nodes has a secure TCP port; they may have one without TLS"):
-            async with open_connection(cluster_settings(gossip_tls=False, first_attempts=1), connect=cluster.connect):
-                pass
+        words = "usable nodes has a secure TCP port; they may have one without TLS"
+        await fail_to_open(cluster_settings(gossip_tls=False, first_attempts=1), cluster.connect, match=words)
 
 
-async def test_the_certificate_of_a_clusters_name(autojump_clock, nursery):
-    """The addresses of a DNS name are in no certificate."""
+async def test_seed_certificates_are_checked_against_cluster_dns(autojump_clock, nursery):
     trio.socket.set_custom_hostname_resolver(Names(["10.0.0.1"]))
     settings = Settings(cluster_dns="es.example", gossip_tls=client(), first_attempts=1)
     connect = listening(server(CA.issue_cert("es.example")), nursery)
-    with pytest.raises(ConnectFailed, match=r"without an HTTP answer|no answer within"):
-        async with open_connection(settings, connect=connect):
-            pass
+    await fail_to_open(settings, connect, match=r"without an HTTP answer|no answer within")
 
 
-async def test_an_admin_by_https():
+async def test_admin_works_over_https():
     """Real sockets."""
     async with open_node(http_tls=server()) as node:
         settings = node.settings.replace(host="localhost", gossip_tls=client())

@@ -55,14 +55,14 @@ class Server:
         self.bound = next((number for number in range(len(events)) if number not in self.gone), len(events))
         self._size = size
 
-    def answer(self, look, count=4096):
+    def answer(self, lookup, count=4096):
         """The next page, over the wire (docs/protocol.md, 3.5)."""
-        operation = look.operation(count)
-        question = schema.ReadStreamEvents.FromString(operation.payload())
-        self.asked.append(question)
+        operation = lookup.operation(count)
+        request = schema.ReadStreamEvents.FromString(operation.payload())
+        self.asked.append(request)
         last = len(self.events) - 1
-        start = last if question.from_event_number == -1 else question.from_event_number
-        numbers = range(start, max(start - question.max_count, -1), -1)
+        start = last if request.from_event_number == -1 else request.from_event_number
+        numbers = range(start, max(start - request.max_count, -1), -1)
         is_end = numbers[-1] <= self.bound if numbers else True
         done = schema.ReadStreamEventsCompleted(
             events=[
@@ -77,9 +77,9 @@ class Server:
         )
         return operation.read(done.SerializeToString())
 
-    def search(self, look, count=4096):
-        while not look.done:
-            look.take(self.answer(look, count))
+    def search(self, lookup, count=4096):
+        while not lookup.done:
+            lookup.take(self.answer(lookup, count))
 
 
 def others(count, created=NOW):
@@ -87,172 +87,131 @@ def others(count, created=NOW):
     return [Stored(an_id(number), created) for number in range(count)]
 
 
-def looked(server, *ids, count=4096):
+def search(server, *ids, count=4096):
     """Return the verdict on one append."""
-    look = AppendLookup("s", [ids], NOW)
-    server.search(look, count)
-    return verdict(look, ids)
+    lookup = AppendLookup("s", [ids], NOW)
+    server.search(lookup, count)
+    return verdict(lookup, ids)
 
 
-def verdict(look, ids, floor=0):
-    return look.numbers_of(ids) or (ABSENT if look.is_absent(ids, floor) else UNSURE)
+def verdict(lookup, ids, floor=0):
+    return lookup.numbers_of(ids) or (ABSENT if lookup.is_absent(ids, floor) else UNSURE)
 
 
-# --- there
-
-
-@pytest.mark.parametrize("created", [NOW - 10_000, NOW + 10_000])
-def test_what_is_there_is_there_whatever_its_age(created):
-    assert looked(Server([*others(2), Stored(A, created)]), A) == (2, 2)
-
-
-@pytest.mark.parametrize("count", [1, 100])
-def test_of_an_event_that_is_there_twice_the_later_counts(count):
-    assert looked(Server([Stored(A), *others(3), Stored(A), *others(1)]), A, count=count) == (4, 4)
-
-
-def test_once_all_are_found_nothing_more_is_read():
-    server = Server([*others(10), Stored(A), *others(1)])
-    assert looked(server, A, count=2) == (10, 10)
-    assert len(server.asked) == 1
-
-
-def test_found_although_something_else_is_gone():
-    assert looked(Server([*others(5), Stored(A), *others(5)], gone=[8]), A, count=2) == UNSURE
-    assert looked(Server([*others(5), Stored(A), *others(5)], gone=[0, 1, 2, 3]), A, count=2) == (5, 5)
-
-
-# --- surely not there
-
-
-@pytest.mark.parametrize("count", [20, 100, 4096])
-def test_down_to_many_that_are_surely_older_than_the_call(count):
-    server = Server([*others(4000, OLD), *others(5)])
-    assert looked(server, A, count=count) == ABSENT
-    # No further than that.
-    assert sum(question.max_count for question in server.asked) < OLD_EVENTS + 5 + count
-    assert looked(Server([*others(MAX_EVENTS), *others(OLD_EVENTS - 1, OLD)]), A, count=count) == UNSURE
+STREAMS = {
+    "found, though old": ([*others(2), Stored(A, NOW - 10_000)], (), [A], (2, 2)),
+    "found, though from the future": ([*others(2), Stored(A, NOW + 10_000)], (), [A], (2, 2)),
+    "found twice": ([A, *others(3), A, *others(1)], (), [A], (4, 4)),
+    "found above a truncation": ([*others(5), A, *others(5)], range(4), [A], (5, 5)),
+    "found with a repeated id": ([*others(2), A, B, A, *others(1)], (), [A, B, A], (2, 4)),
+    "repeated id, not in a row": ([*others(2), A, B, A, *others(1)], (), [A, A], UNSURE),
+    "repeated id, found once": ([*others(3), A], (), [A, A], UNSURE),
+    "the second is missing": ([*others(3), A], (), [A, B], UNSURE),
+    "the first is missing": ([*others(3), B], (), [A, B], UNSURE),
+    "one between is missing": ([*others(3), A, C], (), [A, B, C], UNSURE),
+    "another order": ([*others(3), B, A], (), [A, B], UNSURE),
+    "another between": ([*others(3), A, D, B], (), [A, B], UNSURE),
+    "truncated below an old event": ([*others(50, OLD), *others(5)], range(49), [A], ABSENT),
+    "truncated below an event without a time": ([*others(5), Stored(D, 0)], range(5), [A], UNSURE),
+}
 
 
 @pytest.mark.parametrize("count", [1, 2, 3, 100])
-def test_down_to_the_last_that_is_left_and_older_than_the_call(count):
-    assert looked(Server([*others(50, OLD), *others(5)], gone=range(49)), A, count=count) == ABSENT
+@pytest.mark.parametrize(("events", "gone", "ids", "expected"), STREAMS.values(), ids=STREAMS.keys())
+def test_verdict_with_any_page_size(events, gone, ids, expected, count):
+    assert search(Server(events, gone=gone), *ids, count=count) == expected
 
 
-def test_down_to_a_few_large_ones_that_are_older():
-    server = Server([*others(50, OLD), *others(2)], size=1024 * 1024)
-    assert looked(server, A, count=2) == ABSENT
-    assert len(server.asked) == 3
+@pytest.mark.parametrize(
+    ("events", "options", "count", "expected", "pages"),
+    [
+        pytest.param([*others(10), A, *others(1)], {}, 2, (10, 10), 1, id="all found"),
+        pytest.param([*others(5), A, *others(5)], {"gone": [8]}, 2, UNSURE, 2, id="a gap"),
+        pytest.param([*others(50, OLD), *others(2)], {"size": 1024 * 1024}, 2, ABSENT, 3, id="large old events"),
+        pytest.param(others(30), {"size": MAX_BYTES // 16}, 4, UNSURE, 4, id="the limit of bytes"),
+        pytest.param(others(MAX_EVENTS), {}, MAX_EVENTS, ABSENT, 1, id="just within the limit of events"),
+    ],
+)
+def test_search_stops_as_early_as_it_can(events, options, count, expected, pages):
+    server = Server(events, **options)
+    assert (search(server, A, count=count), len(server.asked)) == (expected, pages)
+
+
+# --- absent events
+
+
+@pytest.mark.parametrize("count", [20, 100, 4096])
+def test_many_old_events_prove_absence(count):
+    server = Server([*others(4000, OLD), *others(5)])
+    assert search(server, A, count=count) == ABSENT
+    # No further than that.
+    assert sum(request.max_count for request in server.asked) < OLD_EVENTS + 5 + count
+    assert search(Server([*others(MAX_EVENTS), *others(OLD_EVENTS - 1, OLD)]), A, count=count) == UNSURE
 
 
 @pytest.mark.parametrize("count", [1, 8, 100])
 @pytest.mark.parametrize("long", [1, 8, OLD_EVENTS - 1])
-def test_a_transaction_that_was_written_before_the_call_and_committed_after_it(long, count):
-    """Its events are as old as they were when they were written, and lie above ours."""
+def test_search_passes_the_old_events_of_a_slow_transaction(long, count):
     server = Server([*others(20, OLD), Stored(A), Stored(B), *others(long, OLD), *others(3)])
-    assert looked(server, A, B, count=count) == (20, 21)
+    assert search(server, A, B, count=count) == (20, 21)
 
 
 @pytest.mark.parametrize("count", [1, 2, 100])
-def test_down_to_the_first_number_where_it_can_be(count):
+def test_reaching_the_lowest_possible_number_proves_absence(count):
     server = Server(others(10), gone=range(7))
-    look = AppendLookup("s", [[A, B]], NOW)
-    server.search(look, count)
-    assert verdict(look, [A], 7) == ABSENT
-    assert verdict(look, [B], 6) == verdict(look, [B]) == UNSURE
+    lookup = AppendLookup("s", [[A, B]], NOW)
+    server.search(lookup, count)
+    assert verdict(lookup, [A], 7) == ABSENT
+    assert verdict(lookup, [B], 6) == verdict(lookup, [B]) == UNSURE
 
 
-def test_not_beyond_the_first_number_where_it_can_be():
-    look = AppendLookup("s", [[A]], NOW, floor=MAX_EVENTS)
+def test_search_stops_at_the_lowest_possible_number():
+    lookup = AppendLookup("s", [[A]], NOW, floor=MAX_EVENTS)
     server = Server(others(MAX_EVENTS + 9))
-    server.search(look, 5)
-    assert verdict(look, [A], MAX_EVENTS) == ABSENT
+    server.search(lookup, 5)
+    assert verdict(lookup, [A], MAX_EVENTS) == ABSENT
     assert len(server.asked) == 2
-
-
-def test_just_at_the_bound_of_what_is_read():
-    assert looked(Server(others(MAX_EVENTS)), A) == ABSENT
 
 
 # --- uncertain results
 
 
-def test_what_cannot_be_read():
-    """No master, no access, deleted for ever: it says nothing about what was not found before."""
+def test_giving_up_keeps_the_events_found_so_far():
     server = Server([*others(5), Stored(A), *others(1)])
-    look = AppendLookup("s", [[A, B]], NOW)
-    look.take(server.answer(look, 2))
-    assert not look.done
-    look.give_up()
-    assert look.done
-    assert verdict(look, [A]) == (5, 5)
-    assert verdict(look, [B]) == UNSURE
+    lookup = AppendLookup("s", [[A, B]], NOW)
+    lookup.take(server.answer(lookup, 2))
+    assert not lookup.done
+    lookup.give_up()
+    assert lookup.done
+    assert verdict(lookup, [A]) == (5, 5)
+    assert verdict(lookup, [B]) == UNSURE
 
 
-def test_an_event_whose_age_nobody_tells():
-    """An event without a creation time may be new."""
-    assert looked(Server([*others(5), Stored(D, 0)], gone=range(5)), A) == UNSURE
-
-
-def test_an_event_of_no_calendar():
-    look = AppendLookup("s", [[A]], NOW)
+def test_invalid_creation_time_raises_protocol_error():
+    lookup = AppendLookup("s", [[A]], NOW)
     with pytest.raises(ProtocolError):
-        look.take(Server([Stored(D, 300_000_000_000)]).answer(look))
-    look.give_up()
-    assert verdict(look, [A]) == UNSURE
+        lookup.take(Server([Stored(D, 300_000_000_000)]).answer(lookup))
+    lookup.give_up()
+    assert verdict(lookup, [A]) == UNSURE
 
 
-@pytest.mark.parametrize(
-    ("stored", "ids"),
-    [
-        pytest.param([A], [A, B], id="the second is missing"),
-        pytest.param([B], [A, B], id="the first is missing"),
-        pytest.param([A, C], [A, B, C], id="one between is missing"),
-        pytest.param([B, A], [A, B], id="another order"),
-        pytest.param([A, D, B], [A, B], id="another between"),
-        pytest.param([A], [A, A], id="one for two"),
-    ],
-)
-def test_only_some_of_the_ids(stored, ids):
-    assert looked(Server([*others(3), *map(Stored, stored)]), *ids) == UNSURE
+def test_events_found_within_the_limit_count():
+    lookup = AppendLookup("s", [[A, B, C]], NOW)
+    Server([Stored(A), *others(MAX_EVENTS), Stored(B), Stored(C)]).search(lookup, 1000)
+    assert verdict(lookup, [B, C]) == (MAX_EVENTS + 1, MAX_EVENTS + 2)
+    assert verdict(lookup, [A]) == UNSURE
 
 
-def test_so_many_bytes_and_no_more():
-    server = Server(others(30), size=MAX_BYTES // 16)
-    assert looked(server, A, count=4) == UNSURE
-    assert len(server.asked) == 4
+def test_empty_append_needs_no_search_and_stays_uncertain():
+    lookup = AppendLookup("s", [], NOW)
+    assert lookup.done
+    assert verdict(lookup, []) == UNSURE
+    shared = AppendLookup("s", [[A], []], NOW)
+    Server([*others(2), A]).search(shared)
+    assert verdict(shared, []) == UNSURE
 
 
-def test_what_was_found_before_the_bounds_counts():
-    look = AppendLookup("s", [[A, B, C]], NOW)
-    Server([Stored(A), *others(MAX_EVENTS), Stored(B), Stored(C)]).search(look, 1000)
-    assert verdict(look, [B, C]) == (MAX_EVENTS + 1, MAX_EVENTS + 2)
-    assert verdict(look, [A]) == UNSURE
-
-
-# --- how it is asked
-
-
-def test_an_append_of_nothing_is_not_looked_for():
-    look = AppendLookup("s", [], NOW)
-    assert look.done
-    assert verdict(look, []) == UNSURE
-
-
-def test_of_nothing_beside_others_nothing_is_known():
-    look = AppendLookup("s", [[A], []], NOW)
-    Server([*others(2), Stored(A)]).search(look)
-    assert verdict(look, []) == UNSURE
-
-
-@pytest.mark.parametrize("count", [1, 2, 100])
-def test_an_append_that_has_one_event_several_times(count):
-    server = Server([*others(2), Stored(A), Stored(B), Stored(A), *others(1)])
-    assert looked(server, A, B, A, count=count) == (2, 4)
-    assert looked(server, A, A, count=count) == UNSURE
-
-
-# --- whatever the stream is like
+# --- any stream
 
 
 class History(NamedTuple):
@@ -302,17 +261,17 @@ def histories(draw):
 
 
 @given(histories(), st.integers(1, 5))
-def test_what_is_said_is_true(history, count):
-    look = AppendLookup("s", history.appends, NOW)
+def test_verdict_agrees_with_the_history(history, count):
+    lookup = AppendLookup("s", history.appends, NOW)
     if history.events:
-        Server(history.events, gone=history.gone).search(look, count)
+        Server(history.events, gone=history.gone).search(lookup, count)
     else:
-        look.not_found(StreamNotFound("s", -1))
+        lookup.not_found(StreamNotFound("s", -1))
     for ids in history.appends:
         written = [history.written(event_id) for event_id in ids]
-        if numbers := look.numbers_of(ids):
+        if numbers := lookup.numbers_of(ids):
             assert [event.id for event in history.events[numbers[0] : numbers[1] + 1]] == ids
-        elif look.is_absent(ids):
+        elif lookup.is_absent(ids):
             assert not any(written)
         elif not history.gone:
             # Only an append of which a part was written leaves a doubt.

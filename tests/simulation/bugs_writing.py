@@ -30,7 +30,7 @@ def resent_with_new_ids():
 
 @bug
 def any_resent_without_looking():
-    """An append with ANY is sent again without a look into the stream, and the node may have forgotten its ids."""
+    """An append with ANY is sent again without a search of the stream, and the node may have forgotten its ids."""
     init = Append.__init__
 
     def trust_the_node(self, *args, **options):
@@ -124,7 +124,7 @@ def sent_for_the_cancelled():
 
 @bug
 def doubt_forgotten():
-    """An append that was sent and has got no answer in time is told as never sent."""
+    """An append that was sent and has got no answer in time is reported as never sent."""
 
     def failure(self, error=None):
         return error or self.error

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from functools import partial
+from operator import methodcaller
+from types import SimpleNamespace
 from typing import Any
 from uuid import UUID
 
@@ -25,7 +27,7 @@ from tests.support.answers import (
 )
 from tests.support.helpers import new_events
 from tests.support.lost import answer_all, asked
-from tests.support.peer import Call, Peer
+from tests.support.peer import Call, Peer, answer_to
 from trio_extreme import (
     ANY,
     NO_STREAM,
@@ -46,64 +48,43 @@ EVENTS = new_events(2)
 """The events of every append in this module."""
 _IDS = tuple(event.id for event in EVENTS)
 
-Answer = tuple[int, Any]
-
 
 @dataclass(frozen=True)
 class Kind:
-    """A request: its `Resend` rule, the call that sends it, its command, and a server's answer."""
+    """A request: the call that sends it, its command, a server's answer, and its `Resend` rule."""
 
     name: str
-    resend: Resend
     verb: Callable[[Connection], Awaitable[Any]]
     command: int
-    answer: Answer
-    #: A page that got no answer is asked for in a smaller one.
+    message: Any
+    resend: Resend = Resend.AGAIN
     is_page: bool = False
-    #: A subscription is never too much for a session.
-    is_feed: bool = False
-    #: The ids in its `OutcomeUnknown`.
-    event_ids: tuple[UUID, ...] = ()
-    #: The call makes the event itself, so its id is unknown before.
-    makes_event: bool = False
-    #: Servers take long over it by its nature.
-    is_slow: bool = False
+    is_subscription: bool = False
+    #: The ids in its `OutcomeUnknown`; None if the call makes one event itself.
+    event_ids: tuple[UUID, ...] | None = ()
 
     def __str__(self):
         return self.name
 
     @property
-    def patience(self):
-        """After how long without an answer a server has ignored it, as it does until it has loaded its groups."""
-        return {
-            Command.CONNECT_TO_PERSISTENT_SUBSCRIPTION: 1.0,
-            Command.CREATE_PERSISTENT_SUBSCRIPTION: 2.0,
-            Command.UPDATE_PERSISTENT_SUBSCRIPTION: 2.0,
-            Command.DELETE_PERSISTENT_SUBSCRIPTION: 2.0,
-        }.get(Command(self.command))
+    def is_slow(self):
+        return self.command == Command.SCAVENGE_DATABASE
+
+    @property
+    def ignored_after(self):
+        """Seconds after which a server has ignored it, as it does until it has loaded its groups."""
+        return {grouping.CONNECT: 1.0, CREATE_GROUP: 2.0, UPDATE_GROUP: 2.0, DELETE_GROUP: 2.0}.get(self.command)
 
     def writes(self, event_ids):
-        """Return whether these are the ids of its events."""
-        return len(event_ids) == 1 if self.makes_event else event_ids == self.event_ids
+        return len(event_ids) == 1 if self.event_ids is None else event_ids == self.event_ids
 
 
-async def ping(conn):
-    await conn.ping()
+def subscribe(method, *args):
+    async def enter_and_leave(conn):
+        async with getattr(conn, method)(*args):
+            pass
 
-
-async def subscribe(conn):
-    async with conn.subscribe_live("s"):
-        pass
-
-
-async def subscribe_to_all(conn):
-    async with conn.subscribe_all_live():
-        pass
-
-
-async def connect(conn):
-    async with conn.subscribe_persistent("s", "g"):
-        pass
+    return enter_and_leave
 
 
 async def read_stream(conn, **options):
@@ -114,40 +95,10 @@ async def read_all(conn, **options):
     return len([event async for event in conn.read_all(**options)])
 
 
-class _Filters:
-    """The server filters: that it is asked whether it does is another request."""
-
-    known = True
-    skips_events = False
-
-
 async def read_filtered(conn, **options):
-    conn._engine.filter_support = _Filters()
+    # The probe for filter support would be another request.
+    conn._engine.filter_support = SimpleNamespace(known=True, skips_events=False)
     return await read_all(conn, filter=Filter.by_stream("s"), **options)
-
-
-def append(expected):
-    return lambda conn: conn.append("s", EVENTS, expected=expected)
-
-
-def delete(expected, *, hard):
-    return lambda conn: conn.delete_stream("s", expected=expected, hard=hard)
-
-
-async def ensure(conn, *, update):
-    return await conn.ensure_persistent("s", "g", update=update)
-
-
-def set_metadata(expected):
-    return lambda conn: conn.set_metadata("s", StreamMetadata(max_count=3), expected=expected)
-
-
-def set_default_acl(expected):
-    return lambda conn: conn.set_default_acl(DefaultAcl(), expected=expected)
-
-
-def execute(message, command=None):
-    return lambda conn: conn.execute(message, command=command)
 
 
 async def begin(conn):
@@ -160,29 +111,18 @@ async def write(conn):
 
 
 def commit(expected):
-    """Return the request at the end of a transaction's block, or None if it was begun elsewhere."""
+    """Send the request that ends a transaction's block. `expected` is None if it was begun elsewhere."""
     begun = None if expected is None else TransactionOrigin("s", expected)
     operation = CommitTransaction(7, begun, _IDS, require_master=True)
     return lambda conn: conn._engine.requests.call(operation)
 
 
 READ_BACKWARD = Command.READ_STREAM_EVENTS_BACKWARD
-NO_STREAM_YET = (
-    READ_BACKWARD + 1,
-    schema.ReadStreamEventsCompleted(result=Read.NoStream, last_event_number=-1),
-)
+NO_STREAM_YET = (READ_BACKWARD + 1, schema.ReadStreamEventsCompleted(result=Read.NoStream, last_event_number=-1))
 """The answer to a search of a stream that never existed."""
 
-CONFIRMED = (Command.SUBSCRIPTION_CONFIRMATION, confirmed())
-STREAM_PAGE = (Command.READ_STREAM_EVENTS_FORWARD_COMPLETED, page([0], 1, end=True))
-LOG_PAGE = log_page([], 9, 9)
-FILTERED_PAGE = schema.FilteredReadAllEventsCompleted(
-    next_commit_position=9, next_prepare_position=9, is_end_of_stream=True
-)
-APPENDED = (Command.WRITE_EVENTS_COMPLETED, written(4, 5))
-DELETED = (Command.DELETE_STREAM_COMPLETED, schema.DeleteStreamCompleted(result=Written.Success))
-
 CREATE_GROUP = Command.CREATE_PERSISTENT_SUBSCRIPTION
+UPDATE_GROUP, DELETE_GROUP = Command.UPDATE_PERSISTENT_SUBSCRIPTION, Command.DELETE_PERSISTENT_SUBSCRIPTION
 GroupResult = schema.CreatePersistentSubscriptionCompleted.CreatePersistentSubscriptionResult
 
 
@@ -200,172 +140,90 @@ ADDED = (
 )
 COMMITTED = (Command.TRANSACTION_COMMIT_COMPLETED, committed(4, 5))
 
-_EVENT = messages.ReadEvent(event_stream_id="s", event_number=0)
-_WRITE = messages.WriteEvents(event_stream_id="s", expected_version=3)
-_DELETE = messages.DeleteStream(event_stream_id="s", expected_version=3, hard_delete=True)
 
+def _reads():
+    yield Kind("ping", methodcaller("ping"), Command.PING, b"")
+    reading = partial(Kind, command=Command.READ_EVENT, message=event_read())
+    yield reading("read an event", methodcaller("read_event", "s", 0))
+    yield reading("execute a read", methodcaller("execute", messages.ReadEvent(event_stream_id="s", event_number=0)))
+    yield reading("read metadata", methodcaller("get_metadata", "s"))
+    yield reading("read the default ACL", methodcaller("get_default_acl"))
+    yield Kind("last number", methodcaller("last_number", "s"), READ_BACKWARD, page([7], 6))
+    log = log_page([], 9, 9)
+    yield Kind("head", methodcaller("head"), Command.READ_ALL_EVENTS_FORWARD, log)
 
-def _kinds():
-    again = partial(Kind, resend=Resend.AGAIN)
-    yield again("ping", verb=ping, command=Command.PING, answer=(Command.PONG, b""))
-    read = (Command.READ_EVENT, (Command.READ_EVENT_COMPLETED, event_read()))
-    yield again("read an event", verb=lambda conn: conn.read_event("s", 0), command=read[0], answer=read[1])
-    yield again("execute a read", verb=execute(_EVENT), command=read[0], answer=read[1])
-    yield again(
-        "the last number",
-        verb=lambda conn: conn.last_number("s"),
-        command=READ_BACKWARD,
-        answer=(READ_BACKWARD + 1, page([7], 6)),
+    subscribing = partial(Kind, is_subscription=True)
+    yield subscribing("subscribe", subscribe("subscribe_live", "s"), Command.SUBSCRIBE_TO_STREAM, confirmed())
+    yield subscribing("subscribe to all", subscribe("subscribe_all_live"), Command.SUBSCRIBE_TO_STREAM, confirmed())
+    yield subscribing(
+        "join a group", subscribe("subscribe_persistent", "s", "g"), grouping.CONNECT, grouping.confirmed()
     )
-    yield again("read metadata", verb=lambda conn: conn.get_metadata("s"), command=read[0], answer=read[1])
-    yield again("the default rights", verb=lambda conn: conn.get_default_acl(), command=read[0], answer=read[1])
-    all_forward = Command.READ_ALL_EVENTS_FORWARD
-    yield again("the head", verb=lambda conn: conn.head(), command=all_forward, answer=(all_forward + 1, LOG_PAGE))
-    yield again("begin a transaction", verb=begin, command=Command.TRANSACTION_START, answer=STARTED)
-    subscribing = partial(again, command=Command.SUBSCRIBE_TO_STREAM, answer=CONFIRMED, is_feed=True)
-    yield subscribing("subscribe", verb=subscribe)
-    yield subscribing("subscribe to all", verb=subscribe_to_all)
-    yield again(
-        "connect to a group",
-        verb=connect,
-        command=grouping.CONNECT,
-        answer=(grouping.CONFIRMATION, grouping.confirmed()),
-        is_feed=True,
-    )
-    yield from _pages()
-    yield from _as_once()
-    yield from _protected()
-    yield from _looked_for()
-    yield from _never()
 
-
-def _pages():
-    """Yield reads of several events, so that a retry can request fewer."""
-    reading = partial(Kind, resend=Resend.AGAIN, is_page=True)
-    yield reading("read a stream", verb=read_stream, command=Command.READ_STREAM_EVENTS_FORWARD, answer=STREAM_PAGE)
-    yield reading(
-        "read a stream backwards",
-        verb=partial(read_stream, backwards=True),
-        command=READ_BACKWARD,
-        answer=(READ_BACKWARD + 1, page([0], -1, end=True)),
+    filtered = schema.FilteredReadAllEventsCompleted(
+        next_commit_position=9, next_prepare_position=9, is_end_of_stream=True
     )
-    for command, backwards in ((Command.READ_ALL_EVENTS_FORWARD, False), (Command.READ_ALL_EVENTS_BACKWARD, True)):
-        name = "read the log backwards" if backwards else "read the log"
-        verb = partial(read_all, backwards=backwards)
-        yield reading(name, verb=verb, command=command, answer=(command + 1, LOG_PAGE))
-    for command, reply, backwards in (
-        (Command.FILTERED_READ_ALL_EVENTS_FORWARD, 0xBB, False),
-        (Command.FILTERED_READ_ALL_EVENTS_BACKWARD, 0xBE, True),
+    for read, command, message in (
+        (read_stream, Command.READ_STREAM_EVENTS_FORWARD, page([0], 1, end=True)),
+        (read_stream, READ_BACKWARD, page([0], -1, end=True)),
+        (read_all, Command.READ_ALL_EVENTS_FORWARD, log),
+        (read_all, Command.READ_ALL_EVENTS_BACKWARD, log),
+        (read_filtered, Command.FILTERED_READ_ALL_EVENTS_FORWARD, filtered),
+        (read_filtered, Command.FILTERED_READ_ALL_EVENTS_BACKWARD, filtered),
     ):
-        name = "read with a filter backwards" if backwards else "read with a filter"
-        verb = partial(read_filtered, backwards=backwards)
-        yield reading(name, verb=verb, command=command, answer=(reply, FILTERED_PAGE))
+        yield Kind(command.name, partial(read, backwards="BACKWARD" in command.name), command, message, is_page=True)
 
 
-def _as_once():
-    """Requests that can be repeated because they set a state."""
-    ensuring = partial(Kind, resend=Resend.AS_ONCE, command=CREATE_GROUP)
+def _writes():
+    same, search, never = Resend.SAME_IDS, Resend.LOOK_UP, Resend.NEVER
+    # Each has the rule for each expected version.
+    for name, arguments, ids, rules in (
+        ("append", ("s", EVENTS), _IDS, {3: same, ANY: search, STREAM_EXISTS: search, NO_STREAM: search}),
+        ("append", ("s", []), (), {ANY: same}),
+        ("set_metadata", ("s", StreamMetadata()), None, {3: same, NO_STREAM: same, ANY: never, STREAM_EXISTS: never}),
+        ("set_default_acl", (DefaultAcl(),), None, {3: same, ANY: search, NO_STREAM: search}),
+    ):
+        for expected, rule in rules.items():
+            verb = methodcaller(name, *arguments, expected=expected)
+            yield Kind(f"{name} at {expected}", verb, Command.WRITE_EVENTS, written(4, 5), rule, event_ids=ids)
+
+    deleted = schema.DeleteStreamCompleted(result=Written.Success)
+    for how, rules in (("soft", {3: never, ANY: never}), ("hard", {3: same, NO_STREAM: same, ANY: never})):
+        for expected, rule in rules.items():
+            verb = methodcaller("delete_stream", "s", expected=expected, hard=how == "hard")
+            yield Kind(f"{how} delete at {expected}", verb, Command.DELETE_STREAM, deleted, rule)
+
+    yield Kind("begin a transaction", begin, Command.TRANSACTION_START, STARTED[1])
+    yield Kind("write to a transaction", write, Command.TRANSACTION_WRITE, ADDED[1], never, event_ids=_IDS)
+    for expected, rule in {3: same, NO_STREAM: search, ANY: never, None: never}.items():
+        verb = commit(expected)
+        yield Kind(f"commit at {expected}", verb, Command.TRANSACTION_COMMIT, COMMITTED[1], rule, event_ids=_IDS)
+
+
+def _other_changes():
     for result, update in ((GroupResult.Success, True), (GroupResult.AlreadyExists, False)):
-        verb = partial(ensure, update=update)
-        yield ensuring(f"ensure a group: {result.name}", verb=verb, answer=group_created(result))
+        verb = methodcaller("ensure_persistent", "s", "g", update=update)
+        yield Kind(f"ensure a group: {result.name}", verb, CREATE_GROUP, group_created(result)[1], Resend.AS_ONCE)
+    never = partial(Kind, message=b"", resend=Resend.NEVER)
+    yield never("create a group", methodcaller("create_persistent", "s", "g"), CREATE_GROUP)
+    yield never("update a group", methodcaller("update_persistent", "s", "g", PersistentSettings()), UPDATE_GROUP)
+    yield never("delete a group", methodcaller("delete_persistent", "s", "g"), DELETE_GROUP)
+    started = schema.ScavengeDatabaseResponse(scavengeId="7")
+    yield never("scavenge", methodcaller("scavenge"), Command.SCAVENGE_DATABASE, message=started)
+    for command, message in {
+        Command.WRITE_EVENTS: messages.WriteEvents(event_stream_id="s", expected_version=3),
+        Command.DELETE_STREAM: messages.DeleteStream(event_stream_id="s", expected_version=3, hard_delete=True),
+        Command.TRANSACTION_START: messages.TransactionStart(event_stream_id="s", expected_version=3),
+        Command.TRANSACTION_WRITE: messages.TransactionWrite(transaction_id=7),
+        Command.TRANSACTION_COMMIT: messages.TransactionCommit(transaction_id=7),
+        CREATE_GROUP: messages.CreatePersistentSubscription(subscription_group_name="g", event_stream_id="s"),
+        UPDATE_GROUP: messages.UpdatePersistentSubscription(subscription_group_name="g", event_stream_id="s"),
+        DELETE_GROUP: messages.DeletePersistentSubscription(subscription_group_name="g", event_stream_id="s"),
+        Command.SCAVENGE_DATABASE: messages.ScavengeDatabase(),
+    }.items():
+        yield never(f"execute {command.name}", methodcaller("execute", message), command)
 
 
-def _protected():
-    """Requests that are protected by an expected version, or write nothing."""
-    appending = partial(Kind, resend=Resend.SAME_IDS, command=Command.WRITE_EVENTS, answer=APPENDED, event_ids=_IDS)
-    yield appending("append at a number", verb=append(3))
-    yield appending("append nothing", verb=lambda conn: conn.append("s", [], expected=ANY), event_ids=())
-    setting = partial(appending, event_ids=(), makes_event=True)
-    yield setting("set metadata at a number", verb=set_metadata(3))
-    yield setting("set metadata where there is none", verb=set_metadata(NO_STREAM))
-    yield setting("set the default rights at a number", verb=set_default_acl(3))
-    deleting = partial(Kind, resend=Resend.SAME_IDS, command=Command.DELETE_STREAM, answer=DELETED)
-    yield deleting("hard delete at a number", verb=delete(3, hard=True))
-    yield deleting("hard delete of no stream", verb=delete(NO_STREAM, hard=True))
-    yield _committing(Resend.SAME_IDS, "commit at a number", 3)
-
-
-def _looked_for():
-    appending = partial(Kind, resend=Resend.LOOK_UP, command=Command.WRITE_EVENTS, answer=APPENDED, event_ids=_IDS)
-    yield appending("append at any", verb=append(ANY))
-    yield appending("append to an existing", verb=append(STREAM_EXISTS))
-    yield appending("append to no stream", verb=append(NO_STREAM))
-    setting = partial(appending, event_ids=(), makes_event=True)
-    yield setting("set the default rights at any", verb=set_default_acl(ANY))
-    yield setting("set the default rights where there are none", verb=set_default_acl(NO_STREAM))
-    yield _committing(Resend.LOOK_UP, "commit to no stream", NO_STREAM)
-
-
-def _committing(resend, name, expected):
-    command = Command.TRANSACTION_COMMIT
-    return Kind(name, resend, commit(expected), command, COMMITTED, event_ids=_IDS)
-
-
-def _never():
-    never = partial(Kind, resend=Resend.NEVER)
-    deleting = partial(never, command=Command.DELETE_STREAM, answer=DELETED)
-    yield deleting("soft delete at a number", verb=delete(3, hard=False))
-    yield deleting("soft delete at any", verb=delete(ANY, hard=False))
-    yield deleting("hard delete at any", verb=delete(ANY, hard=True))
-    yield never(
-        "create a group",
-        verb=lambda conn: conn.create_persistent("s", "g"),
-        command=CREATE_GROUP,
-        answer=group_created(GroupResult.Success),
-    )
-    yield never(
-        "update a group",
-        verb=lambda conn: conn.update_persistent("s", "g", PersistentSettings()),
-        command=Command.UPDATE_PERSISTENT_SUBSCRIPTION,
-        answer=(Command.UPDATE_PERSISTENT_SUBSCRIPTION_COMPLETED, schema.UpdatePersistentSubscriptionCompleted()),
-    )
-    yield never(
-        "delete a group",
-        verb=lambda conn: conn.delete_persistent("s", "g"),
-        command=Command.DELETE_PERSISTENT_SUBSCRIPTION,
-        answer=(Command.DELETE_PERSISTENT_SUBSCRIPTION_COMPLETED, schema.DeletePersistentSubscriptionCompleted()),
-    )
-    setting = partial(never, command=Command.WRITE_EVENTS, answer=APPENDED, makes_event=True)
-    yield setting("set metadata at any", verb=set_metadata(ANY))
-    yield setting("set metadata where there is some", verb=set_metadata(STREAM_EXISTS))
-    yield _committing(Resend.NEVER, "commit at any", ANY)
-    yield _committing(Resend.NEVER, "commit what was begun elsewhere", None)
-    yield never("write to a transaction", verb=write, command=Command.TRANSACTION_WRITE, answer=ADDED, event_ids=_IDS)
-    yield never(
-        "scavenge",
-        verb=lambda conn: conn.scavenge(),
-        command=Command.SCAVENGE_DATABASE,
-        answer=(Command.SCAVENGE_DATABASE_COMPLETED, schema.ScavengeDatabaseResponse(scavengeId="7")),
-        is_slow=True,
-    )
-    for message in (
-        _WRITE,
-        _DELETE,
-        messages.TransactionStart(event_stream_id="s", expected_version=3),
-        messages.TransactionWrite(transaction_id=7),
-        messages.TransactionCommit(transaction_id=7),
-        messages.CreatePersistentSubscription(subscription_group_name="g", event_stream_id="s"),
-        messages.UpdatePersistentSubscription(subscription_group_name="g", event_stream_id="s"),
-        messages.DeletePersistentSubscription(subscription_group_name="g", event_stream_id="s"),
-        messages.ScavengeDatabase(),
-    ):
-        name = type(message).__name__
-        command = Command[_screaming(name)]
-        yield never(
-            f"execute {name}",
-            verb=execute(message),
-            command=command,
-            answer=(command + 1, b""),
-            is_slow=name == "ScavengeDatabase",
-        )
-
-
-def _screaming(name):
-    """`WriteEvents` as `WRITE_EVENTS`."""
-    return "".join(f"_{letter}" if letter.isupper() else letter.upper() for letter in name).strip("_")
-
-
-KINDS = list(_kinds())
+KINDS = [*_reads(), *_writes(), *_other_changes()]
 
 
 def sample(kinds):
@@ -373,14 +231,13 @@ def sample(kinds):
     seen, cases = set(), []
     for kind in kinds:
         is_delete = kind.command == Command.DELETE_STREAM
-        treatment = kind.resend, kind.is_page, kind.is_feed, kind.is_slow, kind.patience, is_delete
+        treatment = kind.resend, kind.is_page, kind.is_subscription, kind.is_slow, kind.ignored_after, is_delete
         cases.append(pytest.param(kind, id=kind.name, marks=pytest.mark.long if treatment in seen else ()))
         seen.add(treatment)
     return pytest.mark.parametrize("kind", cases)
 
 
 each_kind = sample(KINDS)
-each_page = pytest.mark.parametrize("kind", [kind for kind in KINDS if kind.is_page], ids=str)
 
 
 def each(*resends, sampled=True):
@@ -390,9 +247,10 @@ def each(*resends, sampled=True):
 
 
 def ready(kind):
-    """A peer that carries out requests."""
+    """Return a peer that carries out requests of this kind, and has no events for a search to find."""
     peer = Peer()
-    answer_all(peer, kind.command, kind.answer)
+    answer_all(peer, READ_BACKWARD, NO_STREAM_YET)
+    answer_all(peer, kind.command, (answer_to(kind.command), kind.message))
     return peer
 
 
@@ -408,10 +266,10 @@ def of_kind(peer, kind):
     return [request for request in asked(peer) if request.command == kind.command]
 
 
-def refusing(kind, result):
+def refusal(kind, result):
     """The answer of a server that refuses a write with this result."""
     if kind.command == Command.DELETE_STREAM:
-        return kind.answer[0], schema.DeleteStreamCompleted(result=result)
+        return schema.DeleteStreamCompleted(result=result)
     if kind.command == Command.TRANSACTION_COMMIT:
-        return kind.answer[0], not_committed(result)
-    return kind.answer[0], not_written(result)
+        return not_committed(result)
+    return not_written(result)

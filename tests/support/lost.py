@@ -18,7 +18,7 @@ AT_ONCE = ANONYMOUS.replace(reconnect_delay=0, max_reconnect_delay=0)
 MUCH_LATER = AT_ONCE.replace(reconnect_delay=1e9, max_reconnect_delay=1e9)
 """Does not connect again while anybody waits for it."""
 
-_SIGNS_OF_LIFE = {Command.HEARTBEAT_REQUEST, Command.HEARTBEAT_RESPONSE}
+_HEARTBEATS = {Command.HEARTBEAT_REQUEST, Command.HEARTBEAT_RESPONSE}
 
 
 @asynccontextmanager
@@ -34,7 +34,6 @@ async def open_over(*outcomes, settings=AT_ONCE):
 
 
 async def settle():
-    """Until everybody waits."""
     await trio.testing.wait_all_tasks_blocked()
 
 
@@ -44,7 +43,6 @@ def answer_all(peer, command, answer):
 
 
 def not_handled_by(peer, request, reason):
-    """Answer a request with NotHandled."""
     peer.send(Command.NOT_HANDLED, request.correlation, not_handled(reason))
 
 
@@ -57,29 +55,14 @@ async def block_writer(peer):
 
 
 async def lose(peer):
-    """The peer hangs up."""
     peer.hang_up()
     await settle()
 
 
 def asked(peer):
     """All requests that came to a peer after the two of the handshake, in order."""
-    return [request for request in peer.log[2:] if request.command not in _SIGNS_OF_LIFE]
+    return [request for request in peer.log[2:] if request.command not in _HEARTBEATS]
 
 
 def warnings(caplog):
-    """Return messages that were logged as warnings."""
     return [entry.getMessage() for entry in caplog.records if entry.levelno == logging.WARNING]
-
-
-class Watcher:
-    """Record the changes of a connection, from the present state on."""
-
-    def __init__(self, nursery, conn):
-        self._changes = conn.changes()
-        self.seen = []
-        nursery.start_soon(self._watch)
-
-    async def _watch(self):
-        async for change in self._changes:
-            self.seen.append(change)

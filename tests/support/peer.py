@@ -69,7 +69,7 @@ class Peer:
         self._sending_broken = None
         self._reading_broken = None
         #: Answers by command. Other requests wait for `receive`.
-        self.handlers = {asked: self._answer_with(answer) for asked, answer in ANSWERS.items() if asked not in mute}
+        self.handlers = {asked: answering(answer)(self) for asked, answer in ANSWERS.items() if asked not in mute}
         if _FILTERED not in mute:
             self.handlers[_FILTERED] = self._take_filtered
         #: All received frames, in order.
@@ -92,10 +92,7 @@ class Peer:
 
     def unanswered(self):
         """Return the requests that wait for `receive`."""
-        found = []
-        while self._queue.statistics().current_buffer_used:
-            found.append(self._queue.receive_nowait())
-        return found
+        return [self._queue.receive_nowait() for _ in range(self._queue.statistics().current_buffer_used)]
 
     def commands(self):
         """Return all received commands, without heartbeats, the handshake and the question for filters."""
@@ -133,22 +130,20 @@ class Peer:
     def send(self, command, correlation, message=b""):
         self.send_bytes(encode(command, correlation, message))
 
+    def reply(self, request, message=b""):
+        """Answer with the command that completes this request."""
+        self.send(answer_to(request.command), request.correlation, message)
+
     def send_bytes(self, data):
         """Frames that are sent without a pause arrive in one chunk."""
         self._to_client.put_data(data)
-
-    def _answer_with(self, command):
-        return lambda request: self.send(command, request.correlation)
 
     # --- faults
 
     def hang_up(self):
         """Close the connection: the client reads all sent data, then the end. It can still write."""
         self._to_client.put_eof()
-        self.handlers = dict.fromkeys(ANSWERS, self._ignore)
-
-    def _ignore(self, request):
-        pass
+        self.handlers = dict.fromkeys(ANSWERS, lambda request: None)
 
     def hold(self):
         """From now on the client's `send_all` does not return."""
@@ -176,13 +171,11 @@ class Peer:
 
 
 class Network:
-    """A `connect` that does one thing after another: it raises an error, connects to a peer, or never returns for
-    None. The last one repeats.
-    """
+    """Each `connect` has the next outcome: a peer, an error, or None to hang. The last one repeats."""
 
     def __init__(self, *outcomes):
         self._outcomes = list(outcomes)
-        #: When it was tried.
+        #: The time of each attempt.
         self.times = []
 
     async def connect(self, host, port):
@@ -193,7 +186,6 @@ class Network:
         await trio.lowlevel.checkpoint()
         if isinstance(outcome, BaseException):
             raise outcome
-        assert outcome is not None
         return outcome.stream
 
 
@@ -241,6 +233,10 @@ async def open_to(peer, settings=ANONYMOUS):
         await trio.testing.wait_all_tasks_blocked()
         assert_nothing_left(conn)
     assert peer.closed
+
+
+def answer_to(command):
+    return command + (2 if command == Command.FILTERED_READ_ALL_EVENTS_BACKWARD else 1)
 
 
 def encode(command, correlation, message=b""):

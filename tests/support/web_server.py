@@ -34,7 +34,7 @@ class Office:
         if isinstance(answer, Response):
             self._nursery.start_soon(self._serve, theirs, answer)
         else:
-            self._nursery.start_soon(self._say, theirs, answer)
+            self._nursery.start_soon(self._send_raw, theirs, answer)
         return ours
 
     async def _serve(self, stream, answer):
@@ -45,13 +45,13 @@ class Office:
 
         await serve(stream, handler)
 
-    async def _say(self, stream, said):
+    async def _send_raw(self, stream, data):
         async with stream:
             await stream.receive_some()
-            if said is None:
+            if data is None:
                 await stream.receive_some()
             with suppress(trio.BrokenResourceError):
-                await stream.send_all(said or b"")
+                await stream.send_all(data or b"")
 
     async def assert_all_closed(self):
         """No call has left a connection open."""
