@@ -21,7 +21,8 @@ def buffer_kept_across_sessions():
 
     def keep(self, stream, settings, counters, *args, **options):
         init(self, stream, settings, counters, *args, **options)
-        self._buffer = buffers.setdefault(counters, self._buffer)
+        # The counters are kept too, so that no other connection gets their id.
+        self._buffer, _ = buffers.setdefault(id(counters), (self._buffer, counters))
 
     with patch.object(Session, "__init__", keep):
         yield
