@@ -1,7 +1,19 @@
 import pytest
 
+from tests.embedded.talk import Desk
+
 
 @pytest.fixture(params=["4.1.1", *(pytest.param(name, marks=pytest.mark.long) for name in ("3.9.4", "20.10", "23.10"))])
 def version(request):
     """The version of the `node` fixture. These tests speak TCP, and tests/conformance covers every version."""
     return request.param
+
+
+@pytest.fixture
+def server():
+    return Desk()
+
+
+@pytest.fixture
+def path(tmp_path):
+    return tmp_path / "node.db"

@@ -12,13 +12,13 @@ from trio_extreme.embedded.requests.acl import DEFAULT_USERS
 from trio_extreme.embedded.requests.clients import Client
 from trio_extreme.embedded.service import Service
 from trio_extreme.embedded.storage.store import Store
-from trio_extreme.embedded.versions import VERSIONS, ServerVersion, find_version
+from trio_extreme.embedded.versions import ServerVersion, find_version
 from trio_extreme.model.values import Credentials
 from trio_extreme.wire import schema
 from trio_extreme.wire.commands import MESSAGES, Command, decode_payload
 from trio_extreme.wire.framing import FrameBuffer, encode_credentials, encode_frame
 
-ADMIN = Credentials("admin", "changeit")
+ADMIN, OPS = Credentials("admin", "changeit"), Credentials("ops", "changeit")
 _numbers = count(1)
 
 
@@ -36,12 +36,7 @@ def new_id():
 
 def new_event(type="happened", data=b"{}", *, id=None, is_json=True, metadata=b""):
     return schema.NewEvent(
-        event_id=id or new_id(),
-        event_type=type,
-        data_content_type=int(is_json),
-        metadata_content_type=0,
-        data=data,
-        metadata=metadata,
+        event_id=id or new_id(), event_type=type, data_content_type=int(is_json), data=data, metadata=metadata
     )
 
 
@@ -55,42 +50,40 @@ def link(target):
 
 
 def append(stream, events, expected=-2):
-    return schema.WriteEvents(event_stream_id=stream, expected_version=expected, events=events, require_master=False)
+    return schema.WriteEvents(event_stream_id=stream, expected_version=expected, events=events)
 
 
 def delete(stream, expected=-2, *, hard=False):
-    return schema.DeleteStream(
-        event_stream_id=stream, expected_version=expected, require_master=False, hard_delete=hard
-    )
+    return schema.DeleteStream(event_stream_id=stream, expected_version=expected, hard_delete=hard)
 
 
 def read_event(stream, number, *, links=False):
-    return schema.ReadEvent(event_stream_id=stream, event_number=number, resolve_link_tos=links, require_master=False)
+    return schema.ReadEvent(event_stream_id=stream, event_number=number, resolve_link_tos=links)
 
 
 def read_stream(stream, start=0, size=100, *, links=False):
     return schema.ReadStreamEvents(
-        event_stream_id=stream, from_event_number=start, max_count=size, resolve_link_tos=links, require_master=False
+        event_stream_id=stream, from_event_number=start, max_count=size, resolve_link_tos=links
     )
 
 
 def read_log(start=(0, 0), size=100, *, links=False):
     commit, prepare = start
     return schema.ReadAllEvents(
-        commit_position=commit, prepare_position=prepare, max_count=size, resolve_link_tos=links, require_master=False
+        commit_position=commit, prepare_position=prepare, max_count=size, resolve_link_tos=links
     )
 
 
 def begin(stream, expected=-2):
-    return schema.TransactionStart(event_stream_id=stream, expected_version=expected, require_master=False)
+    return schema.TransactionStart(event_stream_id=stream, expected_version=expected)
 
 
 def write(transaction, events):
-    return schema.TransactionWrite(transaction_id=transaction, events=events, require_master=False)
+    return schema.TransactionWrite(transaction_id=transaction, events=events)
 
 
 def commit(transaction):
-    return schema.TransactionCommit(transaction_id=transaction, require_master=False)
+    return schema.TransactionCommit(transaction_id=transaction)
 
 
 def choose(*data, by_type=False, regex=False):
@@ -98,17 +91,9 @@ def choose(*data, by_type=False, regex=False):
     return schema.Filter(context=int(by_type), type=int(not regex), data=data)
 
 
-def read_filtered(filter, start=(0, 0), size=100, window=None, *, links=False):
-    commit, prepare = start
-    return schema.FilteredReadAllEvents(
-        commit_position=commit,
-        prepare_position=prepare,
-        max_count=size,
-        max_search_window=window,
-        resolve_link_tos=links,
-        require_master=False,
-        filter=filter,
-    )
+def read_filtered(filter, start=(0, 0), size=100, window=None):
+    position = {"commit_position": start[0], "prepare_position": start[1]}
+    return schema.FilteredReadAllEvents(**position, max_count=size, max_search_window=window, filter=filter)
 
 
 def subscribe_filtered(filter, interval=-1, stream="", *, links=False):
@@ -167,9 +152,7 @@ class Desk:
 
     def hear(self, command, message=b"", credentials=None):
         """Send a request as a new client, and return the first reply."""
-        caller = self.new_caller()
-        caller.tell(pack(command, message, credentials))
-        return caller.replies.popleft()
+        return self.new_caller().ask(command, message, credentials)
 
     def ask(self, command, message=b"", credentials=ADMIN):
         """The message of the one reply."""
@@ -178,11 +161,45 @@ class Desk:
     def write(self, stream, events, expected=-2):
         return self.ask(Command.WRITE_EVENTS, append(stream, events, expected))
 
+    def set_metadata(self, stream, data):
+        self.write(f"$${stream}", [new_event("$metadata", data)])
+
+    def delete(self, stream, expected=-2, *, hard=False):
+        return self.ask(Command.DELETE_STREAM, delete(stream, expected, hard=hard))
+
+    def begin(self, stream, events, expected=-2):
+        """Start a transaction with these events, and return its id."""
+        started = self.ask(Command.TRANSACTION_START, begin(stream, expected))
+        written = self.ask(Command.TRANSACTION_WRITE, write(started.transaction_id, events))
+        assert (started.result, written.result, written.transaction_id) == (0, 0, started.transaction_id)
+        return started.transaction_id
+
+    def commit(self, transaction, credentials=ADMIN):
+        reply = self.ask(Command.TRANSACTION_COMMIT, commit(transaction), credentials)
+        assert reply.transaction_id == transaction
+        return reply
+
+    def read(self, stream, start=0, size=100, *, links=False, credentials=ADMIN):
+        return self.ask(Command.READ_STREAM_EVENTS_FORWARD, read_stream(stream, start, size, links=links), credentials)
+
+    def numbers(self, stream):
+        return [one.event.event_number for one in self.read(stream).events]
+
+    def read_log(self, start=(0, 0), *, links=False):
+        return self.ask(Command.READ_ALL_EVENTS_FORWARD, read_log(start, links=links))
+
+    def subscribe(self, stream, *, links=False, credentials=ADMIN):
+        """Return a new client with a confirmed subscription."""
+        caller = self.new_caller()
+        reply = caller.ask(Command.SUBSCRIBE_TO_STREAM, subscribe(stream, links=links), credentials)
+        assert reply.command == Command.SUBSCRIPTION_CONFIRMATION
+        return caller
+
 
 class Caller:
     """One client of a `Desk`. `replies` are its unread frames."""
 
-    def __init__(self, receive, version=VERSIONS["4.1.1"]):
+    def __init__(self, receive, version):
         self.replies = deque()
         self.hung_up = False
         self.client = Client(version, self._take, self._close)
@@ -198,13 +215,15 @@ class Caller:
         for frame in FrameBuffer().feed(data):
             self._receive(self.client, frame)
 
-    def tell_as(self, credentials, command, message=b""):
-        self.tell(pack(command, message, credentials))
-
     def ask(self, command, message=b"", credentials=None):
         assert not self.replies, "an earlier reply was not looked at"
         self.tell(pack(command, message, credentials))
         return self.replies.popleft()
+
+    def pushed(self):
+        """Return the events pushed since the last call."""
+        assert {reply.command for reply in self.replies} <= {Command.STREAM_EVENT_APPEARED}
+        return [self.replies.popleft().message.event for _ in range(len(self.replies))]
 
 
 class Talk:

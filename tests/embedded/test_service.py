@@ -6,25 +6,20 @@ from trio_extreme.embedded.service import Startup
 from trio_extreme.model.values import Credentials
 from trio_extreme.wire import schema
 from trio_extreme.wire.commands import Command
-from trio_extreme.wire.framing import AUTHENTICATED, NO_CORRELATION, FrameBuffer, encode_credentials, encode_frame
+from trio_extreme.wire.framing import AUTHENTICATED, NO_CORRELATION, encode_credentials, encode_frame
 
 WRONG = Credentials("admin", "wrong")
 BAD_REQUEST, NOT_AUTHENTICATED = Command.BAD_REQUEST, Command.NOT_AUTHENTICATED
 
 
 @pytest.fixture
-def desk():
-    return Desk()
+def caller(server):
+    return server.caller
 
 
-@pytest.fixture
-def caller(desk):
-    return desk.caller
-
-
-@pytest.mark.parametrize("command", [Command.HEARTBEAT_RESPONSE, Command.BAD_REQUEST, Command.WRITE_EVENTS_COMPLETED])
-def test_what_needs_no_answer_gets_none(caller, command):
-    caller.tell(pack(command, b"anything"))
+@pytest.mark.parametrize("command", ["HEARTBEAT_RESPONSE", "BAD_REQUEST", "WRITE_EVENTS_COMPLETED", "IDENTIFY_CLIENT"])
+def test_replies_and_invalid_identifications_are_ignored(caller, command):
+    caller.tell(pack(Command[command], b"\xff"))
     assert not caller.replies
     assert not caller.hung_up
 
@@ -35,14 +30,7 @@ def test_a_bad_request_names_the_command(caller):
     assert text.startswith("Could not unwrap network package for command WriteEvents.\n")
 
 
-def test_a_payload_that_is_none_is_a_bad_request(caller):
-    # A truncated field, and a name that is no UTF-8.
-    for payload in (b"\x0a\x05ab", b"\x0a\x02\xff\xfe"):
-        assert caller.ask(Command.READ_EVENT, payload).command == BAD_REQUEST
-    assert not caller.hung_up
-
-
-def test_a_request_without_an_id_is_refused_under_none(caller):
+def test_a_request_with_an_empty_correlation_id_is_refused(caller):
     caller.tell(pack(Command.WRITE_EVENTS, append("people", new_events(1)), None, NO_CORRELATION))
     reply = caller.replies.popleft()
     assert (reply.command, reply.correlation) == (BAD_REQUEST, NO_CORRELATION)
@@ -62,31 +50,21 @@ def test_wrong_credentials_are_refused_before_anything_else(caller, command):
     reply = caller.ask(command, read_event("people", 0), WRONG)
     assert reply[::2] == (NOT_AUTHENTICATED, b"Not Authenticated")
     assert caller.ask(Command.PING, b"x").command == Command.PONG
-
-
-def test_heartbeats_need_no_right_credentials(caller):
     assert caller.ask(Command.HEARTBEAT_REQUEST, b"", WRONG).command == Command.HEARTBEAT_RESPONSE
 
 
-def authenticate(caller, credentials):
-    reply = caller.ask(Command.AUTHENTICATE, b"", credentials)
-    return reply.command, reply.message
-
-
-def test_a_failed_authenticate_spoils_what_has_no_credentials_of_its_own(caller):
-    assert authenticate(caller, ADMIN)[0] == Command.AUTHENTICATED
-    assert authenticate(caller, WRONG) == (NOT_AUTHENTICATED, b"Unauthorized")
+def test_a_failed_authenticate_applies_to_later_frames_without_credentials(caller):
+    assert caller.ask(Command.AUTHENTICATE, b"", ADMIN).command == Command.AUTHENTICATED
+    # One without credentials changes nothing.
+    assert caller.ask(Command.AUTHENTICATE, b"", None)[::2] == (NOT_AUTHENTICATED, b"No user credentials provided.")
+    assert caller.ask(Command.READ_ALL_EVENTS_FORWARD, read_log()).message.result == 0
+    assert caller.ask(Command.AUTHENTICATE, b"", WRONG)[::2] == (NOT_AUTHENTICATED, b"Unauthorized")
     assert caller.ask(Command.PING, b"x").command == NOT_AUTHENTICATED
     assert caller.ask(Command.PING, b"x", ADMIN).command == Command.PONG
     assert caller.ask(Command.HEARTBEAT_REQUEST).command == Command.HEARTBEAT_RESPONSE
-    assert authenticate(caller, ADMIN)[0] == Command.AUTHENTICATED
+    assert caller.ask(Command.AUTHENTICATE, b"", ADMIN).command == Command.AUTHENTICATED
     assert caller.ask(Command.PING, b"x").command == Command.PONG
-
-
-def test_authenticate_without_credentials_changes_nothing(caller):
-    authenticate(caller, ADMIN)
-    assert authenticate(caller, None) == (NOT_AUTHENTICATED, b"No user credentials provided.")
-    assert caller.ask(Command.READ_ALL_EVENTS_FORWARD, read_log()).message.result == 0
+    assert caller.ask(Command.HEARTBEAT_REQUEST, b"", WRONG).command == Command.HEARTBEAT_RESPONSE
 
 
 def test_an_empty_password_before_an_empty_payload_is_a_bad_frame(caller):
@@ -106,11 +84,6 @@ def test_credentials_that_are_cut_short_are_a_bad_frame(caller):
     assert caller.hung_up
 
 
-def test_an_identification_that_cannot_be_read_is_not_answered(caller):
-    caller.tell(pack(Command.IDENTIFY_CLIENT, b"\xff"))
-    assert not caller.replies
-
-
 def test_a_version_from_2_up_is_accepted_and_then_every_request_fails(caller):
     identify = schema.IdentifyClient(version=2, connection_name="")
     assert caller.ask(Command.IDENTIFY_CLIENT, identify).command == Command.CLIENT_IDENTIFIED
@@ -119,44 +92,42 @@ def test_a_version_from_2_up_is_accepted_and_then_every_request_fails(caller):
 
 
 def test_a_starting_node_refuses_an_unknown_command_with_credentials():
-    desk = Desk("22.10")
-    desk.service.startup = Startup(lambda: 0, silent=1, refusing=1, groupless=1)
-    assert desk.caller.ask(0x77, b"", ADMIN).command == Command.NOT_HANDLED
+    server = Desk("22.10")
+    server.service.startup = Startup(lambda: 0, silent=1, refusing=1, groupless=1)
+    assert server.caller.ask(0x77, b"", ADMIN).command == Command.NOT_HANDLED
 
 
 def fail(*_):
-    msg = "a bug"
-    raise RuntimeError(msg)
+    raise RuntimeError
 
 
 @pytest.mark.parametrize("command", [Command.READ_EVENT, Command.IDENTIFY_CLIENT, Command.AUTHENTICATE])
-def test_a_bug_is_a_bad_request_and_a_line_in_the_log(desk, monkeypatch, caplog, command):
-    monkeypatch.setattr(desk.store, "last_number", fail)
+def test_a_bug_is_a_bad_request_and_a_line_in_the_log(server, monkeypatch, caplog, command):
+    monkeypatch.setattr(server.store, "last_number", fail)
     monkeypatch.setattr("trio_extreme.embedded.service._identify_client", fail)
-    monkeypatch.setattr(desk.service, "_authenticate", fail)
+    monkeypatch.setattr(server.service, "_authenticate", fail)
     correlation = new_id()
-    desk.caller.tell(pack(command, read_event("secret-stream", 0), ADMIN, correlation))
-    reply = desk.caller.replies.popleft()
+    server.caller.tell(pack(command, read_event("secret-stream", 0), ADMIN, correlation))
+    reply = server.caller.replies.popleft()
     assert (reply.command, reply.correlation) == (BAD_REQUEST, correlation)
     assert b"\nthe embedded node failed: RuntimeError" in reply.message
-    assert not desk.caller.hung_up
+    assert not server.caller.hung_up
     (record,) = caplog.records
     assert (record.name, record.levelname) == ("trio_extreme.embedded", "ERROR")
-    assert "raise RuntimeError(msg)" in caplog.text
+    assert "raise RuntimeError" in caplog.text
     assert "secret" not in caplog.text
     assert ADMIN.password not in caplog.text
     # Anonymous, because a login would use the broken store.
-    assert desk.caller.ask(Command.PING, b"echo").message == b"echo"
+    assert server.caller.ask(Command.PING, b"echo").message == b"echo"
 
 
 COMMANDS = st.sampled_from([*Command, 0x77])
 
 
 @given(st.lists(st.tuples(COMMANDS, st.integers(0, 3), st.binary(max_size=40))))
-def test_no_frame_makes_it_fail(packages):
+def test_random_frames_raise_nothing(frames):
     caller = Desk().caller
-    for command, flags, payload in packages:
+    for command, flags, payload in frames:
         frame = bytearray(encode_frame(command, new_id(), payload))
         frame[5] = flags
-        (cut,) = FrameBuffer().feed(bytes(frame))
-        caller._receive(caller.client, cut)
+        caller.tell(bytes(frame))

@@ -5,12 +5,12 @@ from trio_extreme.errors import InvalidArgument
 from trio_extreme.model.values import Credentials
 
 
-def test_no_password_is_shown():
+def test_the_repr_shows_groups_as_a_tuple_and_no_password():
     assert "changeit" not in repr(DEFAULT_USERS)
-    assert repr(User("secret", ("staff",))) == "User(groups=('staff',))"
+    assert repr(User("secret", ["staff"])) == "User(groups=('staff',))"
 
 
-def test_a_password_is_compared_as_it_is():
+def test_a_password_must_match_exactly():
     users = {"jane": User("ž" * 127)}
     assert authenticate(users, Credentials("jane", "ž" * 127)) is not None
     for password in ("", "ž" * 126, "ž" * 126 + "z"):
@@ -30,18 +30,14 @@ def test_accounts_are_added_to_those_of_a_new_server():
     assert with_default_users({}) == DEFAULT_USERS
 
 
-def test_groups_are_a_list_too():
-    assert User("secret", ["a", "b"]).groups == ("a", "b")
-
-
 @pytest.mark.parametrize("groups", ["staff", ("",), ("a", 5), (None,)])
-def test_an_invalid_group(groups):
+def test_an_invalid_group_is_refused(groups):
     with pytest.raises(InvalidArgument, match=r"^groups: must be a tuple of names"):
         User("secret", groups)
 
 
 @pytest.mark.parametrize("password", ["ž" * 128, b"secret", None, "\ud800"])
-def test_an_invalid_password(password):
+def test_an_invalid_password_is_refused_and_not_shown(password):
     with pytest.raises(InvalidArgument, match=r"^password: ") as info:
         User(password)
     assert "secret" not in str(info.value)
@@ -55,7 +51,7 @@ def test_an_invalid_password(password):
         ({"j" * 256: User("secret")}, "username: 256 bytes"),
     ],
 )
-def test_an_invalid_account(users, text):
+def test_an_invalid_account_is_refused_without_its_password(users, text):
     with pytest.raises(InvalidArgument, match=f"^{text}") as info:
         with_default_users(users)
     assert "secret" not in str(info.value)

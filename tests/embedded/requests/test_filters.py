@@ -2,48 +2,27 @@
 
 import pytest
 
-from tests.embedded.talk import (
-    ADMIN,
-    Desk,
-    begin,
-    choose,
-    commit,
-    delete,
-    link,
-    new_event,
-    new_events,
-    read_filtered,
-    read_log,
-    subscribe_filtered,
-    write,
-)
+from tests.embedded.talk import ADMIN, OPS, Desk, choose, link, new_event, new_events, read_filtered, subscribe_filtered
 from trio_extreme.embedded.requests.reading import LogResult
-from trio_extreme.model.values import Credentials
 from trio_extreme.wire import schema
 from trio_extreme.wire.commands import Command
 
 FORWARD, BACKWARD = Command.FILTERED_READ_ALL_EVENTS_FORWARD, Command.FILTERED_READ_ALL_EVENTS_BACKWARD
 SUBSCRIBE = Command.FILTERED_SUBSCRIBE_TO_STREAM
-APPEARED, CHECKPOINT = Command.STREAM_EVENT_APPEARED, Command.CHECKPOINT_REACHED
 
 each_version = pytest.mark.parametrize("version", ["20.10", "23.10"])
 
 
-def open_desk(*streams, version="20.10"):
+def open_server(*streams, version="20.10"):
     """A log with one event for each name."""
-    desk = Desk(version)
-    desk.caller.client.speaks = 1
+    server = Desk(version)
     for stream in streams:
-        desk.write(stream, [new_event(type=f"{stream}-event")])
-    return desk
+        server.write(stream, [new_event(type=f"{stream}-event")])
+    return server
 
 
 def streams_of(page):
     return [resolved.event.event_stream_id for resolved in page.events]
-
-
-def position_of(event):
-    return event.commit_position, event.prepare_position
 
 
 def following(page):
@@ -51,7 +30,7 @@ def following(page):
 
 
 @pytest.mark.parametrize(
-    ("filter", "chosen"),
+    ("filter", "matches"),
     [
         (choose("a"), ["a1", "a2"]),
         (choose("a2", "b", "zzz"), ["a2", "b1"]),
@@ -72,10 +51,10 @@ def following(page):
     ],
 )
 @each_version
-def test_what_is_chosen(filter, chosen, version):
-    desk = open_desk("a1", "a2", "b1", "$s", "c1", version=version)
-    assert streams_of(desk.ask(FORWARD, read_filtered(filter))) == chosen
-    assert streams_of(desk.ask(BACKWARD, read_filtered(filter, (-1, -1)))) == chosen[::-1]
+def test_filters_match_prefixes_or_expressions_in_both_directions(filter, matches, version):
+    server = open_server("a1", "a2", "b1", "$s", "c1", version=version)
+    assert streams_of(server.ask(FORWARD, read_filtered(filter))) == matches
+    assert streams_of(server.ask(BACKWARD, read_filtered(filter, (-1, -1)))) == matches[::-1]
 
 
 @pytest.mark.parametrize(
@@ -87,150 +66,122 @@ def test_what_is_chosen(filter, chosen, version):
         (schema.Filter(context=1, type=-1, data=["a"]), "filter type -1"),
     ],
 )
-def test_what_cannot_be_read(filter, reason):
+def test_an_invalid_filter_is_a_bad_request(filter, reason):
     """The text names the command, so clients can tell that the server supports filters."""
-    desk = open_desk("a")
-    for command, message in (
-        (FORWARD, read_filtered(filter)),
-        (BACKWARD, read_filtered(filter, (-1, -1))),
-        (SUBSCRIBE, subscribe_filtered(filter)),
-    ):
-        reply = desk.caller.ask(command, message, ADMIN)
+    server = open_server("a")
+    for command, message in ((FORWARD, read_filtered), (BACKWARD, read_filtered), (SUBSCRIBE, subscribe_filtered)):
+        reply = server.caller.ask(command, message(filter), ADMIN)
         assert reply.command == Command.BAD_REQUEST
         name = "".join(part.capitalize() for part in command.name.split("_"))
         text = f"Could not unwrap network package for command {name}.\n{reason}"
         assert reply.message.decode().startswith(text)
-    assert desk.caller.client.subscriptions == {}
+    assert server.caller.client.subscriptions == {}
+
+
+def search(server, start=(0, 0), size=100, window=None):
+    """Search for the stream `yes`. Return the number of matches, whether the log has ended, and the next position."""
+    page = server.ask(FORWARD, read_filtered(choose("yes"), start, size, window))
+    assert set(streams_of(page)) <= {"yes"}
+    return len(page.events), page.is_end_of_stream, following(page)
 
 
 @each_version
-def test_the_end(version):
-    """A full page never reports the end."""
-    desk = open_desk("no", "yes", version=version)
-    end = desk.store.log.end
-    page = desk.ask(FORWARD, read_filtered(choose("yes"), size=1, window=9))
-    assert (streams_of(page), page.is_end_of_stream, following(page)) == (["yes"], False, (end, 0))
-    page = desk.ask(FORWARD, read_filtered(choose("yes"), following(page), size=1))
-    assert (streams_of(page), page.is_end_of_stream, following(page)) == ([], True, (end, 0))
-    page = desk.ask(FORWARD, read_filtered(choose("yes"), size=2, window=2))
-    assert (streams_of(page), page.is_end_of_stream) == (["yes"], False)
-    page = desk.ask(FORWARD, read_filtered(choose("yes"), size=2, window=3))
-    assert (streams_of(page), page.is_end_of_stream) == (["yes"], True)
-    # From the end, and from beyond it.
-    for start in ((-1, -1), (end, end), (end + 1000, end + 1000)):
-        page = desk.ask(FORWARD, read_filtered(choose("yes"), start))
-        assert (streams_of(page), page.is_end_of_stream) == ([], True)
-        assert following(page) == ((end, end) if start[0] < 0 else start)
+def test_a_full_page_never_reports_the_end(version):
+    server = open_server("no", "yes", version=version)
+    end = server.store.log.end
+    assert search(server, size=1, window=9) == search(server, size=2, window=2) == (1, False, (end, 0))
+    assert search(server, size=2, window=3) == (1, True, (end, 0))
+    assert search(server, (-1, -1)) == (0, True, (end, end))
+    for start in ((end, 0), (end, end), (end + 1000, end + 1000)):
+        assert search(server, start, size=1) == (0, True, start)
 
 
 @each_version
-def test_records_that_are_no_events_are_not_looked_at(version):
-    desk = open_desk("no", version=version)
-    desk.write("yes", [])
-    desk.write("yes", [])
-    page = desk.ask(FORWARD, read_filtered(choose("yes"), size=2, window=2))
-    assert (streams_of(page), page.is_end_of_stream) == ([], True)
-    desk.write("yes", [new_event()])
-    page = desk.ask(FORWARD, read_filtered(choose("yes"), following(page), size=2, window=2))
-    assert streams_of(page) == ["yes"]
+def test_the_window_counts_only_events_and_defaults_to_the_page_size(version):
+    server = open_server("no", version=version)
+    server.write("yes", [])
+    server.write("yes", [])
+    count, is_end, position = search(server, size=2, window=2)
+    assert (count, is_end) == (0, True)
+    server.write("yes", [new_event()])
+    assert search(server, size=1) == (0, False, position)
+    assert search(server, size=2)[0] == search(server, position, size=2, window=2)[0] == 1
+
+
+def test_the_window_is_limited():
+    server = open_server()
+    server.write("no", new_events(5000))
+    server.write("yes", new_events(1))
+    count, is_end, position = search(server, window=2**31 - 1)
+    assert (count, is_end) == (0, False)
+    assert (search(server, position)[0], search(server, position, window=2000)[0]) == (0, 1)
 
 
 @each_version
-def test_a_window_that_is_not_said_is_as_wide_as_a_page(version):
-    desk = open_desk(*["no"] * 5, "yes", version=version)
-    page = desk.ask(FORWARD, read_filtered(choose("yes"), size=5))
-    assert (streams_of(page), page.is_end_of_stream) == ([], False)
-    assert streams_of(desk.ask(FORWARD, read_filtered(choose("yes"), size=6))) == ["yes"]
-
-
-def test_a_window_that_is_too_wide_to_be_looked_through_at_once():
-    desk = open_desk()
-    for _ in range(5):
-        desk.write("no", new_events(1000))
-    desk.write("yes", new_events(1))
-    page = desk.ask(FORWARD, read_filtered(choose("yes"), window=2**31 - 1))
-    assert (streams_of(page), page.is_end_of_stream) == ([], False)
-    assert streams_of(desk.ask(FORWARD, read_filtered(choose("yes"), following(page)))) == []
-    page = desk.ask(FORWARD, read_filtered(choose("yes"), following(page), window=2000))
-    assert streams_of(page) == ["yes"]
-
-
-@each_version
-def test_errors(version):
-    desk = open_desk("a", version=version)
+def test_an_invalid_size_or_position_is_an_error_in_the_reply(version):
+    server = open_server("a", version=version)
     for start, size, text in (
         ((0, 0), 4097, "Read size too big"),
         ((-1, 0), 10, "Invalid position."),
         ((1, 1), 10, "impossible length"),
     ):
-        page = desk.ask(FORWARD, read_filtered(choose("a"), start, size))
+        page = server.ask(FORWARD, read_filtered(choose("a"), start, size))
         assert page.result == LogResult.Error
         assert text in page.error
         assert (page.is_end_of_stream, following(page)) == (False, (-1, -1))
 
 
 @each_version
-def test_a_refusal_comes_as_if_there_were_no_filter(version):
+def test_a_denial_has_the_command_of_an_unfiltered_read(version):
     """A server bug: docs/protocol.md, pitfall 34."""
-    desk = open_desk("a", version=version)
-    ops = Credentials("ops", "changeit")
+    server = open_server("a", version=version)
     for command, plain in ((FORWARD, 0xB7), (BACKWARD, 0xB9)):
-        reply = desk.caller.ask(command, read_filtered(choose("a")), ops)
+        reply = server.caller.ask(command, read_filtered(choose("a")), OPS)
         assert (reply.command, reply.message.result) == (plain, LogResult.AccessDenied)
         assert following(reply.message) == (-1, -1)
 
 
-def write_transaction(desk, stream, count):
-    transaction = desk.ask(Command.TRANSACTION_START, begin(stream)).transaction_id
-    desk.ask(Command.TRANSACTION_WRITE, write(transaction, new_events(count)))
-    desk.ask(Command.TRANSACTION_COMMIT, commit(transaction))
-
-
-def read_pages(desk, command, size, window):
-    place, found, is_end = (0, 0) if command == FORWARD else (-1, -1), list[tuple[str, int]](), False
+def read_pages(server, command, size, window):
+    position, found, is_end = (0, 0) if command == FORWARD else (-1, -1), [], False
     while not is_end:
-        page = desk.ask(command, read_filtered(choose("yes"), place, size, window))
-        found += [(resolved.event.event_stream_id, resolved.event.event_number) for resolved in page.events]
-        place, is_end = following(page), page.is_end_of_stream
+        page = server.ask(command, read_filtered(choose("yes"), position, size, window))
+        found += [resolved.event.event_number for resolved in page.events]
+        position, is_end = following(page), page.is_end_of_stream
     return found
 
 
-def test_some_servers_skip_what_is_left_of_a_transaction():
+@pytest.mark.parametrize(("version", "skips"), [("20.10", True), ("22.10", True), ("23.10", False)])
+def test_older_versions_skip_the_rest_of_a_transaction(version, skips):
     """This needs a window larger than the page, so the client never asks for one."""
-    desk = open_desk("no", "no", "yes-0")
-    write_transaction(desk, "yes-1", 3)
-    desk.write("yes-2", new_events(1))
-    assert read_pages(desk, FORWARD, 4, 4) == [("yes-0", 0), *[("yes-1", n) for n in range(3)], ("yes-2", 0)]
+    server = open_server("no", "no", "yes", version=version)
+    server.commit(server.begin("yes", new_events(3)))
+    server.write("yes", new_events(1))
+    assert read_pages(server, FORWARD, 4, 4) == [0, 1, 2, 3, 4]
     # The fourth event examined is the first of the transaction.
-    assert read_pages(desk, FORWARD, 4, 100) == [("yes-0", 0), ("yes-1", 0), ("yes-2", 0)]
-    desk.write("no", new_events(2))
-    assert read_pages(desk, BACKWARD, 3, 100) == [("yes-2", 0), ("yes-0", 0)]
+    assert read_pages(server, FORWARD, 4, 100) == ([0, 1, 4] if skips else [0, 1, 2, 3, 4])
+    server.write("no", new_events(2))
+    assert read_pages(server, BACKWARD, 3, 100) == ([4, 0] if skips else [4, 3, 2, 1, 0])
 
 
-def subscribed(desk, filter, interval=-1, **options):
-    caller = desk.new_caller()
-    caller.client.speaks = 1
+def subscribed(server, filter, interval=-1, **options):
+    caller = server.new_caller()
     reply = caller.ask(SUBSCRIBE, subscribe_filtered(filter, interval, **options), ADMIN)
     assert reply.command == Command.SUBSCRIPTION_CONFIRMATION
     return caller
 
 
-def heard(caller):
+def pushes(caller):
     """Return the stream of each pushed event and the position of each checkpoint."""
-    replies = list(caller.replies)
-    caller.replies.clear()
-    return [_what(reply) for reply in replies]
+    return [
+        (message.commit_position, message.prepare_position)
+        if command == Command.CHECKPOINT_REACHED
+        else message.event.event.event_stream_id
+        for command, _, message in caller.replies
+    ]
 
 
-def _what(reply):
-    if reply.command == APPEARED:
-        return reply.message.event.event.event_stream_id
-    assert reply.command == CHECKPOINT
-    return reply.message.commit_position, reply.message.prepare_position
-
-
-def places(desk):
-    return [position_of(event) for event in desk.ask(Command.READ_ALL_EVENTS_FORWARD, read_log()).events]
+def positions(server):
+    return [(event.commit_position, event.prepare_position) for event in server.read_log().events]
 
 
 @each_version
@@ -238,50 +189,50 @@ def places(desk):
     ("interval", "after"),
     [(1, [0, 1, 2, 3, 4, 5]), (2, [1, 3, 5]), (3, [2, 5]), (6, [5]), (7, []), (-1, []), (0, range(6)), (-5, range(6))],
 )
-def test_checkpoints(interval, after, version):
+def test_a_checkpoint_follows_each_interval(interval, after, version):
     """The interval counts all events. A matching event comes before its checkpoint."""
-    desk = open_desk(version=version)
-    caller = subscribed(desk, choose("yes"), interval)
+    server = open_server(version=version)
+    caller = subscribed(server, choose("yes"), interval)
     streams = ["no", "yes", "no", "no", "yes", "no"]
     for stream in streams:
-        desk.write(stream, new_events(1))
+        server.write(stream, new_events(1))
     expected = []
-    for number, (stream, place) in enumerate(zip(streams, places(desk), strict=True)):
+    for number, (stream, position) in enumerate(zip(streams, positions(server), strict=True)):
         expected += [stream] if stream == "yes" else []
-        expected += [place] if number in after else []
-    assert heard(caller) == expected
+        expected += [position] if number in after else []
+    assert pushes(caller) == expected
 
 
-def test_of_a_stream():
+def test_a_subscription_to_one_stream_can_be_filtered():
     """Servers can filter any stream, although .NET clients only filter the log."""
-    desk = open_desk()
-    caller = subscribed(desk, choose("wanted", by_type=True), 2, stream="people")
-    desk.write("people", [new_event("wanted"), new_event("other"), new_event("wanted"), new_event("other")])
-    desk.write("others", [new_event("wanted")])
-    of_people = places(desk)[:4]
-    assert heard(caller) == ["people", of_people[1], "people", of_people[3]]
+    server = open_server()
+    caller = subscribed(server, choose("wanted", by_type=True), 2, stream="people")
+    server.write("people", [new_event("wanted"), new_event("other"), new_event("wanted"), new_event("other")])
+    server.write("others", [new_event("wanted")])
+    of_people = positions(server)[:4]
+    assert pushes(caller) == ["people", of_people[1], "people", of_people[3]]
 
 
-def test_links_are_chosen_by_what_they_are_themselves():
-    desk = open_desk("people")
-    caller = subscribed(desk, choose("people"), links=True)
-    links = subscribed(desk, choose("links"), links=True)
-    desk.write("links", [link("0@people")])
-    assert heard(caller) == []
-    assert heard(links) == ["people"]
+def test_a_filter_matches_the_link_and_not_its_target():
+    server = open_server("people")
+    caller = subscribed(server, choose("people"), links=True)
+    links = subscribed(server, choose("links"), links=True)
+    server.write("links", [link("0@people")])
+    assert pushes(caller) == []
+    assert pushes(links) == ["people"]
 
 
-def test_an_event_of_a_transaction_has_the_place_of_both():
-    desk = open_desk()
-    caller = subscribed(desk, choose("no"), 1)
-    write_transaction(desk, "people", 2)
-    assert heard(caller) == places(desk)
-    (commit_1, prepare_1), (commit_2, prepare_2) = places(desk)
+def test_a_checkpoint_in_a_transaction_has_commit_and_prepare_position():
+    server = open_server()
+    caller = subscribed(server, choose("no"), 1)
+    server.commit(server.begin("people", new_events(2)))
+    assert pushes(caller) == positions(server)
+    (commit_1, prepare_1), (commit_2, prepare_2) = positions(server)
     assert commit_1 == commit_2 > prepare_2 > prepare_1
 
 
-def test_a_tombstone_is_looked_at():
-    desk = open_desk("people")
-    caller = subscribed(desk, choose("$streamDeleted", by_type=True), 1)
-    desk.ask(Command.DELETE_STREAM, delete("people", hard=True))
-    assert heard(caller) == ["people", places(desk)[-1]]
+def test_a_filter_can_match_a_tombstone():
+    server = open_server("people")
+    caller = subscribed(server, choose("$streamDeleted", by_type=True), 1)
+    server.delete("people", hard=True)
+    assert pushes(caller) == ["people", positions(server)[-1]]

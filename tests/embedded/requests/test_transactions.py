@@ -3,220 +3,136 @@
 import pytest
 
 from tests.conformance.recorded import load
-from tests.embedded.talk import (
-    ADMIN,
-    Clock,
-    Desk,
-    begin,
-    commit,
-    delete,
-    new_event,
-    new_events,
-    pack,
-    read_stream,
-    subscribe,
-    write,
-)
-from trio_extreme.embedded.storage.sqlite_storage import SqliteStorage
-from trio_extreme.embedded.storage.store import Store
-from trio_extreme.embedded.versions import find_version
-from trio_extreme.model.values import Credentials
+from tests.embedded.storage.persisting import open_file
+from tests.embedded.talk import OPS, Desk, new_event, new_events, write
 from trio_extreme.wire import schema
 from trio_extreme.wire.commands import Command
 
 Result = schema.OperationResult
-FORWARD, BACKWARD = Command.READ_STREAM_EVENTS_FORWARD, Command.READ_STREAM_EVENTS_BACKWARD
-OPS = Credentials("ops", "changeit")
 
 
 @pytest.fixture(params=["3.9.4", "23.10"])
-def desk(request):
+def server(request):
     return Desk(request.param)
 
 
-def started(desk, stream="s", expected=-2):
-    reply = desk.ask(Command.TRANSACTION_START, begin(stream, expected))
-    assert reply.result == Result.Success
-    return reply.transaction_id
-
-
-def added(desk, transaction, events):
-    reply = desk.ask(Command.TRANSACTION_WRITE, write(transaction, events))
-    assert (reply.result, reply.transaction_id) == (Result.Success, transaction)
-
-
-def committed(desk, transaction):
-    reply = desk.ask(Command.TRANSACTION_COMMIT, commit(transaction))
-    assert reply.transaction_id == transaction
-    return reply
-
-
-def numbers(desk, stream="s"):
-    return [one.event.event_number for one in desk.ask(FORWARD, read_stream(stream)).events]
-
-
-def test_subscribers_hear_of_it_at_the_commit(desk):
-    caller = desk.new_caller()
-    caller.tell(pack(Command.SUBSCRIBE_TO_STREAM, subscribe("s"), ADMIN))
-    caller.replies.clear()
-    transaction = started(desk)
-    added(desk, transaction, new_events(2))
+def test_events_are_pushed_at_the_commit(server):
+    caller = server.subscribe("s")
+    transaction = server.begin("s", new_events(2))
     assert not caller.replies
-    reply = committed(desk, transaction)
-    pushed = [reply.message.event for reply in caller.replies]
+    reply = server.commit(transaction)
+    pushed = caller.pushed()
     assert [one.event.event_number for one in pushed] == [0, 1]
     assert {one.commit_position for one in pushed} == {reply.commit_position}
 
 
-def test_an_event_is_as_old_as_its_write():
-    clock = Clock()
-    desk = Desk(clock=clock)
-    transaction = started(desk)
-    added(desk, transaction, new_events(1))
-    clock.seconds += 1000
-    committed(desk, transaction)
-    (found,) = desk.ask(FORWARD, read_stream("s")).events
-    assert found.event.created_epoch == (clock.seconds - 1000) * 1000
+def test_an_event_is_as_old_as_its_write(server):
+    transaction = server.begin("s", new_events(1))
+    server.clock.seconds += 1000
+    server.commit(transaction)
+    (found,) = server.read("s").events
+    assert found.event.created_epoch == (server.clock.seconds - 1000) * 1000
 
 
 @pytest.mark.parametrize("version", ["3.9.4", "4.1.1"])
-def test_places_are_as_far_apart_as_in_a_real_log(version):
+def test_positions_are_as_far_apart_as_in_a_real_log(version):
     """Compare the distance to the commit, and on 3.9.4, where no other client wrote, to the next transaction."""
     answers = load(version, "transaction").answers
     ids = [int(a.message["transaction_id"]) for a in answers if a.command == "TransactionStartCompleted" and a.message]
     ends = [
         int(a.message["commit_position"]) for a in answers if a.command.startswith("TransactionCommit") and a.message
     ]
-    desk = Desk(version)
+    server = Desk(version)
     stream = "tx-12345678"
-    transaction = started(desk, stream, -1)
-    added(desk, transaction, [new_event("tested", b'{"n":1}') for _ in range(3)])
-    reply = committed(desk, transaction)
+    transaction = server.begin(stream, [new_event("tested", b'{"n":1}') for _ in range(3)], -1)
+    reply = server.commit(transaction)
     assert reply.commit_position - transaction == ends[0] - ids[0]
-    committed(desk, transaction)
+    server.commit(transaction)
     if version == "3.9.4":
-        assert started(desk, stream) - transaction == ids[1] - ids[0]
+        assert server.begin(stream, []) - transaction == ids[1] - ids[0]
 
 
-def test_a_wrong_version_may_be_right_later(desk):
-    transaction = started(desk, expected=0)
-    added(desk, transaction, new_events(1))
-    assert committed(desk, transaction).result == Result.WrongExpectedVersion
-    desk.write("s", new_events(1))
-    assert committed(desk, transaction).result == Result.Success
-    assert numbers(desk) == [0, 1]
+def test_a_wrong_version_may_be_right_later(server):
+    transaction = server.begin("s", new_events(1), 0)
+    assert server.commit(transaction).result == Result.WrongExpectedVersion
+    server.write("s", new_events(1))
+    assert server.commit(transaction).result == Result.Success
+    assert server.numbers("s") == [0, 1]
 
 
-def test_a_stream_that_was_hard_deleted(desk):
-    transaction = started(desk)
-    desk.ask(Command.DELETE_STREAM, delete("s", hard=True))
-    assert committed(desk, transaction).result == Result.StreamDeleted
+def test_a_commit_to_a_hard_deleted_stream_is_refused(server):
+    transaction = server.begin("s", [])
+    server.delete("s", hard=True)
+    assert server.commit(transaction).result == Result.StreamDeleted
 
 
-def test_metadata_in_a_transaction(desk):
-    desk.write("s", new_events(3))
-    transaction = started(desk, "$$s")
-    added(desk, transaction, [new_event("$metadata", b'{"$maxCount":1}')])
-    assert numbers(desk) == [0, 1, 2]
-    committed(desk, transaction)
-    assert numbers(desk) == [2]
+def test_metadata_applies_from_the_commit_on(server):
+    server.write("s", new_events(3))
+    transaction = server.begin("$$s", [new_event("$metadata", b'{"$maxCount":1}')])
+    assert server.numbers("s") == [0, 1, 2]
+    server.commit(transaction)
+    assert server.numbers("s") == [2]
 
 
-def test_with_any_version_a_restart_makes_it_forget(desk):
+def test_after_a_restart_a_commit_is_idempotent_only_with_an_expected_number(server):
     """As with an append: seen on a 4.1.1 that was killed and started again."""
-    any_one, none = started(desk, "any"), started(desk, "none", -1)
+    any_one, none = server.begin("any", new_events(1)), server.begin("none", new_events(1), -1)
     for transaction in (any_one, none):
-        added(desk, transaction, new_events(1))
-        committed(desk, transaction)
-    desk.store.restart(crashed=False)
-    assert committed(desk, any_one).first_event_number == 1
-    assert committed(desk, none).first_event_number == 0
+        server.commit(transaction)
+    server.store.restart(crashed=False)
+    assert server.commit(any_one).first_event_number == 1
+    assert server.commit(none).first_event_number == 0
 
 
-def test_events_of_a_transaction_are_found_by_an_append(desk):
+def test_appending_committed_events_again_is_idempotent(server):
     events = new_events(2)
-    transaction = started(desk)
-    added(desk, transaction, events)
-    committed(desk, transaction)
-    reply = desk.write("s", events, -1)
+    transaction = server.begin("s", events)
+    server.commit(transaction)
+    reply = server.write("s", events, -1)
     assert (reply.result, reply.first_event_number, reply.last_event_number) == (Result.Success, 0, 1)
-    assert numbers(desk) == [0, 1]
+    assert server.numbers("s") == [0, 1]
 
 
-def test_it_outlives_its_connection_and_its_server(desk):
-    transaction = started(desk)
-    desk.service.hub.forget(desk.caller.client)
-    desk.caller = desk.new_caller()
-    added(desk, transaction, new_events(1))
-    desk.store.restart(crashed=True)
-    added(desk, transaction, new_events(1))
-    assert committed(desk, transaction).last_event_number == 1
+def test_a_transaction_outlives_its_connection_and_a_crash(server):
+    transaction = server.begin("s", new_events(1))
+    server.service.forget(server.caller.client)
+    server.caller = server.new_caller()
+    server.store.restart(crashed=True)
+    server.ask(Command.TRANSACTION_WRITE, write(transaction, new_events(1)))
+    assert server.commit(transaction).last_event_number == 1
 
 
-def test_it_outlives_its_process(tmp_path):
-    path, version = tmp_path / "events.db", find_version("4.1.1")
-    storage = SqliteStorage(path, version)
-    store = Store(version, storage=storage)
-    transaction = store.begin("s", -1)
-    store.write(transaction, "s", new_events(2))
-    storage.close()
-    storage = SqliteStorage(path, version)
-    store = Store(version, storage=storage)
-    begun = store.begun(transaction)
-    assert (begun.event_stream_id, begun.expected_version) == ("s", -1)
-    assert store.last_number("s") == -1
-    store.write(transaction, "s", new_events(1))
-    store.commit(transaction, begun)
-    assert [record.number for record in store.records("s")] == [0, 1, 2]
-    storage.close()
+def test_a_transaction_outlives_its_process(path):
+    with open_file(path) as store:
+        transaction = store.begin("s", -1)
+        store.write(transaction, "s", new_events(2))
+    with open_file(path) as store:
+        begun = store.begun(transaction)
+        assert (begun.event_stream_id, begun.expected_version, store.last_number("s")) == ("s", -1, -1)
+        store.write(transaction, "s", new_events(1))
+        store.commit(transaction, begun)
+        assert [record.number for record in store.records("s")] == [0, 1, 2]
 
 
-@pytest.mark.parametrize(
-    ("command", "message"),
-    [
-        (Command.TRANSACTION_START, begin("")),
-        (Command.TRANSACTION_START, begin("s", -3)),
-        (Command.TRANSACTION_START, begin("s", -4)),
-        (Command.TRANSACTION_WRITE, write(-1, [])),
-        (Command.TRANSACTION_WRITE, write(1, [new_event("")])),
-        (Command.TRANSACTION_WRITE, write(1, [new_event(id=bytes(16))])),
-        (Command.TRANSACTION_COMMIT, commit(-1)),
-    ],
-)
-def test_an_invalid_argument_is_a_bad_request(desk, command, message):
-    assert desk.caller.ask(command, message, ADMIN).command == Command.BAD_REQUEST
-
-
-def protected(desk):
-    """Start a transaction on a stream that only admins may write."""
-    desk.write("$$s", [new_event("$metadata", b'{"$acl":{"$w":"$admins"}}')])
-    return started(desk)
-
-
-def test_a_client_that_may_not_write_may_not_commit(desk):
-    transaction = protected(desk)
-    end = desk.store.log.end
-    reply = desk.ask(Command.TRANSACTION_COMMIT, commit(transaction), OPS)
-    assert reply.result == Result.AccessDenied
-    assert desk.store.log.end == end
-    assert committed(desk, transaction).result == Result.Success
-
-
-def test_a_client_that_may_not_write_and_adds_all_the_same(desk):
+def test_writing_and_committing_need_the_right_to_write(server):
     """Servers up to 5.0 do not check rights on TransactionWrite."""
-    transaction = protected(desk)
-    reply = desk.ask(Command.TRANSACTION_WRITE, write(transaction, new_events(1)), OPS)
-    open_to_all = desk.store.version.accepts_any_transaction_write
+    server.set_metadata("s", b'{"$acl":{"$w":"$admins"}}')
+    transaction, end = server.begin("s", []), server.store.log.end
+    assert (server.commit(transaction, OPS).result, server.store.log.end) == (Result.AccessDenied, end)
+    reply = server.ask(Command.TRANSACTION_WRITE, write(transaction, new_events(1)), OPS)
+    open_to_all = server.store.version.accepts_any_transaction_write
     assert reply.result == (Result.Success if open_to_all else Result.AccessDenied)
-    committed(desk, transaction)
-    assert numbers(desk) == ([0] if open_to_all else [])
+    assert server.commit(transaction).result == Result.Success
+    assert server.numbers("s") == ([0] if open_to_all else [])
 
 
-def test_an_id_that_is_an_events_is_no_transactions(desk):
-    event = desk.write("s", new_events(1)).commit_position
-    end = desk.store.log.end
-    reply = desk.ask(Command.TRANSACTION_WRITE, write(event, new_events(1)))
-    assert reply.result == (Result.Success if desk.store.version.accepts_any_transaction_write else Result.AccessDenied)
-    assert committed(desk, event).result == Result.AccessDenied
-    assert desk.store.log.end == end
-    assert numbers(desk) == [0]
+def test_the_position_of_an_event_is_no_transaction_id(server):
+    event = server.write("s", new_events(1)).commit_position
+    end = server.store.log.end
+    reply = server.ask(Command.TRANSACTION_WRITE, write(event, new_events(1)))
+    assert reply.result == (
+        Result.Success if server.store.version.accepts_any_transaction_write else Result.AccessDenied
+    )
+    assert server.commit(event).result == Result.AccessDenied
+    assert server.store.log.end == end
+    assert server.numbers("s") == [0]

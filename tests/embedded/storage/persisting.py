@@ -1,18 +1,30 @@
-"""`python -m tests.embedded.storage.persisting FILE`: a node that keeps its log in a file, to be killed.
-
-It prints its port, and runs until it is killed or its standard input ends.
-"""
+"""Ways to open a node's file. As a program, this serves one until it is killed or its standard input ends."""
 
 import sys
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from pathlib import Path
 from subprocess import PIPE, Popen
 
 import trio
 
 from trio_extreme.embedded import open_node
+from trio_extreme.embedded.storage.sqlite_storage import SqliteStorage
+from trio_extreme.embedded.storage.store import Store
+from trio_extreme.embedded.versions import VERSIONS
 
 ROOT = Path(__file__).parents[3]
+
+
+@contextmanager
+def open_file(path, version="4.1.1"):
+    """Yield a store. A new log begins with a record of 168 bytes."""
+    with closing(SqliteStorage(path, VERSIONS[version])) as storage:
+        yield Store(VERSIONS[version], storage=storage)
+
+
+def flush(storage):
+    storage.commit(pending := storage.take())
+    storage.settle(pending)
 
 
 async def _serve(path):

@@ -1,10 +1,11 @@
 import resource
-from contextlib import asynccontextmanager, contextmanager
+from contextlib import contextmanager, nullcontext
 
 import pytest
 import trio
 from trio.testing import wait_all_tasks_blocked
 
+from tests.embedded.storage.persisting import open_file
 from tests.embedded.talk import append, new_event, new_events, read_stream, subscribe, talk_to
 from trio_extreme.embedded import StorageError, open_node, run_inline
 from trio_extreme.embedded.storage.sqlite_storage import SqliteStorage
@@ -24,16 +25,13 @@ class Disk:
         self.commits = 0
 
     async def __call__(self, function, /, *args):
-        if getattr(function, "__func__", None) is SqliteStorage.commit:
-            self.commits += 1
-            await trio.sleep(self.seconds)
-            if self.is_broken:
-                with no_file_may_grow():
-                    return await run_inline(function, *args)
+        if getattr(function, "__func__", None) is not SqliteStorage.commit:
+            return await run_inline(function, *args)
+        self.commits += 1
+        await trio.sleep(self.seconds)
+        with no_file_may_grow() if self.is_broken else nullcontext():
             await run_inline(function, *args)
-            await trio.sleep(self.seconds_after)
-            return None
-        return await run_inline(function, *args)
+        return await trio.sleep(self.seconds_after)
 
 
 @contextmanager
@@ -52,76 +50,46 @@ def disk():
 
 
 @pytest.fixture
-def path(tmp_path):
-    return tmp_path / "node.db"
-
-
-@pytest.fixture
 async def node(path, disk, autojump_clock):
     async with open_node(port=None, path=path, run_sync=disk) as opened:
         yield opened
 
 
-@asynccontextmanager
-async def reopened(path):
-    async with open_node(port=None, path=path, run_sync=run_inline) as opened:
-        yield opened
+@pytest.fixture
+async def talk(node):
+    return await talk_to(node)
 
 
 async def write(talk, count=1, *, stream="people"):
     await talk.tell(Command.WRITE_EVENTS, append(stream, new_events(count)))
-
-
-async def write_twice(talk):
-    """Leave one write in a running commit, and a second one waiting for it."""
-    for _ in range(2):
-        await write(talk)
-        await wait_all_tasks_blocked()
+    await wait_all_tasks_blocked()
 
 
 async def commands(talk, seconds):
     return [reply and reply.command for reply in await talk.hear_for(seconds)]
 
 
-async def heard(talk):
-    reply = await talk.hear()
-    assert reply is not None
-    return reply
-
-
-async def test_an_answer_waits_until_what_it_says_is_on_the_disk(node, disk):
-    disk.seconds = 1.5
-    talk = await talk_to(node)
-    await write(talk)
-    assert await commands(talk, 1.4) == []
-    assert (await heard(talk)).command == Command.WRITE_EVENTS_COMPLETED
-    assert trio.current_time() == pytest.approx(1.5, abs=0.01)
-
-
-async def test_nothing_of_a_write_is_seen_by_anybody_before(node, disk):
+async def test_pages_and_pushes_wait_for_the_commit(node, disk):
     writer, reader, subscriber = [await talk_to(node) for _ in range(3)]
     await subscriber.ask(Command.SUBSCRIBE_TO_STREAM, subscribe("people"))
     disk.seconds = 1.5
     await write(writer)
-    await wait_all_tasks_blocked()
     await reader.tell(FORWARD, read_stream("people"))
     assert await commands(reader, 0.7) == await commands(subscriber, 0.7) == []
-    page, pushed = await heard(reader), await heard(subscriber)
+    page, pushed = await reader.hear(), await subscriber.hear()
     assert len(page.message.events) == 1
     assert pushed.message.event.event == page.message.events[0].event
 
 
-async def test_what_was_said_before_a_write_does_not_wait_for_it(node, disk):
+async def test_a_reply_queued_before_a_write_does_not_wait(node, talk, disk):
     disk.seconds = 1.5
-    talk = await talk_to(node)
     await talk.tell(FORWARD, read_stream("people"))
     await write(talk)
     assert await commands(talk, 0.1) == [Command.READ_STREAM_EVENTS_FORWARD_COMPLETED]
 
 
-async def test_frames_keep_their_order(node, disk):
+async def test_frames_keep_their_order(node, talk, disk):
     disk.seconds = 0.5
-    talk = await talk_to(node)
     for _ in range(3):
         await write(talk)
         await talk.tell(Command.PING, b"x")
@@ -129,9 +97,8 @@ async def test_frames_keep_their_order(node, disk):
     assert await commands(talk, 1.9) == 3 * [Command.WRITE_EVENTS_COMPLETED, Command.PONG]
 
 
-async def test_heartbeats_do_not_wait(node, disk):
+async def test_heartbeats_do_not_wait(node, talk, disk):
     disk.seconds = 10
-    talk = await talk_to(node)
     await write(talk)
     await talk.tell(Command.HEARTBEAT_REQUEST)
     assert await commands(talk, 0.1) == [Command.HEARTBEAT_RESPONSE]
@@ -142,9 +109,8 @@ async def test_heartbeats_do_not_wait(node, disk):
 
 
 @pytest.mark.parametrize("where", [1, 4, 5])
-async def test_what_is_cut_inside_its_first_bytes_waits_too(node, disk, where):
+async def test_a_reply_cut_inside_its_header_loses_no_write(node, talk, disk, where):
     disk.seconds = 1.5
-    talk = await talk_to(node)
     node.faults.cut_inside_frame(where)
     await write(talk)
     assert await talk.hear() is None
@@ -154,44 +120,32 @@ async def test_what_is_cut_inside_its_first_bytes_waits_too(node, disk, where):
     assert len(node.store.records("people")) == 2
 
 
-async def test_a_commit_takes_all_that_was_gathered_during_the_one_before(node, disk):
+async def test_each_answer_waits_for_its_commit_and_writes_during_a_commit_share_the_next(node, disk):
     disk.seconds = 1
     before = disk.commits
     talks = [await talk_to(node) for _ in range(20)]
     for talk in talks:
         await write(talk)
-        await wait_all_tasks_blocked()
-    assert (await heard(talks[0])).command == Command.WRITE_EVENTS_COMPLETED
+    assert (await talks[0].hear()).command == Command.WRITE_EVENTS_COMPLETED
     assert trio.current_time() == pytest.approx(1, abs=0.01)
+    assert await commands(talks[1], 0.9) == []
     for talk in talks[1:]:
-        assert (await heard(talk)).command == Command.WRITE_EVENTS_COMPLETED
+        assert (await talk.hear()).command == Command.WRITE_EVENTS_COMPLETED
     assert trio.current_time() == pytest.approx(2, abs=0.01)
     assert disk.commits - before == 2
 
 
-async def test_each_answer_waits_for_its_own_commit_only(node, disk):
-    disk.seconds = 1
-    first, second = await talk_to(node), await talk_to(node)
-    await write(first)
-    await trio.sleep(0.5)
-    await write(second)
-    assert await commands(first, 0.6) == [Command.WRITE_EVENTS_COMPLETED]
-    assert await commands(second, 0.8) == []
-    assert (await heard(second)).command == Command.WRITE_EVENTS_COMPLETED
-
-
-async def test_a_client_that_writes_while_the_disk_is_slow_is_not_listened_to_for_ever(node, disk):
+async def test_a_slow_disk_applies_back_pressure_to_writers(node, talk, disk):
     disk.seconds = 10
-    talk = await talk_to(node)
     storage = node.store.storage
     most = 0
 
-    async def tell():
+    async def flood():
         for _ in range(20):
             await talk.tell(Command.WRITE_EVENTS, append("people", [new_event(data=bytes(MIB))]))
 
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(tell)
+        nursery.start_soon(flood)
         for _ in range(40):
             await trio.sleep(1)
             most = max(most, storage.pending_bytes)
@@ -200,8 +154,7 @@ async def test_a_client_that_writes_while_the_disk_is_slow_is_not_listened_to_fo
     assert (await commands(talk, 30)).count(Command.WRITE_EVENTS_COMPLETED) == 20
 
 
-async def test_what_is_kept_back_for_one_client_is_bounded(node, disk):
-    talk = await talk_to(node)
+async def test_held_back_replies_are_bounded(node, talk, disk):
     await talk.ask(Command.WRITE_EVENTS, append("people", [new_event(data=bytes(MIB // 2))]))
     disk.seconds = 10
     await write(talk)
@@ -213,26 +166,23 @@ async def test_what_is_kept_back_for_one_client_is_bounded(node, disk):
     assert (await commands(talk, 20)).count(Command.READ_STREAM_EVENTS_FORWARD_COMPLETED) == 50
 
 
-async def test_a_process_that_is_stopped_commits_nothing(node, disk):
-    talk = await talk_to(node)
+async def test_a_paused_node_commits_nothing(node, talk, disk):
     disk.seconds, before = 1, disk.commits
-    await write_twice(talk)
+    await write(talk)
+    await write(talk)
     with node.faults.pause():
         await trio.sleep(10)
         assert disk.commits == before + 1
-    assert [(await heard(talk)).command for _ in range(2)] == 2 * [Command.WRITE_EVENTS_COMPLETED]
+    assert [(await talk.hear()).command for _ in range(2)] == 2 * [Command.WRITE_EVENTS_COMPLETED]
 
 
 @pytest.mark.parametrize("is_on_the_disk", [False, True])
-async def test_a_crash_loses_what_was_not_committed_and_never_answered(node, disk, *, is_on_the_disk):
-    talk = await talk_to(node)
+async def test_a_crash_loses_what_was_not_committed_and_never_answered(node, talk, disk, *, is_on_the_disk):
     await talk.ask(Command.WRITE_EVENTS, append("people", new_events(2)))
     # The first write may be committed without the node knowing yet.
     disk.seconds, disk.seconds_after = (0, 1) if is_on_the_disk else (1, 0)
     await write(talk, stream="others")
-    await wait_all_tasks_blocked()
     await write(talk, 3)
-    await wait_all_tasks_blocked()
     assert (len(node.store.records("people")), len(node.store.records("others"))) == (5, 1)
     node.faults.restart()
     assert (len(node.store.records("people")), len(node.store.records("others"))) == (2, is_on_the_disk)
@@ -243,10 +193,10 @@ async def test_a_crash_loses_what_was_not_committed_and_never_answered(node, dis
         assert (reply.message.first_event_number, len(node.store.records("people"))) == (number, number + 1)
 
 
-async def test_a_node_that_restarts_gracefully_commits_and_answers(node, disk):
+async def test_a_node_that_restarts_gracefully_commits_and_answers(node, talk, disk):
     disk.seconds = 0.3
-    talk = await talk_to(node)
-    await write_twice(talk)
+    await write(talk)
+    await write(talk)
     node.faults.restart(graceful=True)
     assert await commands(talk, 1) == [*2 * [Command.WRITE_EVENTS_COMPLETED], None]
     assert len(node.store.records("people")) == 2
@@ -257,37 +207,33 @@ async def test_a_node_that_restarts_gracefully_commits_and_answers(node, disk):
     [("insert", r"the disk of .*node\.db is full"), ("commit", r"node\.db cannot be used \(disk I/O error\)")],
 )
 async def test_a_write_that_fails_ends_the_node_and_answers_nothing(path, disk, fails, sentence, autojump_clock):
-    talk = None
     with pytest.raises(StorageError, match=sentence) as caught:  # noqa: PT012 - of the block
         async with open_node(port=None, path=path, run_sync=disk) as node:
             talk = await talk_to(node)
             await talk.ask(Command.WRITE_EVENTS, append("people", new_events(2)))
             if fails == "insert":
-                storage = node.store.storage
-                storage._writer._db.execute("PRAGMA max_page_count = 1")
+                node.store.storage._writer._db.execute("PRAGMA max_page_count = 1")
             else:
                 disk.is_broken = True
-            await write(talk, 300)
+            await talk.tell(Command.WRITE_EVENTS, append("people", new_events(300)))
             # A later write must not be committed without the failed one.
             await write(talk, 1, stream="others")
             await trio.sleep_forever()
     assert caught.value.path == str(path)
     assert await talk.hear() is None
-    async with reopened(path) as node:
-        assert (len(node.store.records("people")), node.store.last_number("others")) == (2, -1)
+    with open_file(path) as store:
+        assert (len(store.records("people")), store.last_number("others")) == (2, -1)
 
 
 async def test_leaving_commits_what_was_written(path, disk, autojump_clock):
     async with open_node(port=None, path=path, run_sync=disk) as node:
         talk = await talk_to(node)
         await write(talk)
-        await wait_all_tasks_blocked()
         disk.seconds = 0.3
         await write(talk, 2)
-        await wait_all_tasks_blocked()
     assert await commands(talk, 1) == [*2 * [Command.WRITE_EVENTS_COMPLETED], None]
-    async with reopened(path) as node:
-        assert len(node.store.records("people")) == 3
+    with open_file(path) as store:
+        assert len(store.records("people")) == 3
 
 
 async def test_leaving_does_not_wait_for_a_slow_commit(path, disk, autojump_clock):
@@ -295,16 +241,15 @@ async def test_leaving_does_not_wait_for_a_slow_commit(path, disk, autojump_cloc
         talk = await talk_to(node)
         disk.seconds = 60
         await write(talk)
-        await wait_all_tasks_blocked()
         start = trio.current_time()
     assert trio.current_time() - start == pytest.approx(0.5, abs=0.01)
     assert await commands(talk, 1) == [None]
     # Closing the file committed the write, although it was never acknowledged.
-    async with reopened(path) as node:
-        assert len(node.store.records("people")) == 1
+    with open_file(path) as store:
+        assert len(store.records("people")) == 1
 
 
-async def test_a_cancelled_opening_gives_the_file_back(path):
+async def test_a_cancelled_opening_unlocks_the_file(path):
     for checkpoints in range(10):
         with trio.CancelScope() as scope:
 
@@ -317,5 +262,5 @@ async def test_a_cancelled_opening_gives_the_file_back(path):
             async with open_node(port=None, path=path, run_sync=count):
                 await trio.sleep_forever()
         assert scope.cancelled_caught
-    async with reopened(path) as node:
-        assert node.store.log.end == 168
+    with open_file(path) as store:
+        assert store.log.end == 168

@@ -1,6 +1,6 @@
 """Whenever a node is killed, the power fails or the disk is full, every acknowledged event is in its file."""
 
-from contextlib import closing, suppress
+from contextlib import suppress
 from pathlib import Path
 from random import Random
 
@@ -8,20 +8,17 @@ import pytest
 import trio
 
 from tests.embedded.storage.disk import Disk
+from tests.embedded.storage.persisting import open_file
 from tests.embedded.talk import append, new_event, talk_to
 from trio_extreme.embedded import StorageError, open_node, run_inline
-from trio_extreme.embedded.storage.sqlite_storage import SqliteStorage
 from trio_extreme.embedded.storage.sqlite_writer import Writer
-from trio_extreme.embedded.storage.store import Store
-from trio_extreme.embedded.versions import find_version
 from trio_extreme.wire.commands import Command
 
-VERSION = find_version("4.1.1")
 STREAMS = 5
 
 
 @pytest.fixture(autouse=True)
-def small_logs(monkeypatch):
+def frequent_checkpoints(monkeypatch):
     """SQLite copies the write-ahead log into the file every few appends, and not every 4 MB."""
     initialize = Writer.__init__
 
@@ -61,8 +58,7 @@ async def write(path, random, acknowledged):
 
 def check(path, acknowledged):
     """Assert that the file has every acknowledged append, and no partial one."""
-    with closing(SqliteStorage(path, VERSION)) as storage:
-        store = Store(VERSION, storage=storage)
+    with open_file(path) as store:
         found = {f"stream-{number}": store.records(f"stream-{number}") for number in range(STREAMS)}
         for stream, first, ids in acknowledged:
             if stream != "stream-4":
@@ -71,7 +67,7 @@ def check(path, acknowledged):
         for stream, records in found.items():
             assert (store.last_number(stream) + 1) % 3 == 0
             assert stream == "stream-4" or [record.number for record in records] == list(range(len(records)))
-            assert all(storage.begins(record.commit) for record in records)
+            assert all(store.storage.begins(record.commit) for record in records)
 
 
 async def crash(folder, seed):
@@ -79,11 +75,11 @@ async def crash(folder, seed):
     random, disk = Random(seed), Disk()
     acknowledged, crashes = [], []
 
-    def note():
+    def take_snapshot():
         files = disk.after_kill() if random.random() < 0.5 else disk.after_power_cut(random)
         crashes.append((files, len(acknowledged)))
 
-    disk.on_operation = note
+    disk.on_operation = take_snapshot
     with disk.in_use():
         for _ in range(3):
             await write(folder / "node.db", random, acknowledged)
@@ -105,10 +101,10 @@ async def fill_disk(path, seed):
     acknowledged = []
     full = random.randrange(20, 600)
 
-    def look():
+    def fill():
         disk.is_full = disk.operations >= full
 
-    disk.on_operation = look
+    disk.on_operation = fill
     with disk.in_use(), suppress(StorageError):
         for _ in range(3):
             await write(path, random, acknowledged)

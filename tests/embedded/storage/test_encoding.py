@@ -3,26 +3,15 @@ from hypothesis import given, strategies as st
 from trio_extreme.embedded.storage.encoding import Form, encode
 from trio_extreme.wire import schema
 
-NUMBERS = st.sampled_from((-(2**31), -1, 0, 1, 2**63 - 1))
+NUMBERS = st.sampled_from((None, -(2**31), -1, 0, 1, 2**63 - 1))
+EVENTS = st.builds(schema.EventRecord, event_number=NUMBERS, data=st.none() | st.binary(max_size=2), created=NUMBERS)
 PAGES = st.builds(
     schema.ReadStreamEventsCompleted,
-    result=st.none() | st.sampled_from((0, 1)),
-    next_event_number=st.none() | NUMBERS,
+    result=st.sampled_from((None, 0, 1)),
+    next_event_number=NUMBERS,
     is_end_of_stream=st.none() | st.booleans(),
-    error=st.none() | st.sampled_from(("", "an error")),
-    events=st.lists(
-        st.builds(
-            schema.ResolvedIndexedEvent,
-            event=st.none()
-            | st.builds(
-                schema.EventRecord,
-                event_number=st.none() | NUMBERS,
-                data=st.none() | st.binary(max_size=2),
-                created=st.none() | NUMBERS,
-            ),
-        ),
-        max_size=2,
-    ),
+    error=st.sampled_from((None, "", "an error")),
+    events=st.lists(st.builds(schema.ResolvedIndexedEvent, event=st.none() | EVENTS), max_size=2),
 )
 
 
@@ -38,20 +27,20 @@ def scalars(message):
 
 def values(message):
     """Return the values of all fields, including defaults."""
-    said = []
+    found = []
     for field in message.DESCRIPTOR.fields:
         value = getattr(message, field.name)
         if field.message_type is None:
-            said.append(value)
+            found.append(value)
         elif hasattr(value, "DESCRIPTOR"):
-            said += [message.HasField(field.name), *values(value)]
+            found += [message.HasField(field.name), *values(value)]
         else:
-            said += [values(inner) for inner in value]
-    return said
+            found += [values(inner) for inner in value]
+    return found
 
 
 @given(page=PAGES)
-def test_without_zeros_the_same_is_said_in_fewer_bytes(page):
+def test_leaving_out_zeros_keeps_all_values(page):
     full = encode(page, Form())
     assert full == page.SerializePartialToString()
     thin = encode(page, Form(zeros=False))

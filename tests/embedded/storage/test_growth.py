@@ -3,7 +3,7 @@
 import os
 import subprocess
 import sys
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, contextmanager
 from pathlib import Path
 from random import Random
 from statistics import median
@@ -12,13 +12,12 @@ from time import perf_counter
 import pytest
 import trio
 
-from tests.embedded.storage.persisting import running_node
+from tests.embedded.storage.persisting import flush, open_file, running_node
+from tests.embedded.talk import new_event
 from trio_extreme import NewEvent, Settings, StreamMetadata, open_connection
 from trio_extreme.embedded.storage.sqlite_storage import SqliteStorage
-from trio_extreme.embedded.storage.store import Store
 from trio_extreme.embedded.versions import find_version
 from trio_extreme.model.values import ANY
-from trio_extreme.wire import schema
 
 MIB = 1024 * 1024
 BATCH = 50
@@ -27,36 +26,27 @@ REPEATS = 200
 
 def make_file(path, events, streams):
     """Create a node's file with events of 200 bytes, in batches to one stream after the other."""
-    random, version = Random(1), find_version("4.1.1")
-    storage = SqliteStorage(path, version)
-    store = Store(version, storage=storage, random=random)
-    for batch in range(events // BATCH):
-        new = [schema.NewEvent(event_id=random.randbytes(16), event_type="a", data=bytes(200)) for _ in range(BATCH)]
-        store.append(f"stream-{batch % streams}", ANY, new)
-        if storage.pending_bytes > MIB:
-            storage.commit(group := storage.take())
-            storage.settle(group)
-    storage.close()
+    with open_file(path) as store:
+        for batch in range(events // BATCH):
+            new = [new_event("a", bytes(200), is_json=False) for _ in range(BATCH)]
+            store.append(f"stream-{batch % streams}", ANY, new)
+            if store.storage.pending_bytes > MIB:
+                flush(store.storage)
 
 
-class Timer:
-    """Adds elapsed seconds to `costs`, or with `node` the processor time of the node and its clients."""
+@contextmanager
+def timed(costs, name, node=None):
+    """Add elapsed seconds to `costs`, or with `node` the processor time of the node and its clients."""
 
-    def __init__(self, costs, name, node=None):
-        self._costs, self._name, self._node = costs, name, node
-
-    def __enter__(self):
-        self._start = self._now()
-
-    def __exit__(self, *_):
-        self._costs.setdefault(self._name, []).append(self._now() - self._start)
-
-    def _now(self):
-        if self._node is None:
+    def now():
+        if node is None:
             return perf_counter()
-        used = os.times()
-        ticks = Path(f"/proc/{self._node.pid}/stat").read_text().rpartition(")")[2].split()[11:13]
-        return sum(used[:4]) + sum(map(int, ticks)) / os.sysconf("SC_CLK_TCK")
+        ticks = Path(f"/proc/{node.pid}/stat").read_text().rpartition(")")[2].split()[11:13]
+        return sum(os.times()[:4]) + sum(map(int, ticks)) / os.sysconf("SC_CLK_TCK")
+
+    start = now()
+    yield
+    costs.setdefault(name, []).append(now() - start)
 
 
 class Node:
@@ -69,17 +59,17 @@ class Node:
         make_file(self.path, events, streams)
 
     def open(self):
-        with Timer(self.costs, "opening"):
+        with timed(self.costs, "opening"):
             storage = SqliteStorage(self.path, find_version("4.1.1"))
         storage.close()
 
     async def use(self, conn, stream):
         """Send requests whose costs must not depend on the size of the file."""
-        with Timer(self.costs, "first access"):
+        with timed(self.costs, "first access"):
             await conn.read_event(f"stream-{stream}", 5)
-        with Timer(self.costs, "append"):
+        with timed(self.costs, "append"):
             await conn.append(f"stream-{stream}", NewEvent("b"))
-        with Timer(self.costs, "read from the end"):
+        with timed(self.costs, "read from the end"):
             assert len([event async for event in conn.read_all(backwards=True, count=20)]) == 20
 
 
@@ -99,7 +89,7 @@ def settings(port):
 async def measure_log(settings, events, streams, costs, node):
     """Measure the operations that read the whole log."""
     async with open_connection(settings) as conn:
-        with Timer(costs, "catch-up", node):
+        with timed(costs, "catch-up", node):
             async with conn.subscribe_all() as subscription:
                 count = 0
                 async for batch in subscription.batches():
@@ -111,13 +101,13 @@ async def measure_log(settings, events, streams, costs, node):
 
         async def ping():
             while True:
-                with Timer(costs, "ping during a scavenge"):
+                with timed(costs, "ping during a scavenge"):
                     await conn.ping()
                 await trio.sleep(0.01)
 
         async with open_connection(settings) as other, trio.open_nursery() as nursery:
             nursery.start_soon(ping)
-            with Timer(costs, "scavenge", node):
+            with timed(costs, "scavenge", node):
                 result = await other.scavenge()
             nursery.cancel_scope.cancel()
     assert result.space_saved > events * 200 // 2
@@ -129,7 +119,7 @@ def measure_copy(port, target, costs, node):
     def run(command, argument, port, output, node):
         url = f"eventstore://admin@127.0.0.1:{port}"
         arguments = [sys.executable, "-m", "trio_extreme", command, argument, "--url", url]
-        with output.open("wb") as file, Timer(costs, command, node):
+        with output.open("wb") as file, timed(costs, command, node):
             subprocess.run(arguments, check=True, stdout=file, env=os.environ | {"TRIO_EXTREME_PASSWORD": "changeit"})
 
     exported = target.with_suffix(".jsonl")
@@ -146,7 +136,7 @@ def memory(process):
 
 
 @pytest.mark.long
-def test_a_file_that_grows_tenfold(tmp_path):
+def test_a_tenfold_file_slows_only_operations_on_the_whole_log(tmp_path):
     nodes = [Node(tmp_path, 100_000, 1_000), Node(tmp_path, 1_000_000, 10_000)]
     for node in nodes * 50:
         node.open()

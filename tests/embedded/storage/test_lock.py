@@ -7,11 +7,6 @@ from trio_extreme.embedded import StorageError
 from trio_extreme.embedded.storage import lock
 
 
-@pytest.fixture
-def path(tmp_path):
-    return tmp_path / "node.db"
-
-
 def assert_held(path, owner):
     with pytest.raises(StorageError, match=f"is in use by another node{owner}: "), lock.locked(path):
         pass

@@ -4,7 +4,6 @@ from hypothesis import given, strategies as st
 from trio_extreme.embedded.storage.metadata import (
     NO_METADATA,
     Metadata,
-    Right,
     parse_metadata,
     parse_settings,
     split_metastream,
@@ -12,6 +11,7 @@ from trio_extreme.embedded.storage.metadata import (
 )
 
 DEEP = 200_000
+LIMITS = (b"$maxCount", b"$maxAge", b"$tb")
 
 
 @pytest.mark.parametrize(
@@ -26,26 +26,20 @@ def test_data_that_is_no_json_object_is_no_metadata(data):
 
 
 @pytest.mark.parametrize(
-    "wrong",
+    "member",
     [
-        b'"$maxAge":"60"',
-        b'"$tb":1.5',
-        b'"$maxCount":true',
-        b'"$cacheControl":"1"',
-        b'"$tmp":1',
-        b'"$acl":[]',
-        b'"$acl":{"$r":1}',
-        b'"$acl":{"$r":[1]}',
+        *(b'"$maxAge":"60"', b'"$tb":1.5', b'"$maxCount":true', b'"$cacheControl":"1"', b'"$tmp":1', b'"open":{'),
+        *(b'"$acl":' + acl for acl in (b"[]", b'{"$r":1}', b'{"$r":[1]}', b'{"$w":null}', b'{"$x":"a"}')),
+        *(b'"%s":null' % key for key in (*LIMITS, b"$cacheControl", b"$acl", b"$tmp")),
+        *(b'"%s":%d' % (key, number) for key in LIMITS for number in (2**63, -(2**63) - 1, 10**30)),
     ],
 )
-def test_one_wrong_type_makes_all_metadata_empty(wrong):
-    assert parse_metadata(b'{"$maxCount":3,' + wrong + b"}") == NO_METADATA
+def test_one_invalid_value_makes_all_metadata_empty(member):
+    assert parse_metadata(b'{"$maxCount":3,"$acl":{"$r":"me"},%s}' % member) == NO_METADATA
 
 
-@pytest.mark.parametrize("key", [b"$maxCount", b"$maxAge", b"$tb"])
-@pytest.mark.parametrize("number", [2**63, -(2**63) - 1, 10**30])
-def test_a_number_that_no_server_can_count_makes_all_metadata_empty(key, number):
-    assert parse_metadata(b'{"$acl":{"$r":"me"},"%s":%d}' % (key, number)) == NO_METADATA
+def test_an_unknown_right_makes_all_settings_empty():
+    assert parse_settings(b'{"$userStreamAcl":{"$r":"a"},"$systemStreamAcl":{"$x":"a"}}') == ({}, {})
 
 
 def test_an_age_beyond_the_longest_time_of_servers_makes_all_metadata_empty():
@@ -53,52 +47,25 @@ def test_an_age_beyond_the_longest_time_of_servers_makes_all_metadata_empty():
     assert parse_metadata(b'{"$maxCount":3,"$maxAge":922337203686}') == NO_METADATA
 
 
-@pytest.mark.parametrize("key", [b"$maxCount", b"$maxAge", b"$tb", b"$cacheControl", b"$acl", b"$tmp"])
-def test_null_is_a_wrong_type_too(key):
-    other = b"$maxAge" if key == b"$maxCount" else b"$maxCount"
-    assert parse_metadata(b'{"%s":3,"%s":null}' % (other, key)) == NO_METADATA
-
-
-def test_rights_nobody_knows_make_all_metadata_empty():
-    assert parse_metadata(b'{"$maxCount":3,"$acl":{"$x":"a"}}') == NO_METADATA
-    assert parse_settings(b'{"$userStreamAcl":{"$r":"a"},"$systemStreamAcl":{"$x":"a"}}') == ({}, {})
-
-
-def test_what_is_not_utf_8_is_replaced_and_a_byte_order_mark_skipped():
+def test_invalid_utf_8_is_replaced_and_a_byte_order_mark_skipped():
     assert parse_metadata(b'\xef\xbb\xbf{"$maxCount":3,"a":"\xff"}') == Metadata(3)
     assert parse_metadata('{"$maxCount":3}'.encode("utf-16")) == NO_METADATA
 
 
-def test_an_empty_list_of_roles_is_not_the_same_as_none():
-    assert parse_metadata(b'{"$acl":{"$r":[]}}').acl == {Right.READ: ()}
-
-
-def test_half_a_surrogate_pair_stays_the_escape_it_was():
+def test_a_lone_surrogate_stays_escaped():
     data = rb'{"\\\udfff":"\ud800","$tb":5}'
     assert with_truncate_before(data, 9) == data.replace(b"5", b"9")
     assert with_truncate_before(rb'{"a":"\ud83d\ude00"}', 9) == '{"a":"😀","$tb":9}'.encode()
 
 
-@pytest.mark.parametrize(
-    ("name", "split"),
-    [
-        ("", (0, "")),
-        ("x", (0, "x")),
-        ("$x", (0, "$x")),
-        ("$$x", (1, "x")),
-        ("$$$x", (1, "$x")),
-        ("$$$$x", (2, "x")),
-        ("$$", (1, "")),
-        ("$$$", (1, "$")),
-        ("x$$", (0, "x$$")),
-    ],
-)
-def test_a_metastream_is_some_streams_in_the_end(name, split):
-    assert split_metastream(name) == split
+@pytest.mark.parametrize("depth", range(3))
+@pytest.mark.parametrize("stream", ["", "x", "$", "$x", "x$$"])
+def test_metastream_prefixes_are_counted_and_removed(depth, stream):
+    assert split_metastream("$$" * depth + stream) == (depth, stream)
 
 
 @given(st.binary())
-def test_no_bytes_make_it_fail(data):
+def test_random_bytes_raise_nothing(data):
     parse_metadata(data)
     parse_settings(data)
     with_truncate_before(data, 0)

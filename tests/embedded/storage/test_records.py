@@ -1,26 +1,15 @@
 from hypothesis import given, settings, strategies as st
 
 from tests.embedded.talk import new_event
-from trio_extreme.embedded.storage.records import (
-    WIDE_TOMBSTONE,
-    encode_varint,
-    make_event,
-    make_record,
-    make_records,
-    record_size,
-)
+from trio_extreme.embedded.storage.records import encode_varint, make_event, make_record, make_records, record_size
 from trio_extreme.wire import schema
 
 
-def record(number=3, position=168):
-    return make_record(position, 100, make_event("people", number, new_event(metadata=b"m"), 1_577_836_800_000_123))
-
-
 def test_times_are_ticks_and_milliseconds():
-    event = record().event
-    assert event.created == 5248820354427387904 - 2**62 + 1230
-    assert event.created_epoch == 1_577_836_800_000
-    assert record().written == 1_577_836_800_000_123
+    record = make_record(168, 100, make_event("people", 3, new_event(), 1_577_836_800_000_123))
+    assert record.event.created == 5248820354427387904 - 2**62 + 1230
+    assert record.event.created_epoch == 1_577_836_800_000
+    assert record.written == 1_577_836_800_000_123
 
 
 def test_one_flag_says_json_for_data_and_metadata():
@@ -42,8 +31,8 @@ events = st.builds(
 
 
 @settings(max_examples=settings.default.max_examples // 4)
-@given(st.text(max_size=40), st.integers(0, WIDE_TOMBSTONE - 9), st.lists(events, max_size=5), st.integers(0, 2**52))
-def test_many_records_are_made_as_one_is(stream, first, news, created):
+@given(st.text(max_size=40), st.integers(0, 2**63 - 10), st.lists(events, max_size=5), st.integers(0, 2**52))
+def test_the_fast_encoder_of_records_matches_protobuf(stream, first, news, created):
     position, expected = 500, []
     for number, new in enumerate(news, first):
         size = record_size(stream, new.event_type, len(new.data) + len(new.metadata), 8)
@@ -54,7 +43,5 @@ def test_many_records_are_made_as_one_is(stream, first, news, created):
 
 @given(st.integers(0, 2**63 - 1))
 def test_numbers_are_written_as_protobuf_writes_them(value):
-    assert (
-        b"\x08" + encode_varint(value)
-        == schema.SubscriptionConfirmation(last_commit_position=value).SerializePartialToString()
-    )
+    message = schema.SubscriptionConfirmation(last_commit_position=value)
+    assert b"\x08" + encode_varint(value) == message.SerializePartialToString()

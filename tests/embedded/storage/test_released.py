@@ -13,21 +13,12 @@ from trio_extreme import ANY, NewEvent, StreamDeleted, StreamNotFound, open_conn
 from trio_extreme.embedded import open_node, run_inline
 
 RELEASED = Path(__file__).with_name("released")
-VERSIONS = ["3.9.4", "4.1.1", "5.0", "20.10", "22.10", "23.10"]
 
 
-@pytest.fixture(params=[*VERSIONS, "killed"])
-def name(request, tmp_path):
-    """The name of a released file. It is unpacked to `node.db`."""
-    for ending in ("", "-wal"):
-        packed = RELEASED / f"{request.param}.db{ending}.gz"
-        if packed.exists():
-            (tmp_path / f"node.db{ending}").write_bytes(gzip.decompress(packed.read_bytes()))
-    return request.param
-
-
-async def test_a_released_file(tmp_path, autojump_clock, name):
-    path = tmp_path / "node.db"
+@pytest.mark.parametrize("name", ["3.9.4", "4.1.1", "5.0", "20.10", "22.10", "23.10", "killed"])
+async def test_a_released_file_keeps_its_events_users_groups_and_projections(path, autojump_clock, name):
+    for ending in ("", "-wal") if name == "killed" else ("",):
+        path.with_suffix(f".db{ending}").write_bytes(gzip.decompress((RELEASED / f"{name}.db{ending}.gz").read_bytes()))
     version = "4.1.1" if name == "killed" else name
     async with (
         open_node(port=None, path=path, version=version, projections=True, run_sync=run_inline) as node,

@@ -11,48 +11,38 @@ from pathlib import Path
 import pytest
 import trio
 
+from tests.embedded.storage.persisting import open_file
 from tests.embedded.talk import append, new_event, new_events, read_log, read_stream, talk_to
 from trio_extreme.embedded import StorageError, open_node, run_inline
-from trio_extreme.embedded.storage.sqlite_storage import SqliteStorage
-from trio_extreme.embedded.storage.storage import Batch
-from trio_extreme.embedded.versions import find_version
 from trio_extreme.wire.commands import Command
 
+EPOCH = 168
 MALFORMED = (
     r"is damaged \(.*malformed\): delete node.db-wal and node.db-shm if they exist and put a backup in its place"
 )
 KILLED_WHILE_WRITING = """
 import os, sys
 from pathlib import Path
-from tests.embedded.storage.test_sqlite_file import open_, write
-storage = open_(Path(sys.argv[1]))
-write(storage, 100)
-storage.commit(storage.take())
-os.kill(os.getpid(), 9)
+from tests.embedded.storage.persisting import flush, open_file
+with open_file(Path(sys.argv[1])) as store:
+    store.begin_epoch()
+    flush(store.storage)
+    os.kill(os.getpid(), 9)
 """
 
 
 @pytest.fixture
-def path(tmp_path):
-    """The closed file of a node whose log has 168 bytes."""
-    path = tmp_path / "node.db"
-    fill(path)
+def path(path):
+    """The closed file of a node with two epochs."""
+    with open_file(path) as store:
+        store.begin_epoch()
     return path
 
 
-def fill(path, version="4.1.1"):
-    with closing(open_(path, version)) as storage:
-        write(storage, 168)
-
-
-def open_(path, version="4.1.1"):
-    return SqliteStorage(path, find_version(version))
-
-
-def write(storage, size):
-    batch = Batch(storage)
-    batch.mark(size)
-    storage.add(batch)
+def log_size(path, version="4.1.1"):
+    """Open or create a file, and return the end of its log."""
+    with open_file(path, version) as store:
+        return store.log.end
 
 
 def contents(folder):
@@ -65,7 +55,7 @@ def check_refused(path, match):
     """It is refused with one sentence that begins with its name, and nothing is written."""
     before = contents(path.parent)
     with pytest.raises(StorageError, match=match) as caught:
-        open_(path)
+        log_size(path)
     assert str(caught.value).startswith(str(path))
     assert "\n" not in str(caught.value)
     assert caught.value.path == str(path)
@@ -90,43 +80,38 @@ def test_a_new_file_is_created_and_opened_again(tmp_path):
     # An empty file, and an unfinished one that a crash left, are as good as none.
     path.touch()
     (tmp_path / "node.db.new").write_bytes(b"half of it")
-    for end in (0, 168):
-        with closing(open_(path)) as storage:
-            assert storage.end == end
-            if not end:
-                write(storage, 168)
+    for _ in range(2):
+        assert log_size(path) == EPOCH
         assert sorted(contents(tmp_path)) == ["node.db"]
 
 
-def test_its_format_and_how_it_is_written(path):
+def test_a_file_has_format_1_and_is_written_with_full_sync(path):
     with closing(sqlite3.connect(path)) as db:
         assert db.execute("PRAGMA application_id").fetchone() == (0x54724578,)
         assert db.execute("PRAGMA user_version").fetchone() == (1,)
-        assert db.execute("SELECT version, end FROM log").fetchall() == [("4.1.1", 168)]
-    with closing(open_(path)) as storage:
-        db = storage._writer._db
+        assert db.execute("SELECT version, end FROM log").fetchall() == [("4.1.1", 2 * EPOCH)]
+    with open_file(path) as store:
+        db = store.storage._writer._db
         pragmas = ("journal_mode", "synchronous", "fullfsync")
         assert [db.execute(f"PRAGMA {name}").fetchone()[0] for name in pragmas] == ["wal", 2, 1]
 
 
-def test_what_a_killed_process_left_is_opened(path):
+def test_the_file_of_a_killed_process_is_recovered(path):
     kill_while_writing(path)
-    with closing(open_(path)) as storage:
-        assert storage.end == 268
+    assert log_size(path) == 3 * EPOCH
     assert sorted(contents(path.parent)) == ["node.db"]
 
 
 def test_a_backup_with_tables_of_other_programs_is_opened(path):
     change(path, "CREATE TABLE mine (x)", "ANALYZE", f"VACUUM INTO '{path}.copy'")
-    with closing(open_(path.with_name("node.db.copy"))) as storage:
-        assert storage.end == 168
+    assert log_size(path.with_name("node.db.copy")) == 2 * EPOCH
 
 
 @pytest.mark.parametrize(("written", "opened"), [("4.1.1", "5.0"), ("23.10", "4.1.1"), ("3.9.4", "3.9.4")])
-def test_a_server_continues_the_log_of_another(tmp_path, written, opened):
-    fill(tmp_path / "node.db", written)
-    with closing(open_(tmp_path / "node.db", opened)) as storage:
-        assert storage.end == 168
+def test_a_version_continues_the_log_of_another(tmp_path, written, opened):
+    with open_file(tmp_path / "node.db", written) as store:
+        store.begin_epoch()
+    assert log_size(tmp_path / "node.db", opened) == 2 * EPOCH
 
 
 async def test_a_path_may_be_a_string_or_relative(tmp_path, monkeypatch):
@@ -138,35 +123,28 @@ async def test_a_path_may_be_a_string_or_relative(tmp_path, monkeypatch):
             assert reply.message.first_event_number == count
 
 
-def test_a_file_that_another_node_uses(path):
+def test_a_file_that_another_node_uses_is_refused(path):
     (path.parent / "link.db").symlink_to(path)
-    with closing(open_(path)):
+    with open_file(path):
         check_refused(path, f"is in use by another node, process {os.getpid()}: stop that node, or name another file")
         with pytest.raises(StorageError, match="in use by another node"):
-            open_(path.parent / "link.db")
-    open_(path).close()
+            log_size(path.parent / "link.db")
+    log_size(path)
 
 
-def test_a_file_with_two_names(path):
+def test_a_file_with_two_names_is_refused(path):
     other = path.with_name("other.db")
     os.link(path, other)
     check_refused(other, r"has 2 names \(hard links\), and a node's file must have one: open a copy of it")
 
 
 @pytest.mark.parametrize("size", [1, 99, 5000])
-def test_a_file_that_is_no_database(tmp_path, size):
-    path = tmp_path / "notes.txt"
+def test_a_file_that_is_no_database_is_refused(path, size):
     path.write_bytes(b"x" * size)
     check_refused(path, "is not the file of a node, or its beginning is damaged")
 
 
-def test_the_database_of_another_program(tmp_path):
-    path = tmp_path / "other.db"
-    change(path, "PRAGMA application_id = 1", "CREATE TABLE events (id)")
-    check_refused(path, "is the database of another program: name another file")
-
-
-def test_a_truncated_file(path):
+def test_a_truncated_file_is_refused(path):
     size = path.stat().st_size
     os.truncate(path, size - 4096)
     check_refused(path, rf"is damaged \(it has {size - 4096:,} bytes instead of {size:,}\): delete .* put a backup in")
@@ -176,18 +154,19 @@ def test_a_truncated_file(path):
     ("statement", "why"),
     [
         ("PRAGMA user_version = 2", "has format 2, and this release knows 1: open it with the release that wrote it"),
+        ("PRAGMA application_id = 1", "is the database of another program: name another file"),
         ("DROP INDEX events_by_place", "its events_by_place is missing"),
         ("ALTER TABLE events ADD COLUMN more", "its events is missing or has other columns"),
         ("DELETE FROM log", "its log table is empty"),
         ("UPDATE log SET version = '26.0'", "was written as Event Store 26.0"),
     ],
 )
-def test_a_file_with_other_contents(path, statement, why):
+def test_a_file_with_other_contents_is_refused(path, statement, why):
     change(path, statement)
     check_refused(path, why)
 
 
-def test_damaged_tables(path):
+def test_damaged_tables_are_refused(path):
     with path.open("r+b") as file:
         file.seek(100)
         file.write(b"\xff" * 3000)
@@ -195,39 +174,39 @@ def test_damaged_tables(path):
 
 
 @pytest.mark.parametrize(("written", "opened"), [("3.9.4", "4.1.1"), ("4.1.1", "3.9.4")])
-def test_the_log_of_a_server_that_marks_deleted_streams_differently(tmp_path, written, opened):
-    fill(tmp_path / "node.db", written)
+def test_the_log_of_a_server_that_marks_deleted_streams_differently_is_refused(tmp_path, written, opened):
+    log_size(tmp_path / "node.db", written)
     match = f"was written as Event Store {written}: open it as that version, not as {opened}"
     with pytest.raises(StorageError, match=match):
-        open_(tmp_path / "node.db", opened)
+        log_size(tmp_path / "node.db", opened)
 
 
-def test_a_file_that_cannot_be_written_to(path, monkeypatch):
+def test_a_file_that_cannot_be_written_to_is_refused(path, monkeypatch):
     # Root may write to any file, so the permissions alone would not do.
     def open_read_only(self, mode):
         raise PermissionError(13, "Permission denied")
 
     monkeypatch.setattr(Path, "open", open_read_only)
     with pytest.raises(StorageError, match=r"cannot be written to \(Permission denied\): check its permissions"):
-        open_(path)
+        log_size(path)
 
 
-def test_folders(tmp_path):
+def test_a_folder_or_a_path_in_a_missing_folder_is_refused(tmp_path):
     (tmp_path / "file").touch()
     (tmp_path / "folder").mkdir()
     check_refused(tmp_path / "folder", "cannot be written to")
     for path in (tmp_path / "none" / "node.db", tmp_path / "file" / "node.db"):
         with pytest.raises(StorageError, match=f"{path} cannot be locked .*: name a file in a folder"):
-            open_(path)
+            log_size(path)
 
 
-def test_a_full_disk_when_the_file_is_created(tmp_path, monkeypatch):
+def test_a_full_disk_during_creation_is_reported(tmp_path, monkeypatch):
     def fail(*_):
         raise OSError(28, "No space left on device")
 
     monkeypatch.setattr("trio_extreme.embedded.storage.sqlite_file.os.fsync", fail)
     with pytest.raises(StorageError, match=r"cannot be created .*No space left"):
-        open_(tmp_path / "node.db")
+        log_size(tmp_path / "node.db")
 
 
 def test_a_backup_replaces_a_damaged_file(path):
@@ -239,8 +218,7 @@ def test_a_backup_replaces_a_damaged_file(path):
     path.with_name("node.db-wal").unlink()
     path.with_name("node.db-shm").unlink()
     shutil.copy(path.parent / "backup", path)
-    with closing(open_(path)) as storage:
-        assert storage.end == 168
+    assert log_size(path) == 2 * EPOCH
 
 
 def test_a_backup_with_the_old_write_ahead_log_is_refused(path):
@@ -251,7 +229,7 @@ def test_a_backup_with_the_old_write_ahead_log_is_refused(path):
 
 
 @pytest.mark.parametrize("is_empty", [False, True])
-def test_a_write_ahead_log_without_its_file(tmp_path, is_empty):
+def test_a_write_ahead_log_without_its_file_is_refused(tmp_path, is_empty):
     path = tmp_path / "node.db"
     if is_empty:
         path.touch()
@@ -270,18 +248,15 @@ async def test_a_file_that_is_moved_away_ends_the_node_and_loses_nothing(path):
             # It is not acknowledged.
             assert await talk.ask(Command.WRITE_EVENTS, append("people", new_events(1))) is None
     elsewhere.rename(path)
-    with closing(open_(path)) as storage:
-        assert storage.last_number("people") >= 0
+    with open_file(path) as store:
+        assert store.last_number("people") >= 0
 
 
 @pytest.fixture
-async def damaged(tmp_path, autojump_clock):
+def damaged(path, autojump_clock):
     """A file whose beginning is intact, and most of the rest is not."""
-    path = tmp_path / "node.db"
-    async with open_node(port=None, path=path, run_sync=run_inline) as node:
-        talk = await talk_to(node)
-        for _ in range(20):
-            await talk.ask(Command.WRITE_EVENTS, append("people", [new_event(data=bytes(3000)) for _ in range(10)]))
+    with open_file(path) as store:
+        store.append("people", -2, [new_event(data=bytes(3000)) for _ in range(200)])
     with path.open("r+b") as file:
         file.seek(20 * 4096)
         file.write(b"\xff" * 4096 * 100)

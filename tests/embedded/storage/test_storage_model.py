@@ -42,50 +42,44 @@ class Pair:
             batch.write(make_record(batch.end, size, make_event(stream, numbers[stream], new_event(), batch.end)))
         if self.random.random() < 0.3:
             batch.mark(self.random.randrange(1, 100), commits=self.random.random() < 0.5)
-        self._change(lambda storage: storage.add(batch))
+        self._add(batch)
 
     def write_in_transaction(self):
         batch = Batch(self.memory)
         for _ in range(self.random.randrange(1, 4)):
             batch.mark(100, self.random.choice(TRANSACTIONS), self.random.randbytes(3), commits=False)
-        self._change(lambda storage: storage.add(batch))
+        self._add(batch)
 
     def commit_transaction(self):
-        places = [mark.position for mark in self.memory.transaction(self.random.choice(TRANSACTIONS))]
+        positions = [mark.position for mark in self.memory.transaction(self.random.choice(TRANSACTIONS))]
         stream = self.random.choice(STREAMS)
         last = self.memory.last_number(stream)
         taken = {record.position for record in self.log(self.memory)}
-        if last == WIDE_TOMBSTONE or taken.intersection(places):
+        if last == WIDE_TOMBSTONE or taken.intersection(positions):
             return
         batch = Batch(self.memory)
         commit = batch.mark(60)
-        for number, place in enumerate(places, last + 1):
-            event = make_event(stream, number, new_event(), place)
-            batch.write(make_record(place, 100, event, (commit, batch.end)))
-        self._change(lambda storage: storage.add(batch))
+        for number, position in enumerate(positions, last + 1):
+            event = make_event(stream, number, new_event(), position)
+            batch.write(make_record(position, 100, event, (commit, batch.end)))
+        self._add(batch)
 
     def remove(self):
         """Commit before and after, because removed events stay visible until then."""
         self.settle()
         self.commit()
         self.settle()
-        records = [record for record in self.log(self.memory) if self._may_go(record)]
+        records = [record for record in self.log(self.memory) if self._is_removable(record)]
         removed = self.random.sample(records, min(len(records), self.random.randrange(1, 4)))
         if removed:
             # It is not counted as a change, so it becomes a part of the last one.
-            before = self.history[-1]
-
-            def change_and_remove(storage):
-                before(storage)
-                storage.remove(removed)
-
-            self.history[-1] = change_and_remove
+            self.history[-1][1].extend(removed)
             self.memory.remove(removed)
             self.file.remove(removed)
         self.commit()
         self.settle()
 
-    def _may_go(self, record):
+    def _is_removable(self, record):
         last = self.memory.last_event(record.stream)
         if self.memory.last_number(record.stream) == WIDE_TOMBSTONE:
             return record.number != WIDE_TOMBSTONE
@@ -100,14 +94,13 @@ class Pair:
 
     def settle(self):
         if self.in_flight is not None:
-            if not self.in_flight.is_committed:
-                self.file.commit(self.in_flight)
+            self.file.commit(self.in_flight)
             self.file.settle(self.in_flight)
             self.in_flight = None
 
     def crash(self):
         self.file.crash()
-        self._make_again(self.file.written)
+        self._rebuild_memory(self.file.written)
 
     def reopen(self):
         """Close or kill the storage, and open it again."""
@@ -117,38 +110,36 @@ class Pair:
             if self.in_flight and self.in_flight.is_committed:
                 self.file.settle(self.in_flight)
             self.file._resources.close()
-            self._make_again(self.file.durable)
+            self._rebuild_memory(self.file.durable)
         self.in_flight = None
         self.file = SqliteStorage(self.path, VERSION)
         self.file.written = self.file.durable = len(self.history)
 
-    def _change(self, change):
-        self.history.append(change)
-        change(self.memory)
-        change(self.file)
+    def _add(self, batch):
+        self.history.append((batch, []))
+        self.memory.add(batch)
+        self.file.add(batch)
         assert self.file.written == len(self.history)
 
-    def _make_again(self, changes):
+    def _rebuild_memory(self, changes):
         del self.history[changes:]
         self.memory = MemoryStorage()
-        for change in self.history:
-            change(self.memory)
+        for batch, removed in self.history:
+            self.memory.add(batch)
+            self.memory.remove(removed)
 
-    # Looks
+    # Observations
 
     @staticmethod
     def log(storage):
         return storage.forward(LogPosition(0, 0), 10_000)
 
-    def check(self):
-        assert self.look(self.memory) == self.look(self.file)
-
-    def look(self, storage):
+    def observe(self, storage):
         random = Random(storage.end)
-        places = [LogPosition(0, 0), LogPosition(storage.end, storage.end)]
-        places += [LogPosition(*sorted(random.choices(range(storage.end + 1), k=2), reverse=True)) for _ in range(4)]
-        places += [LogPosition(record.commit, record.position) for record in self.log(storage)[:3]]
-        places += [LogPosition(record.commit_end, record.end) for record in self.log(storage)[-3:]]
+        positions = [LogPosition(0, 0), LogPosition(storage.end, storage.end)]
+        positions += [LogPosition(*sorted(random.choices(range(storage.end + 1), k=2), reverse=True)) for _ in range(4)]
+        positions += [LogPosition(record.commit, record.position) for record in self.log(storage)[:3]]
+        positions += [LogPosition(record.commit_end, record.end) for record in self.log(storage)[-3:]]
         counts = [-1, 0, 1, 3, 1000]
         begin = random.randrange(storage.end + 1)
         return [
@@ -157,8 +148,8 @@ class Pair:
             [list(storage.events(stream, 0, 2**63 + 5)) for stream in [*STREAMS, "none"]],
             [list(storage.events(stream, 2, 4)) for stream in STREAMS],
             [storage.event(stream, 1) for stream in STREAMS],
-            [list(storage.forward(place, random.choice(counts))) for place in places],
-            [list(storage.backward(place, random.choice(counts))) for place in places],
+            [list(storage.forward(position, random.choice(counts))) for position in positions],
+            [list(storage.backward(position, random.choice(counts))) for position in positions],
             [list(storage.transaction(number)) for number in (0, *TRANSACTIONS)],
             [position for position in islice(range(begin, storage.end), 300) if storage.begins(position)],
         ]
@@ -176,23 +167,23 @@ STEPS = {
 }
 
 
-def live_through(path, seed):
+def run_steps(path, seed):
     random = Random(seed)
     pair = Pair(path, random)
     try:
         for step in random.choices(list(STEPS), list(STEPS.values()), k=60):
             step(pair)
-            pair.check()
+            assert pair.observe(pair.memory) == pair.observe(pair.file)
     finally:
         pair.file._resources.close()
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_they_give_the_same(tmp_path, seed):
-    live_through(tmp_path / "node.db", seed)
+def test_both_storages_agree(tmp_path, seed):
+    run_steps(tmp_path / "node.db", seed)
 
 
 @pytest.mark.long
-def test_they_give_the_same_for_long(tmp_path):
+def test_both_storages_agree_for_a_thousand_seeds(tmp_path):
     for seed in range(1000, 2000):
-        live_through(tmp_path / f"{seed}.db", seed)
+        run_steps(tmp_path / f"{seed}.db", seed)
