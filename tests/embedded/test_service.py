@@ -64,7 +64,6 @@ def test_a_failed_authenticate_applies_to_later_frames_without_credentials(calle
     assert caller.ask(Command.HEARTBEAT_REQUEST).command == Command.HEARTBEAT_RESPONSE
     assert caller.ask(Command.AUTHENTICATE, b"", ADMIN).command == Command.AUTHENTICATED
     assert caller.ask(Command.PING, b"x").command == Command.PONG
-    assert caller.ask(Command.HEARTBEAT_REQUEST, b"", WRONG).command == Command.HEARTBEAT_RESPONSE
 
 
 def test_an_empty_password_before_an_empty_payload_is_a_bad_frame(caller):

@@ -63,3 +63,9 @@ def test_a_write_that_would_crash_a_server_is_refused_and_logged(version, comman
     assert server.caller.ask(command, message, ADMIN).command == Command.BAD_REQUEST
     assert server.store.log.end == end
     assert "ends the process of servers 4.1.1 to 22.10" in caplog.text
+
+
+def test_a_max_age_that_reaches_before_the_year_1_makes_read_event_fail(server):
+    server.write("people", new_events(1))
+    server.set_metadata("people", b'{"$maxAge":922337203685}')
+    assert "un-representable DateTime" in server.ask(Command.READ_EVENT, read_event("people", 0)).error

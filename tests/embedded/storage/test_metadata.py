@@ -69,3 +69,8 @@ def test_random_bytes_raise_nothing(data):
     parse_metadata(data)
     parse_settings(data)
     with_truncate_before(data, 0)
+
+
+def test_lenient_json_has_arrays_words_and_escapes_but_needs_colons_and_commas():
+    assert with_truncate_before(rb"{a:[null,'\u0041\n',[],],}", 1) == rb'{"a":[null,"A\n",[]],"$tb":1}'
+    assert with_truncate_before(b"{a 1}", 1) is with_truncate_before(b"{a:[1 2]}", 1) is None
