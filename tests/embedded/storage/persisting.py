@@ -29,7 +29,7 @@ def flush(storage):
 
 async def _serve(path):
     async with open_node(path=path) as node:
-        print(node.port, flush=True)  # noqa: T201 - to the process that asked
+        print(node.port, flush=True)
         async for _ in trio.wrap_file(sys.stdin):
             pass
 

@@ -156,4 +156,4 @@ def test_a_tenfold_file_slows_only_operations_on_the_whole_log(tmp_path):
         assert costs[name][1] < 12 * costs[name][0], costs
     assert costs["ping during a scavenge"][1] < 0.5, costs
     assert max(large["memory"]) < 150, costs
-    print(costs)  # noqa: T201 - what was measured, with -rP
+    print(costs)
