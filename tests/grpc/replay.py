@@ -87,7 +87,7 @@ def _convert(value, descriptor):
                 fields[key] = bytes(int(size[1]))
             else:
                 fields[key] = base64.b64decode(inner[7:]) if inner.startswith("base64:") else inner.encode()
-        elif field.cpp_type in (field.CPPTYPE_INT64, field.CPPTYPE_UINT64):
+        elif field.type in (field.TYPE_INT64, field.TYPE_UINT64):
             fields[key] = int(inner)
         elif (kind := field.message_type) and not kind.GetOptions().map_entry:
             fields[key] = [_convert(one, kind) for one in inner] if isinstance(inner, list) else _convert(inner, kind)

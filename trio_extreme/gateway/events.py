@@ -53,9 +53,12 @@ def fill_with_positions(targets: Any, sources: Iterable[Any]) -> None:
     """Add events with their positions in the log, which are those of the links if there are any."""
     add = targets.add
     for source in sources:
-        target = add()
-        fill_resolved(target, source)
-        record = source.link if source.HasField("link") else source.event
+        target, record = add(), source.event
+        if source.HasField("event"):
+            _fill(target.event, record)
+        if source.HasField("link"):
+            record = source.link
+            _fill(target.link, record)
         target.commit_position, target.prepare_position = record.commit_position, record.prepare_position
 
 

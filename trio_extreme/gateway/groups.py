@@ -34,7 +34,7 @@ async def consume(request: Request) -> None:
     stream = message.event_stream_id
     options = _name_group(stream, message.subscription_id)
     options |= {"buffer_size": message.allowed_in_flight_messages, "uuid_option": {"structured": {}}}
-    last = -1 if stream == ALL else await find_last_number(request, stream)
+    last = await find_last_number(request, stream)
     deadline = trio.current_time() + _LEAVING
     responses: list[Any] = []
     while True:

@@ -47,14 +47,15 @@ def _load() -> dict[str, Any]:
     return {name: pool.FindFileByName(name) for name in by_name}
 
 
-def _messages_of(file: str) -> Any:
-    return SimpleNamespace(**{name: _make_class(kind) for name, kind in _FILES[file].message_types_by_name.items()})
-
-
 _FILES = _load()
-streams = _messages_of("streams.proto")
-projections = _messages_of("projections.proto")
-shared = _messages_of("shared.proto")
+# All classes are kept, even those that no code names: protobuf 4.22 crashes if it needs one that was collected.
+_CLASSES: dict[str, Any] = {
+    path: SimpleNamespace(**{name: _make_class(kind) for name, kind in file.message_types_by_name.items()})
+    for path, file in _FILES.items()
+}
+streams = _CLASSES["streams.proto"]
+projections = _CLASSES["projections.proto"]
+shared = _CLASSES["shared.proto"]
 METHODS = {
     f"{service.name}/{method.name}": Method(
         f"/{service.full_name}/{method.name}", _make_class(method.input_type), _make_class(method.output_type)
