@@ -22,7 +22,7 @@ from trio_extreme import (
 
 _FREE = {r"Position\(.*?\)": "POS", r"problem='.*'": "problem"}
 _ATTRIBUTES = ("stream", "right", "actual", "last_number")
-_PATIENCE = 6.0
+_TIMEOUT = 6.0
 
 
 async def outcome(value):
@@ -37,10 +37,10 @@ async def outcome(value):
     return value
 
 
-def told(value):
+def format_result(value):
     """Format a result as in the files."""
     if isinstance(value, list):
-        return f"[{', '.join(map(told, value))}]"
+        return f"[{', '.join(map(format_result, value))}]"
     if isinstance(value, TrioExtremeError):
         known = {name: getattr(value, name, None) for name in _ATTRIBUTES}
         attributes = ", ".join(f"{name}={known[name]!r}" for name in known if known[name] is not None)
@@ -61,7 +61,7 @@ def event(type="A", data=b"{}", metadata=b""):
 
 
 def behind(written, bytes):
-    assert written.position is not None
+    """Return the position this many bytes after that of a write."""
     return Position(written.position.commit + bytes, written.position.prepare + bytes)
 
 
@@ -100,7 +100,7 @@ async def enters(subscription):
 async def pushes(subscription):
     """Return whether an event arrives within a few seconds."""
     async with subscription as events:
-        with trio.move_on_after(_PATIENCE):
+        with trio.move_on_after(_TIMEOUT):
             async for _ in events:
                 return True
     return False
@@ -157,7 +157,7 @@ async def figures(group):
 async def delivered(subscription, *, acks=True):
     """The numbers and retry counts of all that a group delivers within a few seconds."""
     found = []
-    with trio.move_on_after(_PATIENCE):
+    with trio.move_on_after(_TIMEOUT):
         async with subscription as events:
             async for event in events:
                 found.append((event.number, event.retry_count))

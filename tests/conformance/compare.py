@@ -70,9 +70,9 @@ def differences(recorded, actual, *, own_streams, own_ids):
     """Describe each forbidden difference. `own_streams` and `own_ids` were written by the conversation itself."""
     rules = _Rules(frozenset(own_streams) | {f"$${name}" for name in own_streams}, frozenset(own_ids))
     found = list(rules.compare(recorded, actual))
-    if not list(_growing(recorded.answers)):
+    if not list(_check_positions_grow(recorded.answers)):
         # Later servers answer a repeated append with the first position.
-        found += _growing(actual.answers)
+        found += _check_positions_grow(actual.answers)
     if recorded.closed != actual.closed:
         state = {True: "closed", False: "open"}
         found.append(f"the connection: recorded {state[recorded.closed]}, here {state[actual.closed]}")
@@ -113,11 +113,11 @@ class _Rules:
         groups = {}
         for answer in answers:
             # It may be lost in the reset.
-            is_last_word = closed and answer.command == "BAD_REQUEST" and answer.correlation == NO_CORRELATION
-            if is_last_word or self._is_foreign(answer):
+            is_final_error = closed and answer.command == "BAD_REQUEST" and answer.correlation == NO_CORRELATION
+            if is_final_error or self._is_foreign(answer):
                 continue
-            is_question = answer.command == Command.HEARTBEAT_REQUEST.name
-            key = "questions of the server" if is_question else answer.correlation.hex()
+            is_heartbeat = answer.command == Command.HEARTBEAT_REQUEST.name
+            key = "heartbeats" if is_heartbeat else answer.correlation.hex()
             groups.setdefault(key, []).append(answer)
         return groups
 
@@ -125,21 +125,20 @@ class _Rules:
         """A live event of a stream that this conversation did not write."""
         if answer.command != "STREAM_EVENT_APPEARED" or not isinstance(answer.content, dict):
             return False
-        return self._stream(answer.content["event"]) not in self._streams
+        return not self._is_own(answer.content["event"])
 
-    @staticmethod
-    def _stream(resolved):
-        return name_event(resolved)[0]
+    def _is_own(self, resolved):
+        return name_event(resolved)[0] in self._streams
 
     def _compare_one(self, correlation, theirs, ours):
         commands = [[answer.command for answer in answers] for answers in (theirs, ours)]
         if commands[0] != commands[1]:
             yield f"{correlation}: recorded {commands[0]}, here {commands[1]}"
             return
-        for place, (their, our) in enumerate(zip(theirs, ours, strict=True)):
+        for index, (their, our) in enumerate(zip(theirs, ours, strict=True)):
             expected, got = self._contents(their.content, our.content)
             for where, one, other in unequal_parts(expected, got):
-                yield f"{correlation} [{place}] {their.command}{where}: recorded {one}, here {other}"
+                yield f"{correlation} [{index}] {their.command}{where}: recorded {one}, here {other}"
 
     def _contents(self, theirs, ours):
         if theirs == LEFT_OUT:
@@ -149,9 +148,9 @@ class _Rules:
         if not isinstance(theirs, dict) or not isinstance(ours, dict):
             # Error texts may differ, and all recorded pings are empty.
             return bool(theirs), bool(ours)
-        both = [self._normal(content) for content in (theirs, ours)]
+        both = [self._normalize(content) for content in (theirs, ours)]
         has_foreign = [
-            any(self._stream(event) not in self._streams for event in content.get("events", ()) if _is_log(event))
+            any(not self._is_own(event) for event in content.get("events", ()) if _is_log(event))
             for content in (theirs, ours)
         ]
         if any(has_foreign):
@@ -165,24 +164,24 @@ class _Rules:
             ]
         return both[0], both[1]
 
-    def _normal(self, content):
+    def _normalize(self, content):
         """Replace the values that may differ with placeholders."""
         return {
             key: value
             for key, original in content.items()
-            if (value := self._normal_value(key, original)) not in ([], {}) or not original
+            if (value := self._normalize_value(key, original)) not in ([], {}) or not original
         }
 
-    def _normal_value(self, key, value):
+    def _normalize_value(self, key, value):
         if key == "events":
-            kept = [event for event in value if not _is_log(event) or self._stream(event) in self._streams]
-            return [self._normal(event) for event in kept]
+            kept = [event for event in value if not _is_log(event) or self._is_own(event)]
+            return [self._normalize(event) for event in kept]
         if isinstance(value, dict):
-            return self._normal(value)
+            return self._normalize(value)
         if key == "event_id":
             return value if value in self._ids else "an id"
-        if key in _READINGS:
-            return _READINGS[key](value)
+        if key in _NORMALIZERS:
+            return _NORMALIZERS[key](value)
         if key in _POSITIONS:
             return value if int(value) <= 0 else "a position"
         # A reason is either an enum name or free text.
@@ -199,15 +198,12 @@ def without_places_and_times(metadata):
     return _ADDED.sub(rb"\1a time", _TAG.sub(rb"\1a position\2a position", data))
 
 
-def told_of_master(info):
+def _master_fields(info):
     """Keep only the field names, because the master's address differs."""
     return list(as_json(schema.NotHandled.MasterInfo.FromString(b64decode(info))))
 
 
-_READINGS = {
-    "metadata": without_places_and_times,
-    "additional_info": told_of_master,
-}
+_NORMALIZERS = {"metadata": without_places_and_times, "additional_info": _master_fields}
 
 
 def _is_log(event):
@@ -215,7 +211,7 @@ def _is_log(event):
     return "commit_position" in event
 
 
-def _growing(answers):
+def _check_positions_grow(answers):
     """Positions grow from write to write, and from event to event of one subscription."""
     series = {}
     for answer in answers:

@@ -7,27 +7,25 @@ import re
 from ast import literal_eval
 from base64 import b64encode
 from collections.abc import Mapping
-from contextlib import asynccontextmanager, suppress
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import NamedTuple
 from urllib.parse import quote
 
 import h11
 import trio
-import trio.testing
 
 from tests.conformance.compare import unequal_parts
 from tests.conformance.recorded import FOLDER, VERSIONS
-from trio_extreme import Credentials, NewEvent, PersistentSettings, open_connection
-from trio_extreme.embedded import open_cluster, open_node, run_inline
+from tests.conformance.replay import ADMIN, open_recorded_node
+from trio_extreme import NewEvent, PersistentSettings, open_connection
 from trio_extreme.wire import schema
 from trio_extreme.wire.commands import MESSAGES, Command, decode_payload
-from trio_extreme.wire.framing import FrameBuffer, encode_credentials, encode_frame
+from trio_extreme.wire.framing import FrameBuffer, encode_frame
 
 _STREAM = "rec-000000-orders"
 _FROM_START = PersistentSettings(start_from=0)
 _CORRELATION = b"the one consumer"
-_START = 1_700_000_000.0
 _COMPARED_HEADERS = ("content-type", "location", "www-authenticate")
 _LENGTH_REQUIRED = 411
 _MEASURED = frozenset(
@@ -45,9 +43,8 @@ _MEASURED = frozenset(
 """Fields that depend on the time or on the rest of the log."""
 _NAMESPACE = re.compile(r' xmlns:\w+="[^"]*"')
 _ORIGIN = re.compile(r"https?://[^/]+")
-_EVERY = 0.05
-"""The polling interval, in seconds."""
-_PATIENCE = 12.0
+_POLL_INTERVAL = 0.05
+_TIMEOUT = 12.0
 
 
 class Page(NamedTuple):
@@ -86,87 +83,75 @@ def page_recordings():
 async def replay_pages(recording):
     """Return how the answers of the embedded node of this version differ from the recorded ones."""
     found = []
-    async with _opened(recording) as node, trio.open_nursery() as nursery:
-        groups = _Groups(node, nursery)
+    options = {"projections": True, "gossip_on_single_node": recording.scenario == "gossip_alone"}
+    async with (
+        open_recorded_node(recording.version, replica=recording.scenario == "slave", **options) as (node, master),
+        open_connection(master.settings, connect=master.connect) as conn,
+        trio.open_nursery() as nursery,
+    ):
+        if node is not master:
+            await conn.create_persistent("s", "g", _FROM_START)
+        client = _WebClient(node)
+        notes = _Notes(node, conn, client, nursery)
         last = 0.0
         for line in recording.lines:
             if "note" in line:
-                found += await groups.follow(line["note"])
+                found += await notes.follow(line["note"])
                 continue
             await trio.sleep(line["t"] - last)
             last = line["t"]
             asked = f"{line['method']} {line['path']} as {line['login']}"
-            page = await _ask_until(node, line)
+            page = await client.ask_until(line)
             found += [f"{asked}: {difference}" for difference in page_differences(line, page)]
         nursery.cancel_scope.cancel()
     return found
 
 
-@asynccontextmanager
-async def _opened(recording):
-    """Open a node like the one that was recorded."""
+class _WebClient:
+    """Sends recorded requests, on one connection for as long as the node keeps it open."""
 
-    def now():
-        return _START + trio.current_time()
+    def __init__(self, node):
+        self._node = node
+        self._stream = self._http = None
 
-    if recording.scenario == "slave":
-        async with open_cluster(3, port=None, version=recording.version, now=now) as cluster:
-            master = next(node for node in cluster.nodes if node not in cluster.replicas)
-            async with open_connection(master.settings, connect=master.connect) as connection:
-                await connection.create_persistent("s", "g", _FROM_START)
-            yield cluster.replicas[0]
-    else:
-        async with open_node(
-            port=None,
-            version=recording.version,
-            projections=True,
-            gossip_on_single_node=recording.scenario == "gossip_alone",
-            now=now,
-            run_sync=run_inline,
-        ) as node:
-            yield node
-
-
-async def _ask_until(node, line):
-    """Ask once, or until the status is the one that the recorded client waited for."""
-    start = trio.current_time()
-    with trio.move_on_after(_PATIENCE):  # noqa: ASYNC912 - it only limits the loop
-        while "until" in line:
-            page = await _ask(node, line)
-            if page.status == line["until"]:
+    async def ask_until(self, line):
+        """Ask once, or until the status is the one that the recorded client waited for."""
+        start = trio.current_time()
+        while True:
+            page = await self.ask(line)
+            waited = trio.current_time() - start
+            if page.status == line.get("until", page.status) or waited >= _TIMEOUT:
                 return page
-            await trio.sleep(max(_EVERY, trio.current_time() - start))
-    return await _ask(node, line)
+            await trio.sleep(min(max(_POLL_INTERVAL, waited), _TIMEOUT - waited + _POLL_INTERVAL))
 
-
-async def _ask(node, line):
-    headers = [("host", "127.0.0.1:2113"), *line["headers"].items()]
-    if line["login"] is not None:
-        login = b64encode(line["login"].encode(line.get("login_coding", "utf-8"))).decode()
-        headers.append(("authorization", f"Basic {login}"))
-    body = line["body"] if isinstance(line["body"], str) else json.dumps(line["body"])
-    data = b"" if line["body"] is None else body.encode()
-    if line["status"] != _LENGTH_REQUIRED:
-        headers.append(("content-length", str(len(data))))
-    connection = h11.Connection(h11.CLIENT)
-    assert node.http_port is not None
-    stream = await node.connect(node.host, node.http_port)
-    async with stream:
+    async def ask(self, line):
+        headers = [("host", "127.0.0.1:2113"), *line["headers"].items()]
+        if line["login"] is not None:
+            login = b64encode(line["login"].encode(line.get("login_coding", "utf-8"))).decode()
+            headers.append(("authorization", f"Basic {login}"))
+        body = line["body"] if isinstance(line["body"], str) else json.dumps(line["body"])
+        data = b"" if line["body"] is None else body.encode()
+        if line["status"] != _LENGTH_REQUIRED:
+            headers.append(("content-length", str(len(data))))
+        if self._http and self._http.their_state is h11.DONE:
+            self._http.start_next_cycle()
+        else:
+            self._stream = await self._node.connect(self._node.host, self._node.http_port)
+            self._http = h11.Connection(h11.CLIENT)
         request = h11.Request(method=line["method"], target=line["path"], headers=headers)
-        for event in (request, h11.Data(data=data), h11.EndOfMessage()):
-            await stream.send_all(connection.send(event) or b"")
+        await self._stream.send_all(b"".join(map(self._http.send, (request, h11.Data(data), h11.EndOfMessage()))))
         status, answered, content = None, {}, b""
-        with trio.move_on_after(_PATIENCE):  # noqa: ASYNC912 - it only limits the loop
-            while not isinstance(event := connection.next_event(), h11.EndOfMessage | h11.ConnectionClosed):
+        with trio.move_on_after(_TIMEOUT):  # noqa: ASYNC912 - it only limits the loop
+            while not isinstance(event := self._http.next_event(), h11.EndOfMessage | h11.ConnectionClosed):
                 if event is h11.NEED_DATA:
-                    connection.receive_data(await stream.receive_some())
+                    self._http.receive_data(await self._stream.receive_some())
                 elif isinstance(event, h11.Response):
                     status = event.status_code
                     answered = {name.decode(): value.decode() for name, value in event.headers}
                 elif isinstance(event, h11.Data):
                     content += event.data
-    # A node without sockets has a host that does not exist.
-    return Page(status, answered, content.replace(node.host.encode(), b"127.0.0.1"))
+        # A node without sockets has a host that does not exist.
+        return Page(status, answered, content.replace(self._node.host.encode(), b"127.0.0.1"))
 
 
 def page_differences(line, page):
@@ -238,11 +223,13 @@ def _may_differ(where, theirs, ours):
     return (theirs == "~number" or name in _MEASURED or name.endswith("Port")) and isinstance(ours, int | float)
 
 
-class _Groups:
-    """Repeats the TCP requests that the notes of a recording describe."""
+class _Notes:
+    """Repeats the requests that the notes of a recording describe."""
 
-    def __init__(self, node, nursery):
+    def __init__(self, node, conn, client, nursery):
         self._node = node
+        self._conn = conn
+        self._client = client
         self._nursery = nursery
         self._group = "billing"
         self._consumer = None
@@ -251,59 +238,40 @@ class _Groups:
         """Carry out a note, and return the differences from its result."""
         do = {
             "a group of a stream that is not there yet": self._create,
-            "6 events, no consumer": self._append,
+            "6 events, no consumer": lambda: self._conn.append(_STREAM, [NewEvent("tested", b"{}") for _ in range(6)]),
             "a consumer has all 6": self._consume,
-            "it left without a word": self._vanish,
-            "the group was deleted": self._delete,
-            "replay: nothing was ever parked": self._create_another,
+            "it left without a word": lambda: self._consumer.stream.aclose(),  # noqa: PLW0108 - it is set later
+            "the group was deleted": lambda: self._conn.delete_persistent(_STREAM, self._group),
+            "replay: nothing was ever parked": lambda: self._create("early"),
             "all are deleted, by either form": self._delete_users,
         }
         if note in do:
             await do[note]()
         elif created := re.fullmatch(r"group ('.*') of stream ('.*'), created over TCP: done", note):
             group, stream = map(literal_eval, created.groups())
-            await self._manage(lambda connection: connection.create_persistent(stream, group, _FROM_START))
+            await self._conn.create_persistent(stream, group, _FROM_START)
         elif parked := re.fullmatch(r"a consumer parks (\[.*\]), acks (\[.*\])", note):
             consumer = await self._consume()
-            await trio.sleep(_EVERY)
+            await trio.sleep(_POLL_INTERVAL)
             await consumer.answer(parked=json.loads(parked[1]), acked=json.loads(parked[2]))
-        elif handed := re.fullmatch(r"a consumer is handed (\[.*\])", note):
-            assert self._consumer is not None
-            await trio.sleep(_EVERY)
+        elif received := re.fullmatch(r"a consumer is handed (\[.*\])", note):
+            await trio.sleep(_POLL_INTERVAL)
             # The recorded client looked at one event, and left others for later.
-            here = list(self._consumer.handed)[:1]
+            here = list(self._consumer.received)[:1]
             await self._consumer.answer(parked=[], acked=here)
-            return [] if here == json.loads(handed[1]) else [f"{note}, here {here}"]
+            return [] if here == json.loads(received[1]) else [f"{note}, here {here}"]
         return []
 
-    async def _create(self):
-        await self._manage(lambda connection: connection.create_persistent(_STREAM, self._group, _FROM_START))
-
-    async def _create_another(self):
-        self._group = "early"
-        await self._create()
-
-    async def _append(self):
-        events = [NewEvent("tested", b"{}") for _ in range(6)]
-        await self._manage(lambda connection: connection.append(_STREAM, events))
-
-    async def _vanish(self):
-        assert self._consumer is not None
-        await self._consumer.stream.aclose()
-
-    async def _delete(self):
-        await self._manage(lambda connection: connection.delete_persistent(_STREAM, self._group))
+    async def _create(self, group=None):
+        self._group = group or self._group
+        await self._conn.create_persistent(_STREAM, self._group, _FROM_START)
 
     async def _delete_users(self):
         admin = {"login": "admin:changeit", "headers": {}, "body": None, "status": 200}
-        users = json.loads((await _ask(self._node, admin | {"method": "GET", "path": "/users/"})).body)["data"]
+        users = json.loads((await self._client.ask(admin | {"method": "GET", "path": "/users/"})).body)["data"]
         for login in (user["loginName"] for user in users if user["loginName"].startswith("rec-")):
             path = f"/users/{quote(quote(login, safe=''), safe='')}"
-            await _ask(self._node, admin | {"method": "DELETE", "path": path})
-
-    async def _manage(self, do):
-        async with open_connection(self._node.settings, connect=self._node.connect) as connection:
-            await do(connection)
+            await self._client.ask(admin | {"method": "DELETE", "path": path})
 
     async def _consume(self):
         stream = await self._node.connect(self._node.host, self._node.port)
@@ -313,12 +281,12 @@ class _Groups:
 
 
 class _Consumer:
-    """A consumer of a group that holds what it is handed until it is told to answer."""
+    """A consumer of a group that acks and parks events only when `answer` is called."""
 
     def __init__(self, stream):
         self.stream = stream
         #: Numbers of the events that it has not answered, with the ids to answer with.
-        self.handed = {}
+        self.received = {}
         self._subscription = ""
 
     async def run(self, group):
@@ -339,20 +307,19 @@ class _Consumer:
                         elif command == Command.PERSISTENT_SUBSCRIPTION_STREAM_EVENT_APPEARED:
                             event, link = message.event.event, message.event.link
                             # A replayed event is acked with the id of its link.
-                            self.handed[event.event_number] = link.event_id or event.event_id
+                            self.received[event.event_number] = link.event_id or event.event_id
 
     async def answer(self, *, parked, acked):
         for number in parked:
             nak = schema.PersistentSubscriptionNakEvents(
-                subscription_id=self._subscription, processed_event_ids=[self.handed.pop(number)], action="Park"
+                subscription_id=self._subscription, processed_event_ids=[self.received.pop(number)], action="Park"
             )
             await self._send(Command.PERSISTENT_SUBSCRIPTION_NAK_EVENTS, nak)
         ack = schema.PersistentSubscriptionAckEvents(
-            subscription_id=self._subscription, processed_event_ids=[self.handed.pop(number) for number in acked]
+            subscription_id=self._subscription, processed_event_ids=[self.received.pop(number) for number in acked]
         )
         if acked:
             await self._send(Command.PERSISTENT_SUBSCRIPTION_ACK_EVENTS, ack)
 
     async def _send(self, command, message):
-        credentials = encode_credentials(Credentials("admin", "changeit"))
-        await self.stream.send_all(encode_frame(command, _CORRELATION, message.SerializeToString(), credentials))
+        await self.stream.send_all(encode_frame(command, _CORRELATION, message.SerializeToString(), ADMIN))

@@ -6,14 +6,14 @@ import re
 from bisect import bisect_left
 from contextlib import asynccontextmanager, suppress
 from functools import lru_cache
-from uuid import UUID
+from uuid import uuid4
 
 import trio
 import trio.testing
 
 from tests.conformance.compare import LEFT_OUT, Answer, Conversation, name_event, read_answer
 from tests.conformance.recorded import Note
-from trio_extreme import NewEvent, open_connection
+from trio_extreme import Credentials
 from trio_extreme.embedded import open_cluster, open_node, run_inline
 from trio_extreme.wire import schema
 from trio_extreme.wire.commands import Command, decode_payload
@@ -28,6 +28,8 @@ FED = ("large",)
 
 BUSY = ("filtered",)
 """Recordings in which other clients appended to the log before it was read."""
+
+ADMIN = encode_credentials(Credentials("admin", "changeit"))
 
 _COMMAND = 4
 _ABOUT_TRANSACTIONS = frozenset((Command.TRANSACTION_WRITE, Command.TRANSACTION_COMMIT))
@@ -100,19 +102,23 @@ async def replay(recording, path=None, *, phase=0.39, lateness=0.0, projections=
     The conversation starts `phase` seconds after a full second of the node's uptime. `lateness` delays the timers of
     the connection.
     """
-    born = trio.current_time()
-    async with _opened(recording, path, projections=projections) as node, trio.open_nursery() as nursery:
-        if recording.scenario not in CLUSTERED:
-            await _append(node, "earlier", [NewEvent("tested", b"") for _ in range(count_earlier_events(recording))])
-        await trio.sleep((born + phase - trio.current_time()) % 1)
+    started = trio.current_time()
+    replica, projections = recording.scenario in CLUSTERED, projections or recording.scenario in PROJECTING
+    opened = open_recorded_node(recording.version, replica=replica, path=path, projections=projections)
+    async with opened as (node, _), trio.open_nursery() as nursery:
+        if not replica:
+            await _append(node, "earlier", count_earlier_events(recording))
+        await trio.sleep((started + phase - trio.current_time()) % 1)
         start = trio.current_time() - lateness
         client = _Client(recording, node, nursery)
         await client.connect()
         for entry in recording.entries:
-            await trio.sleep_until(start + entry.t)
-            await client.follow(entry)
+            if isinstance(entry, Note) or entry.from_client:
+                await trio.sleep_until(start + entry.t)
+                await client.follow(entry)
+        await trio.sleep_until(start + max(entry.t for entry in recording.entries))
         await trio.sleep(_AFTERWARDS)
-        conversation = Conversation(tuple(client.answers), any(closed.is_set() for closed in client.closings))
+        conversation = Conversation(tuple(client.answers), client.was_closed)
         nursery.cancel_scope.cancel()
     return conversation
 
@@ -125,8 +131,7 @@ class _Client:
         self._node = node
         self._nursery = nursery
         self.answers = []
-        #: For each connection whether the node has closed it.
-        self.closings = []
+        self.was_closed = False
         self._stream: trio.abc.Stream
         self._translator = _Translator(recording, self.answers, node)
         self._note = ""
@@ -134,14 +139,13 @@ class _Client:
 
     async def connect(self):
         self._stream = await self._node.connect(self._node.host, self._node.port)
-        self.closings.append(trio.Event())
-        self._nursery.start_soon(self._collect, self._stream, self.closings[-1])
+        self._nursery.start_soon(self._collect, self._stream)
 
-    async def _collect(self, stream, closed):
+    async def _collect(self, stream):
         buffer = FrameBuffer()
         while chunk := await stream.receive_some():
             self.answers.extend(map(read_answer, buffer.feed(chunk)))
-        closed.set()
+        self.was_closed = True
 
     async def follow(self, entry):
         """Send a recorded request, or carry out a note."""
@@ -152,12 +156,12 @@ class _Client:
             elif entry.text == _NEW_CONNECTION:
                 await self.connect()
             elif entry.text.startswith(_ELSEWHERE):
-                await _append(self._node, subscribed_stream(self._recording), _large_events(entry.text))
-        elif entry.from_client:
+                await _append(self._node, subscribed_stream(self._recording), *_count_and_size(entry.text))
+        else:
             data = _large_append(self._recording, entry, self._note) if entry.raw is None else entry.raw
             if data[_COMMAND] in _ABOUT_POSITIONS and self._recording.scenario in BUSY and not self._is_busy:
                 self._is_busy = True
-                await _append(self._node, "later", [NewEvent("tested", b"") for _ in range(20)])
+                await _append(self._node, "later", 20)
             if data[_COMMAND] in _ABOUT_POSITIONS | _ABOUT_TRANSACTIONS:
                 # The recorded client had the answers that the positions in this request are from.
                 await trio.testing.wait_all_tasks_blocked()
@@ -169,7 +173,6 @@ class _Client:
 def subscribed_stream(recording):
     """Return the one stream to which a conversation subscribes."""
     (message,) = (frame.message for frame in recording.frames if frame.command == "SubscribeToStream")
-    assert message is not None
     return message["event_stream_id"]
 
 
@@ -178,28 +181,42 @@ def _now():
 
 
 @asynccontextmanager
-async def _opened(recording, path, *, projections):
-    """Open a node like the one that was recorded, or a cluster, and yield the node that is talked to."""
-    version = recording.version
-    if recording.scenario in CLUSTERED:
+async def open_recorded_node(version, *, replica, **options):
+    """Open a node, or a cluster for the recording of a replica. Yield the node that is talked to, and its master."""
+    if replica:
         async with open_cluster(3, port=None, version=version, now=_now) as cluster:
-            yield cluster.replicas[0]
+            yield cluster.replicas[0], cluster.master
     else:
-        projections = projections or recording.scenario in PROJECTING
-        async with open_node(
-            port=None, version=version, path=path, projections=projections, now=_now, run_sync=run_inline
-        ) as node:
-            yield node
+        async with open_node(port=None, version=version, now=_now, run_sync=run_inline, **options) as node:
+            yield node, node
 
 
-async def _append(node, stream, events):
+async def _ask(stream, command, message):
+    """Make one request as an administrator. Opening a `Connection` for it would slow down every replay."""
+    await stream.send_all(encode_frame(command, b"some correlation", message.SerializeToString(), ADMIN))
+    buffer = FrameBuffer()
+    async for chunk in stream:
+        for answer, _, _, payload in buffer.feed(chunk):
+            return decode_payload(answer, payload)
+    raise AssertionError("the node closed the connection")
+
+
+async def _append(node, stream, count, size=0):
     """Append on a connection of its own."""
-    async with open_connection(node.settings, connect=node.connect) as connection:
-        await connection.append(stream, events)
+    async with await node.connect(node.host, node.port) as connection:
+        answer = await _ask(connection, Command.WRITE_EVENTS, _make_append(stream, count, size))
+    assert answer.result == schema.OperationResult.Success
+
+
+def _make_append(stream, count, size):
+    message = schema.WriteEvents(event_stream_id=stream, expected_version=-2, require_master=False)
+    for _ in range(count):
+        message.events.add(event_id=uuid4().bytes, event_type="tested", data=bytes(size))
+    return message
 
 
 class _Translator:
-    """Puts the node's transaction ids and positions in requests, in place of those of the recorded server.
+    """Puts the node's transaction ids and positions in requests, in position of those of the recorded server.
 
     The logs of the two hold the same events of this conversation, but other events between them.
     """
@@ -239,31 +256,31 @@ class _Translator:
         return encode_frame(command, correlation, message.SerializeToString(), credentials)
 
     async def _find(self, position, *, backwards):
-        """Return where the node's log has the same place: before an event of this conversation."""
+        """Return where the node's log has the same point: before an event of this conversation."""
         # Backwards from the middle of a transaction, the first number is the end of its commit, and the second exact.
         same = [name for (_, prepare), name in self._recorded if backwards and prepare == position[1]]
         later = [name for _, name in self._recorded[bisect_left(self._recorded, (position, ("", 0))) :]]
         key = self._node.store.log.end, backwards
         if key not in self._listed:
-            self._listed[key] = await self._list_places(backwards=backwards)
+            self._listed[key] = await self._list_positions(backwards=backwards)
         here = self._listed[key]
         return next((here[name] for name in same + later if name in here), None)
 
-    async def _list_places(self, *, backwards):
+    async def _list_positions(self, *, backwards):
         """Return for each event of the node's log the position just before it, as pages of that direction have it."""
         command = Command.READ_ALL_EVENTS_BACKWARD if backwards else Command.READ_ALL_EVENTS_FORWARD
         start = (-1, -1) if backwards else (0, 0)
-        places = {}
-        async with open_connection(self._node.settings, connect=self._node.connect) as connection:
+        positions = {}
+        async with await self._node.connect(self._node.host, self._node.port) as connection:
             while True:
                 request = schema.ReadAllEvents(commit_position=start[0], prepare_position=start[1], max_count=1)
-                page = await connection.execute(request, command=command)
+                page = await _ask(connection, command, request)
                 if not page.events:
-                    return places
+                    return positions
                 (event,) = page.events
                 start = page.next_commit_position, page.next_prepare_position
-                place = start if backwards else (event.commit_position, event.prepare_position)
-                places[event.event.event_stream_id, event.event.event_number] = place
+                position = start if backwards else (event.commit_position, event.prepare_position)
+                positions[event.event.event_stream_id, event.event.event_number] = position
 
     def _answered(self):
         """Yield each position and transaction id that the recorded server answered, and the one that the node did."""
@@ -289,17 +306,11 @@ def _read_position(content, prefix=""):
 def _large_append(recording, request, note):
     """Return a request that was too long to record, made from its note."""
     (answer,) = (frame for frame in recording.answers if frame.label == request.label)
-    events = [
-        schema.NewEvent(event_id=event.id.bytes_le, event_type=event.type, data=event.data)
-        for event in _large_events(note)
-    ]
-    message = schema.WriteEvents(event_stream_id="large", expected_version=-2, events=events, require_master=False)
+    message = _make_append("large", *_count_and_size(note))
     return encode_frame(Command.WRITE_EVENTS, answer.correlation, message.SerializeToString())
 
 
-def _large_events(note):
+def _count_and_size(note):
     match = _LARGE.fullmatch(note)
     assert match is not None, f"{note!r} does not say what was appended"
-    count = 1 if match[1] == "one" else int(match[1])
-    size = int(match[2]) * _UNITS[match[3]]
-    return [NewEvent("tested", bytes(size), id=UUID(int=number + 1 << 64 | size)) for number in range(count)]
+    return 1 if match[1] == "one" else int(match[1]), int(match[2]) * _UNITS[match[3]]

@@ -16,12 +16,12 @@ import trio
 
 import trio_extreme
 from tests.conformance import calling
+from tests.conformance.replay import open_recorded_node
 from trio_extreme import open_admin, open_connection
-from trio_extreme.embedded import open_node, run_inline
 
 CALLS = sorted((Path(__file__).parent / "calls").glob("*.txt"))
 _LIBRARY = {name: getattr(trio_extreme, name) for name in trio_extreme.__all__}
-_WORDS = _LIBRARY | vars(calling) | {"sleep": trio.sleep, "timedelta": timedelta, "replace": replace}
+_NAMES = _LIBRARY | vars(calling) | {"sleep": trio.sleep, "timedelta": timedelta, "replace": replace}
 _ASSIGNMENT = re.compile(r"(\w+) = (.*)")
 
 
@@ -38,26 +38,20 @@ def read_calls(path, version):
 async def test_calls_return_what_they_do_on_running_servers(path, version, autojump_clock):
     found = []
     async with (
-        open_node(
-            port=None,
-            version=version,
-            projections=True,
-            now=lambda: 1_700_000_000 + trio.current_time(),
-            run_sync=run_inline,
-        ) as node,
+        open_recorded_node(version, replica=False, projections=True) as (node, _),
         open_connection(node.settings, connect=node.connect) as conn,
         open_connection(node.settings.replace(username="", password=""), connect=node.connect) as anonymous,
         open_admin(node.settings, connect=node.connect) as admin,
     ):
-        words = _WORDS | {"conn": conn, "anonymous": anonymous, "admin": admin}
+        names = _NAMES | {"conn": conn, "anonymous": anonymous, "admin": admin}
         for call, recorded in read_calls(path, version):
             assignment = _ASSIGNMENT.fullmatch(call)
             try:
-                value = await calling.outcome(eval(assignment[2] if assignment else call, words))  # noqa: S307 - our own file
+                value = await calling.outcome(eval(assignment[2] if assignment else call, names))  # noqa: S307 - our own file
             except trio_extreme.InvalidArgument as error:
                 value = error
             if assignment:
-                words[assignment[1]] = value
-            elif recorded and recorded != calling.told(value):
-                found.append(f"{call}: recorded {recorded}, here {calling.told(value)}")
+                names[assignment[1]] = value
+            elif recorded and recorded != calling.format_result(value):
+                found.append(f"{call}: recorded {recorded}, here {calling.format_result(value)}")
     assert found == []

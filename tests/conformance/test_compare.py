@@ -71,7 +71,7 @@ def changed(value):
     return value + 1 if isinstance(value, int) else f"{value}x"
 
 
-def places(conversation):
+def value_paths(conversation):
     for index, answer in enumerate(conversation.answers):
         if isinstance(answer.content, dict):
             yield from ((index, path) for path in leaves(answer.content))
@@ -96,9 +96,9 @@ def test_a_conversation_agrees_with_itself(recording):
 
 
 @pytest.mark.parametrize("recording", RECORDINGS, ids=str)
-def test_every_changed_value_is_found_but_those_that_may_differ(recording):
+def test_every_changed_value_is_found_unless_it_may_differ(recording):
     theirs = recorded_conversation(recording)
-    for index, path in places(theirs):
+    for index, path in value_paths(theirs):
         found = compared(recording, theirs, with_change(theirs, index, path, drop=False))
         assert bool(found) != may_change(recording, theirs, index, path), (index, path)
 
@@ -106,7 +106,7 @@ def test_every_changed_value_is_found_but_those_that_may_differ(recording):
 @pytest.mark.parametrize("recording", RECORDINGS, ids=str)
 def test_every_missing_and_every_added_field_is_found(recording):
     theirs = recorded_conversation(recording)
-    for index, path in places(theirs):
+    for index, path in value_paths(theirs):
         if path[-1] not in {"commit_position", "event_stream_id"}:
             ours = with_change(theirs, index, path, drop=True)
             assert compared(recording, theirs, ours), (index, path)
@@ -143,25 +143,18 @@ def test_the_order_of_events_counts_within_one_id_only():
     assert compared(recording, theirs, Conversation(answers, closed=False)) == []
 
 
-def test_of_what_a_projection_signs_only_positions_may_differ():
+def test_only_positions_may_differ_in_the_metadata_of_projected_links():
     recording = load("4.1.1", "category_projection")
     theirs = recorded_conversation(recording)
 
     def found(before, after):
         content = copy.deepcopy(theirs.answers[-1].content)
-        assert isinstance(content, dict)
         event = content["events"][0]["event"]
-        signed = b64decode(event["metadata"])
-        assert before in signed
-        event["metadata"] = b64encode(signed.replace(before, after)).decode()
-        return compared(
-            recording,
-            theirs,
-            Conversation(
-                [*theirs.answers[:-1], Answer(theirs.answers[-1].command, theirs.answers[-1].correlation, content)],
-                closed=False,
-            ),
-        )
+        metadata = b64decode(event["metadata"])
+        assert before in metadata
+        event["metadata"] = b64encode(metadata.replace(before, after)).decode()
+        answers = [*theirs.answers[:-1], replace(theirs.answers[-1], content=content)]
+        return compared(recording, theirs, Conversation(answers, closed=False))
 
     assert found(b":36263833,", b":1,") == []
     for before, after in [(b'"2:', b'"3:'), (b'"$p"', b'"$q"'), (b':36263833,"$o', b':-1,"$o'), (b'y":"6', b'y":"7')]:
@@ -192,7 +185,7 @@ def test_events_of_other_streams_do_not_count():
     assert compared(recording, theirs, ours) == []
 
 
-def test_the_last_word_of_a_server_that_hangs_up_may_be_lost():
+def test_a_bad_request_before_a_close_may_be_lost():
     recording = load("4.1.1", "frame_too_long")
     theirs = recorded_conversation(recording)
     assert [answer.command for answer in theirs.answers] == ["BAD_REQUEST"]
@@ -200,8 +193,8 @@ def test_the_last_word_of_a_server_that_hangs_up_may_be_lost():
     assert compared(recording, theirs, Conversation(theirs.answers, closed=False))
 
 
-def test_of_where_the_master_is_the_address_may_differ_and_how_it_is_told_not():
-    told = schema.NotHandled.MasterInfo(external_tcp_address="10.0.0.1", external_tcp_port=1113)
+def test_a_redirect_may_have_another_address_but_no_other_fields():
+    plain = schema.NotHandled.MasterInfo(external_tcp_address="10.0.0.1", external_tcp_port=1113)
     elsewhere = schema.NotHandled.MasterInfo(external_tcp_address="10.0.0.2", external_tcp_port=1114)
     secure = schema.NotHandled.MasterInfo(external_secure_tcp_address="10.0.0.1", external_secure_tcp_port=1113)
     recording = load("4.1.1", "cluster_slave")
@@ -210,5 +203,5 @@ def test_of_where_the_master_is_the_address_may_differ_and_how_it_is_told_not():
         content = {"reason": "NotMaster", "additional_info": b64encode(info.SerializeToString()).decode()}
         return Conversation([Answer("NOT_HANDLED", bytes(16), content)], closed=False)
 
-    assert compared(recording, conversation(told), conversation(elsewhere)) == []
-    assert compared(recording, conversation(told), conversation(secure)) != []
+    assert compared(recording, conversation(plain), conversation(elsewhere)) == []
+    assert compared(recording, conversation(plain), conversation(secure)) != []

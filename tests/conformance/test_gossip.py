@@ -17,7 +17,7 @@ def recorded(moment, version="4.1.1"):
     return json.loads((FOLDER / "gossip" / f"{version}-{moment}.json").read_text())
 
 
-def told(document):
+def summary(document):
     """Reduce gossip to each member's state, liveness, field names, and whether its epoch is the latest."""
     latest = max(member["epochNumber"] for member in document["members"])
     return sorted(
@@ -30,24 +30,23 @@ async def gossip(node):
 
 
 @pytest.mark.parametrize("version", ["4.1.1", "20.10", "22.10", "23.10"])
-async def test_gossip_during_a_failover(version, autojump_clock):
+async def test_gossip_during_a_failover_matches_the_recordings(version, autojump_clock):
     """The recording "electing" is left out, because gossip between embedded nodes spreads at once."""
     async with small_cluster(version=version) as cluster:
         old, viewer = master_of(cluster), cluster.replicas[0]
-        assert told(await gossip(viewer)) == told(recorded("three-alive", version))
+        assert summary(await gossip(viewer)) == summary(recorded("three-alive", version))
         cluster.kill()
-        assert told(await gossip(viewer)) == told(recorded("master-just-killed", version))
+        assert summary(await gossip(viewer)) == summary(recorded("master-just-killed", version))
         await cluster.wait_for_master()
         await settle()
-        assert told(await gossip(viewer)) == told(recorded("new-master", version))
+        assert summary(await gossip(viewer)) == summary(recorded("new-master", version))
         cluster.start(old)
         await settle()
         for node in cluster.nodes:
-            assert told(await gossip(node)) == told(recorded("old-master-back", version))
+            assert summary(await gossip(node)) == summary(recorded("old-master-back", version))
 
 
-async def test_the_members_say_the_same_of_themselves(autojump_clock):
-    """All members share the log positions and the epoch, and each has its own id."""
+async def test_members_share_positions_and_epoch_but_not_their_ids(autojump_clock):
     async with small_cluster() as cluster:
         for one in (recorded("three-alive"), await gossip(cluster.nodes[0])):
             members = one["members"]
