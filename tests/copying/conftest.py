@@ -34,12 +34,18 @@ class Servers(NamedTuple):
         ]
 
 
-@pytest.fixture(params=["4.1.1", "26.1"])
-async def servers(request, autojump_clock):
+@pytest.fixture
+async def servers(version, autojump_clock):
     async with (
         open_node(port=None) as old_node,
-        open_node(version=request.param, port=None) as new_node,
+        open_node(version=version, port=None) as new_node,
         open_connection(old_node.settings, connect=old_node.connect) as old,
-        open_connection(new_node.settings, connect=new_node.connect) as new,
+        open_connection(new_node.connection_string, connect=new_node.connect) as new,
     ):
         yield Servers(old, new, old_node, new_node)
+
+
+@pytest.fixture(params=["4.1.1", "26.1"])
+def version(request):
+    """The version of the new server, which is used over gRPC if it offers that."""
+    return request.param

@@ -5,7 +5,6 @@ import json
 import pytest
 import trio
 
-from tests.copying.conftest import Servers
 from trio_extreme import (
     ANY,
     NO_STREAM,
@@ -19,32 +18,26 @@ from trio_extreme import (
     StreamDeleted,
     StreamMetadata,
     StreamNotFound,
-    open_connection,
     open_copier,
 )
-from trio_extreme.embedded import open_node
+from trio_extreme.copying.numbers import PROGRESS
 
 
 def events(*kinds):
     return [NewEvent(kind) for kind in kinds]
 
 
-async def test_events_stay_as_they_are(servers):
+async def test_events_are_copied_unchanged(servers):
     new = NewEvent("made", b"\x00\xff", b"{ not JSON", is_json=True)
     await servers.old.append("s", [new, NewEvent.json("said", {"a": 1}, {"b": 2})])
     assert (await servers.copy()).events == 2
     found = await servers.new.read_event("s", 0)
-    assert (found.id, found.type, found.data, found.metadata, found.is_json) == (
-        new.id,
-        "made",
-        b"\x00\xff",
-        b"{ not JSON",
-        True,
-    )
+    for field in ("id", "type", "data", "metadata", "is_json"):
+        assert getattr(found, field) == getattr(new, field)
     assert await servers.differences() == []
 
 
-async def test_it_follows_until_its_block_ends(servers):
+async def test_a_copier_follows_the_source_until_its_block_ends(servers):
     async with open_copier(servers.old, servers.new) as copier:
         assert copier.status.position is None
         assert copier.status.behind is None
@@ -67,7 +60,7 @@ async def test_the_next_copy_continues(servers):
     assert await servers.differences() == []
 
 
-async def test_two_copies_at_once_do_no_harm(servers):
+async def test_two_copies_at_once_write_each_event_once(servers):
     for number in range(30):
         await servers.old.append(f"s{number % 3}", events(*"abcde"))
     await servers.old.set_metadata("s1", StreamMetadata(truncate_before=7))
@@ -80,7 +73,7 @@ async def test_two_copies_at_once_do_no_harm(servers):
     assert [number for number, _ in await servers.numbers("s0")] == list(range(50))
 
 
-async def test_a_stream_without_its_beginning_moves_up_with_its_links_and_limit(servers):
+async def test_a_scavenged_stream_is_renumbered_with_its_links_and_truncation(servers):
     await servers.old.append("s", events(*"abcdef"))
     await servers.old.set_metadata("s", StreamMetadata(truncate_before=3))
     await servers.old.scavenge()
@@ -121,7 +114,8 @@ async def test_everything_can_be_copied_back(servers):
     assert (await servers.numbers("cut"))[-2:] == [(3, "g"), (4, "h")]
 
 
-async def test_deleted_streams_are_deleted(servers):
+@pytest.mark.parametrize("version", ["3.9.4", "4.1.1", "26.1"])
+async def test_soft_and_hard_deletes_are_copied(servers):
     old, new = servers.old, servers.new
     for stream in ("soft", "hard", "back"):
         await old.append(stream, events("a", "b"))
@@ -139,8 +133,8 @@ async def test_deleted_streams_are_deleted(servers):
     assert await servers.differences() == []
 
 
-async def test_rights_are_there_before_the_events(servers):
-    """Also those that a stream has had only since."""
+async def test_acls_are_copied_before_the_events(servers):
+    """Even an ACL that was set after the events."""
     old, new = servers.old, servers.new
     secret = StreamMetadata(acl=Acl(read="$admins"))
     await old.set_metadata("s", StreamMetadata(max_count=9))
@@ -249,36 +243,25 @@ async def test_a_stream_that_only_the_target_has_deleted_stops_the_copy(servers)
     assert [one.text for one in await servers.differences()] == ["it is hard-deleted on the target only"]
 
 
-@pytest.fixture
-async def small(autojump_clock):
-    """A target that takes 1 MiB at a time, as servers before 25.1 do over gRPC."""
-    async with (
-        open_node(port=None) as old_node,
-        open_node(version="23.10", port=None) as new_node,
-        open_connection(old_node.settings, connect=old_node.connect) as old,
-        open_connection(new_node.settings.replace(grpc=True, port=new_node.http_port), connect=new_node.connect) as new,
-    ):
-        yield Servers(old, new, old_node, new_node)
-
-
-async def test_an_event_that_the_target_cannot_take_stops_the_copy_or_is_left_out(small):
+@pytest.mark.parametrize("version", ["23.10"])
+async def test_an_event_that_the_target_cannot_take_stops_the_copy_or_is_left_out(servers):
+    """Over gRPC, servers before 25.1 take 1 MiB at a time."""
     large = NewEvent("large", bytes(1_100_000))
-    await small.old.append("s", [NewEvent("a", bytes(600_000)), NewEvent("b", bytes(600_000)), large, *events("c")])
-    await small.old.append("links", [NewEvent("$>", b"2@s"), NewEvent("$>", b"3@s")])
-    await small.old.append("t", large)
+    await servers.old.append("s", [NewEvent("a", bytes(600_000)), NewEvent("b", bytes(600_000)), large, *events("c")])
+    await servers.old.append("links", [NewEvent("$>", b"2@s"), NewEvent("$>", b"3@s")])
+    await servers.old.append("t", large)
     with pytest.raises(CopyStopped, match=r"the target does not take event \d of stream '[st]', 1,100,000 bytes"):
-        async with open_copier(small.old, small.new) as copier:
-            await copier.caught_up()
+        await servers.copy()
     left_out: list[str] = []
-    await small.copy(on_too_large=left_out.append)
-    await small.old.append("s", events("d"))
-    await small.old.append("t", events("d"))
-    await small.copy(on_too_large=left_out.append)
+    await servers.copy(on_too_large=left_out.append)
+    await servers.old.append("s", events("d"))
+    await servers.old.append("t", events("d"))
+    await servers.copy(on_too_large=left_out.append)
     assert sorted(text.split(" ")[6] + text.split(" ")[9] for text in left_out) == ["0't',", "2's',"]
-    assert await small.numbers("s") == [(0, "a"), (1, "b"), (2, "c"), (3, "d")]
-    assert await small.numbers("t") == [(0, "d")]
-    assert [event.type async for event in small.new.read_stream("links")] == ["$>", "c"]
-    assert [str(one) for one in await small.differences()] == [
+    assert await servers.numbers("s") == [(0, "a"), (1, "b"), (2, "c"), (3, "d")]
+    assert await servers.numbers("t") == [(0, "d")]
+    assert [event.type async for event in servers.new.read_stream("links")] == ["$>", "c"]
+    assert [str(one) for one in await servers.differences()] == [
         "stream 's': event 2 is not on the target",
         "stream 't': event 0 is not on the target",
     ]
@@ -298,7 +281,7 @@ async def test_a_change_that_fails_names_the_event(servers, change, text):
         await servers.copy(change=change)
 
 
-async def test_it_is_behind_while_the_target_is_down(servers):
+async def test_the_status_reports_lag_while_the_target_is_down(servers):
     async with open_copier(servers.old, servers.new) as copier:
         await servers.old.append("s", events("a"))
         await copier.caught_up()
@@ -308,3 +291,21 @@ async def test_it_is_behind_while_the_target_is_down(servers):
         assert copier.status.behind > 0
         await copier.caught_up()
         assert copier.status.behind == 0
+
+
+async def test_a_checkpoint_from_another_source_stops_the_copy(servers):
+    written = await servers.old.append("s", events("a"))
+    checkpoint = {"position": str(written.position), "id": "another", "selection": ""}
+    await servers.new.append(PROGRESS, NewEvent.json("CopyProgress", checkpoint))
+    with pytest.raises(CopyStopped, match="filled from another server"):
+        await servers.copy()
+
+
+async def test_other_content_and_extra_events_are_differences(servers):
+    original = NewEvent("a", b"1")
+    await servers.old.append("changed", original)
+    await servers.new.append("changed", NewEvent("a", b"2", id=original.id))
+    await servers.new.append("extra", events("a"))
+    expected = ["event 0 has another content on the target", "event 0 of the target is not on the source"]
+    assert [one.text for one in await servers.differences()] == expected
+    assert [one.text for one in await servers.differences(most=1)] == expected[:1]

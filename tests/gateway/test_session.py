@@ -10,33 +10,27 @@ from tests.support.helpers import new_events
 from trio_extreme import (
     ANY,
     START,
+    AccessDenied,
     BadRequest,
     ConnectionLost,
     Credentials,
     Filter,
     InvalidArgument,
     NewEvent,
+    NotMaster,
     OutcomeUnknown,
     PersistentSettings,
+    ServerError,
     Settings,
     StreamDeleted,
+    messages,
     open_connection,
 )
-from trio_extreme.embedded import User, open_node
+from trio_extreme.embedded import User, open_cluster, open_node
+from trio_extreme.gateway import appends
 from trio_extreme.grpc.calls import CallFailed, Status
 
 MIB = 1024 * 1024
-
-
-@pytest.fixture
-def version():
-    return "26.1"
-
-
-@pytest.fixture
-def handlers(node):
-    """The node's handlers, for tests that replace one."""
-    return node._grpc._handlers
 
 
 async def open_calls(conn):
@@ -282,3 +276,73 @@ async def test_pages_that_were_read_ahead_do_not_hide_a_dead_connection(node):
             elif event.number == 20:
                 break
         assert conn.statistics().reconnects == 1
+
+
+async def test_the_pieces_of_a_split_append_are_written_together(conn, monkeypatch):
+    monkeypatch.setattr(appends, "_MAX_PIECE", 10)
+    sizes = [20, 4, 4, 4, 30]
+    written = await conn.append("s", [NewEvent("t", bytes(size)) for size in sizes], expected=-1)
+    assert (written.first, written.last) == (0, 4)
+    assert [len(event.data) async for event in conn.read_stream("s")] == sizes
+
+
+async def test_a_follower_names_the_leader_when_it_refuses_an_append(autojump_clock):
+    async with (
+        open_cluster(port=None, version="26.1") as cluster,
+        open_connection(cluster.replicas[0].settings, connect=cluster.connect) as conn,
+    ):
+        with pytest.raises(NotMaster) as caught:
+            await conn.append("s", new_events(1), require_master=True)
+        assert caught.value.endpoint == (cluster.master.host, cluster.master.http_port)
+
+
+async def test_a_token_is_sent_as_a_bearer(autojump_clock):
+    async with (
+        open_node(port=None, version="26.1", tokens={"secret": "admin"}) as node,
+        open_connection(node.settings, connect=node.connect) as conn,
+    ):
+        assert (await conn.append("$s", new_events(1), credentials=Credentials(token="secret"))).last == 0
+        with pytest.raises(AccessDenied):
+            await conn.append("$s", new_events(1), credentials=Credentials(token="wrong"))
+
+
+@pytest.mark.parametrize(("status", "error"), [("502", OutcomeUnknown), ("403", BadRequest)])
+async def test_the_http_status_of_a_proxy_decides_whether_a_write_may_have_happened(conn, handlers, status, error):
+    async def answer_as_a_proxy(call):
+        await call._request.send_headers({":status": status}, end=True)
+        await trio.sleep_forever()
+
+    handlers["Streams/Delete"] = answer_as_a_proxy
+    with pytest.raises(error):
+        await conn.delete_stream("s", expected=ANY)
+
+
+async def test_a_bug_in_a_handler_is_logged_and_fails_only_its_call(conn, handlers, caplog):
+    handlers["Streams/Read"] = lambda call: 1 / 0
+    with pytest.raises(ServerError, match="Exception was thrown by handler"):
+        await conn.read_event("s", 0)
+    assert "ZeroDivisionError" in caplog.text
+    assert conn.statistics().reconnects == 0
+
+
+async def test_a_raw_transaction_request_is_a_bad_request(conn):
+    with pytest.raises(BadRequest, match="no explicit transactions over gRPC"):
+        await conn.execute(messages.TransactionStart(event_stream_id="s", expected_version=-2))
+
+
+async def test_at_most_eight_abandoned_readers_keep_a_call_and_not_for_long(conn):
+    await conn.append("s", new_events(20))
+    pages = conn._engine.current.session._stream._pages
+    for count in range(2, 12):
+        assert await numbers(conn.read_stream("s", page_size=1, start=12 - count, count=2)) == [12 - count, 13 - count]
+    assert len(pages._open) == 8
+    await trio.sleep(21)
+    assert not pages._open
+
+
+async def test_a_backward_read_from_the_head_begins_with_the_event_before_it(conn):
+    await conn.append("s", new_events(2))
+    head = await conn.head()
+    for _ in range(2):
+        assert await numbers(conn.read_all(start=head, backwards=True, count=2)) == [1, 0]
+        await conn.append("s", new_events(1))
