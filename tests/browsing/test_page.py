@@ -78,7 +78,7 @@ async def test_streams_are_shown_once_and_the_last_one_first(conn, page, autojum
 
 
 async def test_a_long_search_answers_with_what_it_has(conn, page, autojump_clock, monkeypatch):
-    monkeypatch.setattr("trio_extreme.browsing.views._BUDGET", -1)
+    monkeypatch.setattr("trio_extreme.browsing.views._SEARCH_TIME", -1)
     await conn.append("people", [NewEvent("Born") for _ in range(3)])
     answer, found, steps = {"next": ""}, 0, 0
     while answer["next"] is not None:

@@ -10,8 +10,7 @@ import pytest
 import trio
 
 from tests.cli.shell import TIMEOUT, started
-from trio_extreme import NewEvent, open_connection
-from trio_extreme.cli.export import VisibleEvents
+from trio_extreme import Connection, NewEvent, open_connection
 
 
 def numbered(count):
@@ -131,13 +130,16 @@ def test_who_may_not_read_the_log(cli):
     assert cli("export", "$all").code == 4
 
 
-async def test_what_comes_later_is_not_exported(conn):
-    await conn.append("a", numbered(2))
-    log = VisibleEvents(conn, await conn.head(), exclude_system=True)
-    await conn.append("a", numbered(1))
-    page = [event async for event in conn.read_all()]
-    assert [event.number for event in await log.select(page)] == [0, 1]
-    assert log.hidden == 0
+def test_events_appended_during_an_export_of_the_log_are_left_out(cli, server, monkeypatch):
+    async def head_then_append(conn, head=Connection.head):
+        end = await head(conn)
+        await conn.append("a", numbered(1))
+        return end
+
+    server.append("a", *numbered(2))
+    monkeypatch.setattr(Connection, "head", head_then_append)
+    result = cli("export", "$all", "--exclude-system", "--url", server.admin_url)
+    assert (places(result), result.err) == (["0@a", "1@a"], "2 events of the log exported\n")
 
 
 def test_a_stream_ends_where_it_ended_when_it_began(server):

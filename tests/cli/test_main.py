@@ -32,7 +32,8 @@ from trio_extreme import (
     UserNotFound,
 )
 from trio_extreme.cli.root import commands
-from trio_extreme.cli.shared.errors import CommandFailed, explain
+from trio_extreme.cli.shared.errors import CommandFailed
+from trio_extreme.cli.shared.explaining import explain
 from trio_extreme.cli.shared.target import Target
 from trio_extreme.model.settings import Settings
 

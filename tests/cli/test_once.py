@@ -6,7 +6,7 @@ import pytest
 import trio
 
 from trio_extreme import ANY, NO_STREAM, NewEvent, WrongExpectedVersion
-from trio_extreme.cli.shared.append_once import Additions, OnceWriter
+from trio_extreme.cli.shared.append_once import OnceWriter
 from trio_extreme.cli.shared.errors import CommandFailed
 from trio_extreme.messages import Command
 
@@ -60,7 +60,7 @@ async def test_somebody_writes_meanwhile(conn):
     once = OnceWriter(conn, "s", ANY)
     await once.write(given[:1])
     await conn.append("s", [*events(1, 100), given[2]])
-    assert await once.write(given[1:]) == Additions(3, [given[1], given[3]])
+    assert await once.write(given[1:]) == {3: given[1], 4: given[3]}
     assert (once.written, once.present) == (3, 1)
     assert await read(conn) == [b"0", b"100", b"2", b"1", b"3"]
 

@@ -8,7 +8,7 @@ import pytest
 
 from tests.cli.shell import at_terminal, shown
 from trio_extreme import NewEvent
-from trio_extreme.cli.report import _size
+from trio_extreme.cli.report import _format_size
 
 
 def append(server, stream, count, size=0):
@@ -113,7 +113,7 @@ def test_at_a_terminal_it_is_a_table(server):
     [(0, "0 B"), (999, "999 B"), (1000, "1.0 kB"), (10**9, "1.0 GB"), (5 * 10**15, "5,000.0 TB")],
 )
 def test_sizes(size, words):
-    assert _size(size) == words
+    assert _format_size(size) == words
 
 
 @pytest.mark.parametrize("width", [20, 40, 60])

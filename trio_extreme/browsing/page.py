@@ -21,7 +21,7 @@ from trio_extreme.errors import TrioExtremeError
 from trio_extreme.net.http import Handler, Request, Response
 
 PATH = "/web/"
-"""Where the page is on every server."""
+"""The path of the page on every server."""
 
 _TIMEOUT = 5.0
 """Seconds until the page reports that the server does not answer."""
@@ -40,6 +40,8 @@ _HEADERS = (
     ("referrer-policy", "no-referrer"),
     ("x-content-type-options", "nosniff"),
 )
+_VIEWS = frozenset(name for name in vars(Views) if not name.startswith("_"))
+_FILES = {file.name: file.read_bytes() for file in (files("trio_extreme.browsing") / "static").iterdir()}
 
 
 def make_page(connection: Connection, admin: Admin) -> Handler:
@@ -84,15 +86,9 @@ async def _show(name: str, view: Callable[[dict[str, str]], Awaitable[object]], 
     return _respond(200, "json", json.dumps(document).encode())
 
 
-_VIEWS = frozenset(name for name in vars(Views) if not name.startswith("_"))
-
-
 def _refuse(status: int, reason: str) -> Response:
     return _respond(status, "json", json.dumps({"error": reason}).encode())
 
 
 def _respond(status: int, kind: str, body: bytes) -> Response:
     return Response(status, (("content-type", f"{_CONTENT_TYPES[kind]}; charset=utf-8"), *_HEADERS), body)
-
-
-_FILES = {file.name: file.read_bytes() for file in (files("trio_extreme.browsing") / "static").iterdir()}

@@ -1,15 +1,16 @@
 """The page's data, as JSON. A view is a method of `Views` that gets the query of a request.
 
-Everything goes from the end of a stream or of the log backwards. `before` and `until` are the places of events that the
-page has: read older events than `before`, and only newer ones than `until`. An answer's `next` is the `before` of the
-next request, or None at the end. A search answers after `_BUDGET` with what it has found, so that the page can show how
-far it is, and no request is long.
+Every view reads backwards from the end of a stream or of the log. `before` and `until` are checkpoints of events that
+the page has: the view reads only events older than `before` and newer than `until`. An answer's `next` is the `before`
+of the next request, or None at the end. A search returns a partial result after `_SEARCH_TIME`, so that the page can
+show its progress and no request takes long.
 """
 
 from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Mapping
+from dataclasses import dataclass
 from typing import Any
 
 import trio
@@ -21,67 +22,63 @@ from trio_extreme.model.events import Event, RecordedEvent
 from trio_extreme.model.groups import GroupDetails
 from trio_extreme.model.values import ALL, END, MAX_NUMBER, Position
 
-_BUDGET = 0.4
+_SEARCH_TIME = 0.4
 """Seconds after which a search reports what it has found."""
 _PAGE_SIZE = 500
 _ROWS = 50
 """Events in one answer."""
 _STREAMS = 200
-"""Streams in one answer, and groups."""
+"""Streams or groups in one answer."""
 _SHOWN_DATA = 64 * 1024
 """Bytes of an event's data in a list. The page of the event shows all."""
 
 
+@dataclass(frozen=True)
 class Views:
     """The views of one server."""
 
-    def __init__(self, connection: Connection, admin: Admin) -> None:
-        self._connection = connection
-        self._admin = admin
-
-    def __repr__(self) -> str:
-        return f"<Views of {self._connection!r}>"
+    _connection: Connection
+    _admin: Admin
 
     async def streams(self, query: Mapping[str, str]) -> dict[str, Any]:
         """Return the streams that were written last, with their last event. `name` is a part of their names."""
         part, with_system = query.get("name", ""), "system" in query
         found: dict[str, Event] = {}
 
-        def look_at(event: Event) -> bool:
+        def visit(event: Event) -> bool:
             if part in event.stream and (with_system or not _is_system(event)):
                 found.setdefault(event.stream, event)
             return len(found) < _STREAMS
 
-        answer = await self._search(query, look_at)
+        answer = await self._search(query, visit)
         return {"streams": [_describe(event, 0) for event in found.values()], **answer}
 
     async def log(self, query: Mapping[str, str]) -> dict[str, Any]:
-        """Return events of all streams. `name`, `type` and `correlation` choose among them."""
+        """Return events of all streams. `name`, `type` and `correlation` filter them."""
         stream, kind, with_system = query.get("name", ""), query.get("type", ""), "system" in query
         correlation = query.get("correlation", "").encode()
-        found: list[Event] = []
+        found: list[dict[str, Any]] = []
 
-        def look_at(event: Event) -> bool:
+        def visit(event: Event) -> bool:
             if (
                 (with_system or not _is_system(event))
                 and stream in event.stream
                 and kind in event.type
                 and correlation in event.metadata
             ):
-                found.append(event)
+                found.append(_describe(event))
             return len(found) < _ROWS
 
-        answer = await self._search(query, look_at)
-        return {"events": [_describe(event) for event in found], **answer}
+        answer = await self._search(query, visit)
+        return {"events": found, **answer}
 
     async def rates(self, query: Mapping[str, str]) -> dict[str, Any]:
         """Count events by minute and type, back to the minute `since`."""
         since = int(query.get("since", "0"))
         counts: dict[int, Counter[str]] = {}
-
         since_is_reached = False
 
-        def look_at(event: Event) -> bool:
+        def visit(event: Event) -> bool:
             nonlocal since_is_reached
             minute = int(event.created.timestamp() // 60)
             if minute >= since and not _is_system(event):
@@ -89,21 +86,21 @@ class Views:
             since_is_reached = minute < since
             return not since_is_reached
 
-        answer = await self._search(query, look_at)
+        answer = await self._search(query, visit)
         if since_is_reached:
             answer["next"] = None
         return {"minutes": counts, **answer}
 
     async def stream(self, query: Mapping[str, str]) -> dict[str, Any]:
-        """Return events of the stream `name`, with links resolved. `type` chooses among them."""
+        """Return events of the stream `name`, with links resolved. `type` filters them."""
         kind, until = query.get("type", ""), int(query.get("until", "-1"))
         before = int(query.get("before", MAX_NUMBER))
         if before == 0:
             return {"events": [], "next": None}
         start = END if before == MAX_NUMBER else before - 1
         reader = self._connection.read_stream(query["name"], start=start, backwards=True, page_size=_PAGE_SIZE)
-        deadline = trio.current_time() + _BUDGET
-        found: list[Event] = []
+        deadline = trio.current_time() + _SEARCH_TIME
+        found: list[dict[str, Any]] = []
         first = last = None
         try:
             async for event in reader:
@@ -112,12 +109,12 @@ class Views:
                 last = event.checkpoint
                 first = last if first is None else first
                 if kind in event.type:
-                    found.append(event)
+                    found.append(_describe(event))
                 if len(found) == _ROWS or trio.current_time() > deadline:
-                    return _answer(first, last, last, events=found)
+                    return _progress(first, last, last) | {"events": found}
         except StreamNotFound:
             return {"events": [], "next": None, "missing": True}
-        return _answer(first, None, 0, events=found)
+        return _progress(first, None, 0) | {"events": found}
 
     async def event(self, query: Mapping[str, str]) -> dict[str, Any]:
         """Return all of the event `number` of the stream `name`, and the link if it is one."""
@@ -125,7 +122,7 @@ class Views:
         return _describe(event, None)
 
     async def groups(self, _: Mapping[str, str]) -> dict[str, Any]:
-        """Return all groups, and how far each is."""
+        """Return all groups, with their backlog."""
         groups = []
         for summary in (await self._admin.groups())[:_STREAMS]:
             details = await self._admin.group(summary.stream, summary.group)
@@ -155,32 +152,30 @@ class Views:
         unread = 0 if last is None or summary.last_known is None else max(0, last - summary.last_known)
         return unread + details.waiting + details.retrying + summary.in_flight
 
-    async def _search(self, query: Mapping[str, str], look_at: Callable[[Event], bool]) -> dict[str, Any]:
-        """Show events of the log to `look_at` until it returns False. Return how far this came, for the answer."""
+    async def _search(self, query: Mapping[str, str], visit: Callable[[Event], bool]) -> dict[str, Any]:
+        """Call `visit` with events of the log until it returns False, and return the progress."""
         before = Position.parse(query["before"]) if query.get("before") else END
         until = Position.parse(query["until"]) if query.get("until") else None
         reader = self._connection.read_all(start=before, backwards=True, page_size=_PAGE_SIZE)
-        deadline = trio.current_time() + _BUDGET
+        deadline = trio.current_time() + _SEARCH_TIME
         first = last = None
         async for event in reader:
             if until is not None and event.position <= until:
                 break
             last = event.position
             first = first or last
-            if not look_at(event) or trio.current_time() > deadline:
-                return _answer(first, last, last.commit)
-        return _answer(first, None, 0)
+            if not visit(event) or trio.current_time() > deadline:
+                return _progress(first, last, last.commit)
+        return _progress(first, None, 0)
 
 
 def _is_system(event: Event) -> bool:
     return event.is_system or event.stream.startswith("$")
 
 
-def _answer(first: object, next: object, left: int, **found: list[Event]) -> dict[str, Any]:
-    """Return how far a search came: the newest place it saw, where to go on, and how much is left."""
-    events = {key: [_describe(event) for event in some] for key, some in found.items()}
-    places = {"first": None if first is None else str(first), "next": None if next is None else str(next)}
-    return {**places, "left": left, **events}
+def _progress(first: object, next: object, left: int) -> dict[str, Any]:
+    """Return the progress of a search: the newest checkpoint it saw, where to continue, and how much is left."""
+    return {"first": None if first is None else str(first), "next": None if next is None else str(next), "left": left}
 
 
 def _describe(event: Event, most: int | None = _SHOWN_DATA) -> dict[str, Any]:

@@ -7,15 +7,12 @@ from collections.abc import Sequence
 
 import click
 
-from trio_extreme.cli.shared import output
-from trio_extreme.cli.shared.connecting import connect
 from trio_extreme.cli.shared.errors import CommandFailed
-from trio_extreme.cli.shared.event_json import dump, is_json, parse_event
-from trio_extreme.cli.shared.expected_option import expected_option
-from trio_extreme.cli.shared.input import open_input, parse_items
-from trio_extreme.cli.shared.output import counted, json_option, notice
-from trio_extreme.cli.shared.stream_argument import stream_argument
-from trio_extreme.cli.shared.target import Target
+from trio_extreme.cli.shared.event_json import is_json, parse_event
+from trio_extreme.cli.shared.input import open_input
+from trio_extreme.cli.shared.options import batch_option, expected_option, json_option, stream_argument
+from trio_extreme.cli.shared.output import counted, notice, write_result
+from trio_extreme.cli.shared.target import Target, connect
 from trio_extreme.cli.shared.url_option import url_option
 from trio_extreme.model.events import NewEvent
 from trio_extreme.model.values import ANY, STREAM_EXISTS
@@ -51,7 +48,7 @@ def _parse_data(text: str) -> str:
 @click.argument("data", type=_parse_data, metavar="[DATA]]", required=False)
 @click.option("--type", "default_type", metavar="TYPE", help="The type of events that have none.")
 @expected_option("Where the stream must be before the first event.")
-@click.option("--batch", type=click.IntRange(1, 10_000), default=500, help="How many events to append at once.")
+@batch_option
 @json_option
 @url_option
 async def append(
@@ -63,7 +60,6 @@ async def append(
     default_type: str | None,
     expected: int,
     batch: int,
-    as_json: bool,
 ) -> None:
     """Append one event with this TYPE and JSON DATA to a stream, or events from standard input.
 
@@ -72,28 +68,27 @@ async def append(
     """
     appended = 0
 
-    async def append_batch(events: Sequence[NewEvent]) -> None:
+    async def send(events: Sequence[NewEvent]) -> None:
         nonlocal appended, expected
         result = await conn.append(stream, events, expected=expected)
         appended += len(events)
         if expected not in (ANY, STREAM_EXISTS):
             expected = result.last
-        if as_json:
-            position = None if result.position is None else str(result.position)
-            line = {"stream": stream, "events": len(events), "first": result.first, "last": result.last}
-            try:
-                await output.write(dump(line | {"position": position}) + b"\n")
-            except BrokenPipeError:
-                msg = "standard output was closed"
-                raise CommandFailed(msg, "the same command with >/dev/null, for the rest of the events") from None
+        position = None if result.position is None else str(result.position)
+        keys = {"stream": stream, "events": len(events), "first": result.first, "last": result.last}
+        try:
+            await write_result(keys | {"position": position})
+        except BrokenPipeError:
+            msg = "standard output was closed"
+            raise CommandFailed(msg, "the same command with >/dev/null, for the rest of the events") from None
 
     if event_type is not None:
         # No type begins like this: it is an object as on standard input.
         is_object = data is None and event_type.startswith("{")
         given = NewEvent(event_type, (data or "").encode(), is_json=bool(data))
-        event = parse_event(event_type).event if is_object else given
+        event = parse_event(event_type, default_type).event if is_object else given
         async with connect(target) as conn:
-            await append_batch([event])
+            await send([event])
         notice(f"1 event appended to {stream}")
         return
     with open_input() as source:
@@ -101,11 +96,6 @@ async def append(
             notice(f"one JSON object per line, like {_EXAMPLE}; Ctrl-D ends")
         async with connect(target) as conn:
             try:
-                while items := await source.take(batch):
-                    events, wrong = parse_items(items, lambda text: parse_event(text, default_type).event, _HINT)
-                    if events:
-                        await append_batch(events)
-                    if wrong is not None:
-                        raise wrong
+                await source.parse_in_batches(batch, lambda text: parse_event(text, default_type).event, send, _HINT)
             finally:
                 notice(f"{counted(appended, 'event')} appended to {stream}")

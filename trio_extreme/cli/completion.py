@@ -7,7 +7,7 @@ from functools import partial
 import click
 from click.shell_completion import ShellComplete, get_completion_class
 
-from trio_extreme.cli.shared import output
+from trio_extreme.cli.shared.output import write
 from trio_extreme.cli.shared.running import run
 
 _EPILOG = """\
@@ -30,4 +30,4 @@ def completion(context: click.Context, *, shell: str) -> int:
     variable = f"_{name}_COMPLETE".replace("-", "_").upper()
     # The method for bash starts a bash to ask for its version, which need not be on this machine.
     script = ShellComplete.source(kind(root.command, {}, name, variable))
-    return run(partial(output.write, script.encode()))
+    return run(partial(write, script.encode()))

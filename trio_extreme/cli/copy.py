@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Callable, Iterable
 from dataclasses import asdict
-from functools import partial, wraps
+from functools import partial
 from importlib import import_module
 from typing import Any
 from urllib.parse import quote as urlquote
@@ -13,17 +13,15 @@ from urllib.parse import quote as urlquote
 import click
 import trio
 
-from trio_extreme.cli.shared import output
-from trio_extreme.cli.shared.connecting import connect
 from trio_extreme.cli.shared.errors import FAILED
 from trio_extreme.cli.shared.filter_options import filter_options, make_filter
-from trio_extreme.cli.shared.output import clean, counted, json_option, notice, quote
-from trio_extreme.cli.shared.progress_bar import ProgressBar
+from trio_extreme.cli.shared.options import flag_of, json_option
+from trio_extreme.cli.shared.output import counted, is_given, notice, quote, write_result
+from trio_extreme.cli.shared.progress_bar import progress_bar
 from trio_extreme.cli.shared.running import run
-from trio_extreme.cli.shared.target import Target
+from trio_extreme.cli.shared.target import Target, connect
 from trio_extreme.cli.shared.url_option import find_target, parse_url
 from trio_extreme.client.admin import open_admin
-from trio_extreme.client.connection import Connection
 from trio_extreme.copying.check import find_differences
 from trio_extreme.copying.copier import Copier, open_copier
 from trio_extreme.copying.groups import GroupLeft
@@ -33,12 +31,13 @@ from trio_extreme.model.groups import PersistentSettings
 from trio_extreme.model.nodes import join_address
 from trio_extreme.model.settings import Settings
 from trio_extreme.model.values import ALL, END
+from trio_extreme.net.nursery import open_plain_nursery
 
 TARGET_PASSWORD = "TRIO_EXTREME_TARGET_PASSWORD"  # noqa: S105 - the name of the variable
 _STANDARD_USERS = ("admin", "ops")
 _MOST_DIFFERENCES = 1000
 _INTERVAL = 0.5
-"""Seconds between two looks at the progress."""
+"""Seconds between updates of the progress bar."""
 
 _EPILOG = f"""\
 \b
@@ -53,25 +52,14 @@ Keys of the JSON line at the end: events (how many were copied, or found there).
 """
 
 
-def _parse_function(_context: click.Context, _parameter: click.Parameter, text: str | None) -> Any:
+def _parse_function(text: str) -> Any:
     """Import `module:function`, also from the current folder."""
-    if text is None:
-        return None
     module, _, name = text.partition(":")
     sys.path.insert(0, "")
     try:
         return getattr(import_module(module), name)
     except (ImportError, AttributeError, ValueError) as error:
         raise click.BadParameter(f"it must be module:function, and {text!r} cannot be imported: {error}.") from None
-
-
-def _two_servers(command: Callable[..., Awaitable[None]]) -> Callable[..., int]:
-    @wraps(command)
-    def run_command(*, source: Settings, target: Settings, **options: Any) -> int:
-        servers = find_target(source), find_target(target, variable=TARGET_PASSWORD)
-        return run(partial(command, *servers, **options))
-
-    return run_command
 
 
 @click.command("copy", short_help="Copy everything to another server.", epilog=_EPILOG)
@@ -90,79 +78,70 @@ def _two_servers(command: Callable[..., Awaitable[None]]) -> Callable[..., int]:
     "--map",
     "change",
     metavar="MODULE:FUNCTION",
-    callback=_parse_function,
+    type=_parse_function,
     help="A function that gets each event and returns it, a NewEvent with other content, or None to leave it out.",
 )
 @filter_options
 @json_option
-@_two_servers
-async def copy(
-    source: Target,
-    target: Target,
+def copy(
     *,
-    exit_at_end: bool,
+    source: Settings,
+    target: Settings,
     check: bool,
-    keep_order: bool,
-    origin: bool,
-    skip_too_large: bool,
-    change: Callable[..., Any] | None,
     filter_streams: str | None,
     filter_types: str | None,
-    as_json: bool,
-) -> None:
+    **options: Any,
+) -> int:
     """Copy your programs' events from SOURCE to TARGET, each once, and then follow new ones until Ctrl-C.
 
     You can stop it at any moment and start it again, also on another machine: it continues where it was. Event ids,
     numbers and metadata stay, deleted streams are deleted, and groups start where they are. What servers write
     themselves is left out.
     """
-    chosen = make_filter(ALL, filter_streams=filter_streams, filter_types=filter_types)
+    servers = find_target(source), find_target(target, variable=TARGET_PASSWORD)
+    chosen = make_filter(ALL, filter_streams, filter_types)
+    if check:
+        return run(partial(_check, *servers, chosen, options["change"]))
+    return run(partial(_copy, *servers, filter=chosen, **options))
+
+
+async def _copy(source: Target, target: Target, *, exit_at_end: bool, skip_too_large: bool, **options: Any) -> None:
+    """Copy and follow. `options` are those of `open_copier`."""
     async with connect(source, shows_log=True) as old, connect(target, shows_log=True) as new:
-        if check:
-            await _check(old, new, chosen, change, as_json=as_json)
-            return
-        if filter_types or change:
+        if is_given("filter_types") or options["change"]:
             notice("events that are left out shift the numbers of later events in their streams")
-        options: dict[str, Any] = {"filter": chosen, "change": change, "origin": origin, "keep_order": keep_order}
         async with open_copier(old, new, **options, on_too_large=notice if skip_too_large else None) as copier:
             try:
-                with ProgressBar(percent=True) as bar:
-                    bar.begin("copying", (await old.head()).commit)
-                    async with trio.open_nursery() as nursery:
-                        nursery.start_soon(_show, copier, bar)
-                        await copier.caught_up()
-                        nursery.cancel_scope.cancel()
-                left = await copier.copy_groups()
-                await _list_the_rest(source, target, left)
+                async with open_plain_nursery() as nursery:
+                    nursery.start_soon(_show_progress, copier, "copying", (await old.head()).commit)
+                    await copier.caught_up()
+                    nursery.cancel_scope.cancel()
+                await _list_uncopied(source, target, await copier.copy_groups())
                 if not exit_at_end:
                     notice("everything is copied up to now; new events follow as they are written; Ctrl-C ends")
-                    with ProgressBar(percent=True) as bar:
-                        bar.begin("following", None)
-                        await _show(copier, bar)
+                    await _show_progress(copier, "following", None)
             finally:
                 events = copier.status.events
                 notice(f"{counted(events, 'event')} copied")
-        if as_json:
-            await output.write_line({"events": events}, "", as_json=True)
+        await write_result({"events": events})
 
 
-async def _show(copier: Copier, bar: ProgressBar) -> None:
-    """Show how far the copy is, until this is cancelled."""
+async def _show_progress(copier: Copier, name: str, total: int | None) -> None:
     before = copier.status.events
-    while True:
-        await trio.sleep(_INTERVAL)
-        status = copier.status
-        rate, before = (status.events - before) / _INTERVAL, status.events
-        name = f"{rate:,.0f} events/s, {status.behind or 0:,.0f} s behind"
-        bar.show(status.position.commit if status.position else 0, name)
+    with progress_bar(name, total) as show:
+        while True:
+            await trio.sleep(_INTERVAL)
+            status = copier.status
+            rate, before = (status.events - before) / _INTERVAL, status.events
+            name = f"{rate:,.0f} events/s, {status.behind or 0:,.0f} s behind"
+            show(status.position.commit if status.position else 0, name)
 
 
-async def _check(
-    source: Connection, target: Connection, chosen: Filter | None, change: Callable[..., Any] | None, *, as_json: bool
-) -> None:
-    found = await find_differences(source, target, filter=chosen, change=change, most=_MOST_DIFFERENCES)
+async def _check(source: Target, target: Target, chosen: Filter | None, change: Callable[..., Any] | None) -> None:
+    async with connect(source, shows_log=True) as old, connect(target, shows_log=True) as new:
+        found = await find_differences(old, new, filter=chosen, change=change, most=_MOST_DIFFERENCES)
     for one in found:
-        await output.write_line({"stream": one.stream, "difference": one.text}, str(one), as_json=as_json)
+        await write_result({"stream": one.stream, "difference": one.text}, str(one))
     if found:
         more = " or more" if len(found) == _MOST_DIFFERENCES else ""
         notice(f"{len(found):,}{more} streams differ" if len(found) > 1 else "1 stream differs")
@@ -170,7 +149,7 @@ async def _check(
     notice("both servers have the same")
 
 
-async def _list_the_rest(source: Target, target: Target, groups: Iterable[GroupLeft]) -> None:
+async def _list_uncopied(source: Target, target: Target, groups: Iterable[GroupLeft]) -> None:
     """List the users, projections and groups that are not copied, with commands that create them."""
     to = target.url_for(target.settings.username)
     commands = []
@@ -181,7 +160,7 @@ async def _list_the_rest(source: Target, target: Target, groups: Iterable[GroupL
         # The start is left out, because a projection on the target numbers its events differently.
         values = asdict(settings.replace(start_from=END)) if settings else {}
         flags = [
-            f" --{name.replace('_', '-')}{'' if value is True else f' {value}'}"
+            f" {flag_of(name)}{'' if value is True else f' {value}'}"
             for name, value in values.items()
             if value != getattr(PersistentSettings, name)
         ]
@@ -193,18 +172,16 @@ async def _list_the_rest(source: Target, target: Target, groups: Iterable[GroupL
                     rights = "".join(f" --group {quote(group)}" for group in user.groups)
                     name = f" --name {quote(user.full_name)}" if user.full_name else ""
                     commands.append(f"trio-extreme user create {quote(user.login)}{name}{rights} --url {to}")
-            try:
-                projections = await admin.projections()
-            except ProjectionsNotRunning:
-                projections = []
-            for projection in projections:
+            for projection in await admin.projections():
                 if not projection.name.startswith("$"):
                     name = urlquote(projection.name, safe="")
                     query = f"{_web_address(source)}/projection/{name}/query"
                     new = f"{_web_address(target)}/projections/continuous?name={name}&type=JS&emit=yes&enabled=yes"
                     commands.append(f"curl -u admin {query} | curl -u admin --data-binary @- '{new}'")
+    except ProjectionsNotRunning:
+        pass
     except TrioExtremeError as error:
-        notice(f"users and projections of your own are not copied, and cannot be listed: {clean(str(error))}")
+        notice(f"users and projections of your own are not copied, and cannot be listed: {error}")
     if commands:
         notice("these are not copied; the commands create them:", *(f"  {line}" for line in commands))
 

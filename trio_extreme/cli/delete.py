@@ -6,15 +6,12 @@ from contextlib import suppress
 
 import click
 
-from trio_extreme.cli.shared import output
-from trio_extreme.cli.shared.connecting import connect
 from trio_extreme.cli.shared.errors import CommandFailed
-from trio_extreme.cli.shared.expected_option import expected_option
-from trio_extreme.cli.shared.output import counted, json_option, notice
-from trio_extreme.cli.shared.stream_argument import stream_argument
-from trio_extreme.cli.shared.target import Target
+from trio_extreme.cli.shared.input import confirm
+from trio_extreme.cli.shared.options import expected_option, json_option, stream_argument, yes_option
+from trio_extreme.cli.shared.output import counted, notice, report_change
+from trio_extreme.cli.shared.target import Target, connect
 from trio_extreme.cli.shared.url_option import url_option
-from trio_extreme.cli.shared.yes_option import confirm, yes_option
 from trio_extreme.errors import AccessDenied
 from trio_extreme.model.values import ANY
 
@@ -40,7 +37,7 @@ _HARD_WARNING = "For ever: its events are gone, and nobody can ever use this nam
 @yes_option
 @json_option
 @url_option
-async def delete(target: Target, *, stream: str, hard: bool, expected: int | None, yes: bool, as_json: bool) -> None:
+async def delete(target: Target, *, stream: str, hard: bool, expected: int | None, yes: bool) -> None:
     """Delete a stream: softly, so that appending recreates it, or with --hard for ever.
 
     On a terminal it shows what would be lost, and asks for confirmation. Elsewhere it needs --yes.
@@ -53,9 +50,8 @@ async def delete(target: Target, *, stream: str, hard: bool, expected: int | Non
             if last is None and not hard:
                 msg = f"stream {stream!r} does not exist, or has been deleted softly"
                 raise CommandFailed(msg, "the same command with --hard, if its name must never be used again")
-            async for event in conn.read_stream(
-                stream, count=1, missing_ok=True, resolve_links=False, require_master=True
-            ):
+            reader = conn.read_stream(stream, count=1, missing_ok=True, resolve_links=False, require_master=True)
+            async for event in reader:
                 first = event.number
             events = 0 if first is None or last is None else last - first + 1
         if not yes:
@@ -69,4 +65,4 @@ async def delete(target: Target, *, stream: str, hard: bool, expected: int | Non
         result = await conn.delete_stream(stream, expected=expected, hard=hard)
     position = None if result.position is None else str(result.position)
     keys = {"stream": stream, "hard": hard, "events": events, "first": first, "last": last, "position": position}
-    await output.report(keys, f"{stream} was deleted {'for ever' if hard else 'softly'}", as_json=as_json)
+    await report_change(keys, f"{stream} was deleted {'for ever' if hard else 'softly'}")

@@ -9,12 +9,12 @@ from functools import partial
 import click
 import trio
 
-from trio_extreme.cli.shared import output
-from trio_extreme.cli.shared.connecting import connect
 from trio_extreme.cli.shared.errors import CommandFailed
-from trio_extreme.cli.shared.output import counted, json_option, notice
-from trio_extreme.cli.shared.running import log_hidden, run
-from trio_extreme.cli.shared.target import Target
+from trio_extreme.cli.shared.log import library_warnings
+from trio_extreme.cli.shared.options import json_option
+from trio_extreme.cli.shared.output import counted, notice, write_result
+from trio_extreme.cli.shared.running import run
+from trio_extreme.cli.shared.target import Target, connect
 from trio_extreme.cli.shared.url_option import find_target, parse_url
 from trio_extreme.cli.shared.version_option import version_option
 from trio_extreme.client.connection import Connection
@@ -23,9 +23,9 @@ from trio_extreme.model.events import NewEvent
 from trio_extreme.model.settings import Settings
 from trio_extreme.net.nursery import open_plain_nursery
 
-MOST = 100_000
+MAX_COMMITS = 100_000
 """Commits that are read without `--count`. All of them are kept in memory."""
-LIVE = 200
+LIVE_COMMITS = 200
 """Commits at most that are appended one by one while the stream is followed."""
 BATCH = 500
 RESTARTS = 3
@@ -40,7 +40,9 @@ came back).
 
 @click.command(short_help="Append commits of a git repository, follow them, and check every byte.", epilog=_EPILOG)
 @click.argument("repo", default=".", type=click.Path(exists=True, file_okay=False))
-@click.option("--count", type=click.IntRange(min=1), help=f"Take this many of the newest commits; default: {MOST:,}.")
+@click.option(
+    "--count", type=click.IntRange(min=1), help=f"Take this many of the newest commits; default: {MAX_COMMITS:,}."
+)
 @version_option("The server that the embedded node imitates: see `trio-extreme serve --help`.")
 @json_option
 @click.option(
@@ -50,18 +52,18 @@ came back).
     metavar="URL",
     help="Use this server and no embedded node. TRIO_EXTREME_URL is ignored, because the stream stays there.",
 )
-def demo(*, repo: str, count: int | None, version: str, as_json: bool, settings: Settings | None) -> int:
+def demo(*, repo: str, count: int | None, version: str, settings: Settings | None) -> int:
     """Append the commits of a git repository as events, follow them live, read them back, and check every byte.
 
     The last ones are appended while the stream is followed and the embedded node restarts. Outside of a repository, the
     demo makes up some commits.
     """
     target = find_target(settings) if settings else None
-    return run(partial(_demo, repo, count, version, target, as_json=as_json), target)
+    return run(partial(_demo, repo, count, version, target), target)
 
 
-async def _demo(repo: str, count: int | None, version: str, target: Target | None, *, as_json: bool) -> None:
-    commits = await _read_commits(repo, count or MOST)
+async def _demo(repo: str, count: int | None, version: str, target: Target | None) -> None:
+    commits = await _read_commits(repo, count or MAX_COMMITS)
     if not commits:
         if repo != ".":
             msg = f"{repo} is not a git repository with commits, or git is not installed"
@@ -72,12 +74,12 @@ async def _demo(repo: str, count: int | None, version: str, target: Target | Non
     if target is not None:
         async with connect(target) as conn:
             notice(f"{counted(len(commits), 'commit')} to stream {stream} at {target.address}")
-            await _run_steps(conn, stream, commits, None, as_json=as_json)
+            await _run_steps(conn, stream, commits, None)
         notice(f"the stream stays there: trio-extreme read {stream} --count 3{target.flag}")
         return
     async with open_node(version=version) as node, connect(Target(node.settings)) as conn:
         notice(f"{counted(len(commits), 'commit')} to an embedded node, Event Store {node.version}")
-        await _run_steps(conn, stream, commits, partial(node.faults.restart, 0.05), as_json=as_json)
+        await _run_steps(conn, stream, commits, partial(node.faults.restart, 0.05))
 
 
 async def _read_commits(folder: str, count: int) -> list[bytes]:
@@ -99,11 +101,9 @@ async def _read_commits(folder: str, count: int) -> list[bytes]:
     return commits
 
 
-async def _run_steps(
-    conn: Connection, stream: str, commits: list[bytes], restart: Callable[[], None] | None, *, as_json: bool
-) -> None:
+async def _run_steps(conn: Connection, stream: str, commits: list[bytes], restart: Callable[[], None] | None) -> None:
     """Follow the stream while the commits are appended, and read it. Other events than these raise `CommandFailed`."""
-    live = min(LIVE, (len(commits) + 1) // 2)
+    live = min(LIVE_COMMITS, (len(commits) + 1) // 2)
 
     async def append() -> None:
         stored = [NewEvent("Committed", commit) for commit in commits[:-live]]
@@ -125,12 +125,12 @@ async def _run_steps(
     followed = "followed while the node restarted" if restart else "followed"
     for name, step in {followed: follow, "read": read}.items():
         started = trio.current_time()
-        with log_hidden():
+        with library_warnings(shown=False):
             ok = await step() == commits
         seconds = trio.current_time() - started
         keys = {"step": name, "events": len(commits), "seconds": round(seconds, 6), "ok": ok}
         words = f"{'ok' if ok else 'FAILED':<8} {counted(len(commits), 'commit')} {name}, in {seconds:.2f} s"
-        await output.write_line(keys, words, as_json=as_json)
+        await write_result(keys, words)
         if not ok:
             msg = f"other events were {name} than were appended"
             raise CommandFailed(msg, "the same command with --count 1, and report it with its output")

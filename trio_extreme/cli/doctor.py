@@ -17,11 +17,11 @@ import click
 import trio
 
 from trio_extreme.cli.gossip import as_cluster
-from trio_extreme.cli.shared import output
 from trio_extreme.cli.shared.errors import NO_CONNECTION, NOT_ALLOWED, CommandFailed
-from trio_extreme.cli.shared.output import json_option
-from trio_extreme.cli.shared.running import log_hidden
-from trio_extreme.cli.shared.target import Target
+from trio_extreme.cli.shared.log import library_warnings
+from trio_extreme.cli.shared.options import json_option
+from trio_extreme.cli.shared.output import write_result
+from trio_extreme.cli.shared.target import Target, http_get
 from trio_extreme.cli.shared.url_option import url_argument
 from trio_extreme.client.connection import open_connection
 from trio_extreme.engine.connecting import only_node, open_stream
@@ -29,7 +29,6 @@ from trio_extreme.engine.nodes import Discovery
 from trio_extreme.errors import ConnectFailed, ConnectionLost, NotReady, ProtocolError, TrioExtremeError
 from trio_extreme.model.nodes import join_address
 from trio_extreme.model.settings import Settings
-from trio_extreme.net.http import Request, exchange
 from trio_extreme.net.transport import connect_tcp
 
 _EPILOG = """\
@@ -44,7 +43,7 @@ READY_STATES = ("master", "leader", "slave", "follower", "readonlyreplica")
 @click.command(short_help="Find out why a connection fails.", epilog=_EPILOG)
 @json_option
 @url_argument
-async def doctor(target: Target, *, as_json: bool) -> None:
+async def doctor(target: Target) -> None:
     """Test each step of a connection, and say what to change if one fails.
 
     In a cluster it asks the nodes for gossip, and tests the node to which a connection would be opened. It changes
@@ -52,30 +51,27 @@ async def doctor(target: Target, *, as_json: bool) -> None:
     """
     settings = target.settings
     steps = _Steps(settings)
-    tests: dict[str, Callable[[], Awaitable[str]]] = {
-        "gossip": steps.find_node,
-        "name": steps.look_up,
-        "tcp": steps.connect,
-        "tls": steps.start_tls,
-        "frames": partial(steps.ping, anonymous=True),
-        "credentials": steps.ping,
-        "state": steps.read_state,
-    }
-    unneeded = {"state" if settings.is_cluster else "gossip"}
-    unneeded |= set() if settings.tls else {"tls"}
-    unneeded |= set() if settings.credentials else {"credentials"}
-    for name in [name for name in tests if name not in unneeded]:
+    plan: list[tuple[str, object, Callable[[], Awaitable[str]]]] = [
+        ("gossip", settings.is_cluster, steps.find_node),
+        ("name", True, steps.look_up),
+        ("tcp", True, steps.connect),
+        ("tls", settings.tls, steps.start_tls),
+        ("frames", True, partial(steps.ping, anonymous=True)),
+        ("credentials", settings.credentials, steps.ping),
+        ("state", not settings.is_cluster, steps.read_state),
+    ]
+    for name, step in [(name, step) for name, is_needed, step in plan if is_needed]:
         result = "ok"
         try:
-            with log_hidden():
-                says = await tests[name]()
+            with library_warnings(shown=False):
+                says = await step()
         except TrioExtremeError as error:
             result = "failed"
             # ConnectFailed repeats the error of its last attempt.
             says = str(error.attempts[-1] if isinstance(error, ConnectFailed) else error)
         node = settings.address if (name, result) == ("gossip", "failed") else str(steps.node)
         keys = {"step": name, "result": result, "node": node, "says": says}
-        await output.write_line(keys, f"{result:<8} {name:<12} {says}", as_json=as_json)
+        await write_result(keys, f"{result:<8} {name:<12} {says}")
         if result == "failed":
             code = NOT_ALLOWED if name == "credentials" else NO_CONNECTION
             msg = f"the step {name!r} failed at {node}"
@@ -160,11 +156,9 @@ class _Steps:
         stream = await open_stream(web, connect_tcp, self.node._replace(host=host, port=port, name=asked.name))
         try:
             with trio.fail_after(settings.gossip_timeout):
-                answer = await exchange(stream, join_address(host, port), Request("GET", "/info"))
+                answer = await http_get(stream, join_address(host, port), "/info")
         except trio.TooSlowError:
             raise ConnectionLost(f"no answer from {join_address(host, port)} within gossip_timeout") from None
-        finally:
-            await trio.aclose_forcefully(stream)
         try:
             found = json.loads(answer.body)
             return str(found["esVersion"])[:40], str(found["state"])[:40].lower()

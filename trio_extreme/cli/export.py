@@ -2,26 +2,24 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any
 
 import click
 
-from trio_extreme.cli.shared import output
-from trio_extreme.cli.shared.connecting import connect
 from trio_extreme.cli.shared.errors import CommandFailed
 from trio_extreme.cli.shared.event_json import to_exact_line
-from trio_extreme.cli.shared.from_option import check_direction, check_start, find_start, parse_start
-from trio_extreme.cli.shared.output import counted, notice
-from trio_extreme.cli.shared.progress_bar import ProgressBar
-from trio_extreme.cli.shared.stream_argument import is_system_stream, streams_argument
-from trio_extreme.cli.shared.target import Target
+from trio_extreme.cli.shared.from_option import check_direction, check_start, find_start, from_option
+from trio_extreme.cli.shared.options import parse_stream_or_log
+from trio_extreme.cli.shared.output import counted, is_terminal, notice, write
+from trio_extreme.cli.shared.progress_bar import progress_bar
+from trio_extreme.cli.shared.target import Target, connect
 from trio_extreme.cli.shared.url_option import url_option
 from trio_extreme.client.connection import Connection
 from trio_extreme.errors import StreamDeleted
-from trio_extreme.model.events import LogEvent
-from trio_extreme.model.values import ALL, Position
+from trio_extreme.model.values import ALL
 from trio_extreme.net.nursery import open_plain_nursery
 
 _EPILOG = """\
@@ -36,15 +34,17 @@ same way. Every byte is kept.
 """
 
 
+def _check_streams(_context: click.Context, _parameter: click.Parameter, names: tuple[str, ...]) -> tuple[str, ...]:
+    if ALL in names and len(names) > 1:
+        raise click.BadParameter("$all contains all streams; use it alone, or leave it out.")
+    return tuple(dict.fromkeys(names))
+
+
 @click.command("export", short_help="Print streams as lines that can be imported.", epilog=_EPILOG)
-@streams_argument
-@click.option(
-    "--from",
-    "start",
-    type=parse_start,
-    metavar="PLACE",
-    help="Where to begin in each stream: an event number, start, or -100 for the last hundred.",
+@click.argument(
+    "streams", type=parse_stream_or_log, nargs=-1, required=True, callback=_check_streams, metavar="STREAM...|'$all'"
 )
+@from_option("Where to begin in each stream: an event number, start, or -100 for the last hundred.")
 @click.option("--count", type=click.IntRange(min=1), help="Export at most this many events of each stream.")
 @click.option(
     "--exclude-system",
@@ -62,98 +62,66 @@ async def export(
     """
     if exclude_system and streams != (ALL,):
         raise click.UsageError("--exclude-system is for $all; streams that you name are exported.")
-    for stream in streams:
-        check_start(stream, start)
-        check_direction(start, backwards=False)
-    # If the events themselves come on the same terminal, they show the progress.
-    bar = ProgressBar(percent=True, hidden=output.is_terminal())
+    check_start(streams[0], start)
+    check_direction(start, backwards=False)
     async with connect(target) as conn:
-        with bar:
-            if streams == (ALL,):
-                words = await _export_log(conn, start, count, bar, exclude_system=exclude_system)
-            else:
-                words = await _export_streams(conn, streams, start, count, bar)
-    notice(words)
+        if streams == (ALL,):
+            await _export_log(conn, start, count, exclude_system=exclude_system)
+        else:
+            await _export_streams(conn, streams, start, count)
 
 
-async def _export_streams(
-    conn: Connection, streams: Sequence[str], start: Any, count: int | None, bar: ProgressBar
-) -> str:
-    exported = 0
-    ends = {stream: await conn.last_number(stream) for stream in streams}
-    for stream, last in ends.items():
-        if last is None:
+async def _export_streams(conn: Connection, streams: Sequence[str], start: Any, count: int | None) -> None:
+    exported, ends = 0, {}
+    for stream in streams:
+        if (last := await conn.last_number(stream)) is None:
             msg = f"stream {stream!r} does not exist or was deleted; nothing was exported"
             raise CommandFailed(msg, "trio-extreme report, which lists all streams; or leave this one out")
+        ends[stream] = last
     for stream, last in ends.items():
-        assert last is not None
-        bar.begin(stream, last + 1)
-        begin: Any = await find_start(conn, stream, start)
-        async with conn.read_stream(stream, start=begin, count=count, resolve_links=False) as reader:
-            async for page in reader.pages():
-                events = [event for event in page if event.number <= last]
-                await output.write(b"".join(map(to_exact_line, events)))
-                exported += len(events)
-                bar.show(page[-1].number + 1)
-                if page[-1].number >= last:
-                    break
-    return f"{counted(exported, 'event')} of {counted(len(ends), 'stream')} exported"
+        # If the events themselves come on the same terminal, they show the progress.
+        with progress_bar(stream, last + 1, hidden=is_terminal()) as show_progress:
+            begin: Any = await find_start(conn, stream, start)
+            async with conn.read_stream(stream, start=begin, count=count, resolve_links=False) as reader:
+                async for page in reader.pages():
+                    events = [event for event in page if event.number <= last]
+                    await write(b"".join(map(to_exact_line, events)))
+                    exported += len(events)
+                    show_progress(page[-1].number + 1)
+                    if page[-1].number >= last:
+                        break
+    notice(f"{counted(exported, 'event')} of {counted(len(ends), 'stream')} exported")
 
 
-async def _export_log(
-    conn: Connection, start: Any, count: int | None, bar: ProgressBar, *, exclude_system: bool
-) -> str:
-    exported = 0
+async def _export_log(conn: Connection, start: Any, count: int | None, *, exclude_system: bool) -> None:
+    exported = hidden = 0
     end = await conn.head()
-    visible = VisibleEvents(conn, end, exclude_system=exclude_system)
-    bar.begin(ALL, end.commit)
-    begin: Any = await find_start(conn, ALL, start)
-    async with conn.read_all(start=begin) as reader:
-        async for page in reader.pages():
-            events = (await visible.select(page))[: None if count is None else count - exported]
-            await output.write(b"".join(map(to_exact_line, events)))
-            exported += len(events)
-            bar.show(page[-1].position.commit)
-            if page[-1].position >= end or exported == count:
-                break
-    skipped = f", {visible.hidden:,} deleted or truncated ones skipped" if visible.hidden else ""
-    return f"{counted(exported, 'event')} of the log exported{skipped}"
+    # For each stream, the number of the first event that can still be read in it.
+    first_visible: dict[str, float] = {}
 
+    async def find_first_visible(stream: str) -> None:
+        first_visible[stream] = math.inf
+        with suppress(StreamDeleted):
+            async for event in conn.read_stream(stream, count=1, resolve_links=False, missing_ok=True):
+                first_visible[stream] = event.number
 
-class VisibleEvents:
-    """Selects the events of the log that can still be read in their streams.
-
-    It looks up the first event of each stream once, and keeps one number per stream.
-    """
-
-    def __init__(self, conn: Connection, end: Position, *, exclude_system: bool) -> None:
-        self.hidden = 0
-        self._conn = conn
-        self._end = end
-        self._exclude_system = exclude_system
-        self._first: dict[str, int | None] = {}
-
-    async def select(self, page: Sequence[LogEvent]) -> list[LogEvent]:
-        """Return the events of a page that are exported."""
-        wanted = [
-            event
-            for event in page
-            if event.position < self._end and not (self._exclude_system and is_system_stream(event.stream))
-        ]
-
-        async def find_first(stream: str) -> None:
-            self._first[stream] = None
-            with suppress(StreamDeleted):
-                async for event in self._conn.read_stream(stream, count=1, resolve_links=False, missing_ok=True):
-                    self._first[stream] = event.number
-
-        async with open_plain_nursery() as nursery:
-            for stream in {event.stream for event in wanted} - self._first.keys():
-                nursery.start_soon(find_first, stream)
-        visible = []
-        for event in wanted:
-            first = self._first[event.stream]
-            if first is not None and event.number >= first:
-                visible.append(event)
-        self.hidden += len(wanted) - len(visible)
-        return visible
+    with progress_bar(ALL, end.commit, hidden=is_terminal()) as show_progress:
+        begin: Any = await find_start(conn, ALL, start)
+        async with conn.read_all(start=begin) as reader:
+            async for page in reader.pages():
+                wanted = [event for event in page if event.position < end]
+                if exclude_system:
+                    wanted = [event for event in wanted if not event.stream.startswith("$")]
+                async with open_plain_nursery() as nursery:
+                    for stream in {event.stream for event in wanted if event.stream not in first_visible}:
+                        nursery.start_soon(find_first_visible, stream)
+                visible = [event for event in wanted if event.number >= first_visible[event.stream]]
+                hidden += len(wanted) - len(visible)
+                events = visible if count is None else visible[: count - exported]
+                await write(b"".join(map(to_exact_line, events)))
+                exported += len(events)
+                show_progress(page[-1].position.commit)
+                if page[-1].position >= end or exported == count:
+                    break
+    skipped = f", {hidden:,} deleted or truncated ones skipped" if hidden else ""
+    notice(f"{counted(exported, 'event')} of the log exported{skipped}")

@@ -6,9 +6,9 @@ from random import Random
 
 import click
 
-from trio_extreme.cli.shared import output
 from trio_extreme.cli.shared.errors import NO_CONNECTION, CommandFailed
-from trio_extreme.cli.shared.output import clean, json_option, notice
+from trio_extreme.cli.shared.options import json_option
+from trio_extreme.cli.shared.output import notice, wants_json, write_result, write_text
 from trio_extreme.cli.shared.target import Target
 from trio_extreme.cli.shared.url_option import url_argument
 from trio_extreme.engine.nodes import Discovery
@@ -28,7 +28,7 @@ _EPILOG = """\
 @click.command(short_help="Show the nodes of a cluster.", epilog=_EPILOG)
 @json_option
 @url_argument
-async def gossip(target: Target, *, as_json: bool) -> None:
+async def gossip(target: Target) -> None:
     """Ask every node in the URL for the nodes of its cluster, and print what each says.
 
     If the URL names a single node, its web interface is asked, at http_host and http_port. A * marks the node to which
@@ -45,8 +45,8 @@ async def gossip(target: Target, *, as_json: bool) -> None:
             continue
         answers += 1
         best = choose(members, settings.mode, Random(0), tls=bool(settings.tls))  # noqa: S311 - always the same node
-        if not as_json:
-            await output.write(clean(f"{asked.seed} says:").encode() + b"\n")
+        if not wants_json():
+            await write_text(f"{asked.seed} says:")
         for member in members:
             endpoints = {"tcp": member.plain, "secure_tcp": member.secure, "http": member.http}
             addresses = {name: where and join_address(*where) for name, where in endpoints.items()}
@@ -55,7 +55,7 @@ async def gossip(target: Target, *, as_json: bool) -> None:
             state = member.state if member.is_alive else f"dead {member.state}"
             ports = "  ".join(f"{name.split('_')[0]} {where or '-'}" for name, where in addresses.items())
             words = f" {'*' if member is best else ' '} {state:<20} {ports}"
-            await output.write_line(keys, words, as_json=as_json)
+            await write_result(keys, words)
     if not answers:
         msg = f"no node of {settings.address} answers with gossip"
         hint = "trio-extreme doctor with the same URL; or trio-extreme serve, which starts a node here"

@@ -1,26 +1,22 @@
-"""`trio-extreme group`: create, change, watch over and delete groups, and show and replay what they have parked."""
+"""`trio-extreme group`: create, change, inspect and delete groups, and show and replay what they have parked."""
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from dataclasses import asdict
 from typing import Any
 
 import click
 
-from trio_extreme.cli.shared import output
-from trio_extreme.cli.shared.connecting import connect
-from trio_extreme.cli.shared.errors import USAGE
-from trio_extreme.cli.shared.event_json import dump, with_keys
-from trio_extreme.cli.shared.event_output import FORMAT_KEYS, make_printer, print_options
+from trio_extreme.cli.shared.event_json import parked_keys
+from trio_extreme.cli.shared.event_output import FORMAT_KEYS, EventPrinter, print_options
 from trio_extreme.cli.shared.group_options import group_argument, make_settings, settings_options
-from trio_extreme.cli.shared.output import clean, counted, json_option, notice
-from trio_extreme.cli.shared.parked_links import link_of, notes_of
-from trio_extreme.cli.shared.stream_argument import parse_stream, stream_argument
-from trio_extreme.cli.shared.target import Target
-from trio_extreme.cli.shared.url_option import url_option
-from trio_extreme.cli.shared.web_interface import PORT, connect_web
-from trio_extreme.cli.shared.yes_option import confirm, yes_option
+from trio_extreme.cli.shared.input import confirm
+from trio_extreme.cli.shared.options import Decorator, combine, json_option, parse_stream, stream_argument, yes_option
+from trio_extreme.cli.shared.output import counted, notice, report_change, write_result
+from trio_extreme.cli.shared.running import require_subcommand
+from trio_extreme.cli.shared.target import Target, connect
+from trio_extreme.cli.shared.url_option import WEB_EPILOG, admin_options, url_option
+from trio_extreme.client.admin import Admin
 from trio_extreme.model.groups import GroupSummary
 from trio_extreme.model.values import Place
 
@@ -31,55 +27,48 @@ Keys of the JSON line: stream, group, result ("created", "existed", "updated" or
 
 
 @click.group("group", invoke_without_command=True)
-@click.pass_context
-def group(context: click.Context) -> None:
+def group() -> None:
     """Create, change or delete groups: consumers that share the events of a stream (watch --group)."""
-    if context.invoked_subcommand is None:
-        click.echo(context.get_help(), err=True)
-        context.exit(USAGE)
+    require_subcommand()
 
 
-def _group_command(name: str, short_help: str) -> Callable[[Callable[..., Any]], click.Command]:
+def _group_command(name: str, short_help: str) -> Decorator:
     """Return a decorator for a command that changes one group."""
-
-    def make(command: Callable[..., Any]) -> click.Command:
-        command = stream_argument(group_argument(json_option(url_option(command))))
-        return group.command(name, short_help=short_help, epilog=_EPILOG)(command)
-
-    return make
+    command = group.command(name, short_help=short_help, epilog=_EPILOG)
+    return combine(command, stream_argument, group_argument, json_option, url_option)
 
 
-async def _report(stream: str, group: str, result: str, *, as_json: bool) -> None:
+async def _report(stream: str, group: str, result: str) -> None:
     sentence = f"group {group} of stream {stream} {'already ' if result == 'existed' else 'was '}{result}"
-    await output.report({"stream": stream, "group": group, "result": result}, sentence, as_json=as_json)
+    await report_change({"stream": stream, "group": group, "result": result}, sentence)
 
 
 @_group_command("create", "Create a group.")
 @settings_options
-async def create(target: Target, *, stream: str, group: str, as_json: bool, **options: Any) -> None:
+async def create(target: Target, *, stream: str, group: str, **options: Any) -> None:
     """Create a group for a stream, which need not exist yet."""
     settings = make_settings(options)
     async with connect(target) as conn:
         await conn.create_persistent(stream, group, settings)
     if settings.start_from is Place.END:
         notice("it gets new events only; with --start-from start it also gets those that are already there")
-    await _report(stream, group, "created", as_json=as_json)
+    await _report(stream, group, "created")
 
 
 @_group_command("ensure", "Create a group if it does not exist.")
 @click.option("--update", is_flag=True, help="Change the settings of an existing group too.")
 @settings_options
-async def ensure(target: Target, *, stream: str, group: str, update: bool, as_json: bool, **options: Any) -> None:
+async def ensure(target: Target, *, stream: str, group: str, update: bool, **options: Any) -> None:
     """Create a group if it does not exist. An existing group keeps its settings, unless there is --update."""
     settings = make_settings(options)
     async with connect(target) as conn:
         is_new = await conn.ensure_persistent(stream, group, settings, update=update)
-    await _report(stream, group, "created" if is_new else "updated" if update else "existed", as_json=as_json)
+    await _report(stream, group, "created" if is_new else "updated" if update else "existed")
 
 
 @_group_command("update", "Change the settings of a group.")
 @settings_options
-async def update(target: Target, *, stream: str, group: str, as_json: bool, **options: Any) -> None:
+async def update(target: Target, *, stream: str, group: str, **options: Any) -> None:
     """Change all settings of a group: those that you do not name get their defaults.
 
     The group keeps its position in the stream. Its consumers are disconnected for a moment.
@@ -87,12 +76,12 @@ async def update(target: Target, *, stream: str, group: str, as_json: bool, **op
     settings = make_settings(options)
     async with connect(target) as conn:
         await conn.update_persistent(stream, group, settings)
-    await _report(stream, group, "updated", as_json=as_json)
+    await _report(stream, group, "updated")
 
 
 @_group_command("delete", "Delete a group.")
 @yes_option
-async def delete(target: Target, *, stream: str, group: str, yes: bool, as_json: bool) -> None:
+async def delete(target: Target, *, stream: str, group: str, yes: bool) -> None:
     """Delete a group with its position in the stream and its list of parked events.
 
     On a terminal it asks for confirmation. Elsewhere it needs --yes.
@@ -105,7 +94,7 @@ async def delete(target: Target, *, stream: str, group: str, yes: bool, as_json:
         await confirm("Delete it?")
     async with connect(target) as conn:
         await conn.delete_persistent(stream, group)
-    await _report(stream, group, "deleted", as_json=as_json)
+    await _report(stream, group, "deleted")
 
 
 # --- parked events
@@ -118,7 +107,7 @@ events), reason and added (why and when it was parked).
 {FORMAT_KEYS}"""
 _REPLAY_EPILOG = f"""\
 Keys of the JSON line: stream, group, result ("replayed").
-{PORT}"""
+{WEB_EPILOG}"""
 
 
 @group.command("parked", short_help="Print the events that a group has parked.", epilog=_PARKED_EPILOG)
@@ -127,28 +116,20 @@ Keys of the JSON line: stream, group, result ("replayed").
 @click.option("--count", type=click.IntRange(min=1), help="End after this many events.")
 @print_options
 @url_option
-async def parked(target: Target, *, stream: str, group: str, count: int | None, **printing: Any) -> None:
+async def parked(target: Target, *, stream: str, group: str, **printing: Any) -> None:
     """Print the events that a group has parked, oldest first.
 
     A group parks events that were retried too often, or that a consumer nacked with PARK. By default only members of
     $admins can see them.
     """
-    printer = make_printer(**printing)
-    found = 0
+    printer = EventPrinter(**printing)
     async with connect(target) as conn:
         name = f"$persistentsubscription-{stream}::{group}-parked"
         async for page in conn.read_stream(name, missing_ok=True, require_master=True).pages():
-            events = [event for event in page if printer.wants(event)][: None if count is None else count - found]
-            if printer.is_json:
-                for event in events:
-                    link = link_of(event)
-                    notes = notes_of(link, "reason", "added")
-                    await output.write(with_keys(printer.format(event), parked=link.number, **notes))
-            else:
-                await output.write(printer.show(events))
-            found += len(events)
-            if found == count:
+            await printer.print(page, lambda event: parked_keys(event, "reason", "added"))
+            if printer.is_done:
                 break
+    found = printer.printed
     notice(f"{found:,} parked; they are kept until group replay-parked" if found else "nothing is parked")
 
 
@@ -156,14 +137,12 @@ async def parked(target: Target, *, stream: str, group: str, count: int | None, 
 @stream_argument
 @group_argument
 @click.option("--stop-at", type=click.IntRange(min=1), metavar="N", help="Keep event N and later ones parked.")
-@json_option
-@url_option
-async def replay_parked(target: Target, *, stream: str, group: str, stop_at: int | None, as_json: bool) -> None:
+@admin_options
+async def replay_parked(admin: Admin, *, stream: str, group: str, stop_at: int | None) -> None:
     """Let a group send its parked events to consumers again. `group parked` prints N as `parked`."""
-    async with connect_web(target) as admin:
-        await admin.replay_parked(stream, group, stop_at=stop_at)
+    await admin.replay_parked(stream, group, stop_at=stop_at)
     sentence = f"group {group} of stream {stream} sends its parked events again"
-    await output.report({"stream": stream, "group": group, "result": "replayed"}, sentence, as_json=as_json)
+    await report_change({"stream": stream, "group": group, "result": "replayed"}, sentence)
 
 
 # --- the state of groups
@@ -172,25 +151,23 @@ async def replay_parked(target: Target, *, stream: str, group: str, stop_at: int
 _LIST_EPILOG = f"""\
 Keys of a JSON line: stream, group, status, consumers, in_flight, processed,
 checkpoint and last_known (event numbers, or null).
-{PORT}"""
+{WEB_EPILOG}"""
 _INFO_EPILOG = f"""\
 Keys of the JSON line: those of `group list`, and settings, connections, waiting and
 retrying (events), parked (how many, or null if the server does not say).
-{PORT}"""
+{WEB_EPILOG}"""
 
 
 @group.command("list", short_help="List groups.", epilog=_LIST_EPILOG)
 @click.argument("stream", type=parse_stream, required=False)
-@json_option
-@url_option
-async def list_groups(target: Target, *, stream: str | None, as_json: bool) -> None:
+@admin_options
+async def list_groups(admin: Admin, *, stream: str | None) -> None:
     """List all groups, or those of one stream, with their state."""
-    async with connect_web(target) as admin:
-        groups = await admin.groups(stream)
+    groups = await admin.groups(stream)
     if not groups:
         notice("there are no groups")
     for group in groups:
-        await output.write_line(asdict(group), _describe(group), as_json=as_json)
+        await write_result(asdict(group), _describe(group))
 
 
 def _describe(summary: GroupSummary) -> str:
@@ -205,23 +182,18 @@ def _describe(summary: GroupSummary) -> str:
 @group.command("info", short_help="Show a group.", epilog=_INFO_EPILOG)
 @stream_argument
 @group_argument
-@json_option
-@url_option
-async def info(target: Target, *, stream: str, group: str, as_json: bool) -> None:
+@admin_options
+async def info(admin: Admin, *, stream: str, group: str) -> None:
     """Show the settings of a group, its consumers, and how many events are waiting, in flight and parked."""
-    async with connect_web(target) as admin:
-        details = await admin.group(stream, group)
+    details = await admin.group(stream, group)
     keys: dict[str, Any] = asdict(details)
     settings = keys["settings"] or {}
     if isinstance(settings.get("start_from"), Place):
         settings["start_from"] = settings["start_from"].value
-    if as_json:
-        await output.write(dump(keys.pop("summary") | keys) + b"\n")
-        return
     lines = [_describe(details.summary), f"  {details.waiting:,} waiting, {details.retrying:,} waiting for a retry"]
     if details.parked is not None:
         lines.append(f"  {details.parked:,} parked")
     lines += [f"  {name}: {value}" for name, value in settings.items()]
     for one in details.connections:
         lines.append(f"  consumer {one.username} {one.name} at {one.address}: {one.in_flight:,} in flight")
-    await output.write("".join(f"{clean(line)}\n" for line in lines).encode())
+    await write_result(keys.pop("summary") | keys, *lines)

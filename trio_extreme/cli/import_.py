@@ -2,25 +2,22 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass, field
 from functools import partial
 from itertools import groupby
 from typing import NamedTuple
 
 import click
 
-from trio_extreme.cli.shared import output
 from trio_extreme.cli.shared.append_once import OnceWriter
-from trio_extreme.cli.shared.connecting import connect
-from trio_extreme.cli.shared.event_json import dump, parse_event
-from trio_extreme.cli.shared.expected_option import expected_option
-from trio_extreme.cli.shared.input import open_input, parse_items
-from trio_extreme.cli.shared.output import counted, json_option, notice
-from trio_extreme.cli.shared.progress_bar import ProgressBar
-from trio_extreme.cli.shared.stream_argument import parse_stream
-from trio_extreme.cli.shared.target import Target
+from trio_extreme.cli.shared.event_json import parse_event
+from trio_extreme.cli.shared.input import open_input
+from trio_extreme.cli.shared.options import batch_option, expected_option, json_option, parse_stream
+from trio_extreme.cli.shared.output import counted, notice, write_result
+from trio_extreme.cli.shared.progress_bar import progress_bar
+from trio_extreme.cli.shared.target import Target, connect
 from trio_extreme.cli.shared.url_option import url_option
-from trio_extreme.client.connection import Connection
 from trio_extreme.errors import InvalidArgument
 from trio_extreme.model.events import LINK_TYPE, NewEvent
 from trio_extreme.operations.validation import check_stream
@@ -55,12 +52,10 @@ class _Event(NamedTuple):
 @click.argument("file", type=click.Path(exists=True, dir_okay=False, allow_dash=True), required=False)
 @click.option("--stream", type=parse_stream, metavar="STREAM", help="Append all events to this stream.")
 @expected_option("Where each stream must be before the first event of the input. Only the input may follow there.")
-@click.option("--batch", type=click.IntRange(1, 10_000), default=500, help="How many events to append at once.")
+@batch_option
 @json_option
 @url_option
-async def import_(
-    target: Target, *, file: str | None, stream: str | None, expected: int, batch: int, as_json: bool
-) -> None:
+async def import_(target: Target, *, file: str | None, stream: str | None, expected: int, batch: int) -> None:
     """Append the events that `trio-extreme export` printed, from FILE or standard input, in their order.
 
     Each event is appended once, recognised by its id: events that are already in the stream are skipped. So you can
@@ -68,27 +63,23 @@ async def import_(
 
     The server assigns new event numbers and times. Everything else stays as it was exported.
     """
-    imported = _Import(expected, grpc=target.settings.grpc)
     with open_input(file) as source:
         async with connect(target) as conn:
+            importer = _Importer(partial(OnceWriter, conn, expected=expected, grpc=target.settings.grpc))
+
+            async def write_events(events: Sequence[_Event]) -> None:
+                for of_one_stream in _batches(events):
+                    await importer.write(of_one_stream)
+                show_progress(importer.seen if source.size is None else source.bytes_read)
+
             try:
-                with ProgressBar(percent=source.size is not None) as bar:
-                    bar.begin("importing", source.size)
-                    done = 0
-                    while items := await source.take(batch):
-                        events, wrong = parse_items(items, partial(_parse, stream=stream), _HINT)
-                        await imported.write(conn, events)
-                        if wrong is not None:
-                            raise wrong
-                        done += len(items)
-                        bar.show(done if source.size is None else source.bytes_read)
+                with progress_bar("importing", source.size, percent=source.size is not None) as show_progress:
+                    await source.parse_in_batches(batch, partial(_parse, stream=stream), write_events, _HINT)
             finally:
-                imported.report(to_others=stream is not None)
-    if as_json:
-        for name, writer in imported.writers.items():
-            first, last = (writer.first, writer.last) if writer.written else (None, None)
-            keys = {"stream": name, "imported": writer.written, "present": writer.present}
-            await output.write(dump(keys | {"first": first, "last": last}) + b"\n")
+                importer.report(is_renamed=stream is not None)
+    for name, writer in importer.writers.items():
+        keys = {"stream": name, "imported": writer.written, "present": writer.present}
+        await write_result(keys | {"first": writer.first, "last": writer.last})
 
 
 def _parse(text: str, stream: str | None) -> _Event:
@@ -101,42 +92,38 @@ def _parse(text: str, stream: str | None) -> _Event:
     return _Event(check_stream(stream), event, members.get("number"))
 
 
-class _Import:
+@dataclass
+class _Importer:
     """Writes events to their streams, and collects notices about them."""
 
-    def __init__(self, expected: int, *, grpc: bool) -> None:
-        self._grpc = grpc
-        self.writers: dict[str, OnceWriter] = {}
-        self._expected = expected
-        self._links = 0
-        # The notice about the first event that got another number.
-        self._renumbered = ""
+    make_writer: Callable[[str], OnceWriter]
+    writers: dict[str, OnceWriter] = field(default_factory=dict)
+    seen: int = 0
+    _links: int = 0
+    # The notice about the first event that got another number.
+    _renumbered: str = ""
 
-    async def write(self, conn: Connection, events: Sequence[_Event]) -> None:
-        """Write those that are missing."""
-        for batch in _batches(events):
-            stream = batch[0].stream
-            if stream not in self.writers:
-                self.writers[stream] = OnceWriter(conn, stream, self._expected, grpc=self._grpc)
-            additions = await self.writers[stream].write([item.event for item in batch])
-            if additions is None:
-                continue
-            self._links += sum(event.type == LINK_TYPE for event in additions.events)
-            before = {item.event.id_bytes: item.number for item in batch}
-            for number, event in enumerate(additions.events, additions.first):
-                old = before[event.id_bytes]
-                if isinstance(old, int) and old != number and not self._renumbered:
-                    self._renumbered = f"the server assigned new numbers: event {old} is now event {number} of {stream}"
+    async def write(self, batch: Sequence[_Event]) -> None:
+        stream = batch[0].stream
+        if stream not in self.writers:
+            self.writers[stream] = self.make_writer(stream)
+        old_numbers = {item.event.id_bytes: item.number for item in batch}
+        appended = await self.writers[stream].write([item.event for item in batch])
+        self.seen += len(batch)
+        for number, event in appended.items():
+            self._links += event.type == LINK_TYPE
+            old = old_numbers[event.id_bytes]
+            if isinstance(old, int) and old != number and not self._renumbered:
+                self._renumbered = f"the server assigned new numbers: event {old} is now event {number} of {stream}"
 
-    def report(self, *, to_others: bool) -> None:
-        """Report the result. `to_others` is whether the events went to another stream than before."""
+    def report(self, *, is_renamed: bool) -> None:
         written = sum(writer.written for writer in self.writers.values())
         present = sum(writer.present for writer in self.writers.values())
         skipped = f", {present:,} {'was' if present == 1 else 'were'} already there" if present else ""
         notice(f"{counted(written, 'event')} imported{skipped}")
         if self._renumbered:
             notice(self._renumbered)
-        if self._links and (self._renumbered or to_others):
+        if self._links and (self._renumbered or is_renamed):
             notice(f"{counted(self._links, 'link')} imported, which may now point to other events")
 
 

@@ -9,20 +9,18 @@ from typing import Any
 
 import click
 
-from trio_extreme.cli.shared import output
-from trio_extreme.cli.shared.connecting import connect
-from trio_extreme.cli.shared.errors import FAILED, USAGE, WRONG_VERSION, CommandFailed
+from trio_extreme.cli.shared.errors import FAILED, WRONG_VERSION, CommandFailed
 from trio_extreme.cli.shared.event_json import dump, read_object
-from trio_extreme.cli.shared.expected_option import expected_option
 from trio_extreme.cli.shared.input import open_input
 from trio_extreme.cli.shared.meta_options import Changes, change_options, describe
-from trio_extreme.cli.shared.output import clean, json_option, notice, quote
-from trio_extreme.cli.shared.stream_argument import owner_argument
-from trio_extreme.cli.shared.target import Target
+from trio_extreme.cli.shared.options import expected_option, json_option, parse_stream_or_log
+from trio_extreme.cli.shared.output import notice, quote, write_result
+from trio_extreme.cli.shared.running import require_subcommand
+from trio_extreme.cli.shared.target import Target, connect
 from trio_extreme.cli.shared.url_option import url_option
 from trio_extreme.errors import InvalidArgument, OutcomeUnknown, WrongExpectedVersion
 from trio_extreme.model.events import MAX_EVENT_SIZE
-from trio_extreme.model.metadata import StreamMetadata
+from trio_extreme.model.metadata import StreamMetadata, is_metastream, stream_of
 from trio_extreme.model.values import NO_STREAM
 
 _NOTHING = "nothing to change: name a setting, or add --replace to read all metadata from standard input."
@@ -50,28 +48,32 @@ before and after (all metadata; before is null if servers ignored it).
 """
 
 
+def _parse_owner(name: str) -> str:
+    if is_metastream(name):
+        raise click.BadParameter(f"{name!r} holds the metadata of {stream_of(name)!r}; use that name.")
+    return parse_stream_or_log(name)
+
+
+_owner_argument = click.argument("stream", type=_parse_owner, metavar="STREAM|'$all'")
+"""The stream, or `$all`, whose metadata is meant."""
+
+
 @click.group(invoke_without_command=True)
-@click.pass_context
-def meta(context: click.Context) -> None:
+def meta() -> None:
     """Show or change the metadata of a stream: its limits, rights, and your own keys."""
-    if context.invoked_subcommand is None:
-        click.echo(context.get_help(), err=True)
-        context.exit(USAGE)
+    require_subcommand()
 
 
 @meta.command("get", short_help="Show the metadata of a stream.", epilog=_GET_EPILOG)
-@owner_argument
+@_owner_argument
 @json_option
 @url_option
-async def get(target: Target, *, stream: str, as_json: bool) -> None:
+async def get(target: Target, *, stream: str) -> None:
     """Show the metadata of a stream, or the rights on '$all', the log of all streams."""
     async with connect(target) as conn:
         stored = await conn.get_metadata(stream)
-    if as_json:
-        keys = {"stream": stream, "version": stored.version, "metadata": _members(stored), "problem": stored.problem}
-        await output.write(dump(keys) + b"\n")
-    else:
-        await _write_table(stream, stored, describe(stored))
+    keys = {"stream": stream, "version": stored.version, "metadata": _members(stored), "problem": stored.problem}
+    await write_result(keys, *_table(stream, stored.version, describe(stored)))
     if stored.problem is not None:
         notice(
             f"servers ignore what is stored, because it cannot be read: {stored.problem}",
@@ -80,15 +82,13 @@ async def get(target: Target, *, stream: str, as_json: bool) -> None:
 
 
 @meta.command("set", short_help="Change the metadata of a stream.", epilog=_SET_EPILOG)
-@owner_argument
+@_owner_argument
 @change_options
 @click.option("--replace", is_flag=True, help="Replace all metadata by the JSON on standard input.")
 @expected_option("The version to change; by default the one that was just read.", default=None)
 @json_option
 @url_option
-async def set_(
-    target: Target, *, stream: str, replace: bool, expected: int | None, as_json: bool, **options: Any
-) -> None:
+async def set_(target: Target, *, stream: str, replace: bool, expected: int | None, **options: Any) -> None:
     """Change the metadata of a stream, or the rights on '$all', and show what changed. The rest stays.
 
     If somebody else changes it at the same moment, nothing is written, and you can repeat the command.
@@ -117,14 +117,10 @@ async def set_(
                 code = WRONG_VERSION if isinstance(error, WrongExpectedVersion) else FAILED
                 raise CommandFailed(str(error), hint, code) from error
             version = result.last
-    if as_json:
-        keys = {"stream": stream, "version": version, "changed": changed, "before": was, "after": now}
-        await output.write(dump(keys) + b"\n")
-    else:
-        had, has = describe(before), describe(after)
-        names = [name for name in had | has if had.get(name) != has.get(name)]
-        rows = {name: f"{had.get(name, '-')} → {has.get(name, '-')}" for name in names}
-        await _write_table(stream, after.replace(version=version), rows)
+    had, has = describe(before), describe(after)
+    rows = {key: f"{had.get(key, '-')} → {has.get(key, '-')}" for key in had | has if had.get(key) != has.get(key)}
+    keys = {"stream": stream, "version": version, "changed": changed, "before": was, "after": now}
+    await write_result(keys, *_table(stream, version, rows))
     if version == before.version:
         notice("nothing had to be changed, and nothing was written")
 
@@ -155,9 +151,7 @@ def _members(metadata: StreamMetadata) -> dict[str, Any] | None:
     return None if metadata.problem is not None else json.loads(metadata.to_json())
 
 
-async def _write_table(stream: str, metadata: StreamMetadata, rows: Mapping[str, str]) -> None:
-    has_none = metadata.version == NO_STREAM
-    title = f"{stream} has no metadata" if has_none else f"metadata of {stream}, version {metadata.version}"
+def _table(stream: str, version: int | None, rows: Mapping[str, str]) -> list[str]:
+    title = f"{stream} has no metadata" if version == NO_STREAM else f"metadata of {stream}, version {version}"
     width = max(map(len, rows), default=0)
-    lines = [title, *(f"  {name:<{width}}  {text}" for name, text in rows.items())]
-    await output.write("".join(f"{clean(line)}\n" for line in lines).encode())
+    return [title, *(f"  {name:<{width}}  {text}" for name, text in rows.items())]

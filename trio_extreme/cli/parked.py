@@ -7,18 +7,14 @@ from typing import Any
 
 import click
 
-from trio_extreme.cli.shared import output
-from trio_extreme.cli.shared.connecting import connect
 from trio_extreme.cli.shared.errors import CommandFailed
-from trio_extreme.cli.shared.event_json import created_text, dump, to_line, with_keys
-from trio_extreme.cli.shared.output import clean, counted, json_option, notice
-from trio_extreme.cli.shared.parked_links import link_of, notes_of
-from trio_extreme.cli.shared.stream_argument import parse_stream, stream_argument
-from trio_extreme.cli.shared.target import Target
+from trio_extreme.cli.shared.event_json import created_text, dump, parked_keys, to_line
+from trio_extreme.cli.shared.options import json_option, parse_stream, stream_argument
+from trio_extreme.cli.shared.output import counted, notice, wants_json, write, write_result, write_text
+from trio_extreme.cli.shared.target import Target, connect
 from trio_extreme.cli.shared.url_option import url_option
 from trio_extreme.client.connection import Connection
 from trio_extreme.model.events import LINK_TYPE, Event, NewEvent
-from trio_extreme.model.values import ANY
 
 _EPILOG = """\
 Keys of a JSON line: parked (its number in STREAM), stream, number and type of the
@@ -38,68 +34,54 @@ is).
 @json_option
 @url_option
 async def parked(
-    target: Target,
-    *,
-    stream: str,
-    action: str | None,
-    numbers: tuple[int, ...],
-    show: int | None,
-    to: str | None,
-    as_json: bool,
+    target: Target, *, stream: str, action: str | None, numbers: tuple[int, ...], show: int | None, to: str | None
 ) -> None:
     """Print what a listener with Park(STREAM) has parked, oldest first, and why.
 
     With replay, append links to the events N to TARGET, which a listener must follow, in this order. The events stay
     parked in STREAM.
     """
-    problem = None
     if action is None and to is not None:
-        problem = "--to needs replay: parked STREAM replay N --to TARGET."
-    elif action is not None and (not numbers or to is None):
-        problem = "replay needs the numbers of links, and a stream: parked STREAM replay N --to TARGET."
-    elif to == stream:
-        problem = f"--to must be a stream that a listener follows, not {to!r}, where the events are parked."
-    elif action is not None and show is not None:
-        problem = "--show prints and replay appends: use one of them."
-    if problem is not None:
-        raise click.UsageError(problem)
+        raise click.UsageError("--to needs replay: parked STREAM replay N --to TARGET.")
+    if action is not None and (not numbers or to is None):
+        raise click.UsageError("replay needs the numbers of links, and a stream: parked STREAM replay N --to TARGET.")
+    if to == stream:
+        raise click.UsageError(
+            f"--to must be a stream that a listener follows, not {to!r}, where the events are parked."
+        )
+    if action is not None and show is not None:
+        raise click.UsageError("--show prints and replay appends: use one of them.")
     async with connect(target) as conn:
         if to is not None:
-            await _replay(conn, stream, to, tuple(dict.fromkeys(numbers)), as_json=as_json)
+            await _replay(conn, stream, to, tuple(dict.fromkeys(numbers)))
         elif show is not None:
-            await _show(await conn.read_event(stream, show, require_master=True), as_json=as_json)
+            await _show(await conn.read_event(stream, show, require_master=True))
         else:
-            await _list(conn, stream, as_json=as_json)
+            await _list(conn, stream)
 
 
-async def _list(conn: Connection, stream: str, *, as_json: bool) -> None:
+async def _list(conn: Connection, stream: str) -> None:
     found = 0
     async for event in conn.read_stream(stream, missing_ok=True, require_master=True):
         found += 1
-        what, why = _identity(event), _reason(event)
-        words = [
-            f"{why['parked']}",
-            f"{what['stream']}/{what['number']}",
-            f"{what['type'] or 'gone'}",
-            f"{why['added']}"[:19] + "Z",
-            f"{why['error'] or '?'}: {why['reason'] or ''}",
-        ]
-        await output.write_line({"parked": why["parked"]} | what | why, "  ".join(words), as_json=as_json)
+        keys: dict[str, Any] = {"parked": (event.link or event).number} | _identity(event) | _reason(event)
+        which = f"{keys['parked']}  {keys['stream']}/{keys['number']}  {keys['type'] or 'gone'}"
+        await write_result(keys, f"{which}  {keys['added'][:19]}Z  {keys['error'] or '?'}: {keys['reason'] or ''}")
     notice(f"{found:,} parked; replay leaves them here" if found else "nothing is parked")
 
 
-async def _show(event: Event, *, as_json: bool) -> None:
+async def _show(event: Event) -> None:
     """Print everything that is known about an event, on a terminal one thing per line."""
-    if as_json:
-        await output.write(with_keys(to_line(event), **_reason(event)))
+    if wants_json():
+        await write(to_line(event, **_reason(event)))
     else:
         known = _identity(event) | {"id": event.id, "created": created_text(event)} | _reason(event)
         lines = [f"{name}: {value}" for name, value in known.items() if value is not None]
         for name, content in (("metadata", event.metadata), ("data", event.data)):
             lines += [f"{name}:", *(f"  {line}" for line in content.decode("utf-8", "replace").split("\n"))]
-        await output.write("".join(f"{clean(line)}\n" for line in lines).encode())
+        await write_text(*lines)
     if not event.resolved:
-        notice(_gone(event))
+        notice(_describe_missing(event))
 
 
 def _identity(event: Event) -> dict[str, Any]:
@@ -114,36 +96,32 @@ def _identity(event: Event) -> dict[str, Any]:
 
 def _reason(event: Event) -> dict[str, Any]:
     """Return who parked an event, why and when."""
-    link = link_of(event)
-    return {"parked": link.number, **notes_of(link, "listener", "error", "reason"), "added": created_text(link)}
+    return parked_keys(event, "listener", "error", "reason") | {"added": created_text(event.link or event)}
 
 
-def _gone(event: Event) -> str:
+def _describe_missing(event: Event) -> str:
     what = _identity(event)
     return f"{what['stream']}/{what['number']}, to which link {event.number} points, does not exist any more"
 
 
-async def _replay(conn: Connection, stream: str, to: str, numbers: Sequence[int], *, as_json: bool) -> None:
-    appended = 0
+async def _replay(conn: Connection, stream: str, to: str, numbers: Sequence[int]) -> None:
     # All are read before the first is appended, so that a wrong number changes nothing.
     events = []
     for number in numbers:
         event = await conn.read_event(stream, number, require_master=True)
         if not event.resolved or event.link is None:
-            why = f"event {number} of {stream!r} is not a link" if event.resolved else _gone(event)
+            why = f"event {number} of {stream!r} is not a link" if event.resolved else _describe_missing(event)
             raise CommandFailed(f"{why}; nothing was appended", "the same command without that number")
-        events.append(event)
-    for event in events:
-        link = link_of(event)
+        events.append((event, event.link))
+    for appended, (event, link) in enumerate(events, 1):
         # A new event id makes sure that an event which is replayed twice is handled twice.
         copy = NewEvent(LINK_TYPE, link.data, dump({"replayed": f"{link.number}@{link.stream}"}))
-        result = await conn.append(to, copy, expected=ANY)
-        appended += 1
+        result = await conn.append(to, copy)
         line = {"parked": link.number, "stream": event.stream, "number": event.number}
         words = f"{link.number}  {event.stream}/{event.number} -> {to}/{result.last}"
         try:
-            await output.write_line(line | {"to": to, "appended": result.last}, words, as_json=as_json)
+            await write_result(line | {"to": to, "appended": result.last}, words)
         except BrokenPipeError:
             msg = f"standard output was closed after {counted(appended, 'link')} had been appended"
             raise CommandFailed(msg, "the same command with >/dev/null, for the rest") from None
-    notice(f"{counted(appended, 'link')} appended to {to}; the events stay parked in {stream}")
+    notice(f"{counted(len(events), 'link')} appended to {to}; the events stay parked in {stream}")

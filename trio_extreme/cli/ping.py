@@ -5,10 +5,9 @@ from __future__ import annotations
 import click
 import trio
 
-from trio_extreme.cli.shared import output
-from trio_extreme.cli.shared.connecting import connect
-from trio_extreme.cli.shared.output import json_option
-from trio_extreme.cli.shared.target import Target
+from trio_extreme.cli.shared.options import json_option
+from trio_extreme.cli.shared.output import write_result
+from trio_extreme.cli.shared.target import Target, connect
 from trio_extreme.cli.shared.url_option import url_argument
 
 _EPILOG = """\
@@ -23,7 +22,7 @@ _EPILOG = """\
 @click.option("--interval", type=click.FloatRange(0), default=1.0, help="Seconds between pings.")
 @json_option
 @url_argument
-async def ping(target: Target, *, count: int, interval: float, as_json: bool) -> None:
+async def ping(target: Target, *, count: int, interval: float) -> None:
     """Connect as the user in the URL, send pings, and print how long each took."""
     async with connect(target) as conn:
         for number in range(1, count + 1):
@@ -31,6 +30,6 @@ async def ping(target: Target, *, count: int, interval: float, as_json: bool) ->
             node = getattr(await anext(conn.changes()), "host", None)
             keys = {"number": number, "seconds": round(seconds, 6), "host": node}
             words = f"{number}: {seconds * 1000:.2f} ms from {node or target.address}"
-            await output.write_line(keys, words, as_json=as_json)
+            await write_result(keys, words)
             if number < count:
                 await trio.sleep(interval)

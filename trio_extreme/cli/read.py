@@ -6,26 +6,18 @@ from typing import Any
 
 import click
 
-from trio_extreme.cli.shared import output
-from trio_extreme.cli.shared.connecting import connect
-from trio_extreme.cli.shared.event_output import FORMAT_KEYS, JSON_KEYS, make_printer, print_options
+from trio_extreme.cli.shared.event_output import FORMAT_KEYS, JSON_KEYS, EventPrinter, print_options
 from trio_extreme.cli.shared.filter_options import filter_options, make_filter, regex_explained
-from trio_extreme.cli.shared.from_option import check_direction, check_start, find_start, parse_start
-from trio_extreme.cli.shared.stream_argument import stream_or_log_argument
-from trio_extreme.cli.shared.target import Target
+from trio_extreme.cli.shared.from_option import check_direction, check_start, find_start, from_option
+from trio_extreme.cli.shared.options import stream_or_log_argument
+from trio_extreme.cli.shared.target import Target, connect
 from trio_extreme.cli.shared.url_option import url_option
 from trio_extreme.model.values import ALL
 
 
 @click.command(short_help="Print events.", epilog=JSON_KEYS + "\n" + FORMAT_KEYS)
 @stream_or_log_argument
-@click.option(
-    "--from",
-    "start",
-    type=parse_start,
-    metavar="PLACE",
-    help="Where to begin: an event number, start, end, or -100 for the last hundred.",
-)
+@from_option()
 @click.option("--count", type=click.IntRange(min=1), help="Print at most this many events.")
 @click.option("--backwards", is_flag=True, help="Read towards the start.")
 @filter_options
@@ -36,7 +28,6 @@ async def read(
     *,
     stream: str,
     start: Any,
-    count: int | None,
     backwards: bool,
     filter_streams: str | None,
     filter_types: str | None,
@@ -49,17 +40,17 @@ async def read(
     """
     check_start(stream, start)
     check_direction(start, backwards=backwards)
-    chosen = make_filter(stream, filter_streams=filter_streams, filter_types=filter_types)
-    printer = make_printer(**printing)
+    chosen = make_filter(stream, filter_streams, filter_types)
+    printer = EventPrinter(**printing)
     with regex_explained(chosen):
         async with connect(target) as conn:
             start = await find_start(conn, stream, start, chosen)
             # With --types, more events have to be read than printed.
-            how: dict[str, Any] = {"start": start, "backwards": backwards, "count": None if printer.types else count}
+            count = None if printer.types else printer.count
+            how: dict[str, Any] = {"start": start, "backwards": backwards, "count": count}
             reader: Any = conn.read_all(filter=chosen, **how) if stream == ALL else conn.read_stream(stream, **how)
             async with reader:
                 async for page in reader.pages():
-                    events = [event for event in page if printer.wants(event)][:count]
-                    await output.write(printer.show(events))
-                    if count is not None and not (count := count - len(events)):
+                    await printer.print(page)
+                    if printer.is_done:
                         return

@@ -2,24 +2,22 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from dataclasses import asdict, dataclass
-from typing import Any
+from operator import attrgetter
 
 import click
 from rich import box
-from rich.console import Console
 from rich.table import Table
 from rich.text import Text
 
-from trio_extreme.cli.shared import output
-from trio_extreme.cli.shared.connecting import connect
 from trio_extreme.cli.shared.event_json import created_text, dump
-from trio_extreme.cli.shared.output import clean, counted, json_option, notice
-from trio_extreme.cli.shared.progress_bar import ProgressBar
-from trio_extreme.cli.shared.stream_argument import is_system_stream
-from trio_extreme.cli.shared.target import Target
+from trio_extreme.cli.shared.event_output import terminal_console
+from trio_extreme.cli.shared.options import json_option
+from trio_extreme.cli.shared.output import clean, counted, notice, wants_json, write
+from trio_extreme.cli.shared.progress_bar import progress_bar
+from trio_extreme.cli.shared.target import Target, connect
 from trio_extreme.cli.shared.url_option import url_option
 from trio_extreme.model.events import TOMBSTONE_TYPE, LogEvent
 from trio_extreme.model.metadata import is_metastream, stream_of
@@ -27,8 +25,8 @@ from trio_extreme.model.values import MAX_NUMBER
 
 SOFT, HARD = "soft", "hard"
 NAME_WIDTH = 20
-"""Characters that the names of streams have at least in a table."""
-WHOLE_STREAM = (2**31 - 1, MAX_NUMBER)
+"""The minimum width of the column of stream names."""
+SOFT_DELETE_MARKS = (2**31 - 1, MAX_NUMBER)
 """`$tb` in the metadata of a soft-deleted stream: the first on 3.9, the second on later servers."""
 
 _EPILOG = """\
@@ -48,13 +46,6 @@ class _Row:
     deleted: str | None = None
 
 
-_ORDERS: dict[str, Callable[[_Row], Any]] = {
-    "events": lambda row: row.events,
-    "size": lambda row: row.bytes,
-    "written": lambda row: row.written,
-}
-
-
 @click.command("report", short_help="List all streams with their size.", epilog=_EPILOG)
 @click.option(
     "--sort",
@@ -66,7 +57,7 @@ _ORDERS: dict[str, Callable[[_Row], Any]] = {
 @click.option("--include-system", is_flag=True, help="Include streams whose names begin with $.")
 @json_option
 @url_option
-async def report(target: Target, *, sort: str, top: int | None, include_system: bool, as_json: bool) -> None:
+async def report(target: Target, *, sort: str, top: int | None, include_system: bool) -> None:
     """List the streams of the log with their number of events, their size, and when they were last written.
 
     It reads the whole log, which by default only members of $admins may do. Deleted and truncated events count until
@@ -75,24 +66,23 @@ async def report(target: Target, *, sort: str, top: int | None, include_system: 
     found: dict[str, _Row] = {}
     async with connect(target) as conn:
         end = await conn.head()
-        with ProgressBar(percent=True) as bar:
-            bar.begin("reading the log", end.commit)
+        with progress_bar("reading the log", end.commit) as show_progress:
             async with conn.read_all() as reader:
                 async for page in reader.pages():
-                    _count(found, page, include_system=include_system)
-                    bar.show(page[-1].position.commit)
+                    _add_to_rows(found, page, include_system=include_system)
+                    show_progress(page[-1].position.commit)
                     if page[-1].position >= end:
                         break
     rows = sorted(found.values(), key=lambda row: row.stream)
     if sort != "name":
-        rows.sort(key=_ORDERS[sort], reverse=True)
+        rows.sort(key=attrgetter("bytes" if sort == "size" else sort), reverse=True)
     shown = rows[:top]
-    await output.write(b"".join(dump(asdict(row)) + b"\n" for row in shown) if as_json else _table(shown))
-    size = _size(sum(row.bytes for row in rows))
+    await write(b"".join(dump(asdict(row)) + b"\n" for row in shown) if wants_json() else _table(shown))
+    size = _format_size(sum(row.bytes for row in rows))
     notice(f"{counted(len(rows), 'stream')}, {counted(sum(row.events for row in rows), 'event')}, {size}")
 
 
-def _count(rows: dict[str, _Row], page: Iterable[LogEvent], *, include_system: bool) -> None:
+def _add_to_rows(rows: dict[str, _Row], page: Iterable[LogEvent], *, include_system: bool) -> None:
     newest: dict[str, LogEvent] = {}
     for event in page:
         stream = event.stream
@@ -102,9 +92,9 @@ def _count(rows: dict[str, _Row], page: Iterable[LogEvent], *, include_system: b
             if row is not None and row.deleted != HARD:
                 with suppress(ValueError):
                     metadata = event.json()
-                    hides_all = isinstance(metadata, dict) and metadata.get("$tb") in WHOLE_STREAM
+                    hides_all = isinstance(metadata, dict) and metadata.get("$tb") in SOFT_DELETE_MARKS
                     row.deleted = SOFT if hides_all else None
-        if is_system_stream(stream) and not include_system:
+        if stream.startswith("$") and not include_system:
             continue
         row = rows.get(stream)
         if row is None:
@@ -122,14 +112,14 @@ def _count(rows: dict[str, _Row], page: Iterable[LogEvent], *, include_system: b
 
 def _table(rows: Sequence[_Row]) -> bytes:
     """Return a table with the columns for which a narrow terminal has room after the names."""
-    console = Console(width=Console().width, force_terminal=True, highlight=False)
+    console = terminal_console()
     table = Table(box=box.SIMPLE)
     table.add_column("stream", overflow="fold")
     shown = [[clean(row.stream) for row in rows]]
     room = console.width - NAME_WIDTH
     for heading, texts in {
         "events": [f"{row.events:,}" for row in rows],
-        "size": [_size(row.bytes) for row in rows],
+        "size": [_format_size(row.bytes) for row in rows],
         "last write": [f"{row.written[:19]}Z" for row in rows],
         "deleted": [row.deleted or "" for row in rows],
     }.items():
@@ -146,7 +136,7 @@ def _table(rows: Sequence[_Row]) -> bytes:
     return capture.get().encode()
 
 
-def _size(size: float) -> str:
+def _format_size(size: float) -> str:
     """Return `999 B`, `1.2 MB`."""
     for unit in ("B", "kB", "MB", "GB"):
         if size < 1000:  # noqa: PLR2004 - each unit is a thousand of the one before

@@ -10,9 +10,10 @@ from keyword import iskeyword
 import click
 
 from trio_extreme import __version__
-from trio_extreme.cli.shared.errors import FAILED, USAGE
+from trio_extreme.cli.shared.errors import FAILED
+from trio_extreme.cli.shared.log import set_up_log
 from trio_extreme.cli.shared.output import notice
-from trio_extreme.cli.shared.running import INTERRUPTED, set_up_log
+from trio_extreme.cli.shared.running import INTERRUPTED, require_subcommand
 
 NAME = "trio-extreme"
 _NAMES = (
@@ -56,16 +57,13 @@ NO_COLOR               turns colours off
     invoke_without_command=True,
 )
 @click.version_option(__version__, prog_name=NAME)
-@click.pass_context
-def commands(context: click.Context) -> None:
+def commands() -> None:
     """Append to, read and watch the streams of an Event Store over its TCP protocol.
 
     Results go to standard output: as text on a terminal, as JSON lines elsewhere. Everything else goes to standard
     error.
     """
-    if context.invoked_subcommand is None:
-        click.echo(context.get_help(), err=True)
-        context.exit(USAGE)
+    require_subcommand()
 
 
 def run_command_line(arguments: Sequence[str] | None = None) -> int:

@@ -4,20 +4,19 @@ from __future__ import annotations
 
 import errno
 import ssl
-from collections.abc import Callable, Container, Mapping, Sequence
-from contextlib import AbstractAsyncContextManager, AsyncExitStack
-from functools import partial
+from collections.abc import Container, Mapping
+from contextlib import AsyncExitStack
 from typing import Any, NoReturn
 
 import click
 import trio
 
 from trio_extreme.browsing import LOCAL_HOSTS, PATH, make_page
-from trio_extreme.cli.shared import output
 from trio_extreme.cli.shared.errors import CommandFailed
-from trio_extreme.cli.shared.event_json import dump
-from trio_extreme.cli.shared.output import json_option, notice, quote
+from trio_extreme.cli.shared.options import flag_of, json_option
+from trio_extreme.cli.shared.output import is_given, notice, quote, write_result
 from trio_extreme.cli.shared.running import run
+from trio_extreme.cli.shared.target import PORT, WEB_PORT
 from trio_extreme.cli.shared.version_option import SERVERS, version_option
 from trio_extreme.client.admin import open_admin
 from trio_extreme.client.connection import open_connection
@@ -28,8 +27,7 @@ from trio_extreme.errors import InvalidArgument
 from trio_extreme.model.nodes import join_address
 from trio_extreme.model.values import Credentials
 
-PORT, HTTP_PORT = 1113, 2113
-NONE = -1
+NO_PORT = -1
 """`--http-port none`."""
 
 _FILE = click.Path(exists=True, dir_okay=False, readable=True)
@@ -47,7 +45,7 @@ TRIO_EXTREME_USERS  users as for --user, with spaces between them; unlike
 
 
 def _parse_port(text: str) -> int:
-    return NONE if text == "none" else click.IntRange(0, 65_535)(text)
+    return NO_PORT if text == "none" else click.IntRange(0, 65_535)(text)
 
 
 def _parse_user(text: str) -> tuple[str, User]:
@@ -73,7 +71,7 @@ def _parse_user(text: str) -> tuple[str, User]:
 )
 @click.option("--host", default="127.0.0.1", help="The address to listen at; 0.0.0.0 means all of this machine.")
 @version_option("The server to imitate; see below.")
-@click.option("--persist", type=click.Path(), metavar="FILE", help="Keep the events in this file.")
+@click.option("--persist", "path", type=click.Path(), metavar="FILE", help="Keep the events in this file.")
 @click.option("--projections", is_flag=True, help="Run the standard ones: $ce-..., $et-..., $streams, $category-....")
 @click.option("--gossip-on-single-node", is_flag=True, help="Answer /gossip on versions before 20.6 too.")
 @click.option(
@@ -101,118 +99,102 @@ def serve(
     *,
     port: int,
     http_port: int | None,
-    host: str,
-    version: str,
-    persist: str | None,
-    projections: bool,
-    gossip_on_single_node: bool,
     size: int | None,
-    users: Sequence[tuple[str, User]],
     tls_cert: str | None,
     tls_key: str | None,
     https: bool,
-    insecure: bool,
-    as_json: bool,
+    **options: Any,
 ) -> int:
     """Run an Event Store-compatible node until Ctrl-C, for development and tests.
 
     It keeps events in memory, or in a file with --persist. The users are admin and ops, both with the password
     changeit, and those of --user.
     """
-    has_tcp = find_version(version).has_tcp
+    has_tcp = find_version(options["version"]).has_tcp
     if not has_tcp:
         # Such a server has one port, so either option can name it.
         if http_port is None:
-            http_port = HTTP_PORT if port == PORT else port
+            http_port = port if is_given("port") else WEB_PORT
         port, https = 0, https or tls_cert is not None
     elif http_port is None:
-        http_port = HTTP_PORT if port else 0
+        http_port = WEB_PORT if port else 0
     context = _load_certificate(tls_cert, tls_key, https=https)
-    options: dict[str, Any] = {"port": port, "host": host, "version": version, "users": dict(users)}
-    options |= {"tls": context if has_tcp else None, "http_tls": context if https else None, "insecure": insecure}
-    keys: dict[str, Any] = {"tls": context is not None, "https": https}
-    if size is None:
-        keys = {"persist": persist} | keys
-        options |= {"path": persist, "projections": projections, "gossip_on_single_node": gossip_on_single_node}
-        start: Any = partial(open_node, http_port=None if http_port == NONE else http_port, **options)
+    options |= {"port": port, "http_port": None if http_port == NO_PORT else http_port, "users": dict(options["users"])}
+    options |= {"tls": context if has_tcp else None, "http_tls": context if https else None}
+    if size is not None:
+        for name in ("path", "projections", "gossip_on_single_node"):
+            if options.pop(name):
+                raise click.UsageError(
+                    f"{'--persist' if name == 'path' else flag_of(name)} does not work with --cluster."
+                )
+        if http_port == NO_PORT:
+            raise click.UsageError("--http-port none does not work with --cluster.")
+
+    async def serve_until_cancelled() -> None:
+        async with AsyncExitStack() as stack:
+            try:
+                opening = open_node(**options) if size is None else open_cluster(size, **options)
+                server: Node | Cluster = await stack.enter_async_context(opening)
+            except OSError as error:
+                raise _explain_refusal(error, range(http_port, http_port + (size or 1))) from error
+            security = {"tls": context is not None, "https": https}
+            keys = _announce(server, options["users"], options.get("path"), **security)
+            await _show_page(stack, server, **security)
+            await write_result(keys | security)
+            await trio.sleep_forever()
+
+    return run(serve_until_cancelled)
+
+
+def _announce(
+    server: Node | Cluster, users: Mapping[str, User], path: str | None, *, tls: bool, https: bool
+) -> dict[str, Any]:
+    """Print how to reach a node or a cluster, and return the same as keys of the JSON line."""
+    nodes = server.nodes if isinstance(server, Cluster) else (server,)
+    node = nodes[0]
+    # A password that the user has chosen is not shown.
+    password = None if "admin" in users else node.settings.password
+    login = "admin@" if password is None else f"admin:{password}@"
+    if node.store.version.allows_anonymous:
+        login = ""
+    if node.port:
+        scheme, query = "eventstores" if tls else "eventstore", ""
     else:
-        start = partial(open_cluster, size, http_port=http_port, **options)
-        for option, is_given in {
-            "--persist": persist,
-            "--projections": projections,
-            "--gossip-on-single-node": gossip_on_single_node,
-            "--http-port none": http_port == NONE,
-        }.items():
-            if is_given:
-                raise click.UsageError(f"{option} does not work with --cluster.")
-    http_ports = range(http_port, http_port + (size or 1))
-    return run(partial(_serve, start, http_ports, dict(users), keys, as_json=as_json))
-
-
-async def _serve(
-    start: Callable[[], AbstractAsyncContextManager[Node | Cluster]],
-    http_ports: Container[int],
-    users: Mapping[str, User],
-    keys: Mapping[str, Any],
-    *,
-    as_json: bool,
-) -> None:
-    """Run a node or a cluster until Ctrl-C, and print how to reach it. `keys` are the last ones of the JSON line."""
-    async with AsyncExitStack() as stack:
-        try:
-            server = await stack.enter_async_context(start())
-        except OSError as error:
-            raise _explain_refusal(error, http_ports) from error
-        nodes = server.nodes if isinstance(server, Cluster) else (server,)
-        node = nodes[0]
-        # A password that the user has chosen is not shown.
-        password = None if "admin" in users else node.settings.password
-        login = "admin@" if password is None else f"admin:{password}@"
-        if node.store.version.allows_anonymous:
-            login = ""
+        # It speaks gRPC only, on the port of its web interface.
+        scheme, query = "esdb", "" if https else "?tls=false"
+    web = [join_address(one.host, one.http_port or 0) for one in nodes]
+    addresses = [join_address(one.host, one.port) for one in nodes] if node.port else web
+    web_scheme, how = "https" if https else "http", " with TLS" if tls else ""
+    endpoints = [{"host": one.host, "port": one.port or None, "http_port": one.http_port} for one in nodes]
+    keys: dict[str, Any] = {"version": node.version, "username": "admin", "password": password}
+    if isinstance(server, Cluster):
+        notice(f"a cluster of {len(nodes)}{how}, each Event Store {node.version}, logs in memory; Ctrl-C ends")
+        for one, address, page in zip(nodes, addresses, web, strict=True):
+            role = " (master)" if one is server.master else ""
+            notice(f"node at {address}, web interface {web_scheme}://{page}/gossip{role}")
         if node.port:
-            scheme, query = "eventstores" if keys["tls"] else "eventstore", ""
-        else:
-            # It speaks gRPC only, on the port of its web interface.
-            scheme, query = "esdb", "" if keys["https"] else "?tls=false"
-        web = [join_address(one.host, one.http_port or 0) for one in nodes]
-        addresses = [join_address(one.host, one.port) for one in nodes] if node.port else web
-        web_scheme, how = "https" if keys["https"] else "http", " with TLS" if keys["tls"] else ""
-        places: list[dict[str, Any]] = [
-            {"host": one.host, "port": one.port or None, "http_port": one.http_port} for one in nodes
-        ]
-        if isinstance(server, Cluster):
-            notice(f"a cluster of {len(nodes)}{how}, each Event Store {node.version}, logs in memory; Ctrl-C ends")
-            for one, address, page in zip(nodes, addresses, web, strict=True):
-                role = " (master)" if one is server.master else ""
-                notice(f"node at {address}, web interface {web_scheme}://{page}/gossip{role}")
-            if node.port:
-                scheme += "+seeds"
-                # Gossip uses TLS like the nodes, unless the URL says otherwise.
-                query = "?gossip_tls=false" if keys["tls"] and not keys["https"] else ""
-            url = f"{scheme}://{login}{','.join(web)}{query}"
-            line: dict[str, Any] = {"nodes": places, "url": url}
-        else:
-            where = keys["persist"] or "memory"
-            notice(f"listening at {addresses[0]}{how} as Event Store {node.version}, its log in {where}; Ctrl-C ends")
-            if node.http_port is not None:
-                notice(f"web interface: {web_scheme}://{web[0]}/info")
-            line = places[0]
-            url = f"{scheme}://{login}{addresses[0]}{query}"
-        flag = "" if url == f"eventstore://{join_address(node.host, PORT)}" else f" --url {quote(url)}"
-        if users:
-            accounts = {name: user for name, user in with_default_users(users).items() if name in users}
-            words = [f"{name} ({', '.join(user.groups) or 'no groups'})" for name, user in accounts.items()]
-            notice(f"users: {', '.join(words)}")
-        notice(
-            f"try: trio-extreme watch people{flag}",
-            f"""     trio-extreme append people PersonCreated '{{"name": "Pera"}}'{flag}""",
-        )
-        await _show_page(stack, server, tls=keys["tls"], https=keys["https"])
-        if as_json:
-            line |= {"version": node.version, "username": "admin", "password": password, **keys}
-            await output.write(dump(line) + b"\n")
-        await trio.sleep_forever()
+            scheme += "+seeds"
+            # Gossip uses TLS like the nodes, unless the URL says otherwise.
+            query = "?gossip_tls=false" if tls and not https else ""
+        url = f"{scheme}://{login}{','.join(web)}{query}"
+        keys = {"nodes": endpoints, "url": url, **keys}
+    else:
+        where = path or "memory"
+        notice(f"listening at {addresses[0]}{how} as Event Store {node.version}, its log in {where}; Ctrl-C ends")
+        if node.http_port is not None:
+            notice(f"web interface: {web_scheme}://{web[0]}/info")
+        keys = {**endpoints[0], **keys, "persist": path}
+        url = f"{scheme}://{login}{addresses[0]}{query}"
+    flag = "" if url == f"eventstore://{join_address(node.host, PORT)}" else f" --url {quote(url)}"
+    if users:
+        accounts = {name: user for name, user in with_default_users(users).items() if name in users}
+        words = [f"{name} ({', '.join(user.groups) or 'no groups'})" for name, user in accounts.items()]
+        notice(f"users: {', '.join(words)}")
+    notice(
+        f"try: trio-extreme watch people{flag}",
+        f"""     trio-extreme append people PersonCreated '{{"name": "Pera"}}'{flag}""",
+    )
+    return keys
 
 
 async def _show_page(stack: AsyncExitStack, server: Node | Cluster, *, tls: bool, https: bool) -> None:
@@ -245,18 +227,22 @@ def _explain_refusal(error: OSError, http_ports: Container[int]) -> CommandFaile
     return CommandFailed(f"cannot listen at {host}:{port}: {error.strerror or error}", "trio-extreme serve --port 0")
 
 
-# --- TLS
-
-
 def _load_certificate(cert: str | None, key: str | None, *, https: bool) -> ssl.SSLContext | None:
     """Return the server's side of TLS, or None without a certificate. Raises `click.UsageError`."""
     if cert is None:
         if key is not None or https:
             raise click.UsageError(f"{'--https' if key is None else '--tls-key'} needs a certificate: add --tls-cert.")
         return None
+
+    def refuse_password() -> NoReturn:
+        # Otherwise OpenSSL would ask for it on the terminal.
+        file = key or cert
+        msg = f"--tls-key: the key in {file} has a password; `openssl pkey -in {file}` prints it without."
+        raise click.UsageError(msg)
+
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     try:
-        context.load_cert_chain(cert, key, password=_refuse_password)
+        context.load_cert_chain(cert, key, password=refuse_password)
     except ssl.SSLError as error:
         where = cert if key is None else f"{cert} and {key}"
         if error.reason == "KEY_VALUES_MISMATCH":
@@ -264,17 +250,4 @@ def _load_certificate(cert: str | None, key: str | None, *, https: bool) -> ssl.
         else:
             msg = f"--tls-cert: {where} must have a certificate and its key in PEM format."
         raise click.UsageError(msg) from None
-    except _HasPasswordError:
-        file = key or cert
-        msg = f"--tls-key: the key in {file} has a password; `openssl pkey -in {file}` prints it without."
-        raise click.UsageError(msg) from None
     return context
-
-
-class _HasPasswordError(Exception):
-    pass
-
-
-def _refuse_password() -> NoReturn:
-    # Otherwise OpenSSL would ask for it on the terminal.
-    raise _HasPasswordError

@@ -7,21 +7,20 @@ from dataclasses import asdict
 
 import click
 
-from trio_extreme.cli.shared import output
 from trio_extreme.cli.shared.errors import CommandFailed
-from trio_extreme.cli.shared.input import Decoder
-from trio_extreme.cli.shared.output import can_ask, clean, json_option
-from trio_extreme.cli.shared.target import Target
-from trio_extreme.cli.shared.url_option import url_option
-from trio_extreme.cli.shared.web_interface import PORT, connect_web
-from trio_extreme.cli.shared.yes_option import confirm, yes_option
+from trio_extreme.cli.shared.input import Decoder, confirm
+from trio_extreme.cli.shared.options import json_option, yes_option
+from trio_extreme.cli.shared.output import can_ask, clean, report_change, write_result
+from trio_extreme.cli.shared.target import Target, connect_web
+from trio_extreme.cli.shared.url_option import WEB_EPILOG, admin_options, url_option
+from trio_extreme.client.admin import Admin
 from trio_extreme.model.admin import UserDetails
 
 NEW_PASSWORD = "TRIO_EXTREME_NEW_PASSWORD"  # noqa: S105 - the name of the variable
 
 _LIST_EPILOG = f"""\
 Keys of a JSON line: login, full_name, groups, disabled.
-{PORT}"""
+{WEB_EPILOG}"""
 _EPILOG = """\
 Keys of the JSON line: login, result ("created", "updated", "enabled", "disabled",
 "deleted", or "password set").
@@ -31,7 +30,7 @@ _PASSWORD_EPILOG = f"""\
 The new password comes from {NEW_PASSWORD}, or with --password-stdin
 from the first line of standard input, or you are asked for it twice. It cannot be an
 argument, because other users of the machine could see it.
-{PORT}"""
+{WEB_EPILOG}"""
 
 
 def _find_password(context: click.Context, _parameter: click.Parameter, from_stdin: bool) -> str:  # noqa: FBT001
@@ -61,7 +60,6 @@ def _find_password(context: click.Context, _parameter: click.Parameter, from_std
     return found
 
 
-_login_argument = click.argument("login")
 _password_option = click.option(
     "--password-stdin",
     "new_password",
@@ -80,132 +78,110 @@ def user() -> None:
 
 
 @user.command("list", short_help="List the users.", epilog=_LIST_EPILOG)
-@json_option
-@url_option
-async def list_users(target: Target, *, as_json: bool) -> None:
+@admin_options
+async def list_users(admin: Admin) -> None:
     """List all users."""
-    async with connect_web(target) as admin:
-        found = await admin.users()
-    for user in found:
-        await _show(user, as_json=as_json)
+    for user in await admin.users():
+        await _show(user)
 
 
 @user.command("info", short_help="Show a user.", epilog=_LIST_EPILOG)
-@_login_argument
-@json_option
-@url_option
-async def info(target: Target, *, login: str, as_json: bool) -> None:
+@click.argument("login")
+@admin_options
+async def info(admin: Admin, *, login: str) -> None:
     """Show one user."""
-    async with connect_web(target) as admin:
-        user = await admin.user(login)
-    await _show(user, as_json=as_json)
+    await _show(await admin.user(login))
 
 
-async def _show(user: UserDetails, *, as_json: bool) -> None:
+async def _show(user: UserDetails) -> None:
     groups = ", ".join(user.groups) or "no groups"
     words = f"{user.login}  {user.full_name or '-'}  ({groups}{', disabled' if user.disabled else ''})"
-    await output.write_line(asdict(user), words, as_json=as_json)
+    await write_result(asdict(user), words)
 
 
 @user.command("create", short_help="Create a user.", epilog=_PASSWORD_EPILOG)
-@_login_argument
+@click.argument("login")
 @click.option("--name", "full_name", default="", help="The full name.", show_default=False)
 @_groups_option
 @_password_option
-@json_option
-@url_option
-async def create(
-    target: Target, *, login: str, full_name: str, groups: tuple[str, ...], new_password: str, as_json: bool
-) -> None:
+@admin_options
+async def create(admin: Admin, *, login: str, full_name: str, groups: tuple[str, ...], new_password: str) -> None:
     """Create a user, who can log in at once."""
-    async with connect_web(target) as admin:
-        await admin.create_user(login, new_password, full_name=full_name, groups=groups)
-    await _report(login, "created", as_json=as_json)
+    await admin.create_user(login, new_password, full_name=full_name, groups=groups)
+    await _report(login, "created")
 
 
-@user.command("update", short_help="Change a user's name and groups.", epilog=_EPILOG + PORT)
-@_login_argument
+@user.command("update", short_help="Change a user's name and groups.", epilog=_EPILOG + WEB_EPILOG)
+@click.argument("login")
 @click.option("--name", "full_name", help="The new full name.")
 @_groups_option
 @click.option("--no-groups", is_flag=True, help="Remove the user from all groups.")
-@json_option
-@url_option
-async def update(
-    target: Target, *, login: str, full_name: str | None, groups: tuple[str, ...], no_groups: bool, as_json: bool
-) -> None:
+@admin_options
+async def update(admin: Admin, *, login: str, full_name: str | None, groups: tuple[str, ...], no_groups: bool) -> None:
     """Change the full name of a user, or replace all groups by those that you name."""
     if groups and no_groups:
         raise click.UsageError("--group and --no-groups contradict each other.")
     if full_name is None and not groups and not no_groups:
         raise click.UsageError("nothing to change: add --name, --group or --no-groups.")
-    async with connect_web(target) as admin:
-        known = await admin.user(login)
-        kept = known.groups if not groups and not no_groups else groups
-        await admin.update_user(login, full_name=known.full_name if full_name is None else full_name, groups=kept)
-    await _report(login, "updated", as_json=as_json)
+    known = await admin.user(login)
+    kept = known.groups if not groups and not no_groups else groups
+    await admin.update_user(login, full_name=known.full_name if full_name is None else full_name, groups=kept)
+    await _report(login, "updated")
 
 
-@user.command("enable", short_help="Allow a user to log in again.", epilog=_EPILOG + PORT)
-@_login_argument
-@json_option
-@url_option
-async def enable(target: Target, *, login: str, as_json: bool) -> None:
+@user.command("enable", short_help="Allow a user to log in again.", epilog=_EPILOG + WEB_EPILOG)
+@click.argument("login")
+@admin_options
+async def enable(admin: Admin, *, login: str) -> None:
     """Allow a user to log in again."""
-    async with connect_web(target) as admin:
-        await admin.enable_user(login)
-    await _report(login, "enabled", as_json=as_json)
+    await admin.enable_user(login)
+    await _report(login, "enabled")
 
 
-@user.command("disable", short_help="Forbid a user to log in.", epilog=_EPILOG + PORT)
-@_login_argument
-@json_option
-@url_option
-async def disable(target: Target, *, login: str, as_json: bool) -> None:
+@user.command("disable", short_help="Forbid a user to log in.", epilog=_EPILOG + WEB_EPILOG)
+@click.argument("login")
+@admin_options
+async def disable(admin: Admin, *, login: str) -> None:
     """Forbid a user to log in, until `user enable`."""
-    async with connect_web(target) as admin:
-        await admin.disable_user(login)
-    await _report(login, "disabled", as_json=as_json)
+    await admin.disable_user(login)
+    await _report(login, "disabled")
 
 
-@user.command("delete", short_help="Delete a user.", epilog=_EPILOG + PORT)
-@_login_argument
+@user.command("delete", short_help="Delete a user.", epilog=_EPILOG + WEB_EPILOG)
+@click.argument("login")
 @yes_option
-@json_option
-@url_option
-async def delete(target: Target, *, login: str, yes: bool, as_json: bool) -> None:
+@admin_options
+async def delete(admin: Admin, *, login: str, yes: bool) -> None:
     """Delete a user. On a terminal it asks for confirmation; elsewhere it needs --yes."""
     if not yes:
         await confirm(f"Delete user {login}?")
-    async with connect_web(target) as admin:
-        await admin.delete_user(login)
-    await _report(login, "deleted", as_json=as_json)
+    await admin.delete_user(login)
+    await _report(login, "deleted")
 
 
 @user.command("password", short_help="Change your own password.", epilog=_PASSWORD_EPILOG)
 @_password_option
 @json_option
 @url_option
-async def password(target: Target, *, new_password: str, as_json: bool) -> None:
+async def password(target: Target, *, new_password: str) -> None:
     """Change the password of the user in the URL, who need not be an admin."""
     login = target.settings.username
     if not login:
         raise click.UsageError("whose password? Name the user in --url, like eventstore://jane@localhost:1113.")
     async with connect_web(target) as admin:
         await admin.change_password(login, current=target.settings.password, new=new_password)
-    await _report(login, "password set", as_json=as_json)
+    await _report(login, "password set")
 
 
 @user.command("reset-password", short_help="Set the password of a user.", epilog=_PASSWORD_EPILOG)
-@_login_argument
+@click.argument("login")
 @_password_option
-@json_option
-@url_option
-async def reset_password(target: Target, *, login: str, new_password: str, as_json: bool) -> None:
+@admin_options
+async def reset_password(admin: Admin, *, login: str, new_password: str) -> None:
     """Set a new password for a user, without the current one."""
-    async with connect_web(target) as admin:
-        await admin.reset_password(login, new_password)
-    await _report(login, "password set", as_json=as_json)
+    await admin.reset_password(login, new_password)
+    await _report(login, "password set")
 
 
-async def _report(login: str, result: str, *, as_json: bool) -> None:
-    await output.report({"login": login, "result": result}, f"user {login}: {result}", as_json=as_json)
+async def _report(login: str, result: str) -> None:
+    await report_change({"login": login, "result": result}, f"user {login}: {result}")

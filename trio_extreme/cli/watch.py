@@ -7,18 +7,14 @@ from typing import Any
 
 import click
 import trio
-from click.core import ParameterSource
 
-from trio_extreme.cli.shared import output
-from trio_extreme.cli.shared.connecting import connect
-from trio_extreme.cli.shared.event_json import with_keys
-from trio_extreme.cli.shared.event_output import FORMAT_KEYS, JSON_KEYS, EventPrinter, make_printer, print_options
+from trio_extreme.cli.shared.event_output import FORMAT_KEYS, JSON_KEYS, EventPrinter, print_options
 from trio_extreme.cli.shared.filter_options import filter_options, make_filter, regex_explained
-from trio_extreme.cli.shared.from_option import check_start, describe_start, find_start, parse_start
+from trio_extreme.cli.shared.from_option import check_start, describe_start, find_start, from_option
 from trio_extreme.cli.shared.group_options import parse_group
-from trio_extreme.cli.shared.output import notice
-from trio_extreme.cli.shared.stream_argument import stream_or_log_argument
-from trio_extreme.cli.shared.target import Target
+from trio_extreme.cli.shared.options import flag_of, stream_or_log_argument
+from trio_extreme.cli.shared.output import is_given, notice
+from trio_extreme.cli.shared.target import Target, connect
 from trio_extreme.cli.shared.url_option import url_option
 from trio_extreme.errors import TrioExtremeError
 from trio_extreme.model.events import Event
@@ -26,16 +22,8 @@ from trio_extreme.model.notices import CaughtUp, FellBehind, Notice, Reconnected
 from trio_extreme.model.values import ALL, END
 from trio_extreme.net.nursery import open_plain_nursery
 
-AHEAD = 64
+BUFFER_SIZE = 64
 """Events that are received while earlier ones are printed. The subscription keeps more, or reads them again later."""
-
-_NOT_WITH_GROUP = {
-    "start": "--from",
-    "exit_at_end": "--exit-at-end",
-    "types": "--types",
-    "filter_streams": "--filter-streams",
-    "filter_types": "--filter-types",
-}
 
 # The library's log reports AheadOfServer.
 _NOTICES: dict[type, str] = {
@@ -48,14 +36,7 @@ _NOTICES: dict[type, str] = {
 
 @click.command(short_help="Print new events as they are written.", epilog=JSON_KEYS + "\n" + FORMAT_KEYS)
 @stream_or_log_argument
-@click.option(
-    "--from",
-    "start",
-    type=parse_start,
-    default="end",
-    metavar="PLACE",
-    help="Where to begin: an event number, start, end, or -100 for the last hundred.",
-)
+@from_option(default="end")
 @click.option("--count", type=click.IntRange(min=1), help="End after this many events.")
 @click.option("--exit-at-end", is_flag=True, help="End after the last stored event.")
 @click.option(
@@ -70,7 +51,6 @@ async def watch(
     *,
     stream: str,
     start: Any,
-    count: int | None,
     exit_at_end: bool,
     group: str | None,
     in_flight: int,
@@ -87,48 +67,46 @@ async def watch(
     once.
     """
     if group is not None:
-        context = click.get_current_context()
-        for name, flag in _NOT_WITH_GROUP.items():
-            if context.get_parameter_source(name) is ParameterSource.COMMANDLINE:
+        for name in ("start", "exit_at_end", "types", "filter_streams", "filter_types"):
+            if is_given(name):
+                flag = "--from" if name == "start" else flag_of(name)
                 msg = f"{flag} does not work with --group: the group has its own position and sends all events."
                 raise click.UsageError(msg)
         if stream == ALL:
             raise click.UsageError("--group: $all has no groups; use a stream.")
-        await _consume(target, group, in_flight, count, make_printer(**printing))
+        await _consume(target, group, in_flight, EventPrinter(**printing))
         return
     check_start(stream, start)
     if exit_at_end and start is END:
         msg = "--exit-at-end needs --from start, an event number, or -100: there is nothing stored after the end."
         raise click.UsageError(msg)
-    chosen = make_filter(stream, filter_streams=filter_streams, filter_types=filter_types)
-    printer = make_printer(**printing)
+    chosen = make_filter(stream, filter_streams, filter_types)
+    printer = EventPrinter(**printing)
     with regex_explained(chosen):
         async with connect(target, shows_log=True) as conn:
-            place: Any = await find_start(conn, stream, start, chosen)
+            begin: Any = await find_start(conn, stream, start, chosen)
             subscription: Any = (
-                conn.subscribe_all(start=place, filter=chosen) if stream == ALL else conn.subscribe(stream, start=place)
+                conn.subscribe_all(start=begin, filter=chosen) if stream == ALL else conn.subscribe(stream, start=begin)
             )
             async with subscription as events:
                 notice(f"watching {stream} at {target.address} {describe_start(start)}; Ctrl-C ends")
-                await _print(events, count, printer, exit_at_end=exit_at_end)
+                await _print(events, printer, exit_at_end=exit_at_end)
 
 
-async def _print(subscription: Any, left: int | None, printer: EventPrinter, *, exit_at_end: bool) -> None:
+async def _print(subscription: Any, printer: EventPrinter, *, exit_at_end: bool) -> None:
     """Print events and notices in their order. Events that came while earlier ones were printed are one write."""
     async with open_plain_nursery() as nursery:
-        sender, items = trio.open_memory_channel["Event | Notice | TrioExtremeError"](AHEAD)
+        sender, items = trio.open_memory_channel["Event | Notice | TrioExtremeError"](BUFFER_SIZE)
         nursery.start_soon(_receive, subscription, sender)
-        while left != 0:
+        while not printer.is_done:
             events: list[Event] = []
             item = await items.receive()
             with suppress(trio.WouldBlock):
                 while isinstance(item, Event):
                     events.append(item)
                     item = items.receive_nowait()
-            wanted = [event for event in events if printer.wants(event)][:left]
-            await output.write(printer.show(wanted))
-            left = None if left is None else left - len(wanted)
-            if isinstance(item, TrioExtremeError) and left != 0:
+            await printer.print(events)
+            if isinstance(item, TrioExtremeError) and not printer.is_done:
                 raise item
             if words := _NOTICES.get(type(item)):
                 notice(words)
@@ -146,19 +124,13 @@ async def _receive(subscription: Any, items: trio.MemorySendChannel[Event | Noti
         await items.send(error)
 
 
-async def _consume(target: Target, group: str, in_flight: int, left: int | None, printer: EventPrinter) -> None:
+async def _consume(target: Target, group: str, in_flight: int, printer: EventPrinter) -> None:
     async with (
         connect(target, shows_log=True) as conn,
         conn.subscribe_persistent(target.stream, group, in_flight=in_flight) as events,
     ):
         notice(f"consuming {target.stream} at {target.address} for group {group}; Ctrl-C ends")
         async for batch in events.batches():
-            printed = batch[:left]
-            if printer.is_json:
-                lines = [with_keys(printer.format(event), retry_count=event.retry_count) for event in printed]
-                await output.write(b"".join(lines))
-            else:
-                await output.write(printer.show(printed))
-            await events.ack(printed)
-            if left is not None and not (left := left - len(printed)):
+            await events.ack(await printer.print(batch, lambda event: {"retry_count": event.retry_count}))
+            if printer.is_done:
                 return

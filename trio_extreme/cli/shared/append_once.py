@@ -10,9 +10,6 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import NamedTuple
-
-import trio
 
 from trio_extreme.cli.shared.errors import CommandFailed
 from trio_extreme.client.connection import Connection
@@ -20,13 +17,6 @@ from trio_extreme.copying.calls import ask_last_number
 from trio_extreme.errors import StreamNotFound, WrongExpectedVersion
 from trio_extreme.model.events import NewEvent
 from trio_extreme.model.values import ANY, NO_STREAM, STREAM_EXISTS
-
-
-class Additions(NamedTuple):
-    """Events that were appended together, and the number of the first."""
-
-    first: int
-    events: Sequence[NewEvent]
 
 
 class OnceWriter:
@@ -38,12 +28,12 @@ class OnceWriter:
 
     def __init__(self, conn: Connection, name: str, expected: int, *, grpc: bool = False) -> None:
         self.name = name
-        #: The numbers of appended events and of those that were already there.
+        #: How many events were appended, and how many were already there.
         self.written = 0
         self.present = 0
         #: The numbers of the first and last appended event.
-        self.first: int = NO_STREAM
-        self.last: int = NO_STREAM
+        self.first: int | None = None
+        self.last: int | None = None
         self._conn = conn
         self._grpc = grpc
         self._expected = expected
@@ -52,7 +42,7 @@ class OnceWriter:
         # The number of the last event that was read or appended.
         self._end: int = NO_STREAM if self._base is None else self._base
         # The number of the first visible event, and where the numbers of a soft-deleted stream continue.
-        self._begins: int | None = None
+        self._first_visible: int | None = None
         self._deleted_at: int = NO_STREAM
         # The ids of all events that are there, and with `_base` of those that have not been in the input yet.
         self._known: set[bytes] = set()
@@ -60,25 +50,21 @@ class OnceWriter:
         # None until the first event has come.
         self._first_was_there: bool | None = None
 
-    async def write(self, events: Sequence[NewEvent]) -> Additions | None:
-        """Append the events that are missing. Returns None if all are there.
+    async def write(self, events: Sequence[NewEvent]) -> dict[int, NewEvent]:
+        """Append the events that are missing, and return them by their event numbers.
 
         Raises `WrongExpectedVersion` if the stream is not where it was expected, and `CommandFailed` if its beginning
         is gone. If this is cancelled, the events may have been appended.
         """
-        await trio.lowlevel.checkpoint()
         if self._first_was_there is None:
             await self._read_new()
             self._first_was_there = events[0].id_bytes in self._known
         self._foreign.difference_update(event.id_bytes for event in events)
-        additions = None
-        while additions is None and (missing := self._missing(events)):
-            additions = await self._append(missing)
-        self.present += len(events) - (len(additions.events) if additions else 0)
-        return additions
-
-    def _missing(self, events: Sequence[NewEvent]) -> list[NewEvent]:
-        return list({event.id_bytes: event for event in events if event.id_bytes not in self._known}.values())
+        appended: dict[int, NewEvent] = {}
+        while missing := {event.id_bytes: event for event in events if event.id_bytes not in self._known}:
+            appended = await self._append(list(missing.values()))
+        self.present += len(events) - len(appended)
+        return appended
 
     async def _read_new(self) -> bool:
         """Read the events after the last known one, and return whether there were any changes."""
@@ -88,7 +74,7 @@ class OnceWriter:
         reader = self._conn.read_stream(self.name, start=before + 1, resolve_links=False, require_master=True)
         try:
             async for page in reader.pages():
-                self._begins = page[0].number if self._begins is None else self._begins
+                self._first_visible = page[0].number if self._first_visible is None else self._first_visible
                 ids = [event.id_bytes for event in page]
                 self._known.update(ids)
                 if self._base is not None:
@@ -100,26 +86,26 @@ class OnceWriter:
             self._deleted_at = NO_STREAM if last is None else last
         return self._end != before
 
-    async def _append(self, events: Sequence[NewEvent]) -> Additions | None:
-        """Append all these events, or return None if somebody else appended meanwhile, perhaps the same events."""
+    async def _append(self, events: Sequence[NewEvent]) -> dict[int, NewEvent]:
+        """Append all these events, or none if somebody else appended meanwhile, perhaps the same events."""
         if not self.written:
             self._check_start()
         if self._end == NO_STREAM and self._deleted_at > NO_STREAM:
             # An empty append makes a soft-deleted stream visible again. Events with NO_STREAM would be taken for a
             # repetition of the hidden ones, and after an append with a number some servers keep the stream hidden.
             self._end = (await self._conn.append(self.name, (), expected=ANY)).last
-            self._begins, self._deleted_at = 0, NO_STREAM
+            self._first_visible, self._deleted_at = 0, NO_STREAM
         try:
             result = await self._conn.append(self.name, events, expected=self._end)
         except WrongExpectedVersion:
             if self._base is None and await self._read_new():  # noqa: ASYNC120 - a refusal wrote nothing
-                return None
+                return {}
             raise
         self._known.update(event.id_bytes for event in events)
         self.first = self.first if self.written else result.first
         self._end = self.last = result.last
         self.written += len(events)
-        return Additions(result.first, events)
+        return dict(enumerate(events, result.first))
 
     def _check_start(self) -> None:
         """Raise an error if the first event must not be appended to the stream as it was read."""
@@ -129,8 +115,8 @@ class OnceWriter:
             has_others = bool(self._foreign) or (self._end > self._base and not self._first_was_there)
             if has_others or self._end < self._base:
                 raise WrongExpectedVersion(self.name, self._base, self._end)
-        elif self._end > NO_STREAM and self._begins != 0 and not self._first_was_there:
-            gone = "all its events" if self._begins is None else f"its events before {self._begins}"
+        elif self._end > NO_STREAM and self._first_visible != 0 and not self._first_was_there:
+            gone = "all its events" if self._first_visible is None else f"its events before {self._first_visible}"
             msg = f"stream {self.name!r} has lost {gone}, and the events to import may have been among them"
             hint = f"the same command with --expected {self._end} if they were not, or --stream with another name"
             raise CommandFailed(msg, hint)

@@ -28,45 +28,28 @@ def dump(value: object) -> bytes:
 # --- printing
 
 
-def to_line(event: Event) -> bytes:
-    """Return a line of JSON with its line end. JSON data keeps its spelling, to the last digit."""
-    link = event.link
-    head = {
-        "stream": event.stream,
-        "number": event.number,
-        "id": str(event.id),
-        "type": event.type,
-        "created": created_text(event),
-        "position": None if event.position is None else str(event.position),
-        "link": None if link is None else {"stream": link.stream, "number": link.number},
-    }
+def to_line(event: Event, **more: object) -> bytes:
+    """Return a line of JSON, with more keys at its end. JSON data keeps its spelling, to the last digit."""
+    position = None if event.position is None else str(event.position)
+    link = None if event.link is None else {"stream": event.link.stream, "number": event.link.number}
+    head = _head(event, created=created_text(event), position=position, link=link)
     data = _content("data", event.data, maybe_json=event.is_json)
-    metadata = _content("metadata", event.metadata) if event.metadata else b'"metadata":null'
-    return b"%s,%s,%s}\n" % (dump(head)[:-1], data, metadata)
+    tail = b"," + dump(more)[1:-1] if more else b""
+    return b"{%s,%s,%s%s}\n" % (head, data, _content("metadata", event.metadata), tail)
 
 
 def to_exact_line(event: RecordedEvent) -> bytes:
     """Return a line of JSON from which `parse_event` makes the same event, to the last byte."""
-    head = {
-        "stream": event.stream,
-        "number": event.number,
-        "id": str(event.id),
-        "type": event.type,
-        "is_json": event.is_json,
-        "created": created_text(event),
-    }
+    head = _head(event, is_json=event.is_json, created=created_text(event))
     data = _content("data", event.data, maybe_json=event.is_json and _fits_in_line(event.data))
-    metadata = b'"metadata":null'
-    if event.metadata:
-        # `null` in a line means that there is no metadata.
-        maybe_json = _fits_in_line(event.metadata) and event.metadata != b"null"
-        metadata = _content("metadata", event.metadata, maybe_json=maybe_json)
-    return b"%s,%s,%s}\n" % (dump(head)[:-1], data, metadata)
+    # `null` in a line means that there is no metadata.
+    maybe_json = _fits_in_line(event.metadata) and event.metadata != b"null"
+    return b"{%s,%s,%s}\n" % (head, data, _content("metadata", event.metadata, maybe_json=maybe_json))
 
 
-def with_keys(line: bytes, **keys: object) -> bytes:
-    """Return the line of an event with more keys at its end."""
-    return b"%s,%s\n" % (line[:-2], dump(keys)[1:])
+def _head(event: RecordedEvent, **more: object) -> bytes:
+    """Return the members before the data, without braces."""
+    return dump({"stream": event.stream, "number": event.number, "id": str(event.id), "type": event.type, **more})[1:-1]
 
 
 def created_text(event: RecordedEvent) -> str:
@@ -81,6 +64,8 @@ def _fits_in_line(content: bytes) -> bool:
 
 def _content(name: str, content: bytes, *, maybe_json: bool = True) -> bytes:
     """Return `"data":…` for JSON, `"data_text":…` for other text, and `"data_base64":…` for bytes."""
+    if name == "metadata" and not content:
+        return b'"metadata":null'
     try:
         text = content.decode()
     except UnicodeDecodeError:
@@ -92,7 +77,6 @@ def _content(name: str, content: bytes, *, maybe_json: bool = True) -> bytes:
 
 
 def is_json(text: str) -> bool:
-    """Return whether a text is JSON."""
     # Numbers are not converted: Python refuses those with many digits.
     try:
         json.loads(text, parse_constant=_refuse_constant, parse_int=str, parse_float=str)
@@ -103,6 +87,20 @@ def is_json(text: str) -> bool:
 
 def _refuse_constant(name: str) -> NoReturn:
     raise ValueError(f"{name} is not JSON")
+
+
+def parked_keys(event: Event, *keys: str) -> dict[str, Any]:
+    """Return the number of the link to a parked event, and the texts under these keys in the link's metadata.
+
+    A missing text is None, because anybody can have written the link.
+    """
+    link = event.link or event
+    try:
+        found = json.loads(link.metadata)
+    except (ValueError, RecursionError):
+        found = None
+    notes = found if isinstance(found, dict) else {}
+    return {"parked": link.number} | {key: note if isinstance(note := notes.get(key), str) else None for key in keys}
 
 
 # --- parsing

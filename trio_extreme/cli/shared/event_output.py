@@ -3,19 +3,21 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Sequence
 from fnmatch import fnmatchcase
-from typing import Any, NamedTuple
+from functools import partial
+from typing import Any, TypeVar
 
 import click
 from rich.console import Console
 from rich.text import Text
 
-from trio_extreme.cli.shared import output
 from trio_extreme.cli.shared.event_json import created_text, to_line
-from trio_extreme.cli.shared.output import clean
+from trio_extreme.cli.shared.options import combine, json_option, split_commas
+from trio_extreme.cli.shared.output import clean, is_given, wants_json, write
 from trio_extreme.model.events import Event
 
+E = TypeVar("E", bound=Event)
 PREVIEW = 1000
 """Bytes of data that are decoded for a line of a terminal. Most of them do not fit."""
 
@@ -33,93 +35,79 @@ after an event, so write \\n for lines.
 """
 
 _FIELDS: dict[str, Callable[[Event], bytes]] = {
-    "s": lambda event: event.stream.encode(),
-    "n": lambda event: b"%d" % event.number,
-    "t": lambda event: event.type.encode(),
-    "d": lambda event: event.data,
-    "m": lambda event: event.metadata,
-    "i": lambda event: str(event.id).encode(),
-    "c": lambda event: created_text(event).encode(),
-    "p": lambda event: str(event.position or "").encode(),
+    "%s": lambda event: event.stream.encode(),
+    "%n": lambda event: b"%d" % event.number,
+    "%t": lambda event: event.type.encode(),
+    "%d": lambda event: event.data,
+    "%m": lambda event: event.metadata,
+    "%i": lambda event: str(event.id).encode(),
+    "%c": lambda event: created_text(event).encode(),
+    "%p": lambda event: str(event.position or "").encode(),
 }
-_ESCAPES = {"n": b"\n", "t": b"\t", "r": b"\r", "0": b"\0", "\\": b"\\"}
-_TOKEN = re.compile(r"%(.?)|\\(.?)|([^%\\]+)", re.DOTALL)
+_ESCAPES = {"%%": "%", "\\n": "\n", "\\t": "\t", "\\r": "\r", "\\0": "\0", "\\\\": "\\"}
+
+print_options = combine(
+    click.option("--types", metavar="TYPE,...", help="Print only events of these types; * matches anything."),
+    json_option,
+    click.option("--raw", is_flag=True, help="Print only the data of each event, and a line end."),
+    click.option("--format", "template", metavar="TEXT", help="Your own format, such as '%n %t %d\\n'."),
+)
 
 
-class EventPrinter(NamedTuple):
-    """Turns events into bytes to print."""
+class EventPrinter:
+    """Prints events as `--count` and `print_options` say. Raises `click.UsageError` if they contradict each other."""
 
-    format: Callable[[Event], bytes]
-    types: tuple[str, ...]
+    def __init__(self, *, count: int | None, types: str | None, raw: bool, template: str | None) -> None:
+        if is_given("json") + raw + (template is not None) > 1:
+            raise click.UsageError("--json, --raw and --format exclude each other; use one of them.")
+        self.count = count
+        self.types = split_commas(types or "")
+        self.printed = 0
+        # None stands for JSON lines.
+        self._format: Callable[[Event], bytes] | None = None
+        if template is not None:
+            self._format = _parse_template(template)
+        elif raw:
+            self._format = lambda event: event.data + b"\n"
+        elif not wants_json():
+            self._format = partial(_terminal_line, terminal_console())
 
     @property
-    def is_json(self) -> bool:
-        """True if events are printed as JSON lines."""
-        return self.format is to_line
+    def is_done(self) -> bool:
+        return self.printed == self.count
 
-    def wants(self, event: Event) -> bool:
-        """Return whether an event has one of the types in `--types`."""
-        return not self.types or any(fnmatchcase(event.type, pattern) for pattern in self.types)
-
-    def show(self, events: Iterable[Event]) -> bytes:
-        """Return the events as they are printed."""
-        return b"".join(map(self.format, events))
-
-
-def print_options(command: Callable[..., Any]) -> Callable[..., Any]:
-    """Add `--types`, `--json`, `--raw` and `--format` for `make_printer`."""
-    for option in (
-        click.option("--format", "template", metavar="TEXT", help="Your own format, such as '%n %t %d\\n'."),
-        click.option("--raw", is_flag=True, help="Print only the data of each event, and a line end."),
-        click.option("--json", "as_json", is_flag=True, help="Print JSON lines on a terminal too."),
-        click.option("--types", metavar="TYPE,...", help="Print only events of these types; * matches anything."),
-    ):
-        command = option(command)
-    return command
+    async def print(self, events: Sequence[E], more_keys: Callable[[E], dict[str, Any]] = lambda _: {}) -> Sequence[E]:
+        """Print the events that `--types` and `--count` allow in one write, and return them."""
+        if self.types:
+            events = [event for event in events if any(fnmatchcase(event.type, pattern) for pattern in self.types)]
+        if self.count is not None:
+            events = events[: self.count - self.printed]
+        lines = map(self._format, events) if self._format else (to_line(event, **more_keys(event)) for event in events)
+        await write(b"".join(lines))
+        self.printed += len(events)
+        return events
 
 
-def make_printer(*, types: str | None, as_json: bool, raw: bool, template: str | None) -> EventPrinter:
-    """Return the printer for the values of `print_options`. Raises `click.UsageError` if they contradict each other."""
-    if as_json + raw + (template is not None) > 1:
-        raise click.UsageError("--json, --raw and --format exclude each other; use one of them.")
-    patterns = tuple(part for part in map(str.strip, (types or "").split(",")) if part)
-    if template is not None:
-        return EventPrinter(_own_format(template), patterns)
-    if raw:
-        return EventPrinter(lambda event: event.data + b"\n", patterns)
-    return EventPrinter(to_line if as_json or not output.is_terminal() else _terminal_format(), patterns)
-
-
-def _own_format(template: str) -> Callable[[Event], bytes]:
+def _parse_template(template: str) -> Callable[[Event], bytes]:
     parts: list[Callable[[Event], bytes] | bytes] = []
-    for match in _TOKEN.finditer(template):
-        field, escape, text = match.groups()
-        part: Callable[[Event], bytes] | bytes | None
-        if text is not None:
-            part = text.encode("utf-8", "surrogateescape")
-        elif escape is not None:
-            part = _ESCAPES.get(escape)
-        else:
-            part = b"%" if field == "%" else _FIELDS.get(field)
-        if part is None:
-            known = " ".join(f"%{name}" for name in _FIELDS)
-            msg = f"{match[0]!r} is unknown; use {known} %% and the escapes \\n \\t \\r \\0 \\\\."
+    for token in re.findall(r"[%\\].?|[^%\\]+", template, re.DOTALL):
+        if token[0] in "%\\" and token not in _FIELDS and token not in _ESCAPES:
+            msg = f"{token!r} is unknown; use {' '.join(_FIELDS)} %% and the escapes \\n \\t \\r \\0 \\\\."
             raise click.BadParameter(msg, param_hint="--format")
-        parts.append(part)
+        parts.append(_FIELDS.get(token) or _ESCAPES.get(token, token).encode("utf-8", "surrogateescape"))
     return lambda event: b"".join(part if isinstance(part, bytes) else part(event) for part in parts)
 
 
-def _terminal_format() -> Callable[[Event], bytes]:
-    """Return a function that makes one coloured line of an event, as wide as the terminal."""
-    console = Console(width=Console().width, force_terminal=True, highlight=False)
+def terminal_console() -> Console:
+    """Return a console that is as wide as the terminal, for capturing its output."""
+    return Console(width=Console().width, force_terminal=True, highlight=False)
 
-    def line(event: Event) -> bytes:
-        text = Text()
-        text.append(f"{clean(event.stream)}/", "dim").append(str(event.number), "bold")
-        text.append(f"  {clean(event.type)}", "cyan").append(f"  {created_text(event)[:19]}Z  ", "dim")
-        text.append(clean(event.data[:PREVIEW].decode("utf-8", "replace")))
-        with console.capture() as capture:
-            console.print(text, no_wrap=True, overflow="ellipsis")
-        return capture.get().encode()
 
-    return line
+def _terminal_line(console: Console, event: Event) -> bytes:
+    text = Text()
+    text.append(f"{clean(event.stream)}/", "dim").append(str(event.number), "bold")
+    text.append(f"  {clean(event.type)}", "cyan").append(f"  {created_text(event)[:19]}Z  ", "dim")
+    text.append(clean(event.data[:PREVIEW].decode("utf-8", "replace")))
+    with console.capture() as capture:
+        console.print(text, no_wrap=True, overflow="ellipsis")
+    return capture.get().encode()

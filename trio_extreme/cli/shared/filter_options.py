@@ -4,30 +4,28 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from typing import Any
 
 import click
 
 from trio_extreme.cli.shared.errors import CommandFailed
+from trio_extreme.cli.shared.options import combine, split_commas
 from trio_extreme.errors import BadRequest, InvalidArgument
 from trio_extreme.model.filters import Filter
 from trio_extreme.model.values import ALL
 
+_METAVAR = "PREFIX,...|/REGEX/"
+_HELP = "In $all, let the server choose by {}: by their beginnings, or by a regular expression."
 
-def filter_options(command: Callable[..., Any]) -> Callable[..., Any]:
-    """Add the two options for `make_filter`."""
-    for name, what in (("types", "event types"), ("streams", "stream names")):
-        command = click.option(
-            f"--filter-{name}",
-            metavar="PREFIX,...|/REGEX/",
-            help=f"In $all, let the server choose by {what}: by their beginnings, or by a regular expression.",
-        )(command)
-    return command
+filter_options = combine(
+    click.option("--filter-streams", metavar=_METAVAR, help=_HELP.format("stream names")),
+    click.option("--filter-types", metavar=_METAVAR, help=_HELP.format("event types")),
+)
 
 
-def make_filter(stream: str, *, filter_streams: str | None, filter_types: str | None) -> Filter | None:
+def make_filter(stream: str, filter_streams: str | None, filter_types: str | None) -> Filter | None:
     """Return the filter that the options describe, if any. Raises `click.UsageError` for what no server can do."""
-    if filter_streams is None and filter_types is None:
+    text = filter_types if filter_streams is None else filter_streams
+    if text is None:
         return None
     if stream != ALL:
         raise click.UsageError("--filter-streams and --filter-types are for '$all'. In a stream, use --types.")
@@ -35,12 +33,10 @@ def make_filter(stream: str, *, filter_streams: str | None, filter_types: str | 
         msg = "servers accept --filter-streams or --filter-types, but not both; use --types for the second one."
         raise click.UsageError(msg)
     make: Callable[..., Filter] = Filter.by_stream if filter_types is None else Filter.by_type
-    text = filter_types if filter_streams is None else filter_streams
-    assert text is not None
     try:
         if len(text) > 1 and text.startswith("/") and text.endswith("/"):
             return make(regex=text[1:-1])
-        return make(*[part for part in map(str.strip, text.split(",")) if part])
+        return make(*split_commas(text))
     except InvalidArgument:
         msg = f"it must be prefixes with commas between them, or /a regular expression/, not {text!r}."
         option = "--filter-streams" if filter_types is None else "--filter-types"

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import TypeAlias
+from typing import Any, TypeAlias
 
 import click
-import trio
 
+from trio_extreme.cli.shared.options import Decorator
 from trio_extreme.cli.shared.output import counted
 from trio_extreme.client.connection import Connection
 from trio_extreme.errors import InvalidArgument
@@ -23,10 +23,14 @@ class FromEnd:
 
 
 Start: TypeAlias = int | Position | Place | FromEnd
+_HELP = "Where to begin: an event number, start, end, or -100 for the last hundred."
 
 
-def parse_start(text: str) -> Start:
-    """Return the value of `--from`."""
+def from_option(help: str = _HELP, **more: Any) -> Decorator:
+    return click.option("--from", "start", type=_parse_start, metavar="PLACE", help=help, **more)
+
+
+def _parse_start(text: str) -> Start:
     if text in {"start", "end"}:
         return START if text == "start" else END
     try:
@@ -63,16 +67,15 @@ async def find_start(
     conn: Connection, stream: str, start: Start | None, filter: Filter | None = None
 ) -> int | Position | Place | None:
     """Return where to begin, after looking up which event is this many before the end."""
-    await trio.lowlevel.checkpoint()
     if not isinstance(start, FromEnd):
         return start
     if stream != ALL:
         last = await conn.last_number(stream)
         return START if last is None else max(0, last + 1 - start.count)
-    first: Position | None = None
+    first: Position | Place = START
     async for event in conn.read_all(backwards=True, count=start.count, filter=filter):
         first = event.position
-    return START if first is None else first
+    return first
 
 
 def describe_start(start: Start) -> str:

@@ -2,52 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from dataclasses import asdict
 from typing import Any
 
 import click
 
-from trio_extreme.cli.shared.errors import with_option_names
+from trio_extreme.cli.shared.options import Decorator, as_bad_parameter, combine, flag_of, with_option_names
 from trio_extreme.errors import InvalidArgument
 from trio_extreme.model.groups import ConsumerStrategy, PersistentSettings
 from trio_extreme.model.values import Place
 from trio_extreme.operations.validation import check_group
-
-_HELP = {
-    "start_from": "The first event of a new group: start, end, or an event number.",
-    "resolve_link_tos": "Send the events that links point to.",
-    "message_timeout": "How long a consumer can take to ack an event.",
-    "max_retry_count": "How often an event is sent again before it is parked.",
-    "named_consumer_strategy": f"Which consumer gets the next event: {', '.join(ConsumerStrategy)}.",
-    "subscriber_max_count": "Consumers at the same time; 0 for no limit.",
-    "checkpoint_after_time": "How long the server waits between checkpoints; 0 stores none by time.",
-    "checkpoint_min_count": "Events that must be handled before a checkpoint is stored by time.",
-    "checkpoint_max_count": "Events after which a checkpoint is stored at once.",
-    "buffer_size": "Events that the server keeps ready.",
-    "read_batch_size": "Events that the server reads at a time; must be less than --buffer-size.",
-    "live_buffer_size": "New events that the server keeps while the group catches up.",
-    "record_statistics": "Measure latencies.",
-}
-_SECONDS = {"message_timeout", "checkpoint_after_time"}
-
-
-def settings_options(command: Callable[..., Any]) -> Callable[..., Any]:
-    """Add an option for each setting. `make_settings` takes their values."""
-    defaults = PersistentSettings()
-    for name, words in reversed(_HELP.items()):
-        default = getattr(defaults, name)
-        if isinstance(default, bool):
-            kind: dict[str, Any] = {"is_flag": True}
-        elif name == "start_from":
-            kind = {"type": _parse_start, "default": "end", "metavar": "PLACE"}
-        elif name == "named_consumer_strategy":
-            kind = {"type": _parse_strategy, "default": default, "metavar": "NAME"}
-        elif name in _SECONDS:
-            kind = {"type": float, "default": default, "metavar": "SECONDS"}
-        else:
-            kind = {"type": int, "default": default, "metavar": "N"}
-        command = click.option(f"--{name.replace('_', '-')}", name, help=words, **kind)(command)
-    return command
 
 
 def _parse_start(text: str) -> int | Place:
@@ -62,7 +26,36 @@ def _parse_strategy(text: str) -> ConsumerStrategy:
     for strategy in ConsumerStrategy:
         if strategy.lower() == text.lower():
             return strategy
-    raise click.BadParameter(f"it must be one of {', '.join(ConsumerStrategy)}, not {text!r}.")
+    raise click.BadParameter(f"it must be one of {_STRATEGIES}, not {text!r}.")
+
+
+def _option(name: str, help: str, type: Any = int, metavar: str = "N") -> Decorator:
+    return click.option(flag_of(name), type=type, default=_DEFAULTS[name], metavar=metavar, help=help)
+
+
+_DEFAULTS = asdict(PersistentSettings()) | {"start_from": "end"}
+_STRATEGIES = ", ".join(ConsumerStrategy)
+
+settings_options = combine(
+    _option("start_from", "The first event of a new group: start, end, or an event number.", _parse_start, "PLACE"),
+    click.option("--resolve-link-tos", is_flag=True, help="Send the events that links point to."),
+    _option("message_timeout", "How long a consumer can take to ack an event.", float, "SECONDS"),
+    _option("max_retry_count", "How often an event is sent again before it is parked."),
+    _option("named_consumer_strategy", f"Which consumer gets the next event: {_STRATEGIES}.", _parse_strategy, "NAME"),
+    _option("subscriber_max_count", "Consumers at the same time; 0 for no limit."),
+    _option(
+        "checkpoint_after_time",
+        "How long the server waits between checkpoints; 0 stores none by time.",
+        float,
+        "SECONDS",
+    ),
+    _option("checkpoint_min_count", "Events that must be handled before a checkpoint is stored by time."),
+    _option("checkpoint_max_count", "Events after which a checkpoint is stored at once."),
+    _option("buffer_size", "Events that the server keeps ready."),
+    _option("read_batch_size", "Events that the server reads at a time; must be less than --buffer-size."),
+    _option("live_buffer_size", "New events that the server keeps while the group catches up."),
+    click.option("--record-statistics", is_flag=True, help="Measure latencies."),
+)
 
 
 def make_settings(options: dict[str, Any]) -> PersistentSettings:
@@ -70,15 +63,12 @@ def make_settings(options: dict[str, Any]) -> PersistentSettings:
     try:
         return PersistentSettings(**options)
     except InvalidArgument as error:
-        raise click.UsageError(with_option_names(str(error), _HELP)) from None
+        raise click.UsageError(with_option_names(str(error), options)) from None
 
 
 def parse_group(name: str) -> str:
-    """Return the name of a group. Raises `click.BadParameter` for one that no group can have."""
-    try:
+    with as_bad_parameter():
         return check_group(name)
-    except InvalidArgument as error:
-        raise click.BadParameter(str(error)) from None
 
 
 group_argument = click.argument("group", type=parse_group, metavar="GROUP")

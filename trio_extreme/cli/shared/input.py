@@ -2,7 +2,8 @@
 
 1. The encoding is UTF-8, UTF-16 or UTF-32, with or without a byte-order mark. Anything else is refused, never guessed.
 2. Events are JSON objects, one after another or in arrays. Each can span several lines.
-3. Events are returned as soon as they are complete, so a slow writer is not held back.
+3. Events are returned as soon as they are complete, so a slow writer is not held back. Only one longer than `CHUNK`
+   can wait for more input.
 """
 
 from __future__ import annotations
@@ -14,14 +15,16 @@ import os
 import re
 import stat
 import sys
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from typing import NamedTuple, TypeVar
 
+import click
 import trio
 
-from trio_extreme.cli.shared.errors import CommandFailed
+from trio_extreme.cli.shared.errors import FAILED, CommandFailed
+from trio_extreme.cli.shared.output import clean, notice
 from trio_extreme.errors import InvalidArgument
 
 T = TypeVar("T")
@@ -44,16 +47,14 @@ class Item(NamedTuple):
     text: str
 
 
-def parse_items(items: Sequence[Item], parse: Callable[[str], T], hint: str) -> tuple[list[T], CommandFailed | None]:
-    """Parse items up to the first wrong one, and return the error for that. `hint` can mention its `{line}`."""
-    parsed: list[T] = []
-    for item in items:
-        try:
-            parsed.append(parse(item.text))
-        except InvalidArgument as error:
-            msg = f"line {item.line} of the input: {error}"
-            return parsed, CommandFailed(msg, hint.format(line=item.line))
-    return parsed, None
+async def confirm(question: str) -> None:
+    """Ask a question, and end the command unless the answer is yes."""
+    click.echo(f"{clean(question)} [y/N]: ", nl=False, err=True)
+    # In a thread, so that Ctrl-C and heartbeats work, and without Python's buffers, whose locks it would hold at exit.
+    answer = await trio.to_thread.run_sync(os.read, STDIN, 100, abandon_on_cancel=True)
+    if answer.strip().lower() not in (b"y", b"yes"):
+        notice("nothing was changed")
+        raise click.exceptions.Exit(FAILED)
 
 
 @contextmanager
@@ -83,12 +84,12 @@ class Input:
         self._descriptor = descriptor
         self._decoder: Decoder | None = None
         self._has_ended = False
-        # The text that was read, up to where it was taken, and in which line that is.
+        # The text that was read, the offset of its unparsed rest, and the line of that offset.
         self._text = ""
-        self._at = 0
+        self._offset = 0
         self._line = 1
         # The line in which an array of objects begins, while it is open.
-        self._array = 0
+        self._array_line = 0
 
     async def read_all(self, most: int) -> str:
         """Return the whole text. Raises `CommandFailed` if it has more than `most` bytes."""
@@ -100,7 +101,27 @@ class Input:
                 raise CommandFailed(msg, "the same command with less input")
         return "".join(pieces)
 
-    async def take(self, most: int) -> list[Item]:
+    async def parse_in_batches(
+        self, size: int, parse: Callable[[str], T], handle: Callable[[list[T]], Awaitable[None]], hint: str
+    ) -> None:
+        """Parse all JSON objects, and pass them to `handle` in batches of at most this size.
+
+        A wrong object raises `CommandFailed`, after those before it were handled. `hint` can mention its `{line}`.
+        """
+        while items := await self._take(size):
+            batch, failure = [], None
+            for line, text in items:
+                try:
+                    batch.append(parse(text))
+                except InvalidArgument as error:
+                    failure = CommandFailed(f"line {line} of the input: {error}", hint.format(line=line))
+                    break
+            if batch:
+                await handle(batch)
+            if failure is not None:
+                raise failure
+
+    async def _take(self, most: int) -> list[Item]:
         """Return the next JSON objects, at most this many, or an empty list at the end.
 
         They need not be valid: their parser knows better what is wrong. Raises `CommandFailed` if the text cannot be
@@ -114,17 +135,17 @@ class Input:
             elif items or self._has_ended:
                 break
             else:
-                self._text, self._at = self._text[self._at :], 0
+                self._text, self._offset = self._text[self._offset :], 0
                 if len(self._text) > MAX_SIZE:
                     msg = f"line {self._line} of {self.name} begins an event of more than {MAX_SIZE:,} characters"
                     raise CommandFailed(msg, "the same command with one JSON object per line")
-                # At least as much as there is already, so that a long event is not parsed again and again.
+                # Double a long text, so that its event is not parsed again and again.
                 pieces = [self._text, await self._read()]
-                while not self._has_ended and sum(map(len, pieces)) < 2 * len(self._text):
+                while not self._has_ended and CHUNK < sum(map(len, pieces)) < 2 * len(self._text):
                     pieces.append(await self._read())
                 self._text = "".join(pieces)
-        if not items and self._array:
-            msg = f"{self.name} is cut off: the JSON array that begins in line {self._array} has no end"
+        if not items and self._array_line:
+            msg = f"{self.name} is cut off: the JSON array that begins in line {self._array_line} has no end"
             raise CommandFailed(msg, "the same command with the whole text")
         return items
 
@@ -132,11 +153,11 @@ class Input:
         """Return the next object in the text that was read, or None if it has none that is complete."""
         text = self._text
         while True:
-            start = self._skip_to(_BETWEEN.match(text, self._at).end())  # type: ignore[union-attr]
-            if text[start : start + 1] != ("]" if self._array else "["):
+            start = self._skip_to(_BETWEEN.match(text, self._offset).end())  # type: ignore[union-attr]
+            if text[start : start + 1] != ("]" if self._array_line else "["):
                 break
-            self._array = 0 if self._array else self._line
-            self._at += 1
+            self._array_line = 0 if self._array_line else self._line
+            self._offset += 1
         if start == len(text):
             return None
         try:
@@ -152,8 +173,8 @@ class Input:
         return item
 
     def _skip_to(self, end: int) -> int:
-        self._line += self._text.count("\n", self._at, end)
-        self._at = end
+        self._line += self._text.count("\n", self._offset, end)
+        self._offset = end
         return end
 
     async def _read(self) -> str:

@@ -10,26 +10,11 @@ from typing import Any, NamedTuple
 
 import click
 
-from trio_extreme.cli.shared.errors import with_option_names
+from trio_extreme.cli.shared.options import Decorator, combine, split_commas, with_option_names
 from trio_extreme.errors import InvalidArgument
 from trio_extreme.model.metadata import KEEP, RIGHTS, STREAM_KEYS, Acl, StreamMetadata, dump
 
 _UNITS = {"d": 86_400, "h": 3600, "m": 60, "s": 1}
-_NUMBERS = {
-    "max_count": "Show only the last N events.",
-    "truncate_before": "Hide events before number N.",
-}
-_TIMES = {
-    "max_age": "Hide older events.",
-    "cache_control": "How long HTTP clients can cache the head of the stream.",
-}
-_ROLES = {
-    "read": "Who can read the stream and subscribe to it.",
-    "write": "Who can append to it.",
-    "delete": "Who can delete it.",
-    "read_metadata": "Who can read its metadata.",
-    "write_metadata": "Who can change its metadata.",
-}
 
 
 def _parse_number(text: str) -> int:
@@ -48,10 +33,6 @@ def _parse_time(text: str) -> timedelta:
         return timedelta.max
 
 
-def _parse_roles(text: str) -> tuple[str, ...]:
-    return tuple(role for role in map(str.strip, text.split(",")) if role)
-
-
 def _parse_custom(text: str) -> tuple[str, Any]:
     key, _, value = text.partition("=")
     try:
@@ -61,35 +42,36 @@ def _parse_custom(text: str) -> tuple[str, Any]:
         raise click.BadParameter(msg) from None
 
 
-def change_options(command: Callable[..., Any]) -> Callable[..., Any]:
-    """Add the options that change metadata. `Changes.from_options` takes their values."""
-    command = click.option("--remove", multiple=True, metavar="KEY", help="Remove a JSON key; can be repeated.")(
-        command
-    )
-    words = "Set a key of your own; can be repeated."
-    command = click.option("--custom", type=_parse_custom, multiple=True, metavar="KEY=JSON", help=words)(command)
-    groups: list[tuple[dict[str, str], Callable[[str], Any], str]] = [
-        (_ROLES, _parse_roles, "ROLE,..."),
-        (_TIMES, _parse_time, "TIME"),
-        (_NUMBERS, _parse_number, "N"),
-    ]
-    for names, parse, metavar in groups:
-        for name, words in reversed(names.items()):
-            flag = f"--{name.replace('_', '-')}"
-            kind = _or_none(parse)
-            command = click.option(
-                flag, name, type=kind, default=KEEP, show_default=False, metavar=f"{metavar}|none", help=words
-            )(command)
-    return command
-
-
-def _or_none(parse: Callable[[str], Any]) -> Callable[[Any], Any]:
-    """Return a parser that also accepts `none`, and KEEP if the option is not given."""
+def _option(flag: str, parse: Callable[[str], Any], metavar: str, help: str) -> Decorator:
+    """Return an option that also accepts `none`. Its value is KEEP if it is not given."""
 
     def parse_or_none(text: Any) -> Any:
         return text if text is KEEP else None if text == "none" else parse(text)
 
-    return parse_or_none
+    return click.option(
+        flag, type=parse_or_none, default=KEEP, show_default=False, metavar=f"{metavar}|none", help=help
+    )
+
+
+change_options = combine(
+    _option("--max-count", _parse_number, "N", "Show only the last N events."),
+    _option("--truncate-before", _parse_number, "N", "Hide events before number N."),
+    _option("--max-age", _parse_time, "TIME", "Hide older events."),
+    _option("--cache-control", _parse_time, "TIME", "How long HTTP clients can cache the head of the stream."),
+    _option("--read", split_commas, "ROLE,...", "Who can read the stream and subscribe to it."),
+    _option("--write", split_commas, "ROLE,...", "Who can append to it."),
+    _option("--delete", split_commas, "ROLE,...", "Who can delete it."),
+    _option("--read-metadata", split_commas, "ROLE,...", "Who can read its metadata."),
+    _option("--write-metadata", split_commas, "ROLE,...", "Who can change its metadata."),
+    click.option(
+        "--custom",
+        type=_parse_custom,
+        multiple=True,
+        metavar="KEY=JSON",
+        help="Set a key of your own; can be repeated.",
+    ),
+    click.option("--remove", multiple=True, metavar="KEY", help="Remove a JSON key; can be repeated."),
+)
 
 
 class Changes(NamedTuple):
@@ -111,9 +93,7 @@ class Changes(NamedTuple):
         try:
             changes.apply(StreamMetadata())
         except InvalidArgument as error:
-            raise click.UsageError(
-                with_option_names(f"{error}.", {**_NUMBERS, **_TIMES, **_ROLES, "custom": ""})
-            ) from None
+            raise click.UsageError(with_option_names(f"{error}.", [*options, "custom"])) from None
         return changes
 
     def apply(self, stored: StreamMetadata) -> StreamMetadata:
@@ -125,12 +105,14 @@ class Changes(NamedTuple):
 
 def describe(metadata: StreamMetadata) -> dict[str, str]:
     """Return the settings under the names of their options, with values as the options accept them."""
-    found = {name: str(value) for name in _NUMBERS if (value := getattr(metadata, name)) is not None}
-    for name in _TIMES:
-        if (time := getattr(metadata, name)) is not None:
-            seconds = time // timedelta(seconds=1)
-            unit, size = next((unit, size) for unit, size in _UNITS.items() if seconds % size == 0)
-            found[name] = f"{seconds // size}{unit}"
+    found = {}
+    for name in ("max_count", "truncate_before", "max_age", "cache_control"):
+        value = getattr(metadata, name)
+        if isinstance(value, timedelta):
+            seconds = value // timedelta(seconds=1)
+            found[name] = next(f"{seconds // size}{unit}" for unit, size in _UNITS.items() if seconds % size == 0)
+        elif value is not None:
+            found[name] = str(value)
     for name in RIGHTS:
         if (roles := getattr(metadata.acl, name)) is not None:
             found[name] = ", ".join(roles) or "nobody but $admins"

@@ -9,6 +9,7 @@ from collections.abc import Mapping
 
 import click
 import trio
+from click.core import ParameterSource
 
 from trio_extreme.cli.shared.event_json import dump
 
@@ -33,14 +34,14 @@ def can_ask() -> bool:
     return is_watched() and sys.stdin is not None and sys.stdin.isatty()
 
 
-json_option = click.option(
-    "--json",
-    "as_json",
-    is_flag=True,
-    callback=lambda _context, _parameter, given: given or not is_terminal(),
-    help="Print JSON lines on a terminal too.",
-)
-"""`--json`. Its value is also true if standard output is not a terminal."""
+def is_given(parameter: str) -> bool:
+    """Return whether the command line has this parameter of the current command."""
+    return click.get_current_context().get_parameter_source(parameter) is ParameterSource.COMMANDLINE
+
+
+def wants_json() -> bool:
+    """Return whether results are printed as JSON: with `--json`, or if standard output is not a terminal."""
+    return is_given("json") or not is_terminal()
 
 
 async def write(data: bytes) -> None:
@@ -58,16 +59,19 @@ async def write(data: bytes) -> None:
     await trio.to_thread.run_sync(write_all, abandon_on_cancel=True)
 
 
-async def write_line(keys: Mapping[str, object], words: str, *, as_json: bool) -> None:
-    """Write one result to standard output: its keys as JSON, or these words for a terminal."""
-    await write((dump(keys) if as_json else clean(words).encode()) + b"\n")
+async def write_result(keys: Mapping[str, object], *lines: str) -> None:
+    """Write one result to standard output: its keys as a JSON line, or these lines of text, if any, on a terminal."""
+    await (write(dump(keys) + b"\n") if wants_json() else write_text(*lines))
 
 
-async def report(keys: Mapping[str, object], sentence: str, *, as_json: bool) -> None:
-    """Report the result, and write it to standard output too if JSON is wanted there."""
+async def write_text(*lines: str) -> None:
+    await write("".join(f"{clean(line)}\n" for line in lines).encode())
+
+
+async def report_change(keys: Mapping[str, object], sentence: str) -> None:
+    """Print the sentence on standard error, and the keys on standard output if JSON is wanted."""
     notice(sentence)
-    if as_json:
-        await write_line(keys, sentence, as_json=True)
+    await write_result(keys)
 
 
 def notice(*lines: str) -> None:

@@ -2,17 +2,16 @@
 
 from __future__ import annotations
 
-import logging
 import os
 import signal
-from collections.abc import Awaitable, Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Awaitable, Callable
 
 import click
 import trio
 
-from trio_extreme.cli.shared.errors import explain
-from trio_extreme.cli.shared.output import clean, is_watched, notice
+from trio_extreme.cli.shared.errors import USAGE
+from trio_extreme.cli.shared.explaining import explain
+from trio_extreme.cli.shared.output import notice
 from trio_extreme.cli.shared.target import Target
 from trio_extreme.net.nursery import open_plain_nursery
 
@@ -58,48 +57,9 @@ def run(command: Callable[[], Awaitable[None]], target: Target | None = None) ->
     return 128 + received[0] if received else 0
 
 
-# --- the library's log
-
-
-class _Formatter(logging.Formatter):
-    """Formats records without the control characters that names of streams can hold."""
-
-    def format(self, record: logging.LogRecord) -> str:
-        return clean(super().format(record))
-
-
-def set_up_log() -> None:
-    """Show the library's warnings on a terminal. In a script, only the error that ends the command is printed."""
-    logger = logging.getLogger("trio_extreme")
-    if not logger.handlers:
-        logger.addHandler(_log_handler() if is_watched() else logging.NullHandler())
-
-
-@contextmanager
-def log_shown() -> Iterator[None]:
-    """Show the library's warnings even if standard error is not a terminal, for commands that run for long."""
-    logger = logging.getLogger("trio_extreme")
-    handler = logging.NullHandler() if is_watched() else _log_handler()
-    logger.addHandler(handler)
-    try:
-        yield
-    finally:
-        logger.removeHandler(handler)
-
-
-def _log_handler() -> logging.Handler:
-    handler = logging.StreamHandler()
-    handler.setFormatter(_Formatter())
-    return handler
-
-
-@contextmanager
-def log_hidden() -> Iterator[None]:
-    """Hide the library's warnings about failures that the command causes or reports itself."""
-    logger = logging.getLogger("trio_extreme")
-    level = logger.level
-    logger.setLevel(logging.ERROR)
-    try:
-        yield
-    finally:
-        logger.setLevel(level)
+def require_subcommand() -> None:
+    """Treat a group of commands without one of them as a usage error, which click 8.1 does not."""
+    context = click.get_current_context()
+    if context.invoked_subcommand is None:
+        click.echo(context.get_help(), err=True)
+        context.exit(USAGE)

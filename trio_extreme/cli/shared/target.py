@@ -1,15 +1,35 @@
-"""The server and stream of a command."""
+"""The server of a command: how messages name it, and connecting to it so that a failure is reported soon."""
 
 from __future__ import annotations
 
+from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack, asynccontextmanager, nullcontext, suppress
 from dataclasses import dataclass
 from urllib.parse import quote as urlquote
 
+import trio
+
+from trio_extreme.cli.shared.errors import NO_CONNECTION, CommandFailed
+from trio_extreme.cli.shared.log import library_warnings
 from trio_extreme.cli.shared.output import quote
+from trio_extreme.client.admin import Admin, open_admin
+from trio_extreme.client.connection import Connection, open_connection
+from trio_extreme.engine.connecting import open_stream
+from trio_extreme.errors import ConnectFailed, ProtocolError, TrioExtremeError
 from trio_extreme.model.nodes import join_address
 from trio_extreme.model.settings import Settings, seeds_of
+from trio_extreme.net.http import Redirected, Request, Response, exchange
+from trio_extreme.net.nursery import open_plain_nursery
+from trio_extreme.net.transport import connect_tcp
 
-WEB_PORT = Settings.http_port
+PORT, WEB_PORT = 1113, 2113
+"""The default ports of servers."""
+SILENCE = 1.5
+"""Seconds without an answer after which the port may be that of a web interface, which ignores frames."""
+PROBE_TIMEOUT = 1.5
+FIRST_ATTEMPTS = 3
+"""They take at most 0.3 s, for a node that was started a moment ago. A user wants to know soon if there is none."""
+UNREACHABLE = "trio-extreme doctor{flag}, which finds out why; or trio-extreme serve, which starts a node here"
 
 
 @dataclass(frozen=True, slots=True)
@@ -23,7 +43,6 @@ class Target:
 
     @property
     def address(self) -> str:
-        """Host and port."""
         return self.settings.address
 
     def url_for(self, user: str) -> str:
@@ -42,3 +61,89 @@ class Target:
             query = "" if settings.http_port == WEB_PORT else f"?http_port={settings.http_port}"
         login = f"{urlquote(user, safe='')}@" if user else ""
         return quote(f"{scheme}://{login}{where}{query}")
+
+
+@asynccontextmanager
+async def connect(target: Target, *, shows_log: bool = False) -> AsyncIterator[Connection]:
+    """Open a connection to the server of a command. Raises `CommandFailed` if nothing listens there.
+
+    With `shows_log`, warnings about a lost connection are shown outside of terminals too.
+    """
+    settings = target.settings
+    probing = trio.CancelScope()
+
+    async def look_for_web_interface() -> None:
+        with probing:
+            await trio.sleep(SILENCE)
+            with trio.move_on_after(PROBE_TIMEOUT), suppress(TrioExtremeError):  # noqa: ASYNC912 - it connects
+                with suppress(Redirected):
+                    await http_get(await open_stream(settings, connect_tcp), settings.address, "/ping")
+                raise _web_port_error(target)
+
+    async with open_plain_nursery() as nursery:
+        if not (settings.is_cluster or settings.grpc):
+            nursery.start_soon(look_for_web_interface)
+        try:
+            async with AsyncExitStack() as stack:
+                # The few attempts that a command makes by default take less time than reading about them.
+                with library_warnings(shown=False) if settings.first_attempts == FIRST_ATTEMPTS else nullcontext():
+                    conn = await stack.enter_async_context(open_connection(settings))
+                probing.cancel()
+                with library_warnings(shown=True) if shows_log else nullcontext():
+                    yield conn
+        except ConnectFailed as error:
+            if isinstance(error.attempts[-1], ProtocolError) and not settings.grpc:
+                raise _web_port_error(target) from error
+            if not settings.is_cluster and _is_refused(error):
+                raise _nothing_listens_error(target) from error
+            raise
+        finally:
+            probing.cancel()
+
+
+@asynccontextmanager
+async def connect_web(target: Target) -> AsyncIterator[Admin]:
+    """Open an `Admin` for the server of a command. If nothing listens there, the error names the web interface."""
+    try:
+        async with open_admin(target.settings) as admin:
+            yield admin
+    except ConnectFailed as error:
+        address = join_address(*target.settings.web_endpoint)
+        msg = f"nothing listens at {address}, the web interface of the server" if _is_refused(error) else str(error)
+        hint = "?http_port= in --url, if it has another port; or trio-extreme serve, which starts a node here"
+        raise CommandFailed(msg, hint, NO_CONNECTION) from error
+
+
+async def http_get(stream: trio.abc.Stream, address: str, path: str) -> Response:
+    """Send one request, and close the stream."""
+    try:
+        return await exchange(stream, address, Request("GET", path))
+    finally:
+        await trio.aclose_forcefully(stream)
+
+
+def _web_port_error(target: Target) -> CommandFailed:
+    msg = f"{target.address} is the web interface of a server, and this command needs its TCP port"
+    hint = f"--url with the TCP port, by default {PORT}; or esdb://{target.address}, if the server speaks gRPC"
+    return CommandFailed(msg, hint, NO_CONNECTION)
+
+
+def _is_refused(error: BaseException | None) -> bool:
+    """Return whether an error says that nothing listens at the port."""
+    while error is not None and not isinstance(error, ConnectionRefusedError):
+        error = error.exceptions[0] if isinstance(error, BaseExceptionGroup) else error.__cause__
+    return error is not None
+
+
+def _nothing_listens_error(target: Target) -> CommandFailed:
+    host, port = target.settings.host, target.settings.port
+    if target.settings.grpc:
+        hint = f"trio-extreme serve --as 26.1 --port {port}, which starts a gRPC node; or --url with another server"
+    elif port == WEB_PORT:
+        hint = f"--url with the server's TCP port, by default {PORT}; {port} is for web interfaces and gRPC (esdb://)"
+    elif host == "localhost" or host.startswith(("127.", "::1")):
+        option = "" if port == PORT else f" --port {port}"
+        hint = f"trio-extreme serve{option}, which starts a node here; or --url with another server"
+    else:
+        hint = UNREACHABLE.format(flag=target.flag)
+    return CommandFailed(f"nothing listens at {target.address}", hint, NO_CONNECTION)

@@ -9,27 +9,23 @@ from functools import partial, wraps
 from typing import Any
 
 import click
-from click.core import ParameterSource
 
-from trio_extreme.cli.shared.output import is_watched
+from trio_extreme.cli.shared.options import as_bad_parameter, json_option
+from trio_extreme.cli.shared.output import is_given, is_watched
 from trio_extreme.cli.shared.running import run
-from trio_extreme.cli.shared.target import Target
+from trio_extreme.cli.shared.target import FIRST_ATTEMPTS, Target, connect_web
 from trio_extreme.errors import InvalidArgument
 from trio_extreme.model.settings import Settings
 
-DEFAULT_URL = "eventstore://localhost:1113"
 PASSWORD = "TRIO_EXTREME_PASSWORD"  # noqa: S105 - the name of the variable
 
-FIRST_ATTEMPTS = 3
-"""They take at most 0.3 s, for a node that was started a moment ago. A user wants to know soon if there is none."""
+WEB_EPILOG = "\n\b\nThis uses the web interface, on port 2113 unless --url has ?http_port=.\n"
 
 
 def parse_url(text: str) -> Settings:
     """Return the settings of a URL. No error shows the URL, because it can hold a password."""
-    try:
+    with as_bad_parameter():
         settings = Settings.from_url(text)
-    except InvalidArgument as error:
-        raise click.BadParameter(str(error).removeprefix("url: ")) from None
     if (settings.first_attempts, settings.opening_timeout) == (Settings.first_attempts, Settings.opening_timeout):
         return settings.replace(first_attempts=FIRST_ATTEMPTS)
     return settings
@@ -44,7 +40,7 @@ def url_option(command: Callable[..., Awaitable[None]]) -> Callable[..., int]:
         type=parse_url,
         metavar="URL",
         envvar="TRIO_EXTREME_URL",
-        default=DEFAULT_URL,
+        default="eventstore://localhost:1113",
         show_envvar=True,
         help="The server, such as eventstore://admin@host:1113. The password comes from TRIO_EXTREME_PASSWORD, or you"
         " are asked for it. Settings of the library can follow a '?'.",
@@ -62,9 +58,19 @@ def url_argument(command: Callable[..., Awaitable[None]]) -> Callable[..., int]:
     return click.argument("subject", type=parse_url, required=False, metavar="[URL]")(url_option(command))
 
 
+def admin_options(command: Callable[..., Awaitable[None]]) -> Callable[..., int]:
+    """`--json` and `--url`, for commands that use only the web interface. The command gets an `Admin`."""
+
+    @wraps(command)
+    async def with_admin(target: Target, **options: Any) -> None:
+        async with connect_web(target) as admin:
+            await command(admin, **options)
+
+    return json_option(url_option(with_admin))
+
+
 def find_target(settings: Settings, stream: str = "", variable: str = PASSWORD) -> Target:
     """Return a server of the current command. If the URL names only a user, the password is in `variable`, or asked."""
-    context = click.get_current_context()
     if settings.username and not settings.password:
         password = os.environ.get(variable)
         if password is None:
@@ -78,6 +84,6 @@ def find_target(settings: Settings, stream: str = "", variable: str = PASSWORD) 
         except InvalidArgument as error:
             raise click.UsageError(str(error)) from None
     target = Target(settings, stream=stream)
-    if ParameterSource.COMMANDLINE in map(context.get_parameter_source, ("settings", "subject")):
+    if is_given("settings") or is_given("subject"):
         return replace(target, flag=f" --url {target.url_for(settings.username)}")
     return target
