@@ -1,6 +1,4 @@
-"""The page for browsers, asked as a browser asks."""
-
-from __future__ import annotations
+"""The page for browsers: its views, and who may see them."""
 
 import json
 
@@ -45,7 +43,7 @@ def numbers(answer):
     return [int(event["number"]) for event in answer["events"]]
 
 
-async def test_a_stream_is_shown_from_its_end_in_pieces(conn, page, autojump_clock):
+async def test_a_stream_is_paged_from_its_end(conn, page, autojump_clock):
     await conn.append("people", [NewEvent("Born") for _ in range(120)])
     first = await view(page, "stream?name=people")
     assert numbers(first) == list(range(119, 69, -1))
@@ -55,7 +53,7 @@ async def test_a_stream_is_shown_from_its_end_in_pieces(conn, page, autojump_clo
     assert third["next"] is None
 
 
-async def test_new_events_are_those_after_the_newest_that_was_shown(conn, page, autojump_clock):
+async def test_until_returns_only_newer_events(conn, page, autojump_clock):
     await conn.append("people", NewEvent("Born"))
     for name in ("stream?name=people", "log?name=people", "streams?name=people"):
         shown = await view(page, name)
@@ -67,7 +65,7 @@ async def test_new_events_are_those_after_the_newest_that_was_shown(conn, page, 
     assert numbers(await view(page, "stream?name=people&until=0")) == [1]
 
 
-async def test_streams_are_shown_once_and_the_last_one_first(conn, page, autojump_clock):
+async def test_streams_are_listed_once_and_newest_first(conn, page, autojump_clock):
     for stream in ("order-1", "order-2", "people", "order-1"):
         await conn.append(stream, NewEvent("Written"))
     await trio.sleep(1)
@@ -77,7 +75,7 @@ async def test_streams_are_shown_once_and_the_last_one_first(conn, page, autojum
     assert any(one["stream"] == "$ce-order" for one in (await view(page, "streams?system=1"))["streams"])
 
 
-async def test_a_long_search_answers_with_what_it_has(conn, page, autojump_clock, monkeypatch):
+async def test_a_long_search_returns_partial_results(conn, page, autojump_clock, monkeypatch):
     monkeypatch.setattr("trio_extreme.browsing.views._SEARCH_TIME", -1)
     await conn.append("people", [NewEvent("Born") for _ in range(3)])
     answer, found, steps = {"next": ""}, 0, 0
@@ -112,7 +110,7 @@ async def test_events_are_counted_by_minute(conn, page, autojump_clock):
     assert (await view(page, "rates?since=99999999999"))["minutes"] == {}
 
 
-async def test_groups_are_shown_with_how_far_they_are(conn, page, autojump_clock):
+async def test_groups_are_shown_with_their_backlog(conn, page, autojump_clock):
     await conn.append("people", [NewEvent("Born") for _ in range(3)])
     await conn.create_persistent("people", "mailers")
     (group,) = (await view(page, "groups"))["groups"]
@@ -133,7 +131,7 @@ async def test_groups_are_shown_with_how_far_they_are(conn, page, autojump_clock
         ("log?before=C:1", 400, "position must look like"),
     ],
 )
-async def test_wrong_addresses(page, target, status, reason, autojump_clock):
+async def test_a_wrong_address_is_explained(page, target, status, reason, autojump_clock):
     assert reason in (await view(page, target, status=status))["error"]
 
 
@@ -142,7 +140,7 @@ async def test_a_server_that_does_not_answer_is_reported(node, page, autojump_cl
     assert (await view(page, "log", status=503))["error"] == "The server does not answer."
 
 
-# --- nobody else
+# --- access
 
 
 @pytest.mark.parametrize(
@@ -161,11 +159,11 @@ async def test_other_sites_are_refused(page, headers, autojump_clock):
         assert (await page(Request("GET", target, tuple(headers)))).status == 403
 
 
-async def test_it_only_reads(page, autojump_clock):
+async def test_only_get_is_allowed(page, autojump_clock):
     assert (await page(Request("POST", "/web/view/log", (LOCAL,)))).status == 405
 
 
-async def test_every_answer_forbids_to_embed_it_and_to_load_anything_else(page, autojump_clock):
+async def test_every_answer_has_the_security_headers(page, autojump_clock):
     for target in ("index.html", "main.js", "style.css", "icon.svg", "view/log", "missing", "../page.py"):
         response = await page(Request("GET", f"/web/{target}", (LOCAL,)))
         assert "default-src 'self'; frame-ancestors 'none'" in response.header("content-security-policy")
@@ -173,17 +171,13 @@ async def test_every_answer_forbids_to_embed_it_and_to_load_anything_else(page, 
         assert response.status == (404 if target in ("missing", "../page.py") else 200)
 
 
-async def test_its_own_port_needs_the_token(page):
+async def test_serve_page_needs_the_token(page):
     async with trio.open_nursery() as nursery:
         address = await nursery.start(serve_page, page)
         _, _, host, token, path = address.split("/", 4)
         port = int(host.rpartition(":")[2])
-        for target, status in (
-            (f"/{token}/{path}", 200),
-            (f"/{path}", 403),
-            (f"/{token[:-1]}/{path}", 403),
-            ("*", 403),
-        ):
+        statuses = {f"/{token}/{path}": 200, f"/{path}": 403, f"/{token[:-1]}/{path}": 403, "*": 403}
+        for target, status in statuses.items():
             method = "OPTIONS" if target == "*" else "GET"
             stream = await trio.open_tcp_stream("127.0.0.1", port)
             async with stream:
@@ -191,15 +185,15 @@ async def test_its_own_port_needs_the_token(page):
         nursery.cancel_scope.cancel()
 
 
-# --- in a test
+# --- testing.browse
 
 
-async def test_looking_into_a_node(node, capsys):
+async def test_browse_prints_the_address(node, capsys):
     with trio.move_on_after(0.5):
         await browse(node)
     assert "see what is in the node: http://127.0.0.1:" in capsys.readouterr().out
 
 
-async def test_a_mock_clock_would_not_wait(node, autojump_clock):
+async def test_browse_refuses_a_mock_clock(node, autojump_clock):
     with pytest.raises(InvalidArgument, match="leave `autojump_clock` out"):
         await browse(node)

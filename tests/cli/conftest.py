@@ -1,41 +1,71 @@
-"""A node, and the command line in this process."""
+"""Nodes, and the command line in this process."""
+
+import os
+import socket
+from contextlib import ExitStack
 
 import pytest
 
-from tests.cli.shell import Result, Server, standard_input
-from trio_extreme.cli import main
-
-
-@pytest.fixture
-def server():
-    """An empty node that anybody can reach."""
-    running = Server()
-    running.start()
-    yield running
-    running.stop()
+from tests.cli.shell import Server, open_pipe, run
 
 
 @pytest.fixture(autouse=True)
-def _own_environment(monkeypatch):
-    """What whoever runs the tests has set must not matter."""
-    for name in ("TRIO_EXTREME_URL", "TRIO_EXTREME_PASSWORD", "TRIO_EXTREME_DEBUG", "NO_COLOR"):
+def _environment(monkeypatch):
+    """Make the tests independent of the user's environment."""
+    for name in ["NO_COLOR", *(name for name in os.environ if name.startswith("TRIO_EXTREME_"))]:
         monkeypatch.delenv(name, raising=False)
+    monkeypatch.setenv("TERM", "xterm")
+    monkeypatch.setenv("COLUMNS", "100")
+    # The client repeats a refused password for a second, in case the server is still starting.
+    monkeypatch.setattr("trio_extreme.engine.engine.REFUSAL_PATIENCE", 0)
 
 
 @pytest.fixture
-def cli(server, capfd, monkeypatch, tmp_path):
-    """Run a command in this process, against the server."""
+def start_server():
+    def start(**options):
+        server = Server(**options)
+        stack.callback(server.stop)
+        return server
+
+    with ExitStack() as stack:
+        yield start
+
+
+@pytest.fixture
+def server_options():
+    return {}
+
+
+@pytest.fixture
+def server(start_server, server_options, monkeypatch):
+    """An empty node, which commands use anonymously."""
+    server = start_server(**server_options)
     monkeypatch.setenv("TRIO_EXTREME_URL", server.url)
+    return server
 
-    def run(*arguments, stdin=b""):
-        file = tmp_path / "stdin"
-        file.write_bytes(stdin.encode() if isinstance(stdin, str) else stdin)
-        capfd.readouterr()
-        with standard_input(file), pytest.raises(SystemExit) as exit_info:
-            main(arguments)
-        out, err = capfd.readouterr()
-        assert "Traceback" not in err
-        assert isinstance(exit_info.value.code, int)
-        return Result(exit_info.value.code, out, err)
 
+@pytest.fixture
+def cli(server):
     return run
+
+
+@pytest.fixture
+def admin(server, monkeypatch):
+    """Like `cli`, but all commands of the test run as admin, and know the port of the web interface."""
+    monkeypatch.setenv("TRIO_EXTREME_URL", server.admin_url)
+    return run
+
+
+@pytest.fixture
+def closed_port():
+    with socket.socket() as reserved:
+        reserved.bind(("127.0.0.1", 0))
+        yield reserved.getsockname()[1]
+
+
+@pytest.fixture
+def broken_pipe():
+    reading, writing = open_pipe()
+    reading.close()
+    with writing:
+        yield writing

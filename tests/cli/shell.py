@@ -1,185 +1,244 @@
-"""A node on a real port, and the command line as users run it: with pipes, or at a terminal."""
+"""A node on a real port, and three ways to run a command: to its end, in a thread, or in a process.
 
-from __future__ import annotations
+All three use real descriptors. A process takes 0.3 s to start, so use one only for signals and password prompts, or if
+the process itself is the subject. The first argument is split as a shell would; further ones are passed as they are.
+"""
 
+import json
 import os
+import select
+import shlex
+import signal
 import subprocess
 import sys
-import threading
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
-from dataclasses import dataclass
-from pathlib import Path
-from typing import IO, Any
+from concurrent.futures import Future
+from contextlib import ExitStack, contextmanager, suppress
+from functools import partial
+from tempfile import TemporaryFile
+from threading import Thread
+from typing import NamedTuple
+from unittest.mock import patch
 
+import pytest
 import trio
 
-from trio_extreme import NewEvent, Settings, open_connection
-from trio_extreme.embedded import Node, open_node
+from trio_extreme import ANY, NewEvent, open_connection
+from trio_extreme.cli import main
+from trio_extreme.embedded import open_node
 
 TIMEOUT = 20
+PROGRAM = (sys.executable, "-m", "trio_extreme")
+# Ctrl-C and password prompts need a controlling terminal.
+ON_TERMINAL = (sys.executable, "-c", "import os; os.login_tty(0); from trio_extreme.cli import main; main()")
+
+
+def numbered(count, first=0):
+    return [NewEvent("odd" if number % 2 else "even", b"%d" % number) for number in range(first, first + count)]
 
 
 class Server:
-    """A node that runs in a thread of its own."""
+    """A node in a thread."""
 
-    def __init__(self, version: str = "4.1.1", *, projections: bool = False) -> None:
-        self._version = version
-        self._projections = projections
-        self._started = threading.Event()
-        self._node: Node
-        self._token: trio.lowlevel.TrioToken
-        self._scope = trio.CancelScope()
-        self._thread = threading.Thread(target=trio.run, args=(self._run,))
+    def __init__(self, **options):
+        self._scope, started = trio.CancelScope(), Future()
 
-    async def _run(self) -> None:
-        async with open_node(version=self._version, projections=self._projections) as self._node:
-            self._token = trio.lowlevel.current_trio_token()
-            self._started.set()
-            with self._scope:
-                await trio.sleep_forever()
+        async def serve():
+            async with open_node(**options) as node:
+                started.set_result((node, trio.lowlevel.current_trio_token()))
+                with self._scope:
+                    await trio.sleep_forever()
 
-    def start(self) -> None:
+        self._thread = Thread(target=trio.run, args=[serve])
         self._thread.start()
-        assert self._started.wait(TIMEOUT)
+        self._node, self._token = started.result(TIMEOUT)
+        self.port, self.http_port = self._node.port, self._node.http_port
+        self.address = f"127.0.0.1:{self.port}"
+        self.url = f"eventstore://{self.address}"
+        self.admin_url = f"eventstore://admin:changeit@{self.address}?http_port={self.http_port}"
 
-    def stop(self) -> None:
+    def stop(self):
         if self._thread.is_alive():
             self._token.run_sync_soon(self._scope.cancel)
             self._thread.join(TIMEOUT)
 
-    @property
-    def settings(self) -> Settings:
-        return self._node.settings
-
-    @property
-    def address(self) -> str:
-        return f"127.0.0.1:{self._node.port}"
-
-    @property
-    def url(self) -> str:
-        return f"eventstore://{self.address}"
-
-    @property
-    def admin_url(self) -> str:
-        return f"eventstore://admin:changeit@{self.address}"
-
-    @property
-    def web_url(self) -> str:
-        """As admin, with the port of its web interface."""
-        return f"{self.admin_url}?http_port={self._node.http_port}"
-
-    def restart(self, down: float = 0.0) -> None:
-        """Its log is kept; its connections are not."""
+    def restart(self, down=0.0):
         self._token.run_sync_soon(self._node.faults.restart, down)
 
-    def append(self, stream: str, *events: NewEvent) -> None:
-        async def append() -> None:
-            async with open_connection(self.settings) as conn:
-                await conn.append(stream, events)
+    def call(self, function):
+        """Call an async function with an admin's connection."""
 
-        trio.run(append)
+        async def connected():
+            async with open_connection(self._node.settings) as conn:
+                return await function(conn)
 
-    def delete(self, stream: str, *, hard: bool) -> None:
-        async def delete() -> None:
-            async with open_connection(self.settings) as conn:
-                await conn.delete_stream(stream, expected=-2, hard=hard)
+        return trio.run(connected)
 
-        trio.run(delete)
+    def append(self, stream, *events):
+        self.call(lambda conn: conn.append(stream, events))
+
+    def delete(self, stream, *, hard):
+        self.call(lambda conn: conn.delete_stream(stream, expected=ANY, hard=hard))
 
 
-@dataclass
-class Result:
-    """What a command left."""
-
+class Result(NamedTuple):
     code: int
     out: str
     err: str
 
     @property
-    def lines(self) -> list[str]:
-        """Not `splitlines`, to which other characters end a line too."""
+    def lines(self):
+        # `splitlines` would also split at characters that JSON strings can hold.
         return self.out.removesuffix("\n").split("\n") if self.out else []
 
+    def json_lines(self, code=0):
+        assert self.code == code, self
+        return [json.loads(line) for line in self.lines]
 
-@contextmanager
-def standard_input(path: Path) -> Iterator[None]:
-    """The file as descriptor 0."""
-    saved = os.dup(0)
-    with path.open("rb") as file:
-        os.dup2(file.fileno(), 0)
-    try:
-        yield
-    finally:
-        os.dup2(saved, 0)
-        os.close(saved)
+    def json(self):
+        (line,) = self.json_lines()
+        return line
 
+    def values(self, *keys):
+        return [tuple(line[key] for key in keys) for line in self.json_lines()]
 
-@contextmanager
-def _killed(process: subprocess.Popen[bytes]) -> Iterator[None]:
-    """At the end, or when it took too long: then whoever waits for its output waits no longer."""
-    alarm = threading.Timer(TIMEOUT, process.kill)
-    alarm.start()
-    try:
-        yield
-    finally:
-        alarm.cancel()
-        process.kill()
+    def assert_fails(self, code, *texts):
+        """Assert this exit code, no output, and these texts on standard error."""
+        assert (self.code, self.out) == (code, ""), self
+        assert all(text in self.err for text in texts), self.err
 
 
-@contextmanager
-def started(
-    *arguments: str, program: Sequence[str] = (sys.executable, "-m", "trio_extreme"), **options: Any
-) -> Iterator[subprocess.Popen[bytes]]:
-    """A command in a process of its own, with pipes."""
-    command = [*program, *arguments]
-    pipes: dict[str, Any] = {"stdin": subprocess.DEVNULL, "stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
-    with subprocess.Popen(command, **{**pipes, **options}) as process, _killed(process):
-        yield process
+def make_result(code, out, err):
+    assert isinstance(code, int)
+    assert b"Traceback" not in out + err, out + err
+    return Result(code, out.decode(errors="replace"), err.decode())
 
 
-def finished(process: subprocess.Popen[bytes]) -> Result:
-    """Its end."""
-    out, err = process.communicate(timeout=TIMEOUT)
-    assert b"Traceback" not in err, err
-    return Result(process.returncode, (out or b"").decode(), err.decode())
+def call_main(arguments, files):
+    """Run the command line in this thread with these files as descriptors 0 to 2, and return its exit code."""
+    with ExitStack() as stack:
+        for number, name in enumerate(["stdin", "stdout", "stderr"]):
+            stack.callback(os.close, saved := os.dup(number))
+            stack.callback(os.dup2, saved, number)
+            os.dup2(files[number].fileno(), number)
+            stream = os.fdopen(number, "w" if number else "r", encoding="utf-8", closefd=False)
+            stack.enter_context(patch.object(sys, name, stack.enter_context(stream)))
+        with pytest.raises(SystemExit) as ended:
+            main(arguments)
+    return ended.value.code
 
 
-_AT_TERMINAL = """
-import os, pty, signal, sys
-# Where the tests run in the background, a shell may have had Ctrl-C ignored, and nohup that the terminal goes away.
-signal.signal(signal.SIGINT, signal.SIG_DFL)
-signal.signal(signal.SIGHUP, signal.SIG_DFL)
-status = pty.spawn([sys.executable, "-m", "trio_extreme", *sys.argv[1:]])
-sys.exit(os.waitstatus_to_exitcode(status))
-"""
+def run(line="", *more, stdin=b"", stdout=None):
+    """Run a command to its end."""
+    with TemporaryFile() as source, TemporaryFile() as out, TemporaryFile() as err:
+        source.write(stdin.encode() if isinstance(stdin, str) else stdin)
+        source.seek(0)
+        code = call_main([*shlex.split(line), *map(str, more)], [source, stdout or out, err])
+        out.seek(0)
+        err.seek(0)
+        return make_result(code, out.read(), err.read())
 
 
-@contextmanager
-def at_terminal(*arguments: str, **environment: str) -> Iterator[subprocess.Popen[bytes]]:
-    """A command in a terminal of its own: what it shows comes out of `stdout`, what is typed goes into `stdin`."""
-    command = [sys.executable, "-c", _AT_TERMINAL, *arguments]
-    environment = {**os.environ, "TERM": "xterm", "COLUMNS": "100", **environment}
-    pipes: dict[str, Any] = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
-    with subprocess.Popen(command, **pipes, env=environment) as process, _killed(process):
-        yield process
+def open_pipe():
+    reading, writing = os.pipe()
+    return os.fdopen(reading, "rb", 0), os.fdopen(writing, "wb", 0)
 
 
-def shown(process: subprocess.Popen[bytes]) -> Result:
-    """What the terminal showed until the command ended."""
-    assert process.stdout is not None
-    out = process.stdout.read()
-    code = process.wait(TIMEOUT)
-    assert b"Traceback" not in out, out
-    return Result(code, out.decode(), "")
+class Command(ExitStack):
+    """A running command, behind pipes or a terminal. On a terminal, `stdout` and `stderr` are the same."""
+
+    def __init__(self, *, terminal):
+        super().__init__()
+        if terminal:
+            ours, theirs = (os.fdopen(descriptor, "r+b", 0) for descriptor in os.openpty())
+            pairs = [(ours, theirs)] * 3
+        else:
+            pairs = [open_pipe()[::-1], open_pipe(), open_pipe()]
+        self.stdin, self.stdout, self.stderr = (self.enter_context(ours) for ours, _ in pairs)
+        self._its_files = [theirs for _, theirs in pairs]
+        self._output = {self.stdout: b"", self.stderr: b""}
+
+    def _read(self, file):
+        assert select.select([file], [], [], TIMEOUT)[0], self._output
+        chunk = b""
+        # A terminal reports its end as an error.
+        with suppress(OSError):
+            chunk = file.read(65_536)
+        self._output[file] += chunk
+        return chunk
+
+    def type(self, text):
+        self.stdin.write(text.encode())
+
+    def wait_for(self, text, file=None):
+        """Wait until standard error, or this file, has shown the text. Return all that it has shown."""
+        file = file or self.stderr
+        while text.encode() not in self._output[file]:
+            assert self._read(file), self._output
+        return self._output[file].decode()
+
+    def finish(self):
+        for file in self._output:
+            while not file.closed and self._read(file):
+                pass
+        return make_result(self.wait(), self._output[self.stdout], self._output[self.stderr])
 
 
-def read_until(stream: IO[bytes] | None, words: bytes) -> bytes:
-    """What comes on its output, up to these words."""
-    assert stream is not None
-    found = b""
-    while words not in found:
-        chunk = os.read(stream.fileno(), 4096)
-        assert chunk, found
-        found += chunk
-    return found
+class InThread(Command):
+    """A command in this process. Only the main thread gets signals, so `interrupt` simulates one."""
+
+    def __init__(self, line, *more, terminal=False):
+        super().__init__(terminal=terminal)
+        self._code, self._send_signal = None, Future()
+        self.enter_context(patch("trio.open_signal_receiver", self._open_signal_receiver))
+        self.enter_context(patch("trio_extreme.cli.shared.running.SIGNALS", ()))
+        self._thread = Thread(target=self._run, args=[[*shlex.split(line), *map(str, more)]], daemon=True)
+        self._thread.start()
+        self.callback(lambda: self._thread.is_alive() and self.interrupt())
+
+    def _run(self, arguments):
+        try:
+            self._code = call_main(arguments, self._its_files)
+        finally:
+            for file in self._its_files:
+                file.close()
+
+    @contextmanager
+    def _open_signal_receiver(self):
+        sender, receiver = trio.open_memory_channel(1)
+        if not self._send_signal.done():
+            self._send_signal.set_result(partial(trio.lowlevel.current_trio_token().run_sync_soon, sender.send_nowait))
+        yield receiver
+
+    def interrupt(self):
+        self._send_signal.result(TIMEOUT)(signal.SIGINT)
+        return self.finish()
+
+    def wait(self):
+        self._thread.join(TIMEOUT)
+        return self._code
+
+
+class Subprocess(Command):
+    """A command in a process of its own."""
+
+    def __init__(self, line="", *more, terminal=False, program=PROGRAM):
+        super().__init__(terminal=terminal)
+        stdin, stdout, stderr = self._its_files
+        command = [*(ON_TERMINAL if terminal else program), *shlex.split(line), *more]
+        self.process = self.enter_context(subprocess.Popen(command, stdin=stdin, stdout=stdout, stderr=stderr))
+        self.callback(self.process.kill)
+        for file in self._its_files:
+            file.close()
+
+    def interrupt(self, signum=signal.SIGINT):
+        self.process.send_signal(signum)
+        return self.finish()
+
+    def wait(self):
+        return self.process.wait(TIMEOUT)
+
+
+def run_on_terminal(line, *more, typed=""):
+    with InThread(line, *more, terminal=True) as command:
+        command.type(typed)
+        return command.finish()

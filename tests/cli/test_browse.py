@@ -1,24 +1,17 @@
-"""`trio-extreme browse`: the page for browsers, in a process of its own."""
-
-from __future__ import annotations
+"""`trio-extreme browse`."""
 
 import re
-import signal
 
-from tests.cli.shell import finished, read_until, started
+from tests.cli.shell import InThread
 from tests.cli.test_serve import fetch
 
 
-def test_it_prints_the_address_of_the_page(server):
-    with started("browse", server.url) as process:
-        said = read_until(process.stderr, b"Ctrl-C ends").decode()
-        port, path = re.search(r"http://127\.0\.0\.1:(\d+)(\S+)", said).groups()
-        assert b"<title>Event Store</title>" in fetch(port, path)[1]
-        process.send_signal(signal.SIGINT)
-        assert finished(process).code == 130
+def test_the_page_is_served_at_the_printed_address(server):
+    with InThread("browse", server.url) as command:
+        port, path = re.search(r"http://127\.0\.0\.1:(\d+)(\S+)", command.wait_for("Ctrl-C ends")).groups()
+        assert b"<title>Event Store</title>" in fetch(port, path)
+        assert command.interrupt().code == 130
 
 
-def test_a_port_that_is_taken(cli, server):
-    result = cli("browse", server.url, "--port", str(server.settings.port))
-    assert (result.code, result.out) == (1, "")
-    assert "browse without --port" in result.err
+def test_a_port_in_use_is_reported(cli, server):
+    cli("browse", server.url, "--port", str(server.port)).assert_fails(1, "browse without --port")

@@ -1,27 +1,14 @@
-"""`trio-extreme completion`: scripts for shells, and what they ask us."""
-
-from __future__ import annotations
-
-import os
-import sys
+"""`trio-extreme completion`."""
 
 import pytest
 
-from tests.cli.shell import finished, started
-
 
 @pytest.mark.parametrize("shell", ["bash", "zsh", "fish"])
-def test_a_script_a_shell(cli, shell):
+def test_the_script_is_printed_without_the_shell_installed(cli, shell, monkeypatch):
+    monkeypatch.setenv("PATH", "/nowhere")
     result = cli("completion", shell)
     assert (result.code, result.err) == (0, "")
     assert f"_TRIO_EXTREME_COMPLETE={shell}_complete" in result.out
-
-
-def test_no_shell_is_needed_to_make_a_script():
-    environment = {**os.environ, "PATH": "/nowhere"}
-    program = [sys.executable, "-m", "trio_extreme"]
-    with started("completion", "bash", program=program, env=environment) as process:
-        assert finished(process).code == 0
 
 
 @pytest.mark.parametrize(
@@ -37,7 +24,7 @@ def test_no_shell_is_needed_to_make_a_script():
         ("trio-extreme watch people --ty", "--types"),
     ],
 )
-def test_what_it_completes(cli, monkeypatch, words, expected):
+def test_commands_options_and_values_are_completed(cli, monkeypatch, words, expected):
     monkeypatch.setenv("_TRIO_EXTREME_COMPLETE", "bash_complete")
     monkeypatch.setenv("COMP_WORDS", words)
     monkeypatch.setenv("COMP_CWORD", str(len(words.split()) - 1))

@@ -1,8 +1,5 @@
 """`trio-extreme demo`: with a repository, with a server, and with neither."""
 
-from __future__ import annotations
-
-import json
 import os
 import subprocess
 
@@ -29,10 +26,8 @@ def repository(tmp_path):
 
 
 def steps(result):
-    assert result.code == 0, result.err
-    found = list(map(json.loads, result.lines))
-    assert all(step["ok"] for step in found)
-    return [(step["step"], step["events"]) for step in found]
+    assert all(step["ok"] for step in result.json_lines())
+    return result.values("step", "events")
 
 
 @pytest.mark.parametrize("version", ["3.9.4", "23.10"])
@@ -43,7 +38,7 @@ def test_every_commit_comes_back(cli, repository, version):
     assert "connecting again" not in result.err
 
 
-def test_the_newest_commits_on_a_server(cli, server, repository):
+def test_the_newest_commits_stay_on_a_given_server(cli, server, repository):
     result = cli("demo", str(repository), "--count", "2", "--url", server.url)
     assert steps(result) == [("followed", 2), ("read", 2)]
     (stream,) = {word for word in result.err.split() if word.startswith("demo-")}
@@ -51,21 +46,19 @@ def test_the_newest_commits_on_a_server(cli, server, repository):
     assert cli("read", stream, "--raw", "--from", "1").out.count("committer") == 1
 
 
-def test_outside_of_a_repository_it_makes_up_commits(cli, tmp_path, monkeypatch):
+def test_commits_are_made_up_outside_of_a_repository(cli, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     for path in (os.environ["PATH"], "/nowhere"):
         monkeypatch.setenv("PATH", path)
         result = cli("demo")
         assert steps(result)[-1] == ("read", 300)
         assert "the commits are made up" in result.err
-    result = cli("demo", str(tmp_path))
-    assert (result.code, result.out) == (1, "")
-    assert f"Error: {tmp_path} is not a git repository with commits" in result.err
+    cli("demo", str(tmp_path)).assert_fails(1, f"Error: {tmp_path} is not a git repository with commits")
 
 
-def test_it_fails_if_other_events_come_back(cli, repository, monkeypatch):
+def test_the_demo_fails_if_other_events_come_back(cli, repository, monkeypatch):
     read = Connection.read_stream
     monkeypatch.setattr(Connection, "read_stream", lambda conn, stream: read(conn, stream, start=1))
     result = cli("demo", str(repository))
-    assert [json.loads(line)["ok"] for line in result.lines] == [True, False]
-    assert (result.code, "other events were read than were appended" in result.err) == (1, True)
+    assert [step["ok"] for step in result.json_lines(code=1)] == [True, False]
+    assert "other events were read than were appended" in result.err

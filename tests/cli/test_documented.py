@@ -1,15 +1,12 @@
 """The shell examples of README.md and docs/command-line.md, run in their order."""
 
-from __future__ import annotations
-
-import os
 import re
 import shlex
-import signal
 from pathlib import Path
-from threading import Timer
 
 import pytest
+
+from tests.cli.shell import InThread
 
 ROOT = Path(__file__).parents[2]
 BLOCK = re.compile(r"^```sh\n(.*?)^```$", re.DOTALL | re.MULTILINE)
@@ -27,10 +24,9 @@ def commands_of(page):
 
 
 @pytest.mark.parametrize("page", ["README.md", "docs/command-line.md"])
-def test_the_commands_of_a_page_work(cli, server, page, tmp_path, monkeypatch):
+def test_the_commands_of_a_page_work(admin, server, page, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setenv("TRIO_EXTREME_URL", server.admin_url)
-    cli("append", "orders", "OrderPlaced")
+    admin("append orders OrderPlaced")
     found = list(commands_of(page))
     assert found
     for words in found:
@@ -41,11 +37,12 @@ def test_the_commands_of_a_page_work(cli, server, page, tmp_path, monkeypatch):
         for sign in {"<", ">"} & set(arguments):
             *arguments, _, file = arguments
             stdin = Path(file).read_text() if sign == "<" else stdin
-        interrupt = Timer(1, os.kill, [os.getpid(), signal.SIGINT])
         if arguments[0] == "watch":
-            interrupt.start()
-        result = cli(*arguments, stdin=stdin)
-        interrupt.cancel()
+            with InThread(*arguments) as command:
+                command.wait_for("caught up")
+                result = command.interrupt()
+        else:
+            result = admin(*arguments, stdin=stdin)
         assert result.code == (130 if arguments[0] == "watch" else 0), (words, result.err)
         if ">" in words:
             Path(file).write_text(result.out)

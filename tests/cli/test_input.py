@@ -1,10 +1,7 @@
-"""Texts that commands read, saved as people and programs on Windows save them."""
-
-from __future__ import annotations
+"""Input in the encodings and layouts that Windows programs save, and names with control characters."""
 
 import codecs
 import json
-import os
 import subprocess
 
 import pytest
@@ -46,10 +43,10 @@ def test_events_are_the_same_however_they_are_saved(cli, tmp_path, text):
     file.write_bytes(text)
     result = cli("import", str(file))
     assert (result.code, result.err) == (0, "2 events imported\n")
-    born, said = map(json.loads, cli("read", "people").lines)
+    born, said = cli("read people").json_lines()
     assert (born["data"], said["data_text"]) == (EVENTS[0]["data"], EVENTS[1]["data_text"])
-    assert cli("import", "-", stdin=text).err == "0 events imported, 2 were already there\n"
-    assert cli("append", "copy", stdin=text).err == "2 events appended to copy\n"
+    assert cli("import -", stdin=text).err == "0 events imported, 2 were already there\n"
+    assert cli("append copy", stdin=text).err == "2 events appended to copy\n"
 
 
 @pytest.mark.parametrize(
@@ -63,25 +60,22 @@ def test_events_are_the_same_however_they_are_saved(cli, tmp_path, text):
         (b'["born"]', 0, "line 1 of the input: not a JSON object"),
     ],
 )
-def test_what_cannot_be_read_is_refused_with_the_cause(cli, text, imported, words):
+def test_unreadable_input_is_refused_with_the_cause(cli, text, imported, words):
     result = cli("import", stdin=text)
     assert result.code == 1
     assert result.err.startswith(f"{imported} event{'' if imported == 1 else 's'} imported\n")
     assert words in result.err
 
 
-def test_metadata_can_go_from_one_command_to_the_other(cli):
-    cli("meta", "set", "people", "--max-count", "5", "--read", "jane", "--custom", 'owner="Zoë"')
-    printed = cli("meta", "get", "people").out
+def test_meta_set_accepts_the_output_of_meta_get(cli):
+    cli("meta set people --max-count 5 --read jane --custom", 'owner="Zoë"')
+    printed = cli("meta get people").out
     for text in (printed.encode(), printed.encode("utf-16"), json.dumps(json.loads(printed), indent=2).encode()):
-        result = cli("meta", "set", "others", "--replace", stdin=text)
-        assert result.code == 0, result.err
-        after = json.loads(result.out)["after"]
-        assert after == {"$maxCount": 5, "$acl": {"$r": "jane"}, "owner": "Zoë"}
-    two = cli("meta", "set", "people", "--max-count", "6").out
-    result = cli("meta", "set", "people", "--replace", stdin=two)
-    assert (result.code, 'use the value of "before" or "after"' in result.err) == (1, True)
-    assert cli("meta", "set", "people", "--replace", stdin=b'{"owner": "Zo\xeb"}').code == 1
+        result = cli("meta set others --replace", stdin=text)
+        assert result.json()["after"] == {"$maxCount": 5, "$acl": {"$r": "jane"}, "owner": "Zoë"}
+    two = cli("meta set people --max-count 6").out
+    cli("meta set people --replace", stdin=two).assert_fails(1, 'use the value of "before" or "after"')
+    assert cli("meta set people --replace", stdin=b'{"owner": "Zo\xeb"}').code == 1
 
 
 EVIL = "\x1b]0;PWNED\x07\x1b[31mred\x9b2J\nforged"
@@ -97,8 +91,8 @@ def test_control_characters_do_not_reach_the_terminal(cli, server):
         cli("append", EVIL, stdin=json.dumps({"type": "x", EVIL: 1})),
         cli("import", stdin=json.dumps(line) * 2),
         cli("watch", EVIL, "--from", "start", "--exit-at-end"),
-        cli("group", "create", EVIL, EVIL, *admin),
-        cli("group", "create", EVIL, EVIL, *admin),
+        cli("group create", EVIL, EVIL, *admin),
+        cli("group create", EVIL, EVIL, *admin),
         cli("delete", EVIL, "--yes"),
     ):
         assert result.err
@@ -106,12 +100,7 @@ def test_control_characters_do_not_reach_the_terminal(cli, server):
         assert "\nforged" not in result.err
 
 
-def test_a_suggested_command_works_with_any_name():
+def test_a_suggested_command_works_with_any_name(monkeypatch):
+    monkeypatch.setenv("LC_ALL", "C.UTF-8")
     for name in (EVIL, "it's \\ $HOME", "plain"):
-        done = subprocess.run(
-            ["/bin/bash", "-c", f"printf %s {quote(name)}"],
-            capture_output=True,
-            check=True,
-            env={**os.environ, "LC_ALL": "C.UTF-8"},
-        )
-        assert done.stdout.decode() == name
+        assert subprocess.check_output(["/bin/bash", "-c", f"printf %s {quote(name)}"]).decode() == name

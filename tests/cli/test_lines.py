@@ -1,6 +1,4 @@
-"""Lines of events: what is written can be read, to the last byte."""
-
-from __future__ import annotations
+"""Events as JSON lines: printing and parsing keep every byte."""
 
 import json
 from uuid import uuid4
@@ -47,7 +45,7 @@ def content(event):
 
 
 @given(data=CONTENTS, metadata=CONTENTS, is_json=st.booleans(), type=st.text(min_size=1, max_size=9))
-def test_an_exact_line_is_the_same_event_again(data, metadata, *, is_json, type):
+def test_an_exact_line_is_parsed_to_the_same_event(data, metadata, *, is_json, type):
     event = recorded(data, metadata, is_json=is_json, type=type)
     line = to_exact_line(event)
     assert line.endswith(b"\n")
@@ -70,14 +68,14 @@ def test_an_exact_line_is_the_same_event_again(data, metadata, *, is_json, type)
     ],
     ids=["numbers", "surrogate", "digits", "null", "nested", "line ends of others"],
 )
-def test_json_stands_in_it_as_json(data):
+def test_json_data_is_embedded_unchanged(data):
     line = to_exact_line(recorded(data, is_json=True))
     assert b'"data":' + data + b"," in line
     assert parse_event(line.decode()).event.data == data
 
 
 @pytest.mark.parametrize("data", [b'{\n"a": 1}', b" 1", b"[1]\r", b"\xef\xbb\xbf1", b"[" * 100_000, b"NaN", b""])
-def test_json_that_would_change_stands_in_it_as_text(data):
+def test_json_that_a_line_would_change_is_embedded_as_text(data):
     line = to_exact_line(recorded(data, is_json=True))
     assert b'"data_text":' in line
     assert b'"is_json":true' in line
@@ -85,11 +83,11 @@ def test_json_that_would_change_stands_in_it_as_text(data):
     assert (event.data, event.is_json) == (data, True)
 
 
-def test_metadata_that_says_null_is_not_none():
+def test_null_as_metadata_differs_from_no_metadata():
     assert b'"metadata_text":"null"' in to_exact_line(recorded(b"", b"null", is_json=True))
     assert b'"metadata":null' in to_exact_line(recorded(b"", is_json=True))
 
 
-def test_where_a_line_says_a_thing_twice_the_last_counts():
+def test_the_last_of_duplicate_keys_wins():
     event = parse_event('{ "type" : "x" , "data" : [1 ] , "type":"y","data": {"type": 2}  }').event
     assert (event.type, event.data) == ("y", b'{"type": 2}')

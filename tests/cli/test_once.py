@@ -1,33 +1,28 @@
-"""Events are written once, whoever else writes the stream and whatever became of it."""
-
-from __future__ import annotations
+"""`OnceWriter` appends each event once, also if others write, truncate or delete the stream."""
 
 import pytest
 import trio
 
+from tests.cli.shell import numbered
 from trio_extreme import ANY, NO_STREAM, NewEvent, WrongExpectedVersion
 from trio_extreme.cli.shared.append_once import OnceWriter
 from trio_extreme.cli.shared.errors import CommandFailed
 from trio_extreme.messages import Command
 
 
-def events(count, first=0):
-    return [NewEvent("counted", b"%d" % number) for number in range(first, first + count)]
-
-
 async def read(conn):
     return [event.data async for event in conn.read_stream("s", missing_ok=True)]
 
 
-def data(given):
-    return [event.data for event in given]
+def data(events):
+    return [event.data for event in events]
 
 
-async def write(conn, given, expected=ANY, batch=2):
-    once = OnceWriter(conn, "s", expected, grpc=conn._engine.settings.grpc)
-    for start in range(0, len(given), batch):
-        await once.write(given[start : start + batch])
-    return once
+async def write(conn, events, expected=ANY, batch=2):
+    writer = OnceWriter(conn, "s", expected, grpc=conn._engine.settings.grpc)
+    for start in range(0, len(events), batch):
+        await writer.write(events[start : start + batch])
+    return writer
 
 
 async def truncate(conn, before):
@@ -36,147 +31,147 @@ async def truncate(conn, before):
 
 @pytest.mark.parametrize("expected", [ANY, NO_STREAM])
 @pytest.mark.parametrize("done", [0, 1, 2, 3, 5])
-async def test_what_was_interrupted_goes_on(node, conn, done, expected):
-    given = events(5)
-    await write(conn, given[:done], expected)
-    # What the server remembers of recent ids must not matter.
+async def test_an_interrupted_write_is_continued(node, conn, done, expected):
+    events = numbered(5)
+    await write(conn, events[:done], expected)
+    # The server's cache of recent ids must not matter.
     node.faults.restart()
-    once = await write(conn, given, expected)
-    assert (once.written, once.present) == (5 - done, done)
-    assert await read(conn) == data(given)
+    writer = await write(conn, events, expected)
+    assert (writer.written, writer.present) == (5 - done, done)
+    assert await read(conn) == data(events)
 
 
-async def test_behind_what_others_wrote(conn):
-    others, given = events(3, 100), events(4)
+async def test_events_are_appended_after_those_of_others(conn):
+    others, events = numbered(3, 100), numbered(4)
     await conn.append("s", others)
-    await write(conn, given[:2])
-    await conn.append("s", events(1, 200))
-    await write(conn, given)
-    assert await read(conn) == [*data(others), *data(given[:2]), b"200", *data(given[2:])]
+    await write(conn, events[:2])
+    await conn.append("s", numbered(1, 200))
+    await write(conn, events)
+    assert await read(conn) == [*data(others), *data(events[:2]), b"200", *data(events[2:])]
 
 
-async def test_somebody_writes_meanwhile(conn):
-    given = events(4)
-    once = OnceWriter(conn, "s", ANY)
-    await once.write(given[:1])
-    await conn.append("s", [*events(1, 100), given[2]])
-    assert await once.write(given[1:]) == {3: given[1], 4: given[3]}
-    assert (once.written, once.present) == (3, 1)
+async def test_events_that_others_append_meanwhile_are_skipped(conn):
+    events = numbered(4)
+    writer = OnceWriter(conn, "s", ANY)
+    await writer.write(events[:1])
+    await conn.append("s", [*numbered(1, 100), events[2]])
+    assert await writer.write(events[1:]) == {3: events[1], 4: events[3]}
+    assert (writer.written, writer.present) == (3, 1)
     assert await read(conn) == [b"0", b"100", b"2", b"1", b"3"]
 
 
-async def test_the_same_by_many_at_once(conn):
-    given = events(30)
+async def test_concurrent_writers_append_each_event_once(conn):
+    events = numbered(30)
     async with trio.open_nursery() as nursery:
         for batch in (1, 3, 7, 30):
-            nursery.start_soon(write, conn, given, ANY, batch)
-    assert sorted(await read(conn), key=int) == data(given)
+            nursery.start_soon(write, conn, events, ANY, batch)
+    assert sorted(await read(conn), key=int) == data(events)
 
 
-async def test_an_answer_that_is_lost(node, conn):
-    given = events(4)
+async def test_a_lost_answer_causes_no_duplicate(node, conn):
+    events = numbered(4)
     node.faults.drop_reply(Command.WRITE_EVENTS, kill=True)
-    await write(conn, given)
-    assert await read(conn) == data(given)
+    await write(conn, events)
+    assert await read(conn) == data(events)
 
 
-# --- where the stream is expected to be
+# --- expected numbers
 
 
-async def test_only_ours_may_be_there(conn):
-    given = events(4)
-    await conn.append("s", given[:2])
-    await conn.append("s", events(1, 100))
+async def test_no_stream_refuses_events_of_others(conn):
+    events = numbered(4)
+    await conn.append("s", events[:2])
+    await conn.append("s", numbered(1, 100))
     with pytest.raises(WrongExpectedVersion) as info:
-        await write(conn, given, NO_STREAM)
+        await write(conn, events, NO_STREAM)
     assert (info.value.expected, info.value.actual) == (NO_STREAM, 2)
     assert len(await read(conn)) == 3
 
 
-async def test_only_ours_may_follow_a_number(conn):
-    given = events(4)
-    await conn.append("s", events(3, 100))
+async def test_a_number_refuses_later_events_of_others(conn):
+    events = numbered(4)
+    await conn.append("s", numbered(3, 100))
     for number in (1, 3):
         with pytest.raises(WrongExpectedVersion) as info:
-            await write(conn, given, number)
+            await write(conn, events, number)
         assert (info.value.expected, info.value.actual) == (number, 2)
-    await write(conn, given[:2], 2)
-    await write(conn, given, 2)
-    assert (await read(conn))[3:] == data(given)
+    await write(conn, events[:2], 2)
+    await write(conn, events, 2)
+    assert (await read(conn))[3:] == data(events)
 
 
-async def test_nobody_may_write_meanwhile(conn):
-    given = events(4)
-    once = OnceWriter(conn, "s", NO_STREAM)
-    await once.write(given[:2])
-    await conn.append("s", events(1, 100))
+async def test_no_stream_refuses_a_concurrent_append(conn):
+    events = numbered(4)
+    writer = OnceWriter(conn, "s", NO_STREAM)
+    await writer.write(events[:2])
+    await conn.append("s", numbered(1, 100))
     with pytest.raises(WrongExpectedVersion):
-        await once.write(given[2:])
+        await writer.write(events[2:])
     assert len(await read(conn)) == 3
 
 
-async def test_a_number_in_a_stream_that_is_not_there(conn):
+async def test_a_number_refuses_a_missing_stream(conn):
     with pytest.raises(WrongExpectedVersion) as info:
-        await write(conn, events(1), 5)
+        await write(conn, numbered(1), 5)
     assert info.value.actual == -1
 
 
-# --- what became of the stream
+# --- deleted and truncated streams
 
 
 @pytest.mark.parametrize("expected", [ANY, NO_STREAM])
-async def test_a_stream_that_was_deleted_shows_them_again(conn, expected):
-    given = events(5)
-    await write(conn, given, expected)
+async def test_a_soft_deleted_stream_gets_the_events_again(conn, expected):
+    events = numbered(5)
+    await write(conn, events, expected)
     await conn.delete_stream("s", expected=ANY)
-    once = await write(conn, given[:3], expected)
-    assert (once.written, once.first, once.last) == (3, 5, 7)
-    assert await read(conn) == data(given[:3])
+    writer = await write(conn, events[:3], expected)
+    assert (writer.written, writer.first, writer.last) == (3, 5, 7)
+    assert await read(conn) == data(events[:3])
     # The second attempt finds a stream that does not begin with its first event, and ours at its beginning.
-    once = await write(conn, given, expected)
-    assert (once.written, once.present) == (2, 3)
-    assert await read(conn) == data(given)
+    writer = await write(conn, events, expected)
+    assert (writer.written, writer.present) == (2, 3)
+    assert await read(conn) == data(events)
 
 
-async def test_a_deleted_stream_that_several_let_be_seen_again(conn):
-    await conn.append("s", events(3, 100))
+async def test_concurrent_writers_recreate_a_soft_deleted_stream(conn):
+    await conn.append("s", numbered(3, 100))
     await conn.delete_stream("s", expected=ANY)
-    ours, theirs = events(4), events(4, 10)
+    ours, theirs = numbered(4), numbered(4, 10)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(write, conn, ours)
         nursery.start_soon(write, conn, theirs)
     assert sorted(await read(conn)) == sorted(data([*ours, *theirs]))
 
 
-async def test_a_stream_that_is_deleted_meanwhile(conn):
-    given = events(4)
-    once = OnceWriter(conn, "s", ANY)
-    await once.write(given[:2])
+async def test_a_deletion_between_batches_is_not_an_error(conn):
+    events = numbered(4)
+    writer = OnceWriter(conn, "s", ANY)
+    await writer.write(events[:2])
     await conn.delete_stream("s", expected=ANY)
-    await once.write(given[2:])
-    # 4.1.1 lets nobody know: a number that is the last one's is right, and what is appended with it stays hidden.
-    assert await read(conn) in ([], data(given[2:]))
+    await writer.write(events[2:])
+    # 4.1.1 accepts the last number of a soft-deleted stream, and keeps the new events hidden.
+    assert await read(conn) in ([], data(events[2:]))
 
 
 @pytest.mark.parametrize("before", [1, 3])
-async def test_a_stream_that_lost_its_beginning_may_have_had_them(conn, before):
-    given = events(3)
-    await write(conn, given)
+async def test_a_truncated_stream_is_refused_if_it_may_have_had_the_events(conn, before):
+    events = numbered(3)
+    await write(conn, events)
     await truncate(conn, before)
     with pytest.raises(CommandFailed, match=r"has lost (its events before 1|all its events)") as info:
-        await write(conn, given)
+        await write(conn, events)
     assert "--expected 2 if they were not" in info.value.hint
     for expected in (NO_STREAM, 0):
         with pytest.raises(WrongExpectedVersion):
-            await write(conn, given, expected)
-    await write(conn, given, 2)
-    assert (await read(conn))[-3:] == data(given)
+            await write(conn, events, expected)
+    await write(conn, events, 2)
+    assert (await read(conn))[-3:] == data(events)
 
 
-async def test_a_stream_that_lost_what_was_before_ours(conn):
-    given = events(4)
-    await conn.append("s", events(3, 100))
-    await write(conn, given[:2])
+async def test_a_truncation_before_our_events_is_accepted(conn):
+    events = numbered(4)
+    await conn.append("s", numbered(3, 100))
+    await write(conn, events[:2])
     await truncate(conn, 2)
-    await write(conn, given)
-    assert await read(conn) == [b"102", *data(given)]
+    await write(conn, events)
+    assert await read(conn) == [b"102", *data(events)]

@@ -1,6 +1,4 @@
-"""`trio-extreme read`: where it begins and ends, and how events are shown."""
-
-from __future__ import annotations
+"""`trio-extreme read`, and the formats of events."""
 
 import base64
 import json
@@ -8,14 +6,9 @@ from datetime import datetime
 from uuid import UUID
 
 import pytest
-import trio
 
-from tests.cli.shell import at_terminal, shown
-from trio_extreme import NewEvent, Position, open_connection
-
-
-def numbered(count):
-    return [NewEvent("odd" if number % 2 else "even", str(number).encode()) for number in range(count)]
+from tests.cli.shell import numbered, run, run_on_terminal
+from trio_extreme import NewEvent, Position
 
 
 @pytest.mark.parametrize(
@@ -42,28 +35,27 @@ def numbered(count):
         ("--types , --count 1", "0"),
     ],
 )
-def test_where_it_begins_and_ends(cli, server, options, expected):
+def test_options_select_events(cli, server, options, expected):
     server.append("people", *numbered(10))
-    result = cli("read", "people", "--format", "%d", *options.split())
-    assert (result.code, result.out, result.err) == (0, expected, "")
+    assert cli("read people --format %d", *options.split()) == (0, expected, "")
 
 
-def test_many_pages(cli, server):
+def test_all_pages_are_read(cli, server):
     server.append("people", *numbered(2000))
-    assert cli("read", "people", "--format", "%n\n").lines == [str(number) for number in range(2000)]
-    assert len(cli("read", "people", "--types", "odd", "--count", "777").lines) == 777
+    assert cli("read people --format", "%n\n").lines == [str(number) for number in range(2000)]
+    assert len(cli("read people --types odd --count 777").lines) == 777
 
 
 # --- the log
 
 
 def read_log(cli, server, *options):
-    result = cli("read", "$all", "--types", "odd,even", "--format", "%d", "--url", server.admin_url, *options)
+    result = cli("read $all --types odd,even --format %d --url", server.admin_url, *options)
     assert (result.code, result.err) == (0, "")
     return result.out
 
 
-def test_the_log_of_all_streams(cli, server):
+def test_options_select_events_of_the_log(cli, server):
     assert read_log(cli, server) == ""
     assert read_log(cli, server, "--from", "-3") == ""
     server.append("a", *numbered(3))
@@ -74,9 +66,9 @@ def test_the_log_of_all_streams(cli, server):
     assert read_log(cli, server, "--count", "4") == "0120"
 
 
-def test_the_log_from_a_position_that_was_printed(cli, server):
+def test_from_accepts_a_printed_position(cli, server):
     server.append("a", *numbered(3))
-    lines = cli("read", "$all", "--types", "odd,even", "--url", server.admin_url).lines
+    lines = cli("read $all --types odd,even --url", server.admin_url).lines
     position = json.loads(lines[1])["position"]
     assert str(Position.parse(position)) == position
     assert read_log(cli, server, "--from", position) == "12"
@@ -86,23 +78,14 @@ def test_the_log_from_a_position_that_was_printed(cli, server):
 # --- how events are shown
 
 
-async def append_link(server):
-    async with open_connection(server.settings) as conn:
-        async for event in conn.read_stream("people"):
-            await conn.append("links", NewEvent.link(event))
-
-
-def line_of(cli, server, event):
+def line_of(server, event):
     server.append("people", event)
-    (line,) = cli("read", "people").lines
-    found = json.loads(line)
-    assert isinstance(found, dict)
-    return found
+    return run("read people").json()
 
 
-def test_the_keys_of_a_line(cli, server):
+def test_a_line_has_all_fields_of_an_event(cli, server):
     event = NewEvent.json("PersonCreated", {"name": "Pera Perić"}, {"by": "me"})
-    line = line_of(cli, server, event)
+    line = line_of(server, event)
     assert datetime.fromisoformat(line.pop("created")).tzinfo
     assert UUID(line.pop("id")) == event.id
     assert line == {
@@ -116,12 +99,10 @@ def test_the_keys_of_a_line(cli, server):
     }
 
 
-def test_a_link_is_told(cli, server):
+def test_a_line_names_the_link(cli, server):
     server.append("people", NewEvent("born"))
-    trio.run(append_link, server)
-    (line,) = cli("read", "links").lines
-    assert json.loads(line)["stream"] == "people"
-    assert json.loads(line)["link"] == {"stream": "links", "number": 0}
+    server.append("links", NewEvent("$>", b"0@people"))
+    assert cli("read links").values("stream", "link") == [("people", {"stream": "links", "number": 0})]
 
 
 @pytest.mark.parametrize(
@@ -134,9 +115,9 @@ def test_a_link_is_told(cli, server):
         b"null",
     ],
 )
-def test_json_stands_as_it_was_stored(cli, server, data):
+def test_json_keeps_its_spelling(cli, server, data):
     server.append("people", NewEvent("x", data, is_json=True))
-    (line,) = cli("read", "people").out.split("\n")[:-1]
+    (line,) = cli("read people").out.split("\n")[:-1]
     stored = data.replace(b"\n", b" ").replace(b"\r", b" ").decode()
     assert f'"data":{stored},"metadata":null}}' in line
 
@@ -154,54 +135,52 @@ def test_json_stands_as_it_was_stored(cli, server, data):
         ("žluť\n\0\x1b[2J\u2028".encode(), False),
     ],
 )
-def test_what_is_no_json_is_text(cli, server, data, is_json):
-    line = line_of(cli, server, NewEvent("x", data, is_json=is_json))
+def test_other_text_is_printed_as_data_text(cli, server, data, is_json):
+    line = line_of(server, NewEvent("x", data, is_json=is_json))
     assert line["data_text"] == data.decode()
     assert "data" not in line
 
 
-def test_what_is_no_text_is_base64(cli, server):
+def test_bytes_are_printed_as_base64(cli, server):
     everything = bytes(range(256))
-    line = line_of(cli, server, NewEvent("x", everything, everything, is_json=True))
+    line = line_of(server, NewEvent("x", everything, everything, is_json=True))
     assert base64.b64decode(line["data_base64"]) == everything
     assert base64.b64decode(line["metadata_base64"]) == everything
 
 
 def test_raw_is_the_data_and_a_line_end(cli, server):
     server.append("people", NewEvent("x", b'{"a":\t1}', is_json=True), NewEvent("y"))
-    assert cli("read", "people", "--raw").out == '{"a":\t1}\n\n'
+    assert cli("read people --raw").out == '{"a":\t1}\n\n'
 
 
-def test_a_format_of_ones_own(cli, server):
+def test_format_fills_in_fields_and_escapes(cli, server):
     event = NewEvent("born", b"data", b"metadata")
     server.append("people", event)
     template = "%s|%n|%t|%d|%m|%i|%p|100%%|ž|\\\\\\t\\n\\r\\0"
-    out = cli("read", "people", "--format", template).out
+    out = cli("read people --format", template).out
     assert out == f"people|0|born|data|metadata|{event.id}||100%|ž|\\\t\n\r\0"
-    assert datetime.fromisoformat(cli("read", "people", "--format", "%c").out).tzinfo
-    position = cli("read", "$all", "--types", "born", "--format", "%p", "--url", server.admin_url).out
+    assert datetime.fromisoformat(cli("read people --format %c").out).tzinfo
+    position = cli("read $all --types born --format %p --url", server.admin_url).out
     assert str(Position.parse(position)) == position
 
 
-def test_at_a_terminal_each_event_is_a_line_that_moves_no_cursor(server):
+def test_a_terminal_gets_one_line_without_control_characters(server, monkeypatch):
     server.append("people", NewEvent("born", b"\x1b[2J\nsecond line \xff" + b"x" * 500))
-    with at_terminal("read", "people", "--url", server.url, TERM="dumb") as process:
-        (line,) = shown(process).out.splitlines()
+    monkeypatch.setenv("TERM", "dumb")
+    (line,) = run_on_terminal("read people").out.splitlines()
     assert "people/0" in line
     assert "born" in line
     assert r"\x1b[2J\x0asecond line �xxx" in line
     assert len(line) < 130
 
 
-def test_colours_are_for_terminals_that_want_them(server):
+def test_no_color_turns_colours_off(server, monkeypatch):
     server.append("people", NewEvent("born"))
-    with at_terminal("read", "people", "--url", server.url) as process:
-        assert "\x1b[36m" in shown(process).out
-    with at_terminal("read", "people", "--url", server.url, NO_COLOR="1") as process:
-        assert "\x1b[3" not in shown(process).out
+    assert "\x1b[36m" in run_on_terminal("read people").out
+    monkeypatch.setenv("NO_COLOR", "1")
+    assert "\x1b[3" not in run_on_terminal("read people").out
 
 
-def test_json_at_a_terminal_is_asked_for(server):
+def test_json_option_prints_json_on_a_terminal(server):
     server.append("people", NewEvent("born"))
-    with at_terminal("read", "people", "--json", "--url", server.url) as process:
-        assert json.loads(shown(process).out)["type"] == "born"
+    assert run_on_terminal("read people --json").json()["type"] == "born"

@@ -1,13 +1,10 @@
 """The table of commands in docs/protocol.md says what each call of `Connection` sends."""
 
-from __future__ import annotations
-
 import inspect
 import re
-from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 import pytest
 import trio
@@ -45,15 +42,13 @@ PAGE = Path(__file__).parents[2] / "docs" / "protocol.md"
 
 
 class Row(NamedTuple):
-    """A row of the page; the last column is what we do with it."""
-
     code: int
     command: str
     sender: str
     carries: str
     since: str
     execute: str
-    ours: str
+    usage: str
 
 
 def rows():
@@ -64,75 +59,67 @@ def rows():
 
 
 ROWS = list(rows())
-ASKED = [row for row in ROWS if row.sender != "server"]
+REQUESTS = [row for row in ROWS if row.sender != "server"]
 
 
-def test_the_page_has_every_command_of_ours():
+def test_the_page_lists_every_command():
     """0xD1 has two rows, one for each of its forms."""
     assert sorted({row.code for row in ROWS}) == sorted(Command)
     assert len(ROWS) == len(Command) + 1
     for row in ROWS:
+        assert row.usage
         if row.command != "ScavengeDatabaseResponse":
             assert Command(row.code).name.replace("_", "").lower() == row.command.lower()
             assert (row.code in MESSAGES) == (row.carries in {message.DESCRIPTOR.name for message in MESSAGES.values()})
 
 
-@pytest.mark.parametrize("row", ASKED, ids=lambda row: row.command)
-def test_what_execute_takes(row):
-    assert row.execute == ("yes" if is_for_execute(row.code) else "")
-
-
-def is_for_execute(code):
-    try:
-        Raw(MESSAGES[code](), code)
-    except (InvalidArgument, KeyError):
-        return False
-    return True
-
-
-def test_what_only_servers_send_is_no_request():
-    assert all(row.execute == "" and row.ours for row in ROWS if row.sender == "server")
+@pytest.mark.parametrize("row", ROWS, ids=lambda row: row.command)
+def test_the_page_says_which_commands_execute_accepts(row):
+    expected = ""
+    if row.sender != "server":
+        with suppress(InvalidArgument, KeyError):
+            Raw(MESSAGES[row.code](), row.code)
+            expected = "yes"
+    assert row.execute == expected
 
 
 # --- what our calls send
 
 
-ANSWERS: dict[int, tuple[int, Any]] = {
-    Command.WRITE_EVENTS: (Command.WRITE_EVENTS_COMPLETED, written()),
-    Command.DELETE_STREAM: (Command.DELETE_STREAM_COMPLETED, b""),
-    Command.TRANSACTION_START: (Command.TRANSACTION_START_COMPLETED, schema.TransactionStartCompleted(result=0)),
-    Command.TRANSACTION_WRITE: (Command.TRANSACTION_WRITE_COMPLETED, schema.TransactionWriteCompleted(result=0)),
-    Command.TRANSACTION_COMMIT: (Command.TRANSACTION_COMMIT_COMPLETED, committed()),
-    Command.SCAVENGE_DATABASE: (Command.SCAVENGE_DATABASE_COMPLETED, b""),
-    Command.READ_EVENT: (Command.READ_EVENT_COMPLETED, schema.ReadEventCompleted(result=ReadOne.NoStream)),
-    Command.READ_STREAM_EVENTS_FORWARD: (Command.READ_STREAM_EVENTS_FORWARD_COMPLETED, page([], 1, end=True, last=0)),
-    Command.READ_STREAM_EVENTS_BACKWARD: (Command.READ_STREAM_EVENTS_BACKWARD_COMPLETED, page([0], -1, end=True)),
-    Command.READ_ALL_EVENTS_FORWARD: (Command.READ_ALL_EVENTS_FORWARD_COMPLETED, log_page([], 9, 9)),
-    Command.READ_ALL_EVENTS_BACKWARD: (Command.READ_ALL_EVENTS_BACKWARD_COMPLETED, log_page([], 9, 9)),
-    Command.FILTERED_READ_ALL_EVENTS_FORWARD: (
-        Command.FILTERED_READ_ALL_EVENTS_FORWARD_COMPLETED,
-        schema.FilteredReadAllEventsCompleted(is_end_of_stream=True),
+ANSWERS = {
+    Command.WRITE_EVENTS: written(),
+    Command.DELETE_STREAM: b"",
+    Command.TRANSACTION_START: schema.TransactionStartCompleted(result=0),
+    Command.TRANSACTION_WRITE: schema.TransactionWriteCompleted(result=0),
+    Command.TRANSACTION_COMMIT: committed(),
+    Command.SCAVENGE_DATABASE: b"",
+    Command.READ_EVENT: schema.ReadEventCompleted(result=ReadOne.NoStream),
+    Command.READ_STREAM_EVENTS_FORWARD: page([], 1, end=True, last=0),
+    Command.READ_STREAM_EVENTS_BACKWARD: page([0], -1, end=True),
+    Command.READ_ALL_EVENTS_FORWARD: log_page([], 9, 9),
+    Command.READ_ALL_EVENTS_BACKWARD: log_page([], 9, 9),
+    Command.FILTERED_READ_ALL_EVENTS_FORWARD: schema.FilteredReadAllEventsCompleted(
+        is_end_of_stream=True,
     ),
-    Command.FILTERED_READ_ALL_EVENTS_BACKWARD: (
-        Command.FILTERED_READ_ALL_EVENTS_BACKWARD_COMPLETED,
-        schema.FilteredReadAllEventsCompleted(is_end_of_stream=True),
+    Command.FILTERED_READ_ALL_EVENTS_BACKWARD: schema.FilteredReadAllEventsCompleted(
+        is_end_of_stream=True,
     ),
-    Command.SUBSCRIBE_TO_STREAM: (Command.SUBSCRIPTION_CONFIRMATION, confirmed(0)),
-    Command.FILTERED_SUBSCRIBE_TO_STREAM: (Command.SUBSCRIPTION_CONFIRMATION, confirmed(0)),
-    Command.CREATE_PERSISTENT_SUBSCRIPTION: (
-        Command.CREATE_PERSISTENT_SUBSCRIPTION_COMPLETED,
-        schema.CreatePersistentSubscriptionCompleted(result=1),
+    Command.SUBSCRIBE_TO_STREAM: confirmed(0),
+    Command.FILTERED_SUBSCRIBE_TO_STREAM: confirmed(0),
+    Command.CREATE_PERSISTENT_SUBSCRIPTION: schema.CreatePersistentSubscriptionCompleted(
+        result=1,
     ),
-    Command.UPDATE_PERSISTENT_SUBSCRIPTION: (Command.UPDATE_PERSISTENT_SUBSCRIPTION_COMPLETED, b""),
-    Command.DELETE_PERSISTENT_SUBSCRIPTION: (Command.DELETE_PERSISTENT_SUBSCRIPTION_COMPLETED, b""),
+    Command.UPDATE_PERSISTENT_SUBSCRIPTION: b"",
+    Command.DELETE_PERSISTENT_SUBSCRIPTION: b"",
 }
 """A server that can do anything, and has one event; a group that is created exists already."""
 
 
-def able():
+def make_peer():
     peer = Peer()
     for command, answer in ANSWERS.items():
-        peer.handlers[command] = answering(*answer)(peer)
+        reply = Command["SUBSCRIPTION_CONFIRMATION" if "SUBSCRIBE" in command.name else f"{command.name}_COMPLETED"]
+        peer.handlers[command] = answering(reply, answer)(peer)
     grouping.play(peer, then=(1, 2))
     return peer
 
@@ -143,11 +130,9 @@ async def read(reader):
 
 
 async def follow(subscription):
-    """Up to the end of what is there, and a moment longer."""
     with trio.move_on_after(1):
         async with subscription as events:
-            async for _ in events:
-                pass
+            await read(events)
 
 
 async def consume(conn):
@@ -156,34 +141,25 @@ async def consume(conn):
         await events.nak(await anext(events))
 
 
-async def transact(conn):
-    async with conn.transaction("s", expected=-1) as tx:
+async def transact(transaction):
+    async with transaction as tx:
         await tx.write(new_events(1))
-
-
-async def go_on(conn):
-    async with conn.continue_transaction(7) as tx:
-        await tx.write(new_events(1))
-
-
-async def look(_):
-    """It has nothing to send."""
 
 
 async def be_idle(_):
     await trio.sleep(60)
 
 
-USES: dict[str, list[Callable[[Connection], Awaitable[object]]]] = {
+USES = {
     "open_connection": [be_idle],
     "execute": [],
     "ping": [lambda conn: conn.ping()],
-    "statistics": [lambda conn: look(conn.statistics())],
-    "changes": [lambda conn: look(conn.changes())],
+    "statistics": [lambda conn: conn.statistics()],
+    "changes": [lambda conn: conn.changes()],
     "append": [lambda conn: conn.append("s", new_events(1))],
     "delete_stream": [lambda conn: conn.delete_stream("s", expected=ANY)],
-    "transaction": [transact],
-    "continue_transaction": [go_on],
+    "transaction": [lambda conn: transact(conn.transaction("s", expected=-1))],
+    "continue_transaction": [lambda conn: transact(conn.continue_transaction(7))],
     "scavenge": [lambda conn: conn.scavenge()],
     "create_persistent": [lambda conn: conn.create_persistent("s", "g")],
     "update_persistent": [lambda conn: conn.update_persistent("s", "g", PersistentSettings())],
@@ -216,60 +192,51 @@ USES: dict[str, list[Callable[[Connection], Awaitable[object]]]] = {
     "subscribe_all_live": [lambda conn: follow(conn.subscribe_all_live())],
     "subscribe_persistent": [consume],
 }
-"""Each verb, used in all ways in which it asks for something else."""
+"""Each method, called in each way that sends other commands."""
 
-LOSING = {
+RECOVERED = {
     "append": Command.WRITE_EVENTS,
     "set_default_acl": Command.WRITE_EVENTS,
     "transaction": Command.TRANSACTION_COMMIT,
 }
-"""What is looked for in the stream where its answer is lost."""
+"""Commands whose events are looked up in the stream if the answer is lost."""
 
 
-async def commands_of(verb):
-    """What a verb sends beside the handshake, by itself and where an answer is lost."""
-    sent: set[int] = set()
-    for use in USES[verb]:
-        peer = able()
-        await run(use, peer)
-        sent |= commands(peer, handshake=verb == "open_connection")
-    if command := LOSING.get(verb):
-        dying, peer = able(), able()
+async def commands_of(method):
+    """Return the commands that a method sends, also after a lost answer."""
+    sessions = [await run(use, make_peer()) for use in USES[method]]
+    if command := RECOVERED.get(method):
+        dying = make_peer()
         dying.handlers[command] = lambda _: dying.hang_up()
-        await run(USES[verb][0], dying, peer)
-        sent |= commands(peer)
-    return sent
+        sessions.append(await run(USES[method][0], dying, make_peer()))
+    if method == "open_connection":
+        return set(sessions[0])
+    # The first two are the handshake.
+    return {command for session in sessions for command in session[2:]} - {Command.HEARTBEAT_REQUEST}
 
 
 async def run(use, *peers):
+    """Return the commands that the last peer received."""
     async with open_connection(AT_ONCE, connect=Network(*peers).connect) as conn:
         with suppress(OutcomeUnknown, GroupExists, StreamNotFound):
-            await use(conn)
+            if inspect.isawaitable(result := use(conn)):
+                await result
         await trio.testing.wait_all_tasks_blocked()
+    return [request.command for request in peers[-1].log]
 
 
-def commands(peer, *, handshake=False):
-    return {request.command for request in (peer.log if handshake else peer.log[2:])} - (
-        set() if handshake else {Command.HEARTBEAT_REQUEST}
-    )
+@pytest.mark.parametrize("method", [method for method in USES if method != "execute"])
+async def test_the_page_says_what_a_method_sends(method):
+    listed = {row.command for row in REQUESTS if method in re.findall(r"`(\w+)`", row.usage)}
+    names = {row.code: row.command for row in REQUESTS}
+    assert {names[code] for code in await commands_of(method)} == listed
 
 
-@pytest.mark.parametrize("verb", [verb for verb in USES if verb != "execute"])
-async def test_the_page_says_what_a_verb_sends(verb):
-    said = {row.command for row in ASKED if verb in re.findall(r"`(\w+)`", row.ours)}
-    names = {row.code: row.command for row in ASKED}
-    assert {names[code] for code in await commands_of(verb)} == said
+def test_every_method_is_called():
+    methods = {name for name, _ in inspect.getmembers(Connection, inspect.isfunction) if not name.startswith("_")}
+    assert USES.keys() == methods | {"open_connection"}
 
 
-def test_every_verb_is_used():
-    verbs = {name for name, _ in inspect.getmembers(Connection, inspect.isfunction) if not name.startswith("_")}
-    assert USES.keys() == verbs | {"open_connection"}
-
-
-def test_the_page_names_no_verb_that_is_none():
-    named = {name for row in ASKED for name in re.findall(r"`(\w+)`", row.ours)}
+def test_the_page_names_only_existing_methods():
+    named = {name for row in REQUESTS for name in re.findall(r"`(\w+)`", row.usage)}
     assert named - USES.keys() == set()
-
-
-def test_what_no_verb_sends_has_its_reason():
-    assert all(row.ours for row in ASKED)

@@ -6,8 +6,6 @@ program that waits for events for ever ends after a minute that takes no time. A
 example before it.
 """
 
-from __future__ import annotations
-
 import logging
 import re
 import runpy
@@ -29,8 +27,8 @@ from trio_extreme.embedded import run_inline
 ROOT = Path(__file__).parents[2]
 PAGES = [*ROOT.glob("*.md"), *sorted((ROOT / "docs").glob("*.md"))]
 BLOCK = re.compile(r"^```(python|text|toml)\n(.*?)^```$", re.DOTALL | re.MULTILINE)
-FRAME = BLOCK.search((ROOT / "docs" / "index.md").read_text())[2]
-PLACE = "await conn.ping()  # the example goes here"
+TEMPLATE = BLOCK.search((ROOT / "docs" / "index.md").read_text())[2]
+PLACEHOLDER = "await conn.ping()  # the example goes here"
 MINUTE = 60
 
 
@@ -43,15 +41,15 @@ def examples_of(page):
         if kind == "python" and "def test_" in source:
             kind = "test"
         elif kind == "python" and "trio.run(" not in source:
-            source = in_frame(source)
+            source = in_template(source)
         yield kind, source, names[0] if names else f"{kind}_{number}.py"
         end = block.end()
 
 
-def in_frame(source):
-    (indent,) = re.findall(rf"^( +){re.escape(PLACE)}$", FRAME, re.MULTILINE)
+def in_template(source):
+    (indent,) = re.findall(rf"^( +){re.escape(PLACEHOLDER)}$", TEMPLATE, re.MULTILINE)
     lines = [indent + line if line else "" for line in source.splitlines()]
-    return FRAME.replace(indent + PLACE, "\n".join(lines))
+    return TEMPLATE.replace(indent + PLACEHOLDER, "\n".join(lines))
 
 
 @pytest.fixture(autouse=True)
@@ -66,16 +64,13 @@ def log_levels():
 
 @pytest.fixture
 def folder(tmp_path, monkeypatch):
-    """Where the reader saves the examples, and starts them."""
+    """The folder in which the examples are saved and started."""
     monkeypatch.chdir(tmp_path)
     monkeypatch.syspath_prepend(tmp_path)
     yield tmp_path
-    for name in [name for name, module in sys.modules.items() if is_in(tmp_path, module)]:
-        del sys.modules[name]
-
-
-def is_in(folder, module):
-    return str(getattr(module, "__file__", "")).startswith(str(folder))
+    for name, module in list(sys.modules.items()):
+        if str(getattr(module, "__file__", "")).startswith(str(tmp_path)):
+            del sys.modules[name]
 
 
 @pytest.fixture
@@ -84,14 +79,14 @@ def in_memory(folder, monkeypatch):
     nodes, run = [], trio.run
 
     @asynccontextmanager
-    async def opened(open_it, *args, **options):
-        async with open_it(*args, **options | {"port": None}) as node:
+    async def opened(original, *args, **options):
+        async with original(*args, **options | {"port": None}) as node:
             nodes.append(node)
             yield node
 
     @asynccontextmanager
-    async def connected(open_it, *args, connect=None, **options):
-        async with open_it(*args, connect=connect or nodes[-1].connect, **options) as connection:
+    async def connected(original, *args, connect=None, **options):
+        async with original(*args, connect=connect or nodes[-1].connect, **options) as connection:
             yield connection
 
     async def with_server(main):
@@ -111,7 +106,7 @@ def in_memory(folder, monkeypatch):
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.stem)
 @pytest.mark.usefixtures("in_memory")
-def test_the_programs_of_a_page_do_what_it_shows(page, folder, capsys, monkeypatch):
+def test_the_programs_of_a_page_print_the_output_it_shows(page, folder, capsys, monkeypatch):
     # It keeps the standard output that it finds when it is imported.
     monkeypatch.delitem(sys.modules, "opentelemetry.sdk.trace.export", raising=False)
     for kind, source, name in examples_of(page):
@@ -143,7 +138,7 @@ def command_lines():
 
 
 @pytest.mark.parametrize("line", sorted(set(command_lines())))
-def test_a_command_line_can_be_read(line):
+def test_a_documented_command_line_is_valid(line):
     command, words = commands, shlex.split(line)
     while below := getattr(command, "commands", None):
         command = below[words.pop(0)]

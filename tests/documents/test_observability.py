@@ -22,56 +22,49 @@ from trio_extreme.embedded import User, open_node
 SECRET, PAYLOAD = "s3cret-word", "p4yload-word"
 
 
-class Log:
-    """What was logged, as far as it is asked about."""
-
-    def __init__(self, caplog):
-        self._caplog = caplog
-
-    def take(self, logger):
-        """What this logger has said since it was asked last."""
-        records = self._caplog.records
-        found = [(each.levelname, each.getMessage()) for each in records if each.name == f"trio_extreme.{logger}"]
-        self._caplog.clear()
-        return found
-
-
 @pytest.fixture
-def log(caplog):
+def logged(caplog):
+    """A function that returns the levels and messages of a logger since its last call."""
+
+    def take_records(logger):
+        records = [record for record in caplog.records if record.name == f"trio_extreme.{logger}"]
+        caplog.clear()
+        return [(record.levelname, record.getMessage()) for record in records]
+
     caplog.set_level(logging.INFO, "trio_extreme")
-    return Log(caplog)
+    return take_records
 
 
-async def test_what_becomes_of_a_connection(event_store, log, autojump_clock):
+async def test_changes_of_a_connection_are_logged(event_store, logged, autojump_clock):
     address = event_store.settings.address
     async with open_connection(event_store.settings, connect=event_store.connect) as conn:
-        assert log.take("connection") == [("INFO", f"connected to {address}")]
+        assert logged("connection") == [("INFO", f"connected to {address}")]
         event_store.faults.restart(down=1)
         await conn.append("people", NewEvent("PersonCreated"))
-        (_, lost), *attempts, back = log.take("connection")
+        (_, lost), *attempts, back = logged("connection")
         assert re.fullmatch(
             rf"the connection is lost: .+ \({re.escape(address)}\); connecting again in \d.\d\d s", lost
         )
         assert attempts
         assert all(level == "WARNING" and re.match(r"attempt \d to connect", text) for level, text in attempts)
         assert back == ("INFO", f"connected to {address}")
-    assert log.take("connection") == [("INFO", "no connection any more: the connection's block was left")]
+    assert logged("connection") == [("INFO", "no connection any more: the connection's block was left")]
 
 
-async def test_what_becomes_of_a_catch_up_subscription(event_store, log, autojump_clock):
+async def test_changes_of_a_catch_up_subscription_are_logged(event_store, logged, autojump_clock):
     settings = event_store.settings.replace(buffer_events=2)
     async with open_connection(settings, connect=event_store.connect) as conn, conn.subscribe("people") as events:
         await conn.append("people", new_events(1))
-        told = events.with_notices()
-        while not isinstance(await anext(told), CaughtUp):
+        items = events.with_notices()
+        while not isinstance(await anext(items), CaughtUp):
             pass
-        assert log.take("subscriptions") == [("INFO", "the subscription to stream 'people' has caught up")]
+        assert logged("subscriptions") == [("INFO", "the subscription to stream 'people' has caught up")]
         await conn.append("people", new_events(20))
         await take(events, 20)
         for _ in range(2):
             await conn.append("people", new_events(1))
             await take(events, 1)
-        assert log.take("subscriptions") == [
+        assert logged("subscriptions") == [
             ("INFO", "the consumer of stream 'people' fell behind: going on from the store"),
             ("INFO", "the subscription to stream 'people' has caught up"),
         ]
@@ -79,18 +72,18 @@ async def test_what_becomes_of_a_catch_up_subscription(event_store, log, autojum
         for _ in range(2):
             with pytest.raises(StreamDeleted):
                 await anext(events)
-        ((level, text),) = log.take("subscriptions")
+        ((level, text),) = logged("subscriptions")
         assert (level, text[:44]) == ("INFO", "the subscription to stream 'people' ended: s")
 
 
-async def test_what_becomes_of_a_live_subscription(event_store, log, autojump_clock):
+async def test_changes_of_a_live_subscription_are_logged(event_store, logged, autojump_clock):
     settings = event_store.settings.replace(live_buffer_events=2)
     async with open_connection(settings, connect=event_store.connect) as conn:
         async with conn.subscribe_live("people") as events:
             event_store.faults.kill_connections()
             await conn.append("people", new_events(1))
             await take(events, 1)
-            assert log.take("subscriptions") == [
+            assert logged("subscriptions") == [
                 ("WARNING", "the subscription to stream 'people' was interrupted: events may be missing")
             ]
             await conn.append("people", new_events(20))
@@ -98,14 +91,14 @@ async def test_what_becomes_of_a_live_subscription(event_store, log, autojump_cl
             for _ in range(2):
                 with pytest.raises(SubscriptionDropped):
                     await take(events, 20)
-            ((level, text),) = log.take("subscriptions")
+            ((level, text),) = logged("subscriptions")
             assert level == "WARNING"
             assert text.startswith(
                 "the subscription to stream 'people' was dropped: the consumer of stream 'people' was"
             )
         async with conn.subscribe_live("people"):
             pass
-        assert log.take("subscriptions") == []
+        assert logged("subscriptions") == []
 
 
 async def take(events, count):
@@ -114,7 +107,6 @@ async def take(events, count):
 
 
 async def test_no_secret_and_no_payload_is_logged(caplog, autojump_clock):
-    """Through a day on which much goes wrong."""
     caplog.set_level(logging.DEBUG)
     async with open_node(port=None, users={"jane": User(SECRET)}) as node:
         settings = node.settings.replace(username="jane", password=SECRET, max_attempts=2)

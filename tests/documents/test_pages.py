@@ -1,7 +1,5 @@
 """The reference pages have everything that there is."""
 
-from __future__ import annotations
-
 import importlib
 import inspect
 import re
@@ -16,21 +14,22 @@ from trio_extreme.embedded import open_node
 from trio_extreme.embedded.versions import ALL_VERSIONS
 
 ROOT = Path(__file__).parents[2]
-NAMED = {
-    name: set(re.findall(r"`(\w+)", (ROOT / f"docs/{name}.md").read_text()))
-    for name in ("errors", "metadata", "persistent", "settings")
-}
+
+
+def names_on(page):
+    return set(re.findall(r"`(\w+)", read_page(page)))
+
+
+def read_page(name):
+    return (ROOT / f"docs/{name}.md").read_text()
 
 
 def test_the_reference_has_every_public_name():
-    page = (ROOT / "docs/reference.md").read_text()
+    page = read_page("reference")
     listed = {}
     for module, names in re.findall(r"^```{names} ([\w.]+)\n(.+?)^```$", page, re.DOTALL | re.MULTILINE):
         listed.setdefault(module, []).extend(names.split())
-    assert listed.keys() >= {
-        "trio_extreme",
-        *(f"trio_extreme.{name}" for name in ("embedded", "testing", "telemetry", "messages")),
-    }
+    assert listed.keys() >= {f"trio_extreme{name}" for name in ("", ".embedded", ".testing", ".telemetry", ".messages")}
     for module, names in listed.items():
         assert sorted(names) == sorted(set(importlib.import_module(module).__all__) - {"__version__"})
 
@@ -39,38 +38,30 @@ def test_the_reference_has_every_public_name():
     ("page", "kind"), [("settings", Settings), ("persistent", PersistentSettings), ("metadata", StreamMetadata)]
 )
 def test_every_setting_is_explained(page, kind):
-    assert {field.name for field in fields(kind)} - {"version"} - NAMED[page] == set()
+    assert {field.name for field in fields(kind)} - {"version"} <= names_on(page)
 
 
 def test_every_right_is_explained():
-    assert {name for name, value in vars(Acl).items() if isinstance(value, property)} - NAMED["metadata"] == set()
+    assert {name for name, value in vars(Acl).items() if isinstance(value, property)} <= names_on("metadata")
 
 
 def test_every_error_is_explained():
-    errors = {name for name in trio_extreme.__all__ if is_error(getattr(trio_extreme, name))}
-    assert errors - NAMED["errors"] == set()
+    classes = inspect.getmembers(trio_extreme, inspect.isclass)
+    assert {name for name, kind in classes if issubclass(kind, TrioExtremeError)} <= names_on("errors")
 
 
-def is_error(value):
-    return isinstance(value, type) and issubclass(value, TrioExtremeError)
-
-
-async def test_every_fault_is_explained():
-    async with open_node(port=None) as node:
-        faults = {
-            name for name in dir(type(node.faults)) if callable(getattr(node.faults, name)) and not name.startswith("_")
-        }
-    page = (ROOT / "docs/testing.md").read_text()
-    assert faults - set(re.findall(r"\b(\w+)\(", page)) - {"watch"} == set()
+async def test_every_fault_is_explained(event_store):
+    faults = event_store.faults
+    methods = {name for name in dir(type(faults)) if callable(getattr(faults, name)) and not name.startswith("_")}
+    assert methods - {"watch"} <= set(re.findall(r"\b(\w+)\(", read_page("testing")))
 
 
 def test_every_argument_of_a_node_is_explained():
-    named = set(re.findall(r"`(\w+)", (ROOT / "docs/embedded.md").read_text()))
-    assert set(inspect.signature(open_node).parameters) - named == set()
+    assert set(inspect.signature(open_node).parameters) <= names_on("embedded")
 
 
-def test_every_server_is_listed():
-    page = (ROOT / "docs/versions.md").read_text()
+def test_every_version_is_listed():
+    page = read_page("versions")
     rows = re.findall(r"^\| `([0-9.]+)` \| ([0-9.]+) \|", page, re.MULTILINE)
     assert rows == [(version.short, version.name) for version in ALL_VERSIONS.values()]
 
@@ -78,13 +69,10 @@ def test_every_server_is_listed():
 def test_every_logger_is_listed():
     sources = "".join(path.read_text() for path in Path(trio_extreme.__file__).parent.rglob("*.py"))
     loggers = set(re.findall(r'^logger = logging.getLogger\("(trio_extreme\.\w+)"\)$', sources, re.MULTILINE))
-    assert (
-        set(re.findall(r"^\| `(trio_extreme\.\w+)` \|", (ROOT / "docs/observability.md").read_text(), re.MULTILINE))
-        == loggers
-    )
+    assert set(re.findall(r"^\| `(trio_extreme\.\w+)` \|", read_page("observability"), re.MULTILINE)) == loggers
 
 
-def test_the_test_command_is_there_for_ci_to_find():
+def test_ci_finds_the_test_command_in_the_readme():
     marker = "<!-- the test command -->"
     assert marker in (ROOT / ".ci/run").read_text()
     (command,) = re.findall(rf"^{marker}\n```sh\n(.+)\n```$", (ROOT / "README.md").read_text(), re.MULTILINE)
@@ -93,7 +81,7 @@ def test_the_test_command_is_there_for_ci_to_find():
 
 
 @pytest.mark.parametrize("page", [*ROOT.glob("*.md"), *(ROOT / "docs").glob("*.md")], ids=lambda page: page.stem)
-def test_links_lead_somewhere(page):
+def test_link_targets_exist(page):
     for target, _, anchor in re.findall(r"\]\((?!https?:)([^)#]*)(#?)([^)]*)\)", page.read_text()):
         linked = page.parent / target if target else page
         assert linked.exists(), target

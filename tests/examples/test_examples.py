@@ -1,7 +1,5 @@
 """The examples print what they should, run as their first lines say."""
 
-from __future__ import annotations
-
 import signal
 import subprocess
 import sys
@@ -35,17 +33,16 @@ nobody is subscribed any more
 """,
 }
 # In these the order depends on which of two tasks is first.
-OTHERS = {"account", "follower", "from_extreme", "worker_pool"}
+UNORDERED = {"account", "follower", "from_extreme", "worker_pool"}
 
 
 def run_example(name):
     command = [sys.executable, "-X", "utf8", str(EXAMPLES / f"{name}.py")]
-    # Our own program, with arguments of our own.
     return subprocess.run(command, check=True, capture_output=True, timeout=30, encoding="utf-8").stdout
 
 
 @pytest.mark.parametrize("name", EXPECTED)
-def test_an_example_prints_what_it_should(name):
+def test_an_example_prints_the_expected_output(name):
     assert run_example(name) == EXPECTED[name]
 
 
@@ -56,7 +53,7 @@ def test_the_account_is_never_overdrawn():
     assert left == "left: 10"
 
 
-def test_the_follower_sees_each_event_once_whatever_happens():
+def test_the_follower_sees_each_event_once_across_a_reconnect():
     lines = run_example("follower").splitlines()
     assert lines[:2] == ["nobody has written 'parcel' yet", "all that was stored has been seen"]
     events = [f"event {number}: {type_}" for number, type_ in enumerate(["Sent", "Lost", "Found", "Delivered"])]
@@ -64,16 +61,16 @@ def test_the_follower_sees_each_event_once_whatever_happens():
     assert lines.count("the connection was lost, and is back; nothing was missed") == 1
 
 
-def test_the_pool_loses_no_job_with_its_workers():
+def test_the_pool_loses_no_job_when_workers_crash():
     *crashes, last = run_example("worker_pool").splitlines()
-    told = sorted(line.partition(" crashed ")[2] for line in crashes)
+    reported = sorted(line.partition(" crashed ")[2] for line in crashes)
     before = [f"at job {number}, before it was done" for number in (3, 13, 23, 33)]
     after = [f"at job {number}, before it was acked" for number in (7, 17, 27, 37)]
-    assert told == sorted(before + after)
+    assert reported == sorted(before + after)
     assert last == "40 of 40 jobs are done; twice: [7, 17, 27, 37]"
 
 
-def test_the_listener_that_was_moved_over_does_what_it_did():
+def test_the_listener_ported_from_extreme_pauses_and_patches():
     lines = run_example("from_extreme").splitlines()
     assert "up to date" in lines
     assert [line for line in lines if line != "up to date"] == [
@@ -87,7 +84,7 @@ def test_the_listener_that_was_moved_over_does_what_it_did():
 
 
 def test_every_example_is_tested():
-    assert {path.stem for path in EXAMPLES.glob("*.py")} == {*EXPECTED, *OTHERS}
+    assert {path.stem for path in EXAMPLES.glob("*.py")} == {*EXPECTED, *UNORDERED}
 
 
 @pytest.mark.parametrize("signum", [signal.SIGINT, signal.SIGTERM])
