@@ -1,7 +1,5 @@
 """The page in a real browser, beside `trio-extreme serve`: `nox -s browser`."""
 
-from __future__ import annotations
-
 import json
 import re
 import shutil
@@ -22,7 +20,7 @@ MARKUP = "<img src=x onerror=alert(1)>"
 
 @contextmanager
 def serving(file, port=0, http_port=0):
-    """Run `trio-extreme serve`, and return what it says of itself."""
+    """Run `trio-extreme serve`, and yield its JSON line."""
     options = ["--port", str(port), "--http-port", str(http_port), "--persist", file, "--projections", "--json"]
     command = [sys.executable, "-m", "trio_extreme", "serve", *options]
     with subprocess.Popen(command, stdout=subprocess.PIPE) as process:

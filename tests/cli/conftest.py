@@ -17,7 +17,7 @@ def _environment(monkeypatch):
     monkeypatch.setenv("TERM", "xterm")
     monkeypatch.setenv("COLUMNS", "100")
     # The client repeats a refused password for a second, in case the server is still starting.
-    monkeypatch.setattr("trio_extreme.engine.engine.REFUSAL_PATIENCE", 0)
+    monkeypatch.setattr("trio_extreme.engine.engine.REFUSAL_GRACE", 0)
 
 
 @pytest.fixture

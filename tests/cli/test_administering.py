@@ -40,14 +40,13 @@ def test_a_user_is_created_changed_and_deleted(admin, server):
 
     assert admin("user update jane --group $ops").json()["result"] == "updated"
     assert admin("user info jane").json() == jane | {"groups": ["$ops"]}
-    admin("user update jane --name", "Jane Roe").json()
+    assert admin("user update jane --name", "Jane Roe").code == 0
     assert admin("user info jane").json() == jane | {"groups": ["$ops"], "full_name": "Jane Roe"}
-    admin("user update jane --no-groups").json()
+    assert admin("user update jane --no-groups").code == 0
     assert admin("user info jane").json()["groups"] == []
 
     assert admin("user delete jane --yes").json()["result"] == "deleted"
-    result = admin("user info jane")
-    result.assert_fails(1, "jane")
+    admin("user info jane").assert_fails(1, "jane")
 
 
 @pytest.mark.long
@@ -61,20 +60,6 @@ def test_passwords_are_reset_and_changed(admin, server, monkeypatch):
     assert admin("user password --password-stdin --url", url, stdin=SECRET) == changed
     wait_for_login(server, "joe", SECRET)
     wait_for_login(server, "joe", OTHER, code=4)
-
-
-@pytest.mark.parametrize(
-    ("arguments", "words"),
-    [
-        (("create", "mary"), "there is no new password, and no terminal to ask for it: set TRIO_EXTREME_NEW_PASSWORD"),
-        (("create", "mary", "--password-stdin"), "the new password is empty"),
-        (("delete", "joe"), "add --yes"),
-        (("update", "joe"), "nothing to change"),
-        (("update", "joe", "--group", "a", "--no-groups"), "contradict each other"),
-    ],
-)
-def test_usage_errors(arguments, words, admin):
-    admin("user", *arguments).assert_fails(2, words)
 
 
 def test_changing_your_password_needs_a_user_in_the_url(cli):

@@ -33,16 +33,13 @@ def test_each_input_line_becomes_an_event(cli):
     assert left["data_text"] == ""
 
 
-def test_one_event_from_the_command_line(cli):
+def test_an_event_can_be_given_as_arguments(cli):
     for words in (["born", '{"name": "Pera"}'], ["left", "--expected", "0"], ['{"type": "came", "data": [1]}']):
         assert cli("append people", *words).err == "1 event appended to people\n"
     assert cli("read people --format", "%t %d\\n").lines == ['born {"name": "Pera"}', "left ", "came [1]"]
     # Windows PowerShell 5 removes double quotes.
-    for words, message in (
-        (["born", "{name: Pera}"], "DATA must be JSON, not '{name: Pera}'"),
-        (["{born"], "not JSON"),
-    ):
-        cli("append people", *words).assert_fails(2, message)
+    cli("append people born '{name: Pera}'").assert_fails(2, "DATA must be JSON, not '{name: Pera}'")
+    cli("append people {born").assert_fails(2, "not JSON")
 
 
 def test_the_output_of_read_can_be_appended(cli):
@@ -58,7 +55,7 @@ def test_the_same_ids_are_written_once(cli):
     line = json.dumps({"type": "born", "id": ID})
     cli("append people --expected no-stream", stdin=line)
     again = cli("append people --expected no-stream", stdin=line)
-    assert (again.code, again.json()["first"]) == (0, 0)
+    assert again.json()["first"] == 0
     assert len(cli("read people").lines) == 1
 
 
@@ -124,7 +121,7 @@ def test_an_endless_line_is_refused(cli, monkeypatch):
     assert "line 2 of the input begins an event of more than 500,000 characters" in result.err
 
 
-def test_a_line_longer_than_one_read(cli):
+def test_a_line_longer_than_one_read_is_appended(cli):
     text = "ž" * 500_000
     assert cli("append people", stdin=json.dumps({"type": "x", "data_text": text})).code == 0
     assert cli("read people --raw").out == text + "\n"

@@ -1,11 +1,13 @@
 """`trio-extreme copy`."""
 
 from functools import partial
+from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import pytest
 
 from tests.cli.shell import InThread, run
-from trio_extreme import NewEvent
+from trio_extreme import Admin, NewEvent
 
 
 @pytest.fixture
@@ -42,12 +44,16 @@ def test_new_events_are_copied_until_ctrl_c(servers, server, cli, copy):
         assert command.interrupt() == (130, "", f"{ready}1 event copied\n")
 
 
-def test_uncopied_groups_are_listed_with_commands(copy, admin, servers):
-    command = "group create '$ce-people' 'big ones' --resolve-link-tos --buffer-size 900"
-    admin(command)
+def test_uncopied_groups_users_and_projections_are_listed_with_commands(copy, admin, servers, monkeypatch):
+    group = "group create '$ce-people' 'big ones' --resolve-link-tos --buffer-size 900"
+    user = "user create jane --name 'Jane Doe' --group staff"
+    admin(group)
+    admin(user, "--password-stdin", stdin="sesame")
+    monkeypatch.setattr(Admin, "projections", AsyncMock(return_value=[SimpleNamespace(name="my totals")]))
     result = copy("--exit-at-end")
     assert result.code == 0
-    assert f"  trio-extreme {command} --url '{servers[1]}'\n" in result.err
+    assert all(f"  trio-extreme {command} --url '{servers[1]}'\n" in result.err for command in (group, user))
+    assert "/projection/my%20totals/query | curl" in result.err
 
 
 def test_a_function_can_change_events(copy, server, servers, tmp_path, monkeypatch):

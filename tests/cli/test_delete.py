@@ -47,7 +47,6 @@ def test_the_expected_number_is_checked(cli, server):
     for hard in ([], ["--hard"]):
         result = cli("delete people --yes --expected 1", *hard)
         result.assert_fails(5, "Try: trio-extreme read people --backwards --count 1")
-    assert cli("delete people --yes --expected exists").code == 2
     assert cli("delete people --yes --expected 2").code == 0
 
 

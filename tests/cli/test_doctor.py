@@ -117,7 +117,6 @@ def test_results_are_text_on_a_terminal(server):
 
 
 def test_ping_prints_a_line_for_each_answer(cli, server):
-    result = cli("ping --count 3 --interval 0 --url", url(server))
-    lines = [json.loads(line) for line in result.lines]
+    lines = cli("ping --count 3 --interval 0").json_lines()
     assert [line["number"] for line in lines] == [1, 2, 3]
     assert all(0 < line["seconds"] < 5 and line["host"] == "127.0.0.1" for line in lines)

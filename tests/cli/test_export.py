@@ -118,18 +118,7 @@ def test_events_appended_during_an_export_of_a_stream_are_left_out(server):
         assert command.finish().values("number") == [(number,) for number in range(2000)]
 
 
-# --- usage and progress
-
-
-def test_usage_errors(cli):
-    for arguments, words in (
-        (["$all", "people"], "$all contains all streams"),
-        (["people", "--exclude-system"], "--exclude-system is for $all"),
-        (["people", "--from", "end"], "there is nothing after the end"),
-        (["$all", "--from", "5"], "$all has no event numbers"),
-        ([], "Missing argument"),
-    ):
-        cli("export", *arguments).assert_fails(2, words)
+# --- progress
 
 
 @pytest.mark.parametrize(

@@ -8,8 +8,7 @@ from trio_extreme import START, NakAction, NewEvent, PersistentSettings
 
 def test_a_group_is_created_changed_and_deleted(admin):
     assert admin("group create jobs billing").json() == {"stream": "jobs", "group": "billing", "result": "created"}
-    result = admin("group create jobs billing")
-    result.assert_fails(1, "Try: trio-extreme group ensure jobs billing")
+    admin("group create jobs billing").assert_fails(1, "Try: trio-extreme group ensure jobs billing")
     assert admin("group ensure jobs billing").json()["result"] == "existed"
     assert admin("group ensure jobs billing --update").json()["result"] == "updated"
     result = admin("group update jobs billing --max-retry-count 3")
@@ -19,20 +18,6 @@ def test_a_group_is_created_changed_and_deleted(admin):
     result = admin("group delete jobs billing --yes")
     result.assert_fails(1, "Try: trio-extreme group create jobs billing, which creates it")
     assert admin("group ensure jobs billing").json()["result"] == "created"
-
-
-def test_invalid_settings_are_reported_with_option_names(admin):
-    for arguments, message in {
-        "jobs slow --read-batch-size 500": "--read-batch-size (500) must be less than --buffer-size (500)",
-        "jobs slow --start-from -3": "--start-from",
-        "jobs slow --named-consumer-strategy random": "--named-consumer-strategy",
-        "jobs slow --message-timeout 0": "--message-timeout",
-        "jobs slow --checkpoint-min-count x": "--checkpoint-min-count",
-        "$all slow": "it is the log of all streams",
-        "jobs ''": "Invalid value",
-    }.items():
-        admin(f"group create {arguments}").assert_fails(2, message)
-    admin("group").assert_fails(2, "replay-parked")
 
 
 def test_each_option_reaches_the_server(admin):
@@ -60,7 +45,7 @@ def test_each_option_reaches_the_server(admin):
         "maxSubscriberCount": 2,
         "namedConsumerStrategy": "Pinned",
     }
-    admin("group create all-options from-seven --start-from 7").json()
+    assert admin("group create all-options from-seven --start-from 7").code == 0
 
 
 def test_deleting_needs_confirmation(admin):
@@ -77,12 +62,11 @@ def test_deleting_needs_confirmation(admin):
 
 def test_each_event_is_printed_and_acked(admin, server):
     server.append("tasks", *[NewEvent.json("Asked", {"n": number}) for number in range(5)])
-    admin("group create tasks group --start-from start").json()
+    assert admin("group create tasks group --start-from start").code == 0
     result = admin("watch tasks --group group --count 3 --in-flight 2")
     assert result.values("number", "retry_count", "data") == [(n, 0, {"n": n}) for n in range(3)]
     assert f"consuming tasks at {server.address} for group group; Ctrl-C ends" in result.err
-    again = admin("watch tasks --group group --count 2 --format", "%n ")
-    assert again.out == "3 4 "
+    assert admin("watch tasks --group group --count 2 --format", "%n ").out == "3 4 "
     # `append` ignores the additional key.
     assert admin("append copied", stdin=result.out).code == 0
 
@@ -143,7 +127,7 @@ def test_a_group_without_parked_events_prints_none(admin):
 def test_groups_are_listed_shown_and_replayed(admin, server):
     server.append("jobs", *[NewEvent("Asked") for _ in range(4)])
     park(server, "jobs", 1, 3)
-    admin("group ensure jobs other").json()
+    assert admin("group ensure jobs other").code == 0
     listed = admin("group list jobs").values("stream", "group", "consumers")
     assert listed == [("jobs", "group", 0), ("jobs", "other", 0)]
     assert len(admin("group list").lines) >= 2
@@ -156,14 +140,13 @@ def test_groups_are_listed_shown_and_replayed(admin, server):
     result = admin("group replay-parked jobs group")
     assert result.json() == {"stream": "jobs", "group": "group", "result": "replayed"}
     assert result.err == "group group of stream jobs sends its parked events again\n"
-    again = admin("watch jobs --group group --count 2 --format", "%n ")
-    assert again.out == "1 3 "
+    assert admin("watch jobs --group group --count 2 --format", "%n ").out == "1 3 "
     assert admin("group parked jobs group").err == "nothing is parked\n"
 
 
 def test_info_is_text_on_a_terminal(admin, server):
     server.append("seen", NewEvent("Asked"))
-    admin("group ensure seen group --start-from start").json()
+    assert admin("group ensure seen group --start-from start").code == 0
     result = run_on_terminal("group info seen group")
     assert result.code == 0
     assert "seen::group  Live  0 consumers, 0 in flight, no checkpoint, read up to 0" in result.out

@@ -5,7 +5,7 @@ from uuid import UUID
 
 import pytest
 
-from tests.cli.shell import InThread, run
+from tests.cli.shell import Subprocess, run
 from trio_extreme import NewEvent
 from trio_extreme.cli import import_
 
@@ -54,8 +54,7 @@ def test_a_repeated_import_appends_only_missing_events(cli):
     again = cli("import", stdin=lines(5))
     assert (again.code, again.err) == (0, "0 events imported, 5 were already there\n")
     assert again.json() == {"stream": "people", "imported": 0, "present": 5, "first": None, "last": None}
-    more = cli("import", stdin=lines(6))
-    assert more.err == "1 event imported, 5 were already there\n"
+    assert cli("import", stdin=lines(6)).err == "1 event imported, 5 were already there\n"
     assert read_data() == "012345"
 
 
@@ -67,7 +66,7 @@ def test_stream_option_overrides_the_stream(cli):
 
 
 def test_an_interrupted_import_can_be_continued(cli):
-    with InThread("import") as command:
+    with Subprocess("import") as command:
         command.type(lines(300))
         # More than the pipe and one read hold, so this returns only after the events were appended.
         command.type("\n" * 1_000_000 + line(300)[:-5])
@@ -129,7 +128,7 @@ def test_large_events_go_in_smaller_batches(cli, monkeypatch):
     assert read_data() == "".join(map(str, range(20)))
 
 
-# --- what is wrong
+# --- errors
 
 
 @pytest.mark.parametrize(

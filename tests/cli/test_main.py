@@ -16,7 +16,7 @@ from trio_extreme import Connection, NewEvent, __version__, errors
 from trio_extreme.cli.root import commands
 from trio_extreme.cli.shared.errors import CommandFailed
 from trio_extreme.cli.shared.explaining import explain
-from trio_extreme.cli.shared.target import SILENCE, Target
+from trio_extreme.cli.shared.target import PROBE_AFTER, Target
 from trio_extreme.model.settings import Settings
 
 
@@ -70,6 +70,22 @@ def test_every_command_has_help_that_fits_a_terminal():
         ("delete $all --yes", "it is the log of all streams"),
         ("delete people --yes --expected exists", "any, no-stream, or the number"),
         ("demo /no/such/folder", "does not exist"),
+        ("export $all people", "$all contains all streams"),
+        ("export people --exclude-system", "--exclude-system is for $all"),
+        ("export people --from end", "there is nothing after the end"),
+        ("export $all --from 5", "$all has no event numbers"),
+        ("export", "Missing argument"),
+        (
+            "group create jobs slow --read-batch-size 500",
+            "--read-batch-size (500) must be less than --buffer-size (500)",
+        ),
+        ("group create jobs slow --start-from -3", "--start-from"),
+        ("group create jobs slow --named-consumer-strategy random", "--named-consumer-strategy"),
+        ("group create jobs slow --message-timeout 0", "--message-timeout"),
+        ("group create jobs slow --checkpoint-min-count x", "--checkpoint-min-count"),
+        ("group create $all slow", "it is the log of all streams"),
+        ("group create jobs ''", "Invalid value"),
+        ("group", "replay-parked"),
         ("import --stream $all", "it is the log of all streams"),
         ("import --expected -1", "any, no-stream, exists"),
         ("meta get $$people", "'$$people' holds the metadata of 'people'; use that name"),
@@ -83,6 +99,14 @@ def test_every_command_has_help_that_fits_a_terminal():
         ("meta set people --max-age 1w", "it must be seconds, or like 90s, 15m, 12h, 7d, or none, not '1w'"),
         ("meta set people --custom owner=Pera", "it must be KEY=JSON, not 'owner=Pera'"),
         ("meta set people --custom $maxCount=5", "'$maxCount' has its own argument, --max-count"),
+        ("meta", "Commands:"),
+        ("parked odd --to x", "--to needs replay"),
+        ("parked odd replay --to x", "replay needs the numbers of links"),
+        ("parked odd replay 1", "replay needs the numbers of links"),
+        ("parked odd replay 1 --to odd", "where the events are parked"),
+        ("parked odd replay 1 --to x --show 1", "use one of them"),
+        ("parked odd replay -1 --to x", "-1"),
+        ("parked odd repeat 1", "'repeat' is not"),
         ("raed", "No such command"),
         ("read", "Missing argument"),
         ("read ''", "single quotes: '$all'"),
@@ -91,7 +115,7 @@ def test_every_command_has_help_that_fits_a_terminal():
         ("read $all --from 5", "$all has no event numbers"),
         ("read people --from end", "trio-extreme watch"),
         ("read people --from -5 --backwards", "use --backwards --count 5"),
-        ("read people --from 9223372036854775808", "it must be a number"),
+        (f"read people --from {2**63}", "it must be a number"),
         ("read people --count 0", "--count"),
         ("read people --raw --json", "exclude each other"),
         ("read people --format '%n %q'", "'%q' is unknown"),
@@ -106,11 +130,21 @@ def test_every_command_has_help_that_fits_a_terminal():
         ("report --sort age", "'age' is not one of"),
         ("report --top 0", "--top"),
         ("serve --as 1.0", "1.0"),
+        ("serve --cluster 3 --persist x.db", "--persist does not work with --cluster."),
+        ("serve --cluster 3 --projections", "--projections does not work"),
+        ("serve --cluster 3 --gossip-on-single-node", "--gossip-on-single-node does not"),
+        ("serve --cluster 3 --http-port none", "--http-port none does not"),
+        ("serve --cluster 3 --http-port x", "Invalid value for '--http-port'"),
+        ("user create mary", "there is no new password, and no terminal to ask for it: set TRIO_EXTREME_NEW_PASSWORD"),
+        ("user create mary --password-stdin", "the new password is empty"),
+        ("user delete joe", "add --yes"),
+        ("user update joe", "nothing to change"),
+        ("user update joe --group a --no-groups", "contradict each other"),
         ("watch people --exit-at-end", "there is nothing stored after the end"),
         ("watch $all --filter-streams ' , '", "not ' , '"),
     ],
 )
-def test_usage_errors(cli, line, message):
+def test_wrong_usage_exits_with_2_and_says_why(cli, line, message):
     cli(line).assert_fails(2, message, "--help")
 
 
@@ -143,7 +177,7 @@ def test_a_missing_stream_suggests_watching_it(cli):
 
 def test_a_suggestion_names_the_same_server(cli, server):
     result = cli("read people --url", f"admin:changeit@{server.address}")
-    assert f"trio-extreme watch people --url {server.url.replace('//', '//admin@')}, which" in result.err
+    assert f"trio-extreme watch people --url eventstore://admin@{server.address}, which" in result.err
 
 
 def test_a_hard_deleted_stream_suggests_another_name(cli, server):
@@ -158,14 +192,11 @@ TARGET = Target(Settings(), "", "people")
 
 
 def test_rare_errors_have_exit_codes_and_suggestions():
-    assert explain(errors.ConnectionLost("gone"), TARGET) == (
-        3,
-        "gone",
-        "the same command again when the server is back",
-    )
+    lost = errors.ConnectionLost("gone")
+    assert explain(lost, TARGET) == (3, "gone", "the same command again when the server is back")
     assert explain(errors.SubscriptionDropped("slow", None), TARGET)[0] == 1
     assert "master" in explain(errors.NotMaster("no master", None), TARGET)[2]
-    assert explain(ExceptionGroup("two", [errors.ConnectionLost("gone"), OSError("x")]), TARGET)[0] == 3
+    assert explain(ExceptionGroup("two", [lost, OSError("x")]), TARGET)[0] == 3
     assert "read people" in explain(errors.OutcomeUnknown("odd"), TARGET)[2]
     assert explain(errors.OutcomeUnknown("odd"), Target(Settings())) == (1, "odd", "the same command again")
     assert explain(OSError("no space left"), None) == (1, "no space left", "")
@@ -204,7 +235,7 @@ def test_ipv6_addresses_are_in_brackets():
 
 def test_the_password_comes_from_the_environment(cli, server, monkeypatch):
     monkeypatch.setenv("TRIO_EXTREME_PASSWORD", "changeit")
-    url = server.url.replace("//", "//admin@")
+    url = f"admin@{server.address}"
     assert cli("read $all --count 1 --url", url).code == 0
     monkeypatch.setenv("TRIO_EXTREME_URL", url)
     assert cli("read $all --count 1").code == 0
@@ -212,11 +243,11 @@ def test_the_password_comes_from_the_environment(cli, server, monkeypatch):
 
 def test_too_long_a_password_is_a_usage_error(cli, server, monkeypatch):
     monkeypatch.setenv("TRIO_EXTREME_PASSWORD", "x" * 300)
-    cli("read people --url", server.url.replace("//", "//admin@")).assert_fails(2, "255")
+    cli("read people --url", f"admin@{server.address}").assert_fails(2, "255")
 
 
 def test_without_a_terminal_a_missing_password_is_a_usage_error(cli, server):
-    cli("read people --url", server.url.replace("//", "//admin@")).assert_fails(2, "set TRIO_EXTREME_PASSWORD")
+    cli("read people --url", f"admin@{server.address}").assert_fails(2, "set TRIO_EXTREME_PASSWORD")
 
 
 def test_the_password_is_asked_for_without_echo(server):
@@ -367,11 +398,11 @@ def test_a_web_interface_that_ignores_frames_is_recognised(monkeypatch):
                 if chunk.startswith(b"GET "):
                     self.request.sendall(b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n")
 
-    monkeypatch.setattr("trio_extreme.cli.shared.target.SILENCE", 0.05)
+    monkeypatch.setattr("trio_extreme.cli.shared.target.PROBE_AFTER", 0.05)
     with ThreadingTCPServer(("127.0.0.1", 0), SilentUntilHttp) as web:
         threading.Thread(target=web.serve_forever, args=[0.01], daemon=True).start()
         before = time.monotonic()
         result = run(f"read people --url 127.0.0.1:{web.server_address[1]}")
         web.shutdown()
-    assert time.monotonic() - before + SILENCE < 4
+    assert time.monotonic() - before + PROBE_AFTER < 4
     result.assert_fails(3, "is the web interface of a server")

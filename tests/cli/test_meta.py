@@ -46,10 +46,8 @@ def test_get_explains_unreadable_metadata(cli, server, data, *, is_json, problem
 
 
 def test_only_admins_see_the_rights_on_the_log(cli, server):
-    result = cli("meta get $all")
-    result.assert_fails(
-        4, "may not read the metadata of stream '$all' (the right $mr; by default only members of $admins"
-    )
+    message = "may not read the metadata of stream '$all' (the right $mr; by default only members of $admins"
+    cli("meta get $all").assert_fails(4, message)
     url = ("--url", server.admin_url)
     assert cli("meta set $all --read $ops", *url).json()["after"] == {"$acl": {"$r": "$ops"}}
     assert cli("meta get $all", *url).json()["metadata"] == {"$acl": {"$r": "$ops"}}
@@ -95,10 +93,8 @@ def test_other_keys_are_kept(cli):
     found = cli("meta set people --read none --delete c --remove x --remove gone").json()
     assert found["after"] == {"$maxCount": 10, "$acl": {"$w": "b", "$d": "c"}, "y": 2}
     assert found["changed"] == ["$acl", "x"]
-    found = cli("meta set people --max-count none --remove $acl --custom y=null").json()
-    assert found["after"] == {"y": None}
-    found = cli("meta set people --remove $acl --read z").json()
-    assert found["after"] == {"$acl": {"$r": "z"}, "y": None}
+    assert cli("meta set people --max-count none --remove $acl --custom y=null").json()["after"] == {"y": None}
+    assert cli("meta set people --remove $acl --read z").json()["after"] == {"$acl": {"$r": "z"}, "y": None}
 
 
 @pytest.mark.parametrize(("text", "seconds"), [("90", 90), ("90s", 90), ("15m", 900), ("12h", 43_200), ("7d", 604_800)])
@@ -117,11 +113,8 @@ def test_unchanged_metadata_is_not_written(cli):
 def test_the_expected_version_is_checked(cli):
     assert cli("meta set people --max-count 1 --expected no-stream").json()["version"] == 0
     result = cli("meta set people --max-count 2 --expected no-stream")
-    result.assert_fails(
-        5,
-        "the metadata of stream 'people' exists, although NO_STREAM was expected",
-        "Try: trio-extreme meta get people, to see what is stored",
-    )
+    result.assert_fails(5, "the metadata of stream 'people' exists, although NO_STREAM was expected")
+    assert "Try: trio-extreme meta get people, to see what is stored" in result.err
     assert cli("meta set people --max-count 2 --expected 0").json()["version"] == 1
     # With --expected, unchanged metadata is written too.
     assert cli("meta set people --max-count 2 --expected any").json()["version"] == 2

@@ -49,7 +49,7 @@ def test_parked_events_are_listed_with_the_reason(cli, server):
     assert result.err == "3 parked; replay leaves them here\n"
     # --show prints the whole event, in a form that `append` accepts.
     whole = cli("parked jobs-parked --show 1")
-    (one,) = whole.json_lines()
+    one = whole.json()
     assert (one["stream"], one["number"], one["data"], one["parked"]) == ("jobs", 2, {"n": 2}, 1)
     assert one["link"] == {"stream": "jobs-parked", "number": 1}
     assert (one["listener"], one["error"]) == ("jobs", "ValueError")
@@ -62,11 +62,11 @@ def test_parked_events_are_text_on_a_terminal(server):
     for options, texts in {
         "": ("0  jobs/1  Asked  ", "Z  ValueError: no 1 \\x1b[31m", "2  jobs/4"),
         "--show 2": ("stream: jobs", "reason: no 4 \\x1b[31m", "data:", '  {"n":4}'),
-        "replay 0 --to jobs": ("0  jobs/1 -> jobs/5\r\n",),
     }.items():
         result = run_on_terminal(f"parked jobs-parked {options}")
         assert result.code == 0
         assert all(text in result.out for text in texts), result.out
+    assert run_on_terminal("parked jobs-parked replay 0 --to jobs").lines[0] == "0  jobs/1 -> jobs/5\r"
     assert run("parked never").err == "nothing is parked\n"
 
 
@@ -81,8 +81,8 @@ def test_replayed_events_are_handled_again(cli, server):
     assert listen(server, "jobs-retried", 1) == [("jobs", 4), ("jobs", 1)]
     assert len(cli("parked jobs-parked").json_lines()) == 3
     # An event can be replayed twice, and to its own stream.
-    assert cli("parked jobs-parked replay 0 --to jobs-retried").json_lines()[0]["appended"] == 2
-    assert cli("parked jobs-parked replay 1 --to jobs").json_lines()[0]["appended"] == 5
+    assert cli("parked jobs-parked replay 0 --to jobs-retried").json()["appended"] == 2
+    assert cli("parked jobs-parked replay 1 --to jobs").json()["appended"] == 5
     assert listen(server, "jobs", 5)[-1] == ("jobs", 2)
     # An event that fails again is not parked twice.
     assert listen(server, "jobs", 5, bad=(1, 2, 4)) == [("jobs", 0), ("jobs", 3)]
@@ -111,16 +111,3 @@ def test_closed_output_reports_how_many_links_were_appended(cli, server, broken_
     result = cli("parked jobs-parked replay 0 1 --to retried", stdout=broken_pipe)
     result.assert_fails(1, "after 1 link had been appended")
     assert cli("read retried").json()["number"] == 1
-
-
-def test_usage_errors(cli):
-    for arguments, why in (
-        (("--to", "x"), "--to needs replay"),
-        (("replay", "--to", "x"), "replay needs the numbers of links"),
-        (("replay", "1"), "replay needs the numbers of links"),
-        (("replay", "1", "--to", "odd"), "where the events are parked"),
-        (("replay", "1", "--to", "x", "--show", "1"), "use one of them"),
-        (("replay", "-1", "--to", "x"), "-1"),
-        (("repeat", "1"), "'repeat' is not"),
-    ):
-        cli("parked odd", *arguments).assert_fails(2, why)

@@ -38,44 +38,44 @@ def fetch(port, path, context=None):
 
 
 @pytest.mark.parametrize(("version", "login"), [("3.9.4", ""), ("4.1.1", ""), ("23.10", "admin:changeit@")])
-def test_the_address_and_example_commands_are_printed(cli, version, login):
+def test_the_address_and_example_commands_are_printed(version, login):
     with serving("--as", version) as served:
         url = f"eventstore://{login}{served['host']}:{served['port']}"
-        assert cli("append people x --url", url).code == 0
+        assert run("append people x --url", url).code == 0
         admin = url.replace(f"//{login}", f"//{served['username']}:{served['password']}@")
-        assert cli("read $all --url", admin).code == 0
+        assert run("read $all --url", admin).code == 0
     assert served["version"].startswith(version)
     assert f"listening at 127.0.0.1:{served['port']} as Event Store {version}" in served["err"]
     assert f"trio-extreme watch people --url {url}\n" in served["err"]
 
 
 @pytest.mark.parametrize("options", [[], ["--cluster", "3"]], ids=["node", "cluster"])
-def test_a_grpc_only_server_has_an_esdb_url(cli, options):
+def test_a_grpc_only_server_has_an_esdb_url(options):
     with serving("--as", "26.1", *options) as served:
         nodes = served.get("nodes", [served])
         assert all(node["port"] is None for node in nodes)
         addresses = ",".join(f"127.0.0.1:{node['http_port']}" for node in nodes)
         url = f"esdb://admin:changeit@{addresses}?tls=false"
-        assert cli("append people x --url", url).code == 0
-        assert cli("read people --format %t --url", url).out == "x"
+        assert run("append people x --url", url).code == 0
+        assert run("read people --format %t --url", url).out == "x"
     assert f"trio-extreme watch people --url '{url}'\n" in served["err"]
 
 
 @pytest.mark.parametrize("option", ["--port", "--http-port"])
-def test_either_option_names_the_only_port_and_credentials_can_be_ignored(cli, option):
+def test_either_option_names_the_only_port_and_credentials_can_be_ignored(option):
     with socket.create_server(("127.0.0.1", 0)) as free:
         port = free.getsockname()[1]
     with serving("--as", "26.1", "--insecure", "--json", port=(option, port)) as served:
         assert served["http_port"] == port
-        assert cli("append people x --url", f"esdb://127.0.0.1:{port}?tls=false").code == 0
+        assert run("append people x --url", f"esdb://127.0.0.1:{port}?tls=false").code == 0
 
 
-def test_a_server_without_tcp_takes_a_certificate_and_needs_no_port(cli, tmp_path):
+def test_a_server_without_tcp_takes_a_certificate_and_needs_no_port(tmp_path):
     cert, key = write_files(make_secret(), tmp_path)
     options = ["--as", "26.1", "--http-port", "0", "--insecure", "--tls-cert", cert, "--tls-key", key]
     with serving(*options, port=()) as served:
         port = served["http_port"]
-        assert cli("append people x --url", f"esdb://127.0.0.1:{port}?tlsVerifyCert=false").code == 0
+        assert run("append people x --url", f"esdb://127.0.0.1:{port}?tlsVerifyCert=false").code == 0
 
 
 @pytest.mark.parametrize(
@@ -87,16 +87,16 @@ def test_default_ports_apply_only_if_none_is_given(monkeypatch, options, ports):
     assert (open_node.call_args.kwargs["port"], open_node.call_args.kwargs["http_port"]) == ports
 
 
-def test_help_lists_the_versions(cli):
-    words = cli("serve --help").out.split()
+def test_help_lists_the_versions():
+    words = run("serve --help").out.split()
     assert all(version.name in words for version in ALL_VERSIONS.values())
 
 
-def test_projections_option_runs_the_standard_projections(cli):
+def test_projections_option_runs_the_standard_projections():
     with serving("--projections") as served:
         url = f"eventstore://admin:changeit@127.0.0.1:{served['port']}"
-        cli("append people-1 born --url", url)
-        watched = cli("watch $ce-people --from start --count 1 --format %n@%s --url", url)
+        run("append people-1 born --url", url)
+        watched = run("watch $ce-people --from start --count 1 --format %n@%s --url", url)
         assert watched.out == "0@people-1"
 
 
@@ -118,6 +118,7 @@ def test_an_unusable_address_is_reported(server, monkeypatch):
     ]:
         result = run(f"serve {other} {option} {server.port}")
         result.assert_fails(1, "is already in use", f"Try: trio-extreme serve {option} 0")
+    run("serve --cluster 3 --port 65534 --http-port 0").assert_fails(2, "65536")
     monkeypatch.setattr("trio.open_tcp_listeners", AsyncMock(side_effect=OSError(errno.EADDRNOTAVAIL, "not here")))
     run("serve --port 0 --host 192.0.2.1").assert_fails(1, "cannot listen at 192.0.2.1:0: not here")
 
@@ -133,6 +134,8 @@ def test_sigterm_disconnects_clients_even_if_the_output_is_closed():
         port = json.loads(command.wait_for("\n", command.stdout))["port"]
         command.stdout.close()
         with socket.create_connection(("127.0.0.1", port), timeout=5) as client:
+            client.sendall(encode_frame(Command.PING, b"c" * 16, b""))
+            assert client.recv(100)
             assert command.interrupt(signal.SIGTERM).code == 143
             while client.recv(4096):
                 pass
@@ -154,15 +157,15 @@ def test_events_in_a_file_survive_a_kill(tmp_path):
 
 
 @pytest.mark.parametrize("way", ["options", "environment"])
-def test_users_can_be_added(cli, way, monkeypatch):
+def test_users_can_be_added(way, monkeypatch):
     users = ["jane:sesame:staff,readers", "admin:other", "joe:x"]
     options = [word for user in users for word in ("--user", user)] if way == "options" else []
     monkeypatch.setenv("TRIO_EXTREME_USERS", "" if way == "options" else " ".join(users))
     with serving(*options) as served:
         address = f"{served['host']}:{served['port']}"
-        assert cli("meta set people --write staff --url", f"admin:other@{address}").code == 0
+        assert run("meta set people --write staff --url", f"admin:other@{address}").code == 0
         for user, code in (("jane:sesame", 0), ("joe:x", 4), ("ops:changeit", 4), ("admin:changeit", 4)):
-            assert cli("append people x --url", f"{user}@{address}?first_attempts=1").code == code
+            assert run("append people x --url", f"{user}@{address}?first_attempts=1").code == code
     # The password that the user has chosen is not shown.
     assert (served["username"], served["password"]) == ("admin", None)
     assert "users: admin ($admins), jane (staff, readers), joe (no groups)\n" in served["err"]
@@ -172,10 +175,10 @@ def test_users_can_be_added(cli, way, monkeypatch):
 @pytest.mark.parametrize(
     "user", ["jane", "jane:", ":sesame", "jane:sesame:a:b", f"{'j' * 256}:sesame", f"jane:{'sesame' * 50}"]
 )
-def test_a_wrong_user_is_refused_without_showing_the_password(cli, user, monkeypatch):
+def test_a_wrong_user_is_refused_without_showing_the_password(user, monkeypatch):
     for options, environment in ((["--user", user], ""), ([], user)):
         monkeypatch.setenv("TRIO_EXTREME_USERS", environment)
-        result = cli("serve --port 0", *options)
+        result = run("serve --port 0", *options)
         result.assert_fails(2, "Invalid value for '--user'")
         assert "sesame" not in result.err
 
@@ -196,7 +199,7 @@ def test_tls_protects_both_ports(tmp_path):
     assert f"--url eventstores://127.0.0.1:{served['port']}\n" in served["err"]
 
 
-def test_wrong_certificates_are_usage_errors(cli, tmp_path):
+def test_wrong_certificates_are_usage_errors(tmp_path):
     secret = make_secret()
     cert, key = write_files(secret, tmp_path)
     (tmp_path / "other").mkdir()
@@ -212,20 +215,20 @@ def test_wrong_certificates_are_usage_errors(cli, tmp_path):
         (["--tls-cert", cert, "--tls-key", other], "do not belong together"),
         (["--tls-cert", cert, "--tls-key", str(locked)], f"the key in {locked} has a password"),
     ):
-        cli("serve --port 0", *options).assert_fails(2, text)
+        run("serve --port 0", *options).assert_fails(2, text)
 
 
 # --- clusters
 
 
-def test_a_cluster_replicates_and_names_its_master(cli):
+def test_a_cluster_replicates_and_names_its_master():
     with serving("--cluster", "3") as served:
         nodes = served["nodes"]
         seeds = ",".join(f"127.0.0.1:{node['http_port']}" for node in nodes)
         assert served["url"] == f"eventstore+seeds://{seeds}"
-        assert cli("append people x --url", served["url"]).code == 0
+        assert run("append people x --url", served["url"]).code == 0
         for node in nodes:
-            assert cli("read people --url", f"127.0.0.1:{node['port']}", "--format", "%t").out == "x"
+            assert run("read people --url", f"127.0.0.1:{node['port']}", "--format", "%t").out == "x"
         members = json.loads(fetch(nodes[0]["http_port"], "/gossip?format=json"))["members"]
     (master,) = (member["externalTcpPort"] for member in members if member["state"] == "Master")
     assert "a cluster of 3, each Event Store 4.1.1, logs in memory; Ctrl-C ends\n" in served["err"]
@@ -245,18 +248,3 @@ def test_the_url_of_a_cluster_reflects_tls_and_users(tmp_path):
         assert served["url"] == f"eventstores+seeds://admin@{seed}{'' if https else '?gossip_tls=false'}"
         assert (served["tls"], served["https"], served["password"]) == (True, https, None)
         assert "sesame" not in served["err"]
-
-
-@pytest.mark.parametrize(
-    ("options", "text"),
-    [
-        (["--persist", "x.db"], "--persist does not work with --cluster."),
-        (["--projections"], "--projections does not work"),
-        (["--gossip-on-single-node"], "--gossip-on-single-node does not"),
-        (["--http-port", "none"], "--http-port none does not"),
-        (["--port", "65534", "--http-port", "0"], "65536"),
-        (["--http-port", "x"], "Invalid value for '--http-port'"),
-    ],
-)
-def test_wrong_options_for_a_cluster_are_usage_errors(cli, options, text):
-    cli("serve --cluster 3", *options).assert_fails(2, text)

@@ -38,7 +38,7 @@ pytestmark = pytest.mark.usefixtures("autojump_clock")
 PAGE = Path(__file__).parents[2] / "docs" / "protocol.md"
 
 
-# --- the page, and what the protocol says
+# --- the table
 
 
 class Row(NamedTuple):
@@ -83,7 +83,7 @@ def test_the_page_says_which_commands_execute_accepts(row):
     assert row.execute == expected
 
 
-# --- what our calls send
+# --- the commands of each method
 
 
 ANSWERS = {

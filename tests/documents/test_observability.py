@@ -1,4 +1,4 @@
-"""What the library logs: every change of a connection or subscription, and neither payloads nor passwords."""
+"""The library logs every change of a connection or subscription, and neither payloads nor passwords."""
 
 import logging
 import re

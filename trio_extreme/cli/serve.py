@@ -110,6 +110,7 @@ def serve(
     It keeps events in memory, or in a file with --persist. The users are admin and ops, both with the password
     changeit, and those of --user.
     """
+    # The remaining options are named like the arguments of `open_node`.
     has_tcp = find_version(options["version"]).has_tcp
     if not has_tcp:
         # Such a server has one port, so either option can name it.
@@ -124,9 +125,8 @@ def serve(
     if size is not None:
         for name in ("path", "projections", "gossip_on_single_node"):
             if options.pop(name):
-                raise click.UsageError(
-                    f"{'--persist' if name == 'path' else flag_of(name)} does not work with --cluster."
-                )
+                flag = "--persist" if name == "path" else flag_of(name)
+                raise click.UsageError(f"{flag} does not work with --cluster.")
         if http_port == NO_PORT:
             raise click.UsageError("--http-port none does not work with --cluster.")
 

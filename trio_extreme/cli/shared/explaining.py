@@ -5,7 +5,7 @@ from __future__ import annotations
 from trio_extreme import errors
 from trio_extreme.cli.shared.errors import FAILED, NO_CONNECTION, NOT_ALLOWED, USAGE, WRONG_VERSION, CommandFailed
 from trio_extreme.cli.shared.output import quote
-from trio_extreme.cli.shared.target import UNREACHABLE, Target
+from trio_extreme.cli.shared.target import UNREACHABLE_HINT, Target
 from trio_extreme.errors import TrioExtremeError
 
 _EXIT_CODES = {
@@ -16,7 +16,7 @@ _EXIT_CODES = {
 }
 # No class here is a subclass of another.
 _HINTS: dict[type[TrioExtremeError], str] = {
-    errors.ConnectFailed: UNREACHABLE,
+    errors.ConnectFailed: UNREACHABLE_HINT,
     errors.CertificateRefused: "the same command with ?tls_ca_file= or ?tls_server_name= in --url",
     errors.ConnectionLost: "the same command again when the server is back",
     errors.NotAuthenticated: "the same command with the right password in TRIO_EXTREME_PASSWORD,"

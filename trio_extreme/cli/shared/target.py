@@ -24,12 +24,12 @@ from trio_extreme.net.transport import connect_tcp
 
 PORT, WEB_PORT = 1113, 2113
 """The default ports of servers."""
-SILENCE = 1.5
+PROBE_AFTER = 1.5
 """Seconds without an answer after which the port may be that of a web interface, which ignores frames."""
 PROBE_TIMEOUT = 1.5
 FIRST_ATTEMPTS = 3
 """They take at most 0.3 s, for a node that was started a moment ago. A user wants to know soon if there is none."""
-UNREACHABLE = "trio-extreme doctor{flag}, which finds out why; or trio-extreme serve, which starts a node here"
+UNREACHABLE_HINT = "trio-extreme doctor{flag}, which finds out why; or trio-extreme serve, which starts a node here"
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,7 +74,7 @@ async def connect(target: Target, *, shows_log: bool = False) -> AsyncIterator[C
 
     async def look_for_web_interface() -> None:
         with probing:
-            await trio.sleep(SILENCE)
+            await trio.sleep(PROBE_AFTER)
             with trio.move_on_after(PROBE_TIMEOUT), suppress(TrioExtremeError):  # noqa: ASYNC912 - it connects
                 with suppress(Redirected):
                     await http_get(await open_stream(settings, connect_tcp), settings.address, "/ping")
@@ -145,5 +145,5 @@ def _nothing_listens_error(target: Target) -> CommandFailed:
         option = "" if port == PORT else f" --port {port}"
         hint = f"trio-extreme serve{option}, which starts a node here; or --url with another server"
     else:
-        hint = UNREACHABLE.format(flag=target.flag)
+        hint = UNREACHABLE_HINT.format(flag=target.flag)
     return CommandFailed(f"nothing listens at {target.address}", hint, NO_CONNECTION)
