@@ -11,6 +11,7 @@ import shlex
 import signal
 import subprocess
 import sys
+import termios
 from concurrent.futures import Future
 from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
@@ -240,5 +241,9 @@ class Subprocess(Command):
 
 def run_on_terminal(line, *more, typed=""):
     with InThread(line, *more, terminal=True) as command:
+        # The echo would appear at a random point of the output.
+        modes = termios.tcgetattr(command.stdin)
+        modes[3] &= ~termios.ECHO
+        termios.tcsetattr(command.stdin, termios.TCSANOW, modes)
         command.type(typed)
         return command.finish()
