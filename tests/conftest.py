@@ -21,7 +21,7 @@ settings.load_profile("default")
 
 
 def pytest_configure(config):
-    # Tests start hundreds of processes. With PYTHONDONTWRITEBYTECODE, each would compile the whole package again.
+    # Tests start dozens of processes. With PYTHONDONTWRITEBYTECODE, each would compile the whole package again.
     if not hasattr(config, "workerinput"):
         compileall.compile_dir(Path(trio_extreme.__file__).parent, quiet=2)
 
@@ -52,9 +52,8 @@ RARELY = [short for short in [*VERSIONS, "26.1"] if short not in ("3.9.4", "4.1.
 
 @pytest.fixture(params=["3.9.4", "4.1.1", *(pytest.param(short, marks=pytest.mark.long) for short in RARELY)])
 def version(request):
-    """The server that the node takes for its model."""
-    value: str = request.param
-    return value
+    """The server version that the node imitates."""
+    return request.param
 
 
 @pytest.fixture

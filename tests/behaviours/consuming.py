@@ -4,6 +4,7 @@ from contextlib import asynccontextmanager
 
 import pytest
 import trio
+from trio.testing import wait_all_tasks_blocked
 
 from tests.support.helpers import assert_nothing_left, new_events
 from trio_extreme import CaughtUp, Event, Lost, open_connection
@@ -20,7 +21,7 @@ async def connected(node, **changes):
         assert_nothing_left(conn)
 
 
-async def soon(items):
+async def next_item(items):
     """Return the next item, or fail after a timeout."""
     with trio.fail_after(TIMEOUT):
         return await anext(items)
@@ -28,7 +29,7 @@ async def soon(items):
 
 async def take(events, count):
     """The numbers of the next events."""
-    return [(await soon(events)).number for _ in range(count)]
+    return [(await next_item(events)).number for _ in range(count)]
 
 
 async def take_slowly(events, count, seconds):
@@ -44,36 +45,36 @@ async def take_user_streams(events, count):
     """The streams of the next events of the log that are not the server's own."""
     streams = []
     while len(streams) < count:
-        stream = (await soon(events)).stream
+        stream = (await next_item(events)).stream
         streams += [] if stream.startswith("$") else [stream]
     return streams
 
 
 async def next_number_in(events, stream):
     """The number of the next event of this stream in the log."""
-    while (event := await soon(events)).stream != stream:
+    while (event := await next_item(events)).stream != stream:
         pass
     return event.number
 
 
-async def hear(events, count):
+async def take_items(events, count):
     """Return the next events, by number, and the notices between them: this many in all."""
     notices = events.with_notices()
-    items = [await soon(notices) for _ in range(count)]
+    items = [await next_item(notices) for _ in range(count)]
     return [item.number if isinstance(item, Event) else item for item in items]
 
 
-async def hear_until(events, last):
-    """Like `hear`, up to and including this item."""
+async def take_items_until(events, last):
+    """Like `take_items`, up to and including this item."""
     received = []
     while not received or received[-1] != last:
-        received += await hear(events, 1)
+        received += await take_items(events, 1)
     return received
 
 
 async def take_until_caught_up(events):
     """The numbers of all events there are."""
-    return [number for number in await hear_until(events, CaughtUp()) if isinstance(number, int)]
+    return [number for number in await take_items_until(events, CaughtUp()) if isinstance(number, int)]
 
 
 async def assert_silent(events, seconds=10):
@@ -107,15 +108,16 @@ async def disconnect_every(seconds, node):
 async def wait_until_lost(conn):
     """Wait for a lost connection, and return the reason."""
     changes = conn.changes()
-    while not isinstance(change := await soon(changes), Lost):
+    while not isinstance(change := await next_item(changes), Lost):
         pass
     return change.reason
 
 
 async def assert_server_pushes_nothing(conn, stream="people"):
     """Check that the server has no subscriber to this stream."""
-    # Data that it sent before comes first.
+    # Earlier data must arrive first. Over gRPC, a ping can overtake it.
     await conn.ping()
+    await wait_all_tasks_blocked()
     before = conn.statistics()
     await conn.append(stream, new_events(5))
     now = conn.statistics()

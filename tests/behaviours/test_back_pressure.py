@@ -10,9 +10,9 @@ from tests.behaviours.consuming import (
     assert_silent,
     connected,
     disconnect_every,
-    hear,
-    soon,
+    next_item,
     take,
+    take_items,
     take_slowly,
     take_until_caught_up,
     write_singly,
@@ -40,7 +40,7 @@ async def test_events_written_while_offline_arrive_once(conn, node, nursery, thr
             # The clock stands still while any task works, so there is no new connection yet.
             await write_singly(writer, 50)
             assert conn.statistics().reconnects == 0
-            consumer = Call(nursery, hear, events, 102)
+            consumer = Call(nursery, take_items, events, 102)
             await trio.sleep(0.95)
             await write_singly(writer, 50)
         assert await consumer.value() == [Reconnected(gap_possible=False), *range(3, 53), CaughtUp(), *range(53, 103)]
@@ -64,32 +64,32 @@ async def test_repeated_disconnects_lose_no_event(conn, node):
 
 async def test_an_overflow_falls_back_to_pages(node):
     async with connected(node, buffer_events=10) as conn, conn.subscribe("people", page_size=10) as events:
-        assert await hear(events, 2) == [StreamMissing("people"), CaughtUp()]
+        assert await take_items(events, 2) == [StreamMissing("people"), CaughtUp()]
         for first in range(0, 1000, 100):
             await conn.append("people", new_events(100))
-            assert await hear(events, 102) == [FellBehind(), *range(first, first + 100), CaughtUp()]
+            assert await take_items(events, 102) == [FellBehind(), *range(first, first + 100), CaughtUp()]
 
 
 async def test_an_overflow_on_a_soft_deleted_stream_loses_nothing(conn, small_conn, soft_deleted):
     async with small_conn.subscribe("people") as events:
-        assert await hear(events, 2) == [StreamMissing("people"), CaughtUp()]
+        assert await take_items(events, 2) == [StreamMissing("people"), CaughtUp()]
         await conn.append("people", new_events(100))
-        assert await hear(events, 102) == [FellBehind(), *range(3, 103), CaughtUp()]
+        assert await take_items(events, 102) == [FellBehind(), *range(3, 103), CaughtUp()]
         await assert_silent(events)
 
 
 async def test_an_overflow_on_a_recreated_stream_loses_nothing(conn, small_conn, soft_deleted):
     await conn.append("people", new_events(3))
     async with small_conn.subscribe("people") as events:
-        assert await hear(events, 4) == [3, 4, 5, CaughtUp()]
+        assert await take_items(events, 4) == [3, 4, 5, CaughtUp()]
         await conn.append("people", new_events(100))
-        assert await hear(events, 102) == [FellBehind(), *range(6, 106), CaughtUp()]
+        assert await take_items(events, 102) == [FellBehind(), *range(6, 106), CaughtUp()]
 
 
 async def test_a_hard_deleted_stream_ends_only_its_own_subscription(conn, small_conn, hard_deleted):
     async with small_conn.subscribe("people") as events, small_conn.subscribe("places") as others:
         with pytest.raises(StreamDeleted):
-            await soon(events)
+            await next_item(events)
         await conn.append("places", new_events(1))
         assert await take(others, 1) == [0]
 
@@ -125,11 +125,11 @@ async def test_a_slow_consumer_keeps_its_connection(small_conn):
 async def test_order_is_kept_across_a_disconnect(conn, node):
     await conn.append("people", new_events(101))
     async with conn.subscribe("people") as events:
-        assert await hear(events, 102) == [*range(101), CaughtUp()]
+        assert await take_items(events, 102) == [*range(101), CaughtUp()]
         await write_singly(conn, 50)
         node.faults.kill_connections()
         await write_singly(conn, 50)
-        received = await hear(events, 102)
+        received = await take_items(events, 102)
         assert [number for number in received if isinstance(number, int)] == list(range(101, 201))
         assert received.count(Reconnected(gap_possible=False)) == received.count(CaughtUp()) == 1
 

@@ -9,12 +9,12 @@ from tests.behaviours.consuming import (
     assert_server_pushes_nothing,
     assert_silent,
     connected,
-    hear,
-    hear_until,
+    next_item,
     next_number_in,
     read_numbers,
-    soon,
     take,
+    take_items,
+    take_items_until,
     take_slowly,
     take_until_caught_up,
     take_user_streams,
@@ -43,9 +43,9 @@ from trio_extreme import (
 async def test_stored_events_come_before_live_ones(conn, stored, page_size):
     await conn.append("people", new_events(stored))
     async with conn.subscribe("people", page_size=page_size) as events:
-        assert await hear(events, stored + 1) == [*range(stored), CaughtUp()]
+        assert await take_items(events, stored + 1) == [*range(stored), CaughtUp()]
         await write_singly(conn, 100)
-        assert await hear(events, 100) == list(range(stored, stored + 100))
+        assert await take_items(events, 100) == list(range(stored, stored + 100))
         assert await read_numbers(conn) == list(range(stored + 100))
         await assert_silent(events)
 
@@ -53,28 +53,28 @@ async def test_stored_events_come_before_live_ones(conn, stored, page_size):
 async def test_a_missing_stream_is_reported_and_followed(conn):
     async with conn.subscribe("people", page_size=20) as events:
         with trio.fail_after(0.01):
-            assert await hear(events, 2) == [StreamMissing("people"), CaughtUp()]
+            assert await take_items(events, 2) == [StreamMissing("people"), CaughtUp()]
         await conn.append("people", new_events(100))
-        assert await hear(events, 100) == list(range(100))
+        assert await take_items(events, 100) == list(range(100))
         await assert_silent(events)
 
 
 @pytest.mark.parametrize("page_size", [1, 2, None])
 async def test_a_soft_deleted_stream_yields_only_new_events(conn, page_size, soft_deleted):
     async with conn.subscribe("people", page_size=page_size) as events:
-        assert await hear(events, 2) == [StreamMissing("people"), CaughtUp()]
+        assert await take_items(events, 2) == [StreamMissing("people"), CaughtUp()]
         await assert_silent(events)
         await conn.append("people", new_events(100))
-        assert await hear(events, 100) == list(range(3, 103))
+        assert await take_items(events, 100) == list(range(3, 103))
         await assert_silent(events)
 
 
 async def test_a_recreated_stream_starts_after_the_deletion(conn, soft_deleted):
     await conn.append("people", new_events(3))
     async with conn.subscribe("people", page_size=3) as events:
-        assert await hear(events, 4) == [3, 4, 5, CaughtUp()]
+        assert await take_items(events, 4) == [3, 4, 5, CaughtUp()]
         await conn.append("people", new_events(100))
-        assert await hear(events, 100) == list(range(6, 106))
+        assert await take_items(events, 100) == list(range(6, 106))
 
 
 @pytest.mark.parametrize("page_size", [1, None])
@@ -88,16 +88,16 @@ async def test_a_hard_deleted_stream_raises(conn, page_size, hard_deleted):
 
 async def test_events_of_two_writers_stay_in_order(conn, node, three_events):
     async with connected(node) as other, conn.subscribe("people", page_size=2) as events:
-        assert await hear(events, 4) == [0, 1, 2, CaughtUp()]
+        assert await take_items(events, 4) == [0, 1, 2, CaughtUp()]
         for writer in (conn, other) * 4:
             await writer.append("people", new_events(3))
-        assert await hear(events, 24) == list(range(3, 27))
+        assert await take_items(events, 24) == list(range(3, 27))
 
 
 async def test_access_denied_is_raised_by_iterating(node):
     async with connected(node, username="", password="") as conn, conn.subscribe_all() as events:
         with pytest.raises(AccessDenied):
-            await soon(events)
+            await next_item(events)
 
 
 # --- while events are written
@@ -111,7 +111,7 @@ async def test_concurrent_appends_arrive_in_order(pause, head_start, conn):
         nursery.start_soon(partial(write_singly, conn, 200, pause=pause))
         await trio.sleep(head_start)
         async with conn.subscribe("people", page_size=2) as events:
-            received = await hear(events, 401)
+            received = await take_items(events, 401)
             assert [number for number in received if number != CaughtUp()] == list(range(400))
             await assert_silent(events)
 
@@ -154,9 +154,9 @@ async def test_an_append_at_any_moment_of_going_live_is_not_lost(conn, node):
 async def test_a_slow_first_event_loses_nothing(conn, three_events):
     async with conn.subscribe("people", page_size=2) as events:
         assert await take_slowly(events, 1, 5.001) == [0]
-        assert await hear(events, 3) == [1, 2, CaughtUp()]
+        assert await take_items(events, 3) == [1, 2, CaughtUp()]
         await conn.append("people", new_events(100))
-        assert await hear(events, 100) == list(range(3, 103))
+        assert await take_items(events, 100) == list(range(3, 103))
 
 
 async def test_pages_come_at_the_consumers_pace(conn):
@@ -173,7 +173,7 @@ async def test_pages_come_at_the_consumers_pace(conn):
             now = conn.statistics()
             assert now.bytes_received - before - heartbeats <= (number + 200) * event_size
             assert (now.in_flight, now.subscriptions[0].buffered_events) == (0, 0)
-        assert await hear(events, 1) == [CaughtUp()]
+        assert await take_items(events, 1) == [CaughtUp()]
 
 
 # --- start positions
@@ -190,10 +190,10 @@ async def test_a_deletion_between_two_pages_is_reported(hard, conn):
             with pytest.raises(StreamDeleted):
                 await take(events, 10)
         else:
-            *_, missing, caught_up = await hear_until(events, CaughtUp())
+            *_, missing, caught_up = await take_items_until(events, CaughtUp())
             assert (missing, caught_up) == (StreamMissing("people"), CaughtUp())
             await conn.append("people", new_events(2))
-            assert await hear(events, 2) == [10, 11]
+            assert await take_items(events, 2) == [10, 11]
 
 
 async def test_a_hard_delete_while_live_raises(conn):
@@ -236,10 +236,10 @@ async def test_start_is_inclusive_and_after_is_not_in_the_log(conn):
     for index in (0, 2, len(log) - 2):
         position = log[index].checkpoint
         async with conn.subscribe_all(start=position) as events:
-            assert await soon(events) == log[index]
-            assert await soon(events) == log[index + 1]
+            assert await next_item(events) == log[index]
+            assert await next_item(events) == log[index + 1]
         async with conn.subscribe_all(after=position) as events:
-            assert await soon(events) == log[index + 1]
+            assert await next_item(events) == log[index + 1]
 
 
 async def test_resuming_after_each_checkpoint_yields_each_event_once(conn):
@@ -248,7 +248,7 @@ async def test_resuming_after_each_checkpoint_yields_each_event_once(conn):
     checkpoint, numbers = None, []
     for _ in range(5):
         async with conn.subscribe("people", after=checkpoint, page_size=2) as events:
-            event = await soon(events)
+            event = await next_item(events)
             numbers.append(event.number)
             checkpoint = event.checkpoint
     assert numbers == [0, 1, 2, 3, 4]
@@ -269,26 +269,26 @@ async def test_invalid_arguments_send_nothing(arguments, conn):
 
 async def test_a_start_past_the_end_is_reported_and_waits(conn, three_events):
     async with conn.subscribe("people", start=10) as events:
-        assert await hear(events, 2) == [AheadOfServer(9, 2), CaughtUp()]
+        assert await take_items(events, 2) == [AheadOfServer(9, 2), CaughtUp()]
         await conn.append("people", new_events(7))
         await assert_silent(events)
         await conn.append("people", new_events(2))
-        assert await hear(events, 2) == [10, 11]
+        assert await take_items(events, 2) == [10, 11]
 
 
 async def test_a_checkpoint_past_the_end_can_raise(conn, three_events):
     async with conn.subscribe("people", after=9, on_ahead="raise") as events:
         with pytest.raises(CheckpointBeyondEnd) as info:
-            await soon(events)
+            await next_item(events)
     assert (info.value.ours, info.value.servers_last) == (9, 2)
 
 
 async def test_the_end_of_a_missing_stream_is_before_its_first_event(conn):
     async with conn.subscribe("people", start=END) as events:
-        assert await hear(events, 2) == [StreamMissing("people"), CaughtUp()]
+        assert await take_items(events, 2) == [StreamMissing("people"), CaughtUp()]
         await assert_silent(events, 60)
         await conn.append("people", new_events(2))
-        assert await hear(events, 2) == [0, 1]
+        assert await take_items(events, 2) == [0, 1]
 
 
 async def test_the_end_is_fixed_on_entering(conn):
@@ -343,5 +343,5 @@ async def test_leaving_releases_everything_at_once(conn, three_events):
         await conn.append("people", new_events(100))
     assert_nothing_left(conn)
     with pytest.raises(SubscriptionDropped) as info:
-        await soon(events)
+        await next_item(events)
     assert info.value.reason is DropReason.LEFT

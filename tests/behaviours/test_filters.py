@@ -3,7 +3,7 @@
 import pytest
 import trio
 
-from tests.behaviours.consuming import assert_silent, connected, soon
+from tests.behaviours.consuming import assert_silent, connected, next_item
 from tests.support.helpers import new_events
 from trio_extreme import (
     BadRequest,
@@ -37,7 +37,7 @@ def name(event):
 
 
 async def take_names(items, count):
-    return [name(await soon(items)) for _ in range(count)]
+    return [name(await next_item(items)) for _ in range(count)]
 
 
 FILTERS = {
@@ -104,7 +104,7 @@ async def test_an_event_exactly_at_a_checkpoint_is_not_lost(conn):
     await write_orders(conn)
     async with conn.subscribe_all(filter=rare) as events:
         items = events.with_notices()
-        notices = [await soon(items), await soon(items)]
+        notices = [await next_item(items), await next_item(items)]
         assert notices[1] == CaughtUp()
         assert isinstance(notices[0], Checkpoint)
     written = await conn.append("people", NewEvent("Rare"))
@@ -112,8 +112,8 @@ async def test_an_event_exactly_at_a_checkpoint_is_not_lost(conn):
     assert (checkpoint.commit, checkpoint.inclusive) == (written.position.commit, True)
     async with conn.subscribe_all(filter=rare, after=checkpoint) as events:
         items = events.with_notices()
-        assert (await soon(items)).type == "Rare"
-        assert [type(await soon(items)) for _ in range(2)] == [Checkpoint, CaughtUp]
+        assert (await next_item(items)).type == "Rare"
+        assert [type(await next_item(items)) for _ in range(2)] == [Checkpoint, CaughtUp]
         await assert_silent(events)
 
 
@@ -152,13 +152,13 @@ async def test_a_reconnect_does_not_search_the_log_again(node):
         await conn.append("others", new_events(1000))
         async with conn.subscribe_all(filter=Filter.by_stream("rare")) as events:
             items = events.with_notices()
-            first = await soon(items)
-            assert await soon(items) == CaughtUp()
+            first = await next_item(items)
+            assert await next_item(items) == CaughtUp()
             node.faults.kill_connections()
-            assert await soon(items) == Reconnected(gap_possible=False)
+            assert await next_item(items) == Reconnected(gap_possible=False)
             await conn.append("rare", new_events(1))
             before = conn.statistics().bytes_received
-            while isinstance(item := await soon(items), Notice):
+            while isinstance(item := await next_item(items), Notice):
                 assert item in (CaughtUp(), first) or isinstance(item, Checkpoint)
             assert item.stream == "rare"
             # A thousand events would be more.

@@ -6,7 +6,7 @@ import pytest
 import trio
 import trio.testing
 
-from tests.behaviours.consuming import assert_silent, connected, hear, read_numbers, soon, take
+from tests.behaviours.consuming import assert_silent, connected, next_item, read_numbers, take, take_items
 from tests.support.helpers import assert_nothing_left, new_events
 from trio_extreme import (
     ANY,
@@ -65,7 +65,7 @@ async def test_stored_and_new_events_arrive_once_if_acked(conn, stored, in_fligh
     async with consume(conn, in_flight) as events:
         await conn.append("people", new_events(5 - stored))
         for number in range(5):
-            event = await soon(events)
+            event = await next_item(events)
             assert event.number == number
             await events.ack(event.ack_id if by_id else event)
         await assert_silent(events)
@@ -75,7 +75,7 @@ async def test_the_next_consumer_gets_only_unacked_events(conn):
     await create(conn, 4)
     async with consume(conn, 1) as events:
         for _ in range(2):
-            await events.ack(await soon(events))
+            await events.ack(await next_item(events))
         assert await take(events, 1) == [2]
     async with consume(conn) as events:
         assert await take(events, 2) == [2, 3]
@@ -93,9 +93,9 @@ async def assert_nothing_but(events, numbers):
 async def test_a_nacked_event_is_redelivered_with_its_retry_count(conn, counts):
     await create(conn, 2)
     async with consume(conn, 1) as events:
-        event = await soon(events)
+        event = await next_item(events)
         await events.nak(event, message="not now")
-        again = await soon(events)
+        again = await next_item(events)
         assert (again, again.number) == (event, 0)
         assert (event.retry_count, again.retry_count) == counts
 
@@ -103,8 +103,8 @@ async def test_a_nacked_event_is_redelivered_with_its_retry_count(conn, counts):
 async def test_a_parked_event_is_not_redelivered(conn):
     await create(conn, 3)
     async with consume(conn, 1) as events:
-        await events.nak(await soon(events), action=NakAction.PARK, message="no good")
-        event = await soon(events)
+        await events.nak(await next_item(events), action=NakAction.PARK, message="no good")
+        event = await next_item(events)
         assert event.number == 1
         await events.ack(event)
         assert await take(events, 1) == [2]
@@ -131,7 +131,7 @@ async def test_an_event_is_redelivered_until_it_is_acked(conn):
     seen = []
     async with consume(conn, 1) as events:
         for attempt in range(9):
-            event = await soon(events)
+            event = await next_item(events)
             seen.append(event.number)
             await (events.ack(event) if attempt % 3 == 2 else events.nak(event))
     assert seen == [0, 0, 0, 1, 1, 1, 2, 2, 2]
@@ -150,12 +150,12 @@ async def test_the_retry_limit_parks_but_skip_and_stop_do_not(conn):
     await create(conn, 4, max_retry_count=2)
     async with consume(conn, 1) as events:
         for _ in range(3):
-            event = await soon(events)
+            event = await next_item(events)
             assert event.number == 0
             await events.nak(event)
-        await events.nak(await soon(events), action=NakAction.SKIP)
-        await events.nak(await soon(events), action=NakAction.STOP)
-        event = await soon(events)
+        await events.nak(await next_item(events), action=NakAction.SKIP)
+        await events.nak(await next_item(events), action=NakAction.STOP)
+        event = await next_item(events)
         assert event.number == 3
         await events.ack(event)
         await assert_silent(events)
@@ -169,7 +169,7 @@ async def test_acks_of_two_groups_are_not_mixed_up(conn):
     async def ack_all(stream):
         async with consume(conn, 7, stream) as events:
             for number in range(300):
-                event = await soon(events)
+                event = await next_item(events)
                 assert (event.stream, event.number) == (stream, number)
                 await events.ack(event)
 
@@ -189,10 +189,10 @@ async def test_acks_of_two_groups_are_not_mixed_up(conn):
 async def test_a_disconnected_consumer_does_not_count_towards_the_limit(node, conn):
     await create(conn, 3)
     async with consume(conn, 1) as events:
-        await events.ack(await soon(events))
+        await events.ack(await next_item(events))
         assert await take(events, 1) == [1]
         node.faults.kill_connections()
-        received = await hear(events, 2)
+        received = await take_items(events, 2)
         assert received == [Reconnected(gap_possible=False), 1]
     async with consume(conn) as events:
         assert await take(events, 2) == [1, 2]
@@ -212,7 +212,7 @@ async def test_a_handler_that_fails_leaves_no_consumer_behind(conn):
 
     async def handle(*, on_error):
         async with consume(conn, on_error=on_error) as events:
-            event = await soon(events)
+            event = await next_item(events)
             raise RuntimeError(f"no good: {event.number}")
 
     for _ in range(5):
@@ -227,12 +227,12 @@ async def test_a_handler_that_fails_leaves_no_consumer_behind(conn):
 async def test_a_reconnect_redelivers_events_and_ignores_old_acks(node, conn):
     await create(conn, 4)
     async with consume(conn, 2) as events:
-        first = await soon(events)
+        first = await next_item(events)
         node.faults.restart(down=1.0)
         await trio.sleep(0.1)
         # Nothing is left of events that were not taken.
-        assert await hear(events, 1) == [Reconnected(gap_possible=False)]
-        again = [await soon(events) for _ in range(2)]
+        assert await take_items(events, 1) == [Reconnected(gap_possible=False)]
+        again = [await next_item(events) for _ in range(2)]
         assert [event.number for event in again] == [0, 1]
         # It belongs to the connection that was lost.
         await events.ack(first)
@@ -246,7 +246,7 @@ async def test_an_update_connects_again_and_a_deletion_does_not(conn):
     async with consume(conn) as events:
         assert await take(events, 3) == [0, 1, 2]
         await conn.update_persistent("people", "group", SETTINGS.replace(max_retry_count=1))
-        assert await hear(events, 2) == [Reconnected(gap_possible=False), 0]
+        assert await take_items(events, 2) == [Reconnected(gap_possible=False), 0]
         await conn.delete_persistent("people", "group")
         with pytest.raises(GroupNotFound):
             [event async for event in events]
@@ -268,10 +268,10 @@ async def test_entering_a_missing_or_full_group_raises(node, conn):
 async def test_a_hard_delete_ends_the_consumers(conn):
     await create(conn, 1)
     async with consume(conn) as events:
-        await events.ack(await soon(events))
+        await events.ack(await next_item(events))
         await conn.delete_stream("people", expected=ANY, hard=True)
         with pytest.raises(StreamDeleted):
-            await soon(events)
+            await next_item(events)
     with pytest.raises(StreamDeleted):
         await consume(conn).__aenter__()
 
@@ -308,7 +308,7 @@ async def test_a_poison_event_is_retried_parked_and_replayed(node, conn):
     async with open_admin(node.settings, connect=node.connect) as admin:
         await admin.replay_parked("people", "group")
     async with consume(conn) as events:
-        event = await soon(events)
+        event = await next_item(events)
         assert (event.number, event.type, event.retry_count or 0) == (0, "Bad", 0)
         await events.ack(event)
         await assert_silent(events)
@@ -318,7 +318,7 @@ async def test_a_poison_event_is_retried_parked_and_replayed(node, conn):
 async def test_checkpoint_after_time_zero_disables_timed_checkpoints(conn):
     await create(conn, 3, checkpoint_after_time=0.0)
     async with consume(conn) as events:
-        await events.ack(*[await soon(events) for _ in range(3)])
+        await events.ack(*[await next_item(events) for _ in range(3)])
         await trio.sleep(10)
     assert await conn.last_number(CHECKPOINTS) is None
 
@@ -339,7 +339,7 @@ async def test_a_category_is_acked_by_the_ids_of_its_links(category_conn):
         for number in range(3):
             await category_conn.append(f"people-{number}", new_events(1))
         for number in range(3):
-            event = await soon(events)
+            event = await next_item(events)
             assert (event.stream, event.number, event.checkpoint) == (f"people-{number}", 0, number)
             assert event.ack_id == event.link.id != event.id
             await events.ack(event.ack_id if number == 1 else event)
@@ -352,7 +352,7 @@ async def test_a_nacked_link_is_redelivered(category_conn):
         for number in range(2):
             await category_conn.append(f"people-{number}", new_events(1))
         for attempt in range(4):
-            event = await soon(events)
+            event = await next_item(events)
             seen.append(event.checkpoint)
             await (events.ack(event) if attempt % 2 else events.nak(event))
     assert seen == [0, 0, 1, 1]
@@ -387,5 +387,5 @@ async def test_a_link_to_a_stream_with_an_at_sign_is_unresolved(conn):
     await conn.append("jane@example.com", new_events(1))
     async with consume(conn) as events:
         await conn.append("people", NewEvent.link(await conn.read_event("jane@example.com", 0)))
-        event = await soon(events)
+        event = await next_item(events)
     assert (event.resolved, event.data) == (False, b"0@jane@example.com")

@@ -53,7 +53,7 @@ async def test_a_paused_listener_resumes_at_the_next_event(conn, store, seen):
         assert await listener.pause() == 1
         await conn.append("people", new_events(1))
         await trio.sleep(10)
-        assert (seen.places, listener.status.state) == ([0, 1], ListenerState.PAUSED)
+        assert (seen.checkpoints, listener.status.state) == ([0, 1], ListenerState.PAUSED)
         listener.resume()
         assert await seen.wait_for(3) == [0, 1, 2]
         assert await listener.pause() == 2
@@ -65,7 +65,7 @@ async def test_a_listener_can_start_paused(conn, seen):
     listener = listen(conn, seen, paused=True)
     async with running(listener):
         await trio.sleep(10)
-        assert seen.places == []
+        assert seen.checkpoints == []
         assert await listener.pause() is None
         listener.resume()
         assert await seen.wait_for(2) == [0, 1]
@@ -83,7 +83,7 @@ async def test_start_at_the_end_handles_only_new_events(conn, store, seen):
     await conn.append("people", new_events(2))
     async with running(listen(conn, seen, checkpoints=store, start=END)):
         await trio.sleep(1)
-        assert seen.places == []
+        assert seen.checkpoints == []
         await conn.append("people", new_events(1))
         assert await seen.wait_for(1) == [2]
     assert await store.load("people") == "2@people"
@@ -98,7 +98,7 @@ async def test_start_at_the_end_is_stored_at_once(conn, store, seen):
         await conn.append(stream, new_events(2))
         async with running(listen(conn, seen, stream, checkpoints=store, start=END)):
             await seen.wait_for(2 if stream == "people" else 4)
-    assert seen.places == [2, 3, 0, 1]
+    assert seen.checkpoints == [2, 3, 0, 1]
 
 
 async def test_a_patch_replays_old_events_to_another_handler(conn, store, seen):
@@ -109,14 +109,14 @@ async def test_a_patch_replays_old_events_to_another_handler(conn, store, seen):
         await seen.wait_for(2)
         nursery.start_soon(conn.append, "people", new_events(1))
         assert await listener.patch(again) == 1
-        assert again.places == [0, 1]
+        assert again.checkpoints == [0, 1]
         assert await seen.wait_for(3) == [0, 1, 2]
         assert await listener.patch(again, first=2) == 2
-        assert again.places == [0, 1, 2]
+        assert again.checkpoints == [0, 1, 2]
         # The listener continues with its own handler.
         await conn.append("people", new_events(1))
         assert await seen.wait_for(4) == [0, 1, 2, 3]
-        assert again.places == [0, 1, 2]
+        assert again.checkpoints == [0, 1, 2]
 
 
 async def test_a_patch_that_fails_is_cancelled_or_stops_leaves_the_listener_as_it_was(conn, store, seen, three_events):
@@ -131,7 +131,7 @@ async def test_a_patch_that_fails_is_cancelled_or_stops_leaves_the_listener_as_i
         with trio.move_on_after(90) as scope:
             await listener.patch(slow)
         assert scope.cancelled_caught
-        assert failing.places == stopping.places == slow.places == [0]
+        assert failing.checkpoints == stopping.checkpoints == slow.checkpoints == [0]
         await trio.testing.wait_all_tasks_blocked()
         assert await store.load("people") == "2@people"
         await conn.append("people", new_events(1))
@@ -145,15 +145,15 @@ async def test_stop_ends_the_listener_and_its_event_is_redelivered(conn, store):
     await conn.append("people", new_events(10))
     listener = listen(conn, seen, checkpoints=store)
     await listener.run()
-    assert (seen.places, await store.load("people")) == ([0, 1, 2], "2@people")
+    assert (seen.checkpoints, await store.load("people")) == ([0, 1, 2], "2@people")
     assert listener.status.state is ListenerState.STOPPED
     assert_nothing_left(conn)
     seen.stop_at = 5
     await listener.run()
-    assert seen.places == [0, 1, 2, 3, 4]
+    assert seen.checkpoints == [0, 1, 2, 3, 4]
     await conn.append("people", new_events(1))
     await trio.sleep(1)
-    assert seen.places == [0, 1, 2, 3, 4]
+    assert seen.checkpoints == [0, 1, 2, 3, 4]
 
 
 async def test_pause_and_resume_are_idempotent_and_run_is_exclusive(conn, seen):
@@ -209,7 +209,7 @@ async def test_fanout_survives_a_disconnect(conn, node, caplog, seen):
     gaps = []
 
     async def gap():
-        gaps.append(len(seen.places))
+        gaps.append(len(seen.checkpoints))
 
     async with running(FanoutListener(conn, "people", seen, gap=gap)):
         await conn.append("people", new_events(1))

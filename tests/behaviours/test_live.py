@@ -10,8 +10,8 @@ from tests.behaviours.consuming import (
     assert_no_event,
     assert_server_pushes_nothing,
     connected,
-    hear,
     take,
+    take_items,
     take_user_streams,
 )
 from tests.support.answers import Drop, confirm, dropped
@@ -140,7 +140,7 @@ async def test_a_drop_by_a_stopping_server_subscribes_again(peer, peer_conn, nur
         (request,) = [one for one in peer.log if one.command == Command.SUBSCRIBE_TO_STREAM]
         peer.send(Command.SUBSCRIPTION_DROPPED, request.correlation, dropped(Drop.Unsubscribed))
         await confirm(peer, then=[7])
-        assert await hear(events, 2) == [Reconnected(gap_possible=True), 7]
+        assert await take_items(events, 2) == [Reconnected(gap_possible=True), 7]
 
 
 async def test_access_denied_is_raised_on_entering(node):

@@ -11,12 +11,12 @@ import trio.testing
 from tests.behaviours.consuming import (
     assert_no_event,
     connected,
-    hear,
-    hear_until,
+    next_item,
     next_number_in,
     read_numbers,
-    soon,
     take,
+    take_items,
+    take_items_until,
     take_until_caught_up,
     wait_until_lost,
 )
@@ -162,10 +162,10 @@ async def test_a_failed_send_reconnects(autojump_clock):
     )
     async with open_connection(ANONYMOUS, connect=Network(broken, whole).connect) as conn:
         changes = conn.changes()
-        assert isinstance(await soon(changes), Connected)
+        assert isinstance(await next_item(changes), Connected)
         broken.break_sending()
         assert (await conn.read_event("s", 7)).number == 7
-        change = await soon(changes)
+        change = await next_item(changes)
         assert isinstance(change, Lost)
         assert isinstance(change.reason, ConnectionLost)
         assert_nothing_left(conn)
@@ -214,7 +214,7 @@ async def test_a_short_silence_keeps_the_session(conn, node):
 async def test_subscriptions_resume_after_the_machine_slept(conn, node, autojump_clock):
     """The server has closed the connection, and could not say so."""
     async with conn.subscribe("people") as events, conn.subscribe_live("people") as live:
-        assert await hear(events, 2) == [StreamMissing("people"), CaughtUp()]
+        assert await take_items(events, 2) == [StreamMissing("people"), CaughtUp()]
         node.faults.half_open()
         autojump_clock.jump(8 * 3600)
         async with connected(node) as writer:
@@ -265,10 +265,10 @@ async def test_subscriptions_survive_a_long_outage(graceful, conn, node, three_e
         node.faults.restart(down=600, graceful=graceful)
         await trio.sleep(600)
         with trio.fail_after(ANONYMOUS.max_reconnect_delay):
-            assert await hear(live, 1) == [GAP]
+            assert await take_items(live, 1) == [GAP]
         await conn.append("people", new_events(3))
-        assert await hear(events, 5) == [NO_GAP, 3, 4, 5, CaughtUp()]
-        assert await hear(live, 3) == [3, 4, 5]
+        assert await take_items(events, 5) == [NO_GAP, 3, 4, 5, CaughtUp()]
+        assert await take_items(live, 3) == [3, 4, 5]
 
 
 async def test_a_consumer_waits_while_the_server_is_down(conn, node):
@@ -305,16 +305,16 @@ async def test_resets_are_retried_with_backoff(node):
 
 async def test_every_disconnect_is_reported(conn, node):
     changes = conn.changes()
-    up = await soon(changes)
+    up = await next_item(changes)
     await conn.append("people", new_events(1))
     async with conn.subscribe_live("people") as events:
         for number in range(1, 5):
             node.faults.kill_connections()
-            assert [type(await soon(changes)) for _ in range(2)] == [Lost, Reconnecting]
-            assert await soon(changes) == up
-            assert await hear(events, 1) == [GAP]
+            assert [type(await next_item(changes)) for _ in range(2)] == [Lost, Reconnecting]
+            assert await next_item(changes) == up
+            assert await take_items(events, 1) == [GAP]
             await conn.append("people", new_events(1))
-            assert await hear(events, 1) == [number]
+            assert await take_items(events, 1) == [number]
 
 
 async def test_every_gap_is_logged(conn, node, caplog):
@@ -357,7 +357,7 @@ async def test_a_deletion_while_offline_is_reported(hard, conn, node):
                     await take(each, 1)
         else:
             # Over gRPC the server does not say that there was a stream, which is reported between these.
-            no_gap, *_, missing, _ = await hear_until(events, CaughtUp())
+            no_gap, *_, missing, _ = await take_items_until(events, CaughtUp())
             assert (no_gap, missing) == (NO_GAP, StreamMissing("people"))
             await conn.append("people", new_events(2))
             assert await take(events, 2) == await take(live, 2) == [2, 3]
@@ -373,7 +373,7 @@ async def test_a_stream_recreated_while_offline_is_followed(conn, node):
             await writer.delete_stream("people", expected=3)
             await writer.append("people", new_events(2))
             assert conn.statistics().reconnects == 0
-        assert await hear(events, 4) == [NO_GAP, 4, 5, CaughtUp()]
+        assert await take_items(events, 4) == [NO_GAP, 4, 5, CaughtUp()]
 
 
 async def test_all_calls_and_subscriptions_fail_after_the_last_attempt(node, nursery):

@@ -9,9 +9,9 @@ import trio.testing
 from tests.behaviours.consuming import (
     assert_server_pushes_nothing,
     connected,
-    hear,
-    soon,
+    next_item,
     take,
+    take_items,
     take_slowly,
     take_until_caught_up,
     write_singly,
@@ -63,7 +63,7 @@ async def test_the_live_buffer_is_bounded_in_bytes(node):
 
 async def assert_overflowed(events):
     with pytest.raises(SubscriptionDropped) as info:
-        await soon(events)
+        await next_item(events)
     assert info.value.reason is DropReason.OVERFLOW
 
 
@@ -81,13 +81,13 @@ async def test_the_catch_up_buffer_is_bounded_and_loses_nothing(setting, node):
             assert held.buffered_events <= 10
             assert held.buffered_bytes <= 1000
         await assert_server_pushes_nothing(conn, "places")
-        received = await hear(events, 502)
+        received = await take_items(events, 502)
         assert [number for number in received if isinstance(number, int)] == list(range(500))
         assert FellBehind() in received
         assert received[-1] == CaughtUp()
         # Then it is live again.
         await conn.append("people", new_events(1))
-        assert await hear(events, 1) == [500]
+        assert await take_items(events, 1) == [500]
 
 
 async def test_a_consumer_slower_than_the_writer_loses_nothing(node):

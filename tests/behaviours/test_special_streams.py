@@ -11,9 +11,9 @@ from tests.behaviours.consuming import (
     assert_no_event,
     connected,
     disconnect_every,
-    hear,
-    soon,
+    next_item,
     take,
+    take_items,
     take_slowly,
     take_until_caught_up,
     write_singly,
@@ -36,10 +36,10 @@ async def link_people(conn, count):
 async def test_links_are_counted_by_their_own_numbers(conn):
     await link_people(conn, 3)
     async with conn.subscribe("links", page_size=2) as events:
-        read = [await soon(events) for _ in range(5)]
+        read = [await next_item(events) for _ in range(5)]
         await conn.append("people", new_events(1))
         await conn.append("links", NewEvent.link(await conn.read_event("people", 3)))
-        read.append(await soon(events))
+        read.append(await next_item(events))
     assert [(event.stream, event.number) for event in read[2:]] == [("people", number) for number in range(4)]
     assert [event.checkpoint for event in read] == list(range(6))
     async with conn.subscribe("links", after=read[3].checkpoint) as events:
@@ -54,11 +54,11 @@ async def test_links_to_deleted_events_are_unresolved(conn, node):
     gone = await conn.read_event("people", 0)
     await conn.delete_stream("people", expected=ANY, hard=True)
     async with conn.subscribe("links") as events:
-        assert [(await soon(events)).resolved for _ in range(5)] == [True, True, False, False, False]
+        assert [(await next_item(events)).resolved for _ in range(5)] == [True, True, False, False, False]
         await take_until_caught_up(events)
         for checkpoint in (5, 6):
             await conn.append("links", NewEvent.link(gone))
-            event = await soon(events)
+            event = await next_item(events)
             assert (event.resolved, event.checkpoint) == (False, checkpoint)
             node.faults.kill_connections()
         assert await take_until_caught_up(events) == []
@@ -76,7 +76,7 @@ async def test_a_link_to_a_tombstone_does_not_end_a_subscription(conn):
         ):
             await conn.append("links", [NewEvent.link(tombstone), *new_events(1)])
             for each in (events, live):
-                checkpoints = [(await soon(each)).checkpoint for _ in range(2)]
+                checkpoints = [(await next_item(each)).checkpoint for _ in range(2)]
                 assert checkpoints[1] == checkpoints[0] + 1
 
 
@@ -97,9 +97,9 @@ async def test_truncated_events_are_skipped(metadata, conn):
     await conn.append("$$people", NewEvent.json("$metadata", metadata))
     await conn.append("people", new_events(10))
     async with conn.subscribe("people", page_size=2) as events, conn.subscribe("people", after=1) as later:
-        assert await hear(events, 4) == await hear(later, 4) == [7, 8, 9, CaughtUp()]
+        assert await take_items(events, 4) == await take_items(later, 4) == [7, 8, 9, CaughtUp()]
         await conn.append("people", new_events(3))
-        assert await hear(events, 3) == await hear(later, 3) == [10, 11, 12]
+        assert await take_items(events, 3) == await take_items(later, 3) == [10, 11, 12]
 
 
 async def test_a_truncation_between_pages_skips_ahead(conn):
@@ -129,7 +129,7 @@ async def test_max_count_one_does_not_stall_a_subscription(node):
 async def test_a_truncation_past_the_end_hides_new_events_too(conn, three_events):
     await conn.append("$$people", NewEvent.json("$metadata", {"$tb": 10}))
     async with conn.subscribe("people") as events, conn.subscribe("people", after=1) as later:
-        assert await hear(events, 1) == await hear(later, 1) == [CaughtUp()]
+        assert await take_items(events, 1) == await take_items(later, 1) == [CaughtUp()]
         await conn.append("people", new_events(10))
         assert await take(events, 3) == await take(later, 3) == [10, 11, 12]
 
@@ -154,7 +154,7 @@ async def test_each_subscription_reconnects_with_its_own_credentials(conn, node)
         node.faults.kill_connections()
         for each in (events, live):
             with pytest.raises(AccessDenied):
-                await soon(each)
+                await next_item(each)
         await conn.append("people", new_events(1))
         assert await take(admin_events, 1) == await take(admin_live, 1) == [1]
 
@@ -175,7 +175,7 @@ async def test_an_event_above_the_frame_limit_raises(stored, node):
                 assert await take_until_caught_up(events) == [0, 1]
                 await writer.append("people", large)
             with pytest.raises(FrameTooLarge):
-                await soon(events)
+                await next_item(events)
         assert conn.statistics().reconnects == 0
 
 
@@ -200,7 +200,7 @@ async def record_items(events, last):
     notices = events.with_notices()
     number = -1
     while number < last:
-        item = await soon(notices)
+        item = await next_item(notices)
         received.append(item.checkpoint if isinstance(item, Event) else item)
         if isinstance(item, Event) and item.stream == "people":
             number = item.number

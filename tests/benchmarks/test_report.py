@@ -20,7 +20,7 @@ def run(work, side, seconds, **more):
     return {"work": work, "size": 256, "side": side, **found, **more}
 
 
-def test_what_is_committed_is_of_one_run():
+def test_the_committed_figures_come_from_one_run():
     figures = json.loads((COMMITTED / report.NAMES[0]).read_text())
     assert (COMMITTED / report.NAMES[1]).read_text() == report.table(figures)
     assert (COMMITTED / report.NAMES[2]).read_text() == report.picture(figures)
@@ -73,7 +73,7 @@ def test_met_missed_and_not_measured():
     assert "| live subscription | 1,000 |  | 500 (0.50) | 800 (0.80) | 50 (0.05) | not measured |" in table
 
 
-def test_what_failed_says_so():
+def test_a_failed_measurement_is_shown():
     failed = {"work": "live", "size": 256, "side": "node", "count": 1, "failed": ["closed"]}
     assert "| not measured | failed |" in report.table(report.figures({}, [failed, run("pages", "bare", 1.0)]))
 
@@ -93,7 +93,7 @@ def test_the_picture_is_an_image():
     assert bars[-3:] == ["300", "150", "300"]
 
 
-def test_targets_are_of_what_is_measured():
+def test_each_target_names_a_measurement():
     names = {work.name: work for work in WORKS}
     for target in TARGETS:
         assert {target.side, "bare"} <= set(names[target.work].sides)

@@ -19,7 +19,7 @@ def test_an_empty_log_has_no_streams(admin, server):
     assert admin("report") == (0, "", "0 streams, 0 events, 0 B\n")
 
 
-def test_a_line_a_stream(admin, server):
+def test_each_stream_gets_a_line(admin, server):
     append(server, "people", 3, size=9)
     append(server, "orders", 1)
     orders, people = admin("report").json_lines()

@@ -13,7 +13,7 @@ import pytest
 from cryptography.hazmat.primitives import serialization
 
 from tests.cli.shell import InThread, Subprocess, run
-from tests.embedded.securing import make_secret, write_files
+from tests.embedded.securing import make_tls_contexts, write_files
 from trio_extreme.embedded.versions import ALL_VERSIONS
 from trio_extreme.wire.commands import Command
 from trio_extreme.wire.framing import encode_frame
@@ -71,7 +71,7 @@ def test_either_option_names_the_only_port_and_credentials_can_be_ignored(option
 
 
 def test_a_server_without_tcp_takes_a_certificate_and_needs_no_port(tmp_path):
-    cert, key = write_files(make_secret(), tmp_path)
+    cert, key = write_files(make_tls_contexts(), tmp_path)
     options = ["--as", "26.1", "--http-port", "0", "--insecure", "--tls-cert", cert, "--tls-key", key]
     with serving(*options, port=()) as served:
         port = served["http_port"]
@@ -184,7 +184,7 @@ def test_a_wrong_user_is_refused_without_showing_the_password(user, monkeypatch)
 
 
 def test_tls_protects_both_ports(tmp_path):
-    secret = make_secret("127.0.0.1")
+    secret = make_tls_contexts("127.0.0.1")
     cert, key = write_files(secret, tmp_path)
     with serving("--tls-cert", cert, "--tls-key", key, "--https") as served:
         assert (served["tls"], served["https"]) == (True, True)
@@ -200,10 +200,10 @@ def test_tls_protects_both_ports(tmp_path):
 
 
 def test_wrong_certificates_are_usage_errors(tmp_path):
-    secret = make_secret()
+    secret = make_tls_contexts()
     cert, key = write_files(secret, tmp_path)
     (tmp_path / "other").mkdir()
-    other = write_files(make_secret(), tmp_path / "other")[1]
+    other = write_files(make_tls_contexts(), tmp_path / "other")[1]
     locked = tmp_path / "locked.pem"
     plain = serialization.load_pem_private_key(secret.certificate.private_key_pem.bytes(), None)
     encryption = serialization.BestAvailableEncryption(b"sesame")
@@ -240,7 +240,7 @@ def test_a_cluster_replicates_and_names_its_master():
 
 
 def test_the_url_of_a_cluster_reflects_tls_and_users(tmp_path):
-    cert, key = write_files(make_secret("127.0.0.1"), tmp_path)
+    cert, key = write_files(make_tls_contexts("127.0.0.1"), tmp_path)
     options = ["--tls-cert", cert, "--tls-key", key, "--as", "23.10", "--user", "admin:sesame"]
     for https in (False, True):
         with serving("--cluster", "1", *options, *(["--https"] * https)) as served:

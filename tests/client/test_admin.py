@@ -240,7 +240,7 @@ async def test_projections(version, autojump_clock):
         with pytest.raises(ProjectionNotFound):
             await admin.enable_projection("mine")
         ops = Credentials("ops", "changeit")
-        if VERSIONS[version].lets_operators_project:
+        if VERSIONS[version].ops_manage_projections:
             await admin.disable_projection("$streams", credentials=ops)
         else:
             with pytest.raises(AccessDenied):
@@ -276,9 +276,9 @@ async def test_groups(node, admin, version):
             assert (found.summary.consumers, found.summary.processed, found.summary.last_known) == (1, 3, 2)
             assert found.settings == settings
             (worker,) = found.connections
-            assert (worker.username, worker.name) == ("admin", "w" if known.replays_some else "")
-            assert found.parked == (1 if known.tells_parked else None)
-            if known.replays_some:
+            assert (worker.username, worker.name) == ("admin", "w" if known.supports_stop_at else "")
+            assert found.parked == (1 if known.counts_parked else None)
+            if known.supports_stop_at:
                 await admin.replay_parked("jobs", "work", stop_at=0)
             else:
                 with pytest.raises(Unsupported, match=r"since 20\.10"):

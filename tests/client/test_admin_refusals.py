@@ -8,7 +8,7 @@ from math import nan
 import pytest
 import trio
 
-from tests.support.web_server import Office, refusing, text_of, told
+from tests.support.web_server import WebServer, refusing, text_of, told
 from trio_extreme import (
     END,
     AccessDenied,
@@ -63,7 +63,7 @@ def create(admin):
 
 
 async def run_call(nursery, call, *answers):
-    server = Office(nursery, *answers)
+    server = WebServer(nursery, *answers)
     async with open_admin(SETTINGS, connect=server.connect) as admin:
         found = await call(admin)
     await server.assert_all_closed()
@@ -71,7 +71,7 @@ async def run_call(nursery, call, *answers):
 
 
 async def failure(nursery, call, *answers):
-    server = Office(nursery, *answers)
+    server = WebServer(nursery, *answers)
     async with open_admin(SETTINGS, connect=server.connect) as admin:
         with pytest.raises(TrioExtremeError) as failed:
             await call(admin)
@@ -157,7 +157,7 @@ async def test_a_ping_decides_between_access_denied_and_not_authenticated(nurser
 
 
 async def test_the_ping_uses_the_credentials_of_the_call(nursery):
-    server = Office(nursery, Response(401), Response(200))
+    server = WebServer(nursery, Response(401), Response(200))
     async with open_admin(SETTINGS, connect=server.connect) as admin:
         with pytest.raises(AccessDenied):
             await admin.users(credentials=Credentials("jane", "x"))

@@ -8,7 +8,7 @@ from contextlib import asynccontextmanager, nullcontext, suppress
 import pytest
 import trio
 
-from tests.behaviours.consuming import hear, soon, take
+from tests.behaviours.consuming import next_item, take, take_items
 from tests.support.helpers import assert_nothing_left, new_events
 from trio_extreme import (
     ANY,
@@ -159,18 +159,18 @@ async def test_deleting_softly(conn, is_since):
 
 async def take_one(subscription):
     async with subscription as events:
-        await soon(events)
+        await next_item(events)
 
 
 async def test_a_catch_up_subscription_survives_a_restart(node, conn):
     await conn.append("people", new_events(3))
     async with conn.subscribe("people", page_size=2) as events, conn.subscribe("people", start=END) as late:
-        assert await hear(events, 4) == [0, 1, 2, CaughtUp()]
-        assert await hear(late, 1) == [CaughtUp()]
+        assert await take_items(events, 4) == [0, 1, 2, CaughtUp()]
+        assert await take_items(late, 1) == [CaughtUp()]
         await conn.append("people", new_events(2))
         assert await take(events, 2) == await take(late, 2) == [3, 4]
         node.faults.restart()
-        assert await hear(events, 2) == [Reconnected(gap_possible=False), CaughtUp()]
+        assert await take_items(events, 2) == [Reconnected(gap_possible=False), CaughtUp()]
         await conn.append("people", new_events(1))
         assert await take(events, 1) == await take(late, 1) == [5]
     async with conn.subscribe("people", after=0) as events:
@@ -189,14 +189,14 @@ async def test_filtering_the_log(node, conn):
         assert await numbers(conn.read_all(filter=wanted, page_size=size, backwards=True)) == [2, 1, 0]
     assert await numbers(conn.read_all(filter=wanted, count=2)) == [0, 1]
     async with conn.subscribe_all(filter=wanted, page_size=2) as events:
-        *stored, checkpoint, _ = await hear(events, 5)
+        *stored, checkpoint, _ = await take_items(events, 5)
         assert stored == [0, 1, 2]
         await conn.append("people", new_events(1))
-        assert (await soon(events)).number == 3
+        assert (await next_item(events)).number == 3
         node.faults.kill_connections()
         await conn.append("other", new_events(1))
         await conn.append("people", new_events(1))
-        assert (await soon(events)).number == 4
+        assert (await next_item(events)).number == 4
     assert isinstance(checkpoint, Checkpoint)
     async with conn.subscribe_all(filter=wanted, after=checkpoint.position) as events:
         assert await take(events, 2) == [3, 4]
@@ -208,9 +208,9 @@ async def test_live_subscriptions_survive_a_restart(node, conn):
         await conn.append("people", [NewEvent("empty"), *new_events(1)])
         assert await take(events, 2) == await take(log, 2) == [1, 2]
         await conn.append("other", new_events(1))
-        assert (await soon(log)).stream == "other"
+        assert (await next_item(log)).stream == "other"
         node.faults.restart(graceful=True)
-        assert await hear(events, 1) == await hear(log, 1) == [Reconnected(gap_possible=True)]
+        assert await take_items(events, 1) == await take_items(log, 1) == [Reconnected(gap_possible=True)]
         await conn.append("people", new_events(1))
         assert await take(events, 1) == await take(log, 1) == [3]
 
@@ -376,17 +376,17 @@ async def test_consumers_ack_retry_and_park(node, conn, version, is_since):
     # Servers report retry counts from 4.1.1 on, and leave out zeros from 22.6 on.
     first, second = (0 if version in ("4.1.1", "5.0", "20.10") else None, 1 if is_since("4.1.1") else None)
     async with conn.subscribe_persistent("people", "group", in_flight=1) as events:
-        await events.ack(await soon(events))
-        event = await soon(events)
+        await events.ack(await next_item(events))
+        event = await next_item(events)
         assert (event.number, event.retry_count) == (1, first)
         await events.nak(event, message="again")
-        event = await soon(events)
+        event = await next_item(events)
         assert (event.number, event.retry_count) == (1, second)
         await events.nak(event, action=NakAction.PARK)
         assert await take(events, 1) == [2]
         node.faults.restart()
         # No checkpoint was stored yet, so acked events come again.
-        assert await hear(events, 2) == [Reconnected(gap_possible=False), 0]
+        assert await take_items(events, 2) == [Reconnected(gap_possible=False), 0]
     parked = [event.number async for event in conn.read_stream("$persistentsubscription-people::group-parked")]
     assert parked == [1]
 
@@ -395,17 +395,17 @@ async def test_groups_that_change_under_their_consumers(conn, is_since):
     await conn.create_persistent("people", "group", GROUP)
     await conn.append("people", new_events(2))
     async with conn.subscribe_persistent("people", "group") as events:
-        await events.ack(*[await soon(events) for _ in range(2)])
+        await events.ack(*[await next_item(events) for _ in range(2)])
         # Checkpoints by time are looked at each second.
         await trio.sleep(5)
         await conn.update_persistent("people", "group", GROUP)
         await conn.append("people", new_events(1))
         # With 3.9.4 a checkpoint is the first event that was not handled, or else the last one.
         handled = [] if is_since("4.1.1") else [1]
-        assert await hear(events, 2 + len(handled)) == [Reconnected(gap_possible=False), *handled, 2]
+        assert await take_items(events, 2 + len(handled)) == [Reconnected(gap_possible=False), *handled, 2]
         await conn.delete_persistent("people", "group")
         with pytest.raises(GroupNotFound):
-            await soon(events)
+            await next_item(events)
     assert await conn.last_number("$persistentsubscription-people::group-checkpoint") is None
 
 
@@ -414,15 +414,15 @@ async def test_protocol_version_3_gets_32_bit_tombstones_before_22_10(node, is_s
         await conn.append("people", new_events(2), expected=NO_STREAM)
         assert await numbers(conn.read_stream("people")) == [0, 1]
         async with conn.subscribe("people") as events, conn.subscribe_all_live() as log:
-            assert await hear(events, 3) == [0, 1, CaughtUp()]
+            assert await take_items(events, 3) == [0, 1, CaughtUp()]
             await conn.append("people", new_events(1), expected=1)
             assert await take(events, 1) == await take(log, 1) == [2]
             async with conn.subscribe_live("people") as live:
                 await conn.delete_stream("people", expected=2, hard=True)
-                tombstone = await soon(log)
+                tombstone = await next_item(log)
                 for subscription in (events, live):
                     with pytest.raises(StreamDeleted):
-                        await soon(subscription)
+                        await next_item(subscription)
         for refused in (
             take_one(conn.subscribe("people")),
             conn.subscribe_live("people").__aenter__(),

@@ -189,7 +189,7 @@ class _Rules:
         return "there" if value and is_text else value
 
 
-def without_places_and_times(metadata):
+def without_positions_and_times(metadata):
     """Replace the positions and times in metadata that a server wrote."""
     try:
         data = b64decode(metadata, validate=True)
@@ -203,7 +203,7 @@ def _master_fields(info):
     return list(as_json(schema.NotHandled.MasterInfo.FromString(b64decode(info))))
 
 
-_NORMALIZERS = {"metadata": without_places_and_times, "additional_info": _master_fields}
+_NORMALIZERS = {"metadata": without_positions_and_times, "additional_info": _master_fields}
 
 
 def _is_log(event):

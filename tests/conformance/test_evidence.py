@@ -19,7 +19,6 @@ NOT_COMPARED = {
     "heartbeat_timeout": "the same in every version",
     "refuses_early_logins": "recorded as a table, not as a conversation",
     "demotes_dead_leaders": "checked by test_gossip.py",
-    "number_size": "positions may differ in a replay",
     "denial": "texts may differ in a replay",
     "pushes_first": "the order of different correlation ids may differ in a replay",
 }
@@ -29,7 +28,7 @@ REPLAYED = [
 
 
 def test_every_behaviour_names_its_evidence():
-    assert HINTS.keys() - EVIDENCE.keys() == {"name", "short", "is_recorded", "summary", "web"}
+    assert HINTS.keys() - EVIDENCE.keys() == {"name", "short", "summary", "web"}
 
 
 # The subscription in the recording of 23.10 was anonymous, and so refused.

@@ -1,6 +1,6 @@
 import pytest
 
-from tests.embedded.talk import Desk
+from tests.embedded.raw_client import Server
 
 
 @pytest.fixture(params=["4.1.1", *(pytest.param(name, marks=pytest.mark.long) for name in ("3.9.4", "20.10", "23.10"))])
@@ -11,7 +11,7 @@ def version(request):
 
 @pytest.fixture
 def server():
-    return Desk()
+    return Server()
 
 
 @pytest.fixture

@@ -17,7 +17,7 @@ class TlsContexts(NamedTuple):
     certificate: trustme.LeafCert
 
 
-def make_secret(*names):
+def make_tls_contexts(*names):
     """Issue a certificate from a new authority."""
     authority = trustme.CA()
     certificate = authority.issue_cert(*(names or (NAME,)))

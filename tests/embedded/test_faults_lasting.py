@@ -8,9 +8,9 @@ from random import Random
 import pytest
 import trio
 
-from tests.embedded.talk import ADMIN, append, is_alive, new_event, pack, read_stream, subscribe, talk_to
+from tests.embedded.raw_client import ADMIN, append, connect_raw, is_alive, new_event, pack, read_stream, subscribe
 from trio_extreme.embedded import open_node
-from trio_extreme.embedded.faults import PLAYED, Happening
+from trio_extreme.embedded.faults import PLAYED, HistoryEntry
 from trio_extreme.errors import InvalidArgument
 from trio_extreme.wire import schema
 from trio_extreme.wire.commands import Command
@@ -40,31 +40,31 @@ async def test_a_fault_ends_once(node):
 
 
 async def test_clear_ends_all_lasting_faults(node):
-    talk = await talk_to(node)
+    raw = await connect_raw(node)
     faults = node.faults
     faults.restart(60)
     for begin in (faults.pause, faults.refuse, faults.not_ready):
         begin()
     faults.delay(10)
-    assert await talk.hear() is None
+    assert await raw.receive() is None
     faults.clear()
-    talk = await talk_to(node)
+    raw = await connect_raw(node)
     with trio.fail_after(1):
-        reply = await talk.ask(FORWARD, read_stream("people"))
+        reply = await raw.ask(FORWARD, read_stream("people"))
     assert reply.command == FORWARD + 1
 
 
 async def test_the_history_records_starts_hits_and_ends(node, caplog):
     caplog.set_level(logging.INFO, "trio_extreme.embedded")
-    talk = await talk_to(node)
-    await talk.ask(Command.IDENTIFY_CLIENT, schema.IdentifyClient(version=1, connection_name="mine"))
+    raw = await connect_raw(node)
+    await raw.ask(Command.IDENTIFY_CLIENT, schema.IdentifyClient(version=1, connection_name="mine"))
     node.faults.drop_reply(FORWARD, count=2, kill=True)
     await trio.sleep(1)
-    await talk.ask(FORWARD, read_stream("people"))
+    await raw.ask(FORWARD, read_stream("people"))
     node.faults.delay(0.5, lasting=2)
     await trio.sleep(3)
     assert node.faults.history == [
-        Happening(0, "drop_reply", "waits for 2 × READ_STREAM_EVENTS_FORWARD, and cuts the connection"),
+        HistoryEntry(0, "drop_reply", "waits for 2 × READ_STREAM_EVENTS_FORWARD, and cuts the connection"),
         (1, "drop_reply", "hit: READ_STREAM_EVENTS_FORWARD of <Client 'mine', version 1>"),
         (1, "delay", "0.5 s for 2 s"),
         (3, "delay", "over"),
@@ -112,7 +112,7 @@ async def test_when_playing_is_cancelled_all_faults_are_over(node):
         await node.faults.play(2, seconds=inf, names=["pause", "refuse", "not_ready"], longest=1e6)
     last = {name: details for _, name, details in node.faults.history}
     assert last == {"pause": "over", "refuse": "over", "not_ready": "over"}
-    assert await is_alive(await talk_to(node))
+    assert await is_alive(await connect_raw(node))
 
 
 @pytest.mark.parametrize(
@@ -134,15 +134,15 @@ async def keep_writing(node, acknowledged):
     """Subscribe, read and write, and reconnect after an error or a timeout."""
     while True:
         with suppress(OSError, trio.BrokenResourceError), trio.CancelScope() as timeout:
-            talk = await talk_to(node)
-            async with talk.stream:
-                await talk.tell(Command.SUBSCRIBE_TO_STREAM, subscribe("people"), ADMIN)
+            raw = await connect_raw(node)
+            async with raw.stream:
+                await raw.send(Command.SUBSCRIBE_TO_STREAM, subscribe("people"), ADMIN)
                 while True:
                     timeout.deadline = trio.current_time() + 3
                     event = new_event()
-                    await talk.tell(FORWARD, read_stream("people", 0, 10), ADMIN)
-                    await talk.stream.send_all(pack(WRITE, append("people", [event]), ADMIN, event.event_id))
-                    while (reply := await talk.hear()) and reply.correlation != event.event_id:
+                    await raw.send(FORWARD, read_stream("people", 0, 10), ADMIN)
+                    await raw.stream.send_all(pack(WRITE, append("people", [event]), ADMIN, event.event_id))
+                    while (reply := await raw.receive()) and reply.correlation != event.event_id:
                         pass
                     if reply and reply.command == Command.WRITE_EVENTS_COMPLETED:
                         acknowledged.append(event.event_id)

@@ -7,17 +7,17 @@ import pytest
 import trio
 from trio.testing import wait_all_tasks_blocked
 
-from tests.embedded.talk import (
+from tests.embedded.raw_client import (
     ADMIN,
     Clock,
     append,
+    connect_raw,
+    connect_raw_socket,
     delete,
     is_alive,
     new_event,
     read_stream,
     subscribe,
-    talk_through_socket,
-    talk_to,
 )
 from tests.embedded.web.visiting import document, get
 from trio_extreme import open_connection
@@ -49,7 +49,7 @@ def open_nodes(request):
 
 @pytest.mark.parametrize("version", VERSIONS)
 async def test_a_node_without_sockets_is_reached_through_connect(node, version):
-    assert await is_alive(await talk_to(node))
+    assert await is_alive(await connect_raw(node))
     assert node.version == VERSIONS[version].name
     assert repr(node) == f"<Node {node.version} at in-memory.invalid:1113, 1 connections>"
 
@@ -59,12 +59,12 @@ async def test_nodes_listen_on_free_ports_until_they_are_closed(open_nodes):
         ports = [port for node in (*nodes, other) for port in (node.port, node.http_port)]
         assert len(set(ports)) == len(ports)
         assert document(await get(other, "/info", trio.open_tcp_stream))["state"] == "master"
-        talk = await talk_through_socket(nodes[0])
-        assert await is_alive(talk)
-    assert await talk.hear() is None
-    await talk.stream.aclose()
+        raw = await connect_raw_socket(nodes[0])
+        assert await is_alive(raw)
+    assert await raw.receive() is None
+    await raw.stream.aclose()
     with pytest.raises(OSError, match="connect"):
-        await talk_through_socket(nodes[0])
+        await connect_raw_socket(nodes[0])
 
 
 @pytest.mark.parametrize("name", ["port", "http_port"])
@@ -100,9 +100,9 @@ async def test_every_node_accepts_the_given_users_and_tokens(open_nodes, autojum
     async with open_nodes(version="20.10", users=users, tokens=tokens) as nodes:
         for node in nodes:
             assert node.settings.password == "other"
-            talk = await talk_to(node)
+            raw = await connect_raw(node)
             for credentials in (*accepted, ADMIN, Credentials(token="x")):
-                reply = await talk.ask(Command.PING, b"x", credentials)
+                reply = await raw.ask(Command.PING, b"x", credentials)
                 assert reply.command == (Command.PONG if credentials in accepted else Command.NOT_AUTHENTICATED)
 
 
@@ -125,9 +125,9 @@ async def test_an_invalid_version_or_token_is_refused_without_showing_the_token(
 async def test_the_same_seed_and_clock_give_the_same_events_links_and_gossip(autojump_clock):
     async def run():
         async with open_node(port=None, version="20.10", projections=True, now=Clock(), random=Random(7)) as node:
-            talk = await talk_to(node)
-            await talk.ask(Command.WRITE_EVENTS, append("people-1", [new_event(id=b"1" * 16)]))
-            await talk.ask(Command.DELETE_STREAM, delete("people-1"))
+            raw = await connect_raw(node)
+            await raw.ask(Command.WRITE_EVENTS, append("people-1", [new_event(id=b"1" * 16)]))
+            await raw.ask(Command.DELETE_STREAM, delete("people-1"))
             await trio.sleep(1)
             (metadata,), links = node.store.records("$$people-1"), node.store.records("$ce-people")
             assert (metadata.event.data, len(links)) == (b'{"$tb":9223372036854775807}', 2)
@@ -138,24 +138,24 @@ async def test_the_same_seed_and_clock_give_the_same_events_links_and_gossip(aut
 
 async def test_closing_drops_subscriptions_and_ends_all_connections_at_once(open_nodes, autojump_clock):
     async with open_nodes() as nodes:
-        talks = [await talk_to(node) for node in nodes]
+        raws = [await connect_raw(node) for node in nodes]
         idle = [await node.connect(node.host, port) for node in nodes for port in (node.port, node.http_port)]
-        for talk in talks:
-            await talk.ask(Command.SUBSCRIBE_TO_STREAM, subscribe("people"))
-    for talk in talks:
-        assert ((await talk.hear()).command, await talk.hear()) == (Command.SUBSCRIPTION_DROPPED, None)
+        for raw in raws:
+            await raw.ask(Command.SUBSCRIBE_TO_STREAM, subscribe("people"))
+    for raw in raws:
+        assert ((await raw.receive()).command, await raw.receive()) == (Command.SUBSCRIPTION_DROPPED, None)
     assert {await stream.receive_some() for stream in idle} == {b""}
     assert trio.current_time() == 0
     with pytest.raises(ConnectionRefusedError):
-        await talk_to(nodes[0])
+        await connect_raw(nodes[0])
 
 
 async def test_closing_waits_half_a_second_in_all_for_clients_that_do_not_read(open_nodes, autojump_clock):
     async with open_nodes() as nodes:
-        talks = [await talk_to(node) for node in nodes]
-        await talks[0].ask(Command.WRITE_EVENTS, append("people", [new_event(data=bytes(1_000_000))]))
-        for talk in talks:
-            await talk.tell(Command.READ_STREAM_EVENTS_FORWARD, read_stream("people"))
+        raws = [await connect_raw(node) for node in nodes]
+        await raws[0].ask(Command.WRITE_EVENTS, append("people", [new_event(data=bytes(1_000_000))]))
+        for raw in raws:
+            await raw.send(Command.READ_STREAM_EVENTS_FORWARD, read_stream("people"))
         await wait_all_tasks_blocked()
         start = trio.current_time()
     assert trio.current_time() - start == pytest.approx(0.5)
@@ -164,12 +164,12 @@ async def test_closing_waits_half_a_second_in_all_for_clients_that_do_not_read(o
 async def test_nodes_keep_serving_until_a_cancelled_block_is_left(open_nodes, autojump_clock):
     with trio.move_on_after(1) as scope:
         async with open_nodes() as nodes:
-            talk = await talk_to(nodes[0])
+            raw = await connect_raw(nodes[0])
             try:
                 await trio.sleep_forever()
             finally:
                 with trio.CancelScope(shield=True):
-                    assert (await talk.ask(Command.WRITE_EVENTS, append("people", [new_event()]))).message.result == 0
+                    assert (await raw.ask(Command.WRITE_EVENTS, append("people", [new_event()]))).message.result == 0
     assert scope.cancelled_caught
 
 
@@ -183,7 +183,7 @@ async def test_a_cancelled_opening_leaves_no_task(open_nodes):
 async def test_an_error_in_the_block_is_not_wrapped(open_nodes, autojump_clock):
     with pytest.raises(ZeroDivisionError):  # noqa: PT012 - the error belongs to the block
         async with open_nodes() as nodes:
-            await talk_to(nodes[0])
+            await connect_raw(nodes[0])
             raise ZeroDivisionError
 
 
@@ -191,6 +191,6 @@ async def test_a_bug_in_the_node_is_raised_unwrapped_from_its_block(autojump_clo
     with pytest.raises(ZeroDivisionError):  # noqa: PT012 - the error belongs to the block
         async with open_node(port=None) as node:
             monkeypatch.setattr(node._service, "receive", lambda *_: 1 // 0)
-            talk = await talk_to(node)
-            await talk.tell(Command.PING)
+            raw = await connect_raw(node)
+            await raw.send(Command.PING)
             await trio.sleep_forever()

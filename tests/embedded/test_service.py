@@ -1,7 +1,7 @@
 import pytest
 from hypothesis import given, strategies as st
 
-from tests.embedded.talk import ADMIN, Desk, append, new_events, new_id, pack, read_event, read_log
+from tests.embedded.raw_client import ADMIN, Server, append, new_events, new_id, pack, read_event, read_log
 from trio_extreme.embedded.service import Startup
 from trio_extreme.model.values import Credentials
 from trio_extreme.wire import schema
@@ -19,7 +19,7 @@ def caller(server):
 
 @pytest.mark.parametrize("command", ["HEARTBEAT_RESPONSE", "BAD_REQUEST", "WRITE_EVENTS_COMPLETED", "IDENTIFY_CLIENT"])
 def test_replies_and_invalid_identifications_are_ignored(caller, command):
-    caller.tell(pack(Command[command], b"\xff"))
+    caller.send(pack(Command[command], b"\xff"))
     assert not caller.replies
     assert not caller.hung_up
 
@@ -31,7 +31,7 @@ def test_a_bad_request_names_the_command(caller):
 
 
 def test_a_request_with_an_empty_correlation_id_is_refused(caller):
-    caller.tell(pack(Command.WRITE_EVENTS, append("people", new_events(1)), None, NO_CORRELATION))
+    caller.send(pack(Command.WRITE_EVENTS, append("people", new_events(1)), None, NO_CORRELATION))
     reply = caller.replies.popleft()
     assert (reply.command, reply.correlation) == (BAD_REQUEST, NO_CORRELATION)
     assert not caller.hung_up
@@ -40,7 +40,7 @@ def test_a_request_with_an_empty_correlation_id_is_refused(caller):
 def test_a_trusted_write_ends_the_connection(caller):
     frame = bytearray(pack(Command.WRITE_EVENTS, append("people", new_events(1))))
     frame[5] |= 0x02
-    caller.tell(bytes(frame))
+    caller.send(bytes(frame))
     assert caller.replies.popleft().command == BAD_REQUEST
     assert caller.hung_up
 
@@ -77,7 +77,7 @@ def test_an_empty_password_before_an_empty_payload_is_a_bad_frame(caller):
 def test_credentials_that_are_cut_short_are_a_bad_frame(caller):
     frame = bytearray(encode_frame(Command.PING, new_id(), encode_credentials(ADMIN)[:-1]))
     frame[5] = AUTHENTICATED
-    caller.tell(bytes(frame))
+    caller.send(bytes(frame))
     reply = caller.replies.popleft()
     assert (reply.command, reply.correlation) == (BAD_REQUEST, NO_CORRELATION)
     assert caller.hung_up
@@ -91,7 +91,7 @@ def test_a_version_from_2_up_is_accepted_and_then_every_request_fails(caller):
 
 
 def test_a_starting_node_refuses_an_unknown_command_with_credentials():
-    server = Desk("22.10")
+    server = Server("22.10")
     server.service.startup = Startup(lambda: 0, silent=1, refusing=1, groupless=1)
     assert server.caller.ask(0x77, b"", ADMIN).command == Command.NOT_HANDLED
 
@@ -106,7 +106,7 @@ def test_a_bug_is_a_bad_request_and_a_line_in_the_log(server, monkeypatch, caplo
     monkeypatch.setattr("trio_extreme.embedded.service._identify_client", fail)
     monkeypatch.setattr(server.service, "_authenticate", fail)
     correlation = new_id()
-    server.caller.tell(pack(command, read_event("secret-stream", 0), ADMIN, correlation))
+    server.caller.send(pack(command, read_event("secret-stream", 0), ADMIN, correlation))
     reply = server.caller.replies.popleft()
     assert (reply.command, reply.correlation) == (BAD_REQUEST, correlation)
     assert b"\nthe embedded node failed: RuntimeError" in reply.message
@@ -125,8 +125,8 @@ COMMANDS = st.sampled_from([*Command, 0x77])
 
 @given(st.lists(st.tuples(COMMANDS, st.integers(0, 3), st.binary(max_size=40))))
 def test_random_frames_raise_nothing(frames):
-    caller = Desk().caller
+    caller = Server().caller
     for command, flags, payload in frames:
         frame = bytearray(encode_frame(command, new_id(), payload))
         frame[5] = flags
-        caller.tell(bytes(frame))
+        caller.send(bytes(frame))

@@ -4,14 +4,14 @@ import pytest
 import trio
 from trio.testing import wait_all_tasks_blocked
 
-from tests.embedded.securing import make_secret, over_tls
-from tests.embedded.talk import ADMIN, Talk, append, new_event, pack, read_stream
+from tests.embedded.raw_client import ADMIN, RawClient, append, new_event, pack, read_stream
+from tests.embedded.securing import make_tls_contexts, over_tls
 from tests.embedded.web.visiting import document, get
 from trio_extreme.embedded import open_node
 from trio_extreme.errors import ConnectionLost
 from trio_extreme.wire.commands import Command
 
-CONTEXTS = make_secret("node.example", "127.0.0.1")
+CONTEXTS = make_tls_contexts("node.example", "127.0.0.1")
 
 
 @pytest.fixture
@@ -21,15 +21,15 @@ async def node(autojump_clock):
 
 
 async def talk_securely(node):
-    return Talk(await over_tls(node.connect, CONTEXTS.client)(node.host, node.port))
+    return RawClient(await over_tls(node.connect, CONTEXTS.client)(node.host, node.port))
 
 
 async def test_tls_encrypts_the_tcp_port_and_gossip_advertises_it(autojump_clock):
     async with open_node(port=None, tls=CONTEXTS.server, version="20.10") as node:
-        talk = await talk_securely(node)
+        raw = await talk_securely(node)
         # More than one record of TLS, and more than a stream in memory holds.
-        await talk.ask(Command.WRITE_EVENTS, append("people", [new_event(data=bytes(600_000))]))
-        page = await talk.ask(Command.READ_STREAM_EVENTS_FORWARD, read_stream("people"))
+        await raw.ask(Command.WRITE_EVENTS, append("people", [new_event(data=bytes(600_000))]))
+        page = await raw.ask(Command.READ_STREAM_EVENTS_FORWARD, read_stream("people"))
         assert len(page.message.events[0].event.data) == 600_000
         (member,) = document(await get(node, "/gossip"))["members"]
         assert (member["externalTcpPort"], member["externalSecureTcpPort"]) == (0, 1113)
@@ -50,12 +50,12 @@ async def test_http_tls_encrypts_only_the_web_interface(autojump_clock):
 async def test_both_ports_speak_tls_over_sockets():
     secure = over_tls(trio.open_tcp_stream, CONTEXTS.client, "127.0.0.1")
     async with open_node(tls=CONTEXTS.server, http_tls=CONTEXTS.server) as node:
-        talk = Talk(await secure(node.host, node.port))
-        pong = await talk.ask(Command.PING, b"echo")
+        raw = RawClient(await secure(node.host, node.port))
+        pong = await raw.ask(Command.PING, b"echo")
         assert pong.message == b"echo"
         (connection,) = document(await get(node, "/stats/tcp", secure))
         assert connection["localEndPoint"] == f"127.0.0.1:{node.port}"
-        await trio.aclose_forcefully(talk.stream)
+        await trio.aclose_forcefully(raw.stream)
 
 
 async def test_a_client_that_does_not_speak_tls_is_cut_off(node):
@@ -71,12 +71,12 @@ async def test_a_client_that_does_not_speak_tls_is_cut_off(node):
 
 
 async def test_a_failed_handshake_does_not_affect_other_clients(node):
-    talk = await talk_securely(node)
+    raw = await talk_securely(node)
     with pytest.raises(trio.BrokenResourceError):
-        await over_tls(node.connect, make_secret().client)(node.host, node.port)
+        await over_tls(node.connect, make_tls_contexts().client)(node.host, node.port)
     await wait_all_tasks_blocked()
     assert len(node.traffic()) == 1
-    assert await talk.ask(Command.PING, b"echo") is not None
+    assert await raw.ask(Command.PING, b"echo") is not None
 
 
 async def test_a_paused_node_does_not_answer_handshakes(autojump_clock):
@@ -90,12 +90,12 @@ async def test_a_paused_node_does_not_answer_handshakes(autojump_clock):
 
 
 async def test_kill_connections_cuts_tls_connections(node):
-    talks = [await talk_securely(node) for _ in range(2)]
-    for talk in talks:
-        await talk.ask(Command.PING)
+    raws = [await talk_securely(node) for _ in range(2)]
+    for raw in raws:
+        await raw.ask(Command.PING)
     node.faults.kill_connections()
-    for talk in talks:
-        assert await talk.hear() is None
+    for raw in raws:
+        assert await raw.receive() is None
     before_handshake = await node.connect(node.host, node.port)
     node.faults.kill_connections()
     assert await before_handshake.receive_some() == b""

@@ -6,10 +6,11 @@ from dataclasses import replace
 import pytest
 
 from tests.embedded.groups.competing import ACK, CONNECT, CREATE, Worker, ack, connect, create, tick
-from tests.embedded.talk import (
+from tests.embedded.raw_client import (
     ADMIN,
-    Desk,
+    Server,
     append,
+    connect_raw,
     link,
     new_event,
     new_events,
@@ -18,7 +19,6 @@ from tests.embedded.talk import (
     read_log,
     read_stream,
     subscribe,
-    talk_to,
 )
 from trio_extreme.embedded import open_node, run_inline
 from trio_extreme.embedded.projections.projections import Projections
@@ -66,7 +66,7 @@ def accepts(server, login, password, payload=b"x"):
 
 
 def takes_tokens(server):
-    is_accepted = server.hear(Command.PING, b"x", TOKEN).command == Command.PONG
+    is_accepted = server.ask_as_new_client(Command.PING, b"x", TOKEN).command == Command.PONG
     # Such servers misread a login that does not begin with ASCII as a token.
     assert accepts(server, "\u0111oka", "x") is not is_accepted
     return is_accepted
@@ -88,7 +88,7 @@ def rechecks_logins(server):
 
 def nameless_subscription(server):
     caller = server.new_caller()
-    caller.tell(pack(Command.SUBSCRIBE_TO_STREAM, schema.SubscribeToStream(resolve_link_tos=False), ADMIN))
+    caller.send(pack(Command.SUBSCRIBE_TO_STREAM, schema.SubscribeToStream(resolve_link_tos=False), ADMIN))
     if not caller.replies:
         return Nameless.IGNORED
     reply = caller.replies.popleft()
@@ -146,7 +146,7 @@ def refuses_anonymous_consumers(server):
     assert created(server, "group")
     # Otherwise 23.10 would refuse for a different reason.
     server.service.groups._store.version = replace(server.store.version, allows_anonymous=True)
-    return server.hear(CONNECT, connect()).command == Command.SUBSCRIPTION_DROPPED
+    return server.ask_as_new_client(CONNECT, connect()).command == Command.SUBSCRIPTION_DROPPED
 
 
 def worker_with(server, count, size=10, **settings):
@@ -182,7 +182,7 @@ def waits_forever_for_0(server):
 
 
 def refuses_empty_acks(server):
-    server.caller.tell(pack(ACK, ack([]), ADMIN))
+    server.caller.send(pack(ACK, ack([]), ADMIN))
     return bool(server.caller.replies)
 
 
@@ -223,7 +223,7 @@ EXPECTED = {
 
 @pytest.mark.parametrize("observe", EXPECTED)
 def test_each_version_shows_its_own_behaviour(observe):
-    assert tuple(observe(Desk(version, tokens={TOKEN.token: "admin"})) for version in VERSIONS) == EXPECTED[observe]
+    assert tuple(observe(Server(version, tokens={TOKEN.token: "admin"})) for version in VERSIONS) == EXPECTED[observe]
 
 
 # Other differences
@@ -233,7 +233,7 @@ NEWER = pytest.mark.parametrize("version", ["20.10", "23.10"])
 
 @pytest.mark.parametrize("version", ["22.10", "23.10"])
 def test_a_stream_without_events_or_metadata_can_only_be_hard_deleted(version):
-    server = Desk(version)
+    server = Server(version)
     refused = server.delete("people", -1)
     assert (refused.result, refused.current_version, refused.commit_position) == (WRONG_VERSION, -1, -1)
     assert server.delete("people", -1, hard=True).result == 0
@@ -243,7 +243,7 @@ def test_a_stream_without_events_or_metadata_can_only_be_hard_deleted(version):
 
 @pytest.mark.parametrize(("version", "skips"), list(zip(VERSIONS, since("20.10"), strict=True)))
 def test_newer_versions_skip_expired_events(version, skips):
-    server = Desk(version)
+    server = Server(version)
     server.set_metadata("people", b'{"$maxAge":60}')
     server.write("people", new_events(8))
     server.clock.seconds += 61
@@ -260,7 +260,7 @@ def test_newer_versions_skip_expired_events(version, skips):
 
 @NEWER
 def test_a_failed_authenticate_is_not_checked_again(version):
-    server = Desk(version)
+    server = Server(version)
     jane = Credentials("jane", "x")
     assert server.caller.ask(Command.AUTHENTICATE, b"", jane).command == Command.NOT_AUTHENTICATED
     server.users["jane"] = User("x")
@@ -270,7 +270,7 @@ def test_a_failed_authenticate_is_not_checked_again(version):
 
 @NEWER
 def test_a_token_has_the_rights_of_its_user(version):
-    server = Desk(version, tokens={TOKEN.token: "ops"})
+    server = Server(version, tokens={TOKEN.token: "ops"})
     assert server.ask(LOG_FORWARD, read_log(), TOKEN).result == LogResult.AccessDenied
     assert server.caller.ask(Command.AUTHENTICATE, b"", TOKEN).command == Command.AUTHENTICATED
     unknown = server.caller.ask(Command.PING, b"", Credentials(token="b.c.d"))
@@ -283,10 +283,10 @@ async def test_the_encoding_of_a_stored_event_depends_on_the_reading_version(tmp
     payloads = {}
     for version in ("4.1.1", "22.10", "5.0", "23.10"):
         async with open_node(port=None, path=tmp_path / "log.db", version=version, run_sync=run_inline) as node:
-            talk = await talk_to(node)
+            raw = await connect_raw(node)
             if version == "4.1.1":
-                await talk.ask(Command.WRITE_EVENTS, append("people", [new_event(data=b"", is_json=False)]))
-            reply = await talk.ask(FORWARD, read_stream("people"))
+                await raw.ask(Command.WRITE_EVENTS, append("people", [new_event(data=b"", is_json=False)]))
+            reply = await raw.ask(FORWARD, read_stream("people"))
             record = reply.message.events[0].event
             payloads[version] = record.HasField("event_number"), record.HasField("data"), record.HasField("metadata")
     assert payloads["4.1.1"] == payloads["5.0"] == (True, True, True)

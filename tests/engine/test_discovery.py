@@ -84,7 +84,7 @@ async def find(web, settings=SEEDS, seed=1):
     return str(found.address)
 
 
-async def test_the_master_and_a_slave(nursery):
+async def test_the_mode_selects_master_or_slave(nursery):
     web = Web(nursery, dict.fromkeys(("s1", "s2", "s3"), answer(THREE)))
     assert {await find(web, seed=seed) for seed in range(9)} == {"n2:1113"}
     assert {await find(web, SEEDS.replace(mode="read"), seed) for seed in range(9)} == {"n1:1113", "n3:1113"}
@@ -216,7 +216,7 @@ async def test_read_mode_avoids_an_unreachable_replica(nursery):
         assert await anext(conn.changes()) == Connected("n2", 1113)
 
 
-async def test_no_seed_is_an_attempt_like_any_other(nursery, caplog):
+async def test_failed_gossip_counts_as_an_attempt(nursery, caplog):
     """Connecting is retried until a seed answers."""
     web = Web(nursery, {"s": [OSError("gone"), None, answer(b"", 500), answer(THREE)]}, {"n2": Peer()})
     async with open_connection(Settings(nodes=["s"]), connect=web.connect):

@@ -54,7 +54,7 @@ def slaves(*hosts):
     return answer(gossip(*(("Slave", host, 1113) for host in hosts)))
 
 
-async def test_what_is_refused_follows_to_the_master(nursery):
+async def test_a_refused_request_is_redirected_to_the_master(nursery):
     """The connection moves to the node that the refusal names."""
     slave, master = refuse(Peer(), not_master("n2", 1113)), serve(Peer(), WRITE)
     web = Web(nursery, {"s": slaves("n1")}, {"n1": slave, "n2": master})
@@ -149,7 +149,7 @@ async def test_unanswered_unsafe_request_is_unknown_after_the_move(nursery):
 
 
 @pytest.mark.parametrize("mode", ["read", "any", "one node"])
-async def test_who_does_not_want_the_master_is_told(nursery, mode):
+async def test_other_modes_raise_not_master(nursery, mode):
     web = Web(nursery, {"s": slaves("n1")}, {"n1": refuse(Peer(), not_master("n2", 1114))})
     settings = Settings(host="n1") if mode == "one node" else SEED.replace(mode=mode)
     async with open_connection(settings, connect=web.connect) as conn:

@@ -7,7 +7,7 @@ import pytest
 import trio
 
 from tests.engine.scripting import NOT_AUTHENTICATED, NOT_READY, READ, answering_ping, serve, start
-from tests.sessions.story import client_tasks
+from tests.sessions.scenario import client_tasks
 from tests.support.answers import confirm
 from tests.support.helpers import assert_nothing_left, new_events
 from tests.support.lost import AT_ONCE, MUCH_LATER, lose, open_over, warnings

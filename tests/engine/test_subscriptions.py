@@ -1,6 +1,6 @@
 """Opening, reopening and closing subscriptions in the engine.
 
-Tests through the public interface are in tests/reading/test_live_reconnecting.py.
+Tests through the public interface are in tests/reading/test_live.py.
 """
 
 from collections.abc import Callable

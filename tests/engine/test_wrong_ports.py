@@ -32,7 +32,7 @@ async def test_error_names_the_protocol_of_the_port(handler, hint, nursery):
     await fail_to_open(HASTY.replace(port=listener.socket.getsockname()[1]), connect_tcp, match=hint)
 
 
-async def test_a_port_where_nobody_listens():
+async def test_a_closed_port_is_explained():
     with trio.socket.socket() as taken:
         await taken.bind(("127.0.0.1", 0))
         hint = r"nothing accepts connections there .* is the server up, and its TCP port on\?"

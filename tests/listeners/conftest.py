@@ -2,8 +2,8 @@ import pytest
 import trio
 import trio.testing
 
+from tests.sessions.scenario import client_tasks
 from tests.sessions.steps import PROTOCOLS, cancelled_at
-from tests.sessions.story import client_tasks
 from tests.support.helpers import assert_nothing_left
 from tests.support.listening import Seen
 from trio_extreme import MemoryCheckpoints

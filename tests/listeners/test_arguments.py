@@ -60,7 +60,7 @@ async def test_a_plain_function_may_return_an_awaitable(conn, seen):
     await conn.append("people", new_events(1))
     for handler in (handle, partial(handle), seen.__call__):
         await run_for(listen(conn, handler))
-    assert seen.places == [0, 0, 0]
+    assert seen.checkpoints == [0, 0, 0]
 
 
 def plain_function(event):

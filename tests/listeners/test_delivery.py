@@ -23,7 +23,7 @@ async def test_a_handler_error_is_raised_unwrapped_and_its_event_is_redelivered(
     assert caught.value is error is listener.status.last_error
     assert (store.stored, listener.status.place) == (["0"], 0)
     await run_for(listener)
-    assert (seen.places, store.stored) == ([0, 1, 2], ["0", "1", "2"])
+    assert (seen.checkpoints, store.stored) == ([0, 1, 2], ["0", "1", "2"])
 
 
 async def test_retry_backs_off_and_raises_the_last_error(conn, seen):
@@ -32,7 +32,7 @@ async def test_retry_backs_off_and_raises_the_last_error(conn, seen):
     began = trio.current_time()
     with pytest.raises(ValueError, match="the last"):
         await listen(conn, seen, on_error=Retry(2, backoff=5)).run()
-    assert seen.places == [0, 1]
+    assert seen.checkpoints == [0, 1]
     assert trio.current_time() - began == pytest.approx(30)
 
 
@@ -42,7 +42,7 @@ async def test_skip_continues_and_logs_only_the_error_type(conn, on_error, caplo
     seen.errors = {1: [KeyError("secret"), KeyError("secret")]}
     listener = listen(conn, seen, checkpoints=store, on_error=on_error)
     await run_for(listener)
-    assert (seen.places, store.stored) == ([0, 2], ["0", "1", "2"])
+    assert (seen.checkpoints, store.stored) == ([0, 2], ["0", "1", "2"])
     (record,) = [record for record in caplog.records if record.levelno == logging.ERROR]
     assert record.getMessage() == "listener 'people' skipped <Event people/1 happened>, whose handler raised KeyError"
     assert isinstance(listener.status.last_error, KeyError)
@@ -52,7 +52,7 @@ async def test_stop_ends_the_listener_before_the_failed_event(conn, store, seen,
     await conn.append("people", new_events(3))
     seen.errors = {1: [KeyError()]}
     await listen(conn, seen, checkpoints=store, on_error=Stop()).run()
-    assert (seen.places, store.stored) == ([0], ["0"])
+    assert (seen.checkpoints, store.stored) == ([0], ["0"])
     assert "listener 'people' ends at <Event people/1 happened>" in caplog.text
 
 
@@ -60,7 +60,7 @@ async def test_park_appends_one_link_with_the_reason(conn, store, seen):
     await conn.append("people", new_events(3))
     seen.errors = {1: [KeyError("the reason")]}
     await run_for(listen(conn, seen, checkpoints=store, on_error=Park("parked")))
-    assert (seen.places, store.stored) == ([0, 2], ["0", "1", "2"])
+    assert (seen.checkpoints, store.stored) == ([0, 2], ["0", "1", "2"])
     event = await conn.read_event("parked", 0)
     assert (event.stream, event.number, event.data) == ("people", 1, b"1")
     assert json.loads(event.link.metadata) == {"listener": "people", "error": "KeyError", "reason": "'the reason'"}
@@ -184,7 +184,7 @@ async def test_the_checkpoint_never_passes_an_unfinished_event(conn, store):
     listener = listen(conn, seen, checkpoints=store, concurrency=3)
     async with running(listener):
         await trio.sleep(50)
-        assert sorted(seen.places) == [0, 1, 3, 4, 5, 6, 7]
+        assert sorted(seen.checkpoints) == [0, 1, 3, 4, 5, 6, 7]
         assert (store.stored[-1], listener.status.place) == ("1", 1)
         # A pause waits for all events in flight.
         assert await listener.pause() == 7
@@ -209,11 +209,11 @@ async def test_stop_from_one_concurrent_handler_ends_the_listener(conn, store):
     await conn.append("people", new_events(9))
     listener = listen(conn, seen, checkpoints=store, concurrency=3)
     await listener.run()
-    assert sorted(seen.places) in ([0, 2], [0, 2, 3])
+    assert sorted(seen.checkpoints) in ([0, 2], [0, 2, 3])
     assert store.stored == ["0"]
     seen.stop_at = None
     await run_for(listener, 100)
-    assert set(seen.places) == set(range(9))
+    assert set(seen.checkpoints) == set(range(9))
 
 
 async def test_a_pause_interrupts_the_backoff_of_a_concurrent_handler(conn, store, seen):
@@ -223,10 +223,10 @@ async def test_a_pause_interrupts_the_backoff_of_a_concurrent_handler(conn, stor
     listener = listen(conn, seen, checkpoints=store, concurrency=2, key=lambda event: event.number % 2, on_error=retry)
     async with running(listener):
         await trio.sleep(5)
-        assert sorted(seen.places) == [0, 1, 3, 5]
+        assert sorted(seen.checkpoints) == [0, 1, 3, 5]
         assert await listener.pause() == 1
         listener.resume()
         await seen.wait_for(8)
         # Later events are delivered again even if they were finished, each key in order.
-        assert sorted(seen.places[4:]) == [2, 3, 4, 5]
-        assert seen.places.index(2) < seen.places.index(4)
+        assert sorted(seen.checkpoints[4:]) == [2, 3, 4, 5]
+        assert seen.checkpoints.index(2) < seen.checkpoints.index(4)

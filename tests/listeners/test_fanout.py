@@ -22,7 +22,7 @@ async def test_a_slow_listener_subscribes_again_and_reports_the_gap(node, caplog
     seen, gaps = Seen(seconds=lambda event: 1), []
 
     async def gap():
-        gaps.append(len(seen.places))
+        gaps.append(len(seen.checkpoints))
 
     settings = node.settings.replace(live_buffer_events=5)
     async with open_connection(settings, connect=node.connect) as conn:
@@ -30,11 +30,11 @@ async def test_a_slow_listener_subscribes_again_and_reports_the_gap(node, caplog
             for event in new_events(20):
                 await conn.append("people", event)
             await trio.sleep(30)
-            assert gaps == [len(seen.places)]
-            assert seen.places == list(range(len(seen.places)))
+            assert gaps == [len(seen.checkpoints)]
+            assert seen.checkpoints == list(range(len(seen.checkpoints)))
             written = await conn.append("people", new_events(1))
             await trio.sleep(5)
-            assert seen.places[-1] == written.last
+            assert seen.checkpoints[-1] == written.last
         assert "was too slow, and was dropped: events may be missing" in caplog.text
 
 
@@ -58,6 +58,6 @@ async def test_stop_ends_a_listener_to_the_log(conn, seen):
     async with trio.open_nursery() as nursery:
         await nursery.start(listener.run)
         written = await conn.append("other", new_events(3))
-    (position,) = seen.places
+    (position,) = seen.checkpoints
     assert position <= written.position
     assert (listener.handled, repr(listener)) == (0, "<FanoutListener to '$all': stopped, 0 events handled>")

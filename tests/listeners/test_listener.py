@@ -36,7 +36,7 @@ async def test_caught_up_is_called_each_time_the_stored_events_are_handled(conn,
     seen, calls = Seen(seconds=lambda event: 1), []
 
     async def caught_up():
-        calls.append(sorted(seen.places))
+        calls.append(sorted(seen.checkpoints))
 
     await conn.append("people", new_events(2))
     async with running(listen(conn, seen, caught_up=caught_up, concurrency=concurrency)):
@@ -96,7 +96,7 @@ async def test_reached_waits_for_the_handler_or_raises_when_the_listener_ends(co
         async with running(listener):
             written = await conn.append("people", new_events(3))
             await listener.reached(written)
-            assert seen.places == [0, 1, 2]
+            assert seen.checkpoints == [0, 1, 2]
             await listener.reached(written)
             with pytest.raises(trio.TooSlowError), trio.fail_after(5):
                 await listener.reached(3)
@@ -134,13 +134,13 @@ async def test_reached_returns_for_positions_without_a_matching_event(conn, filt
     async with running(listener):
         with trio.fail_after(20):
             await listener.reached(await conn.head())
-            assert len(seen.places) >= 3
+            assert len(seen.checkpoints) >= 3
             noise = await conn.append("noise", new_events(1))
             await listener.reached(noise)
             # `reached` still waits for events that the listener handles.
             order = await conn.append("order-1", new_events(2))
             await listener.reached(await conn.head())
-        assert seen.places[-1] == order.position
+        assert seen.checkpoints[-1] == order.position
         with pytest.raises(trio.TooSlowError), trio.fail_after(20):
             await listener.reached(Position(10**9, 10**9))
 
@@ -207,7 +207,7 @@ async def test_a_patch_never_passes_the_checkpoint(conn):
         await conn.append("people", new_events(3))
         await conn.update_metadata("people", truncate_before=3)
         assert await listener.patch(again) == 2
-        assert again.places == []
+        assert again.checkpoints == []
         await conn.delete_stream("people", expected=ANY)
         assert await listener.patch(again) == 2
-        assert again.places == []
+        assert again.checkpoints == []

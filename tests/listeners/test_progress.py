@@ -101,7 +101,7 @@ async def test_a_store_error_is_raised_or_logged(conn, store, seen, caplog, *, e
     assert "'people' could not store its last checkpoint" in caplog.text
     store.failures, seen.errors = 0, {}
     await run_for(listener)
-    assert seen.places == [*handled, 0, 1, 2]
+    assert seen.checkpoints == [*handled, 0, 1, 2]
 
 
 async def test_a_foreign_damaged_or_held_checkpoint_is_refused(conn, store):
@@ -129,11 +129,11 @@ async def test_start_at_the_end_waits_for_the_server(conn, node, stream, seen):
         await trio.sleep(100)
         node.faults.start()
         await trio.sleep(100)
-        assert seen.places == []
+        assert seen.checkpoints == []
         written = await conn.append("people", new_events(1))
         await seen.wait_for(1)
         nursery.cancel_scope.cancel()
-    assert seen.places == [written.position if stream == ALL else 1]
+    assert seen.checkpoints == [written.position if stream == ALL else 1]
 
 
 @always_both_protocols
@@ -148,7 +148,7 @@ async def test_the_checkpoint_passes_events_that_are_filtered_out(conn, store, s
         await trio.testing.wait_all_tasks_blocked()
         # The checkpoint is also past the events that did not match.
         assert store.stored[-1].endswith("+")
-        assert Position.parse(store.stored[-1]) >= seen.places[-1]
+        assert Position.parse(store.stored[-1]) >= seen.checkpoints[-1]
         await conn.append("noise", new_events(1))
         await trio.testing.wait_all_tasks_blocked()
         status = listener.status
@@ -156,12 +156,12 @@ async def test_the_checkpoint_passes_events_that_are_filtered_out(conn, store, s
         assert status.lag_seconds == 0
         order = await conn.append("order-3", new_events(1))
         await listener.reached(order)
-        assert seen.places[-1] == order.position
-    assert head < seen.places[-1]
+        assert seen.checkpoints[-1] == order.position
+    assert head < seen.checkpoints[-1]
     # The next process resumes there.
     async with running(listen(conn, seen, ALL, checkpoints=store, filter=Filter.by_stream("order-"))):
         await trio.sleep(1)
-    assert len(seen.places) == 4
+    assert len(seen.checkpoints) == 4
 
 
 @pytest.mark.parametrize("concurrency", [1, 3])
@@ -208,8 +208,8 @@ async def test_cancelling_at_any_step_loses_no_event(conn, store, seen, cancel_a
 
     async def check():
         if store.stored:
-            assert set(range(int(store.stored[-1]) + 1)) <= set(seen.places)
+            assert set(range(int(store.stored[-1]) + 1)) <= set(seen.checkpoints)
 
     await conn.append("people", new_events(3))
     assert await cancel_at_each_step(scenario, check, of_all=of_all) > 10
-    assert set(seen.places) == set(range(await conn.last_number("people") + 1))
+    assert set(seen.checkpoints) == set(range(await conn.last_number("people") + 1))

@@ -85,7 +85,7 @@ def test_flags():
         assert_refused(f"{name} must be True or False, not 1", **{name: 1})
 
 
-def test_a_buffer_that_holds_no_batch():
+def test_a_buffer_too_small_for_a_batch_is_refused():
     """No event would ever come, or no answer: KurrentDB#1313, pitfall 42."""
     for batch, buffer in ((20, 20), (21, 20), (1, 1)):
         message = rf"read_batch_size \({batch}\) must be less than buffer_size \({buffer}\).*larger buffer_size"

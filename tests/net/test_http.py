@@ -208,14 +208,14 @@ async def test_a_body_at_the_limit_and_above_it():
 async def test_a_response_without_end_uses_no_memory(piece):
     ours, theirs = memory_connection()
 
-    async def go_on():
+    async def wait_unpaused():
         with suppress(trio.BrokenResourceError):
             while True:
                 await theirs.send_all(piece)
                 await trio.sleep(0.01)
 
     async with open_plain_nursery() as nursery:
-        nursery.start_soon(go_on)
+        nursery.start_soon(wait_unpaused)
         with trio.move_on_after(5) as scope:  # noqa: ASYNC912 - the exchange waits
             async with ours:
                 await exchange(ours, "h", GET)

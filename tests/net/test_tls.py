@@ -158,7 +158,7 @@ def cluster_settings(count=3, **changes):
 
 
 @pytest.mark.parametrize("gossip", [None, False, True], ids=["follows", "plain", "https of each seed"])
-async def test_gossip_and_tcp_each_with_their_own(autojump_clock, gossip):
+async def test_gossip_and_tcp_have_separate_tls_settings(autojump_clock, gossip):
     """5.x has secure TCP with plain gossip, which reports 0 as the plain port."""
     web = server() if gossip in (None, True) else None
     settings = cluster_settings(gossip_tls=False if gossip is False else None, tls_server_name="localhost")
@@ -171,7 +171,7 @@ async def test_gossip_and_tcp_each_with_their_own(autojump_clock, gossip):
             await conn.append("orders", NewEvent("OrderPlaced"))
 
 
-async def test_the_certificate_is_for_the_name_that_gossip_tells(autojump_clock):
+async def test_the_certificate_must_match_the_gossiped_name(autojump_clock):
     """The certificate is for localhost, but gossip has another name. At the master, that is final."""
     async with open_cluster(3, port=None, tls=server()) as cluster:
         await cluster.wait_for_master()

@@ -67,7 +67,7 @@ def test_types_in_public_signatures_are_exported(client_statements):
     }
     assert {"WriteResult", "Handler"} <= used.keys()
     # `Connect` is a seam for tests. For the others, a program writes plain tuples, mappings and strings.
-    unexported = {"Connect", "Endpoint", "EndpointMap", "GroupLeft", "Mode", "Seed"}
+    unexported = {"Connect", "Endpoint", "EndpointMap", "UncopiedGroup", "Mode", "Seed"}
     assert {name: user for name, user in used.items() if name not in {*EXPORTED, *unexported}} == {}
 
 

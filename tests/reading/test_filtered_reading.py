@@ -235,7 +235,7 @@ async def test_an_overdue_page_is_retried_with_a_quarter_of_the_window(nursery):
     """Large events that do not match take the server long too."""
     server = LogServer(["no"] * 10_000)
     async with open_to(server) as conn:
-        assert await conn._engine.filter_support.find_out(None, 100)
+        assert await conn._engine.filter_support.detect(None, 100)
         handler = server.handlers.pop(FILTERED)
         call = Call(nursery, positions, conn.read_all(filter=YES))
         await server.receive(FILTERED)

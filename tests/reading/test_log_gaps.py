@@ -39,7 +39,7 @@ async def test_no_event_of_a_transaction_is_skipped(version):
         handled = Seen()
         async with running(listen(conn, handled, "$all", page_size=2)):
             await trio.sleep(5)
-        assert handled.places == [event.position async for event in conn.read_all()]
+        assert handled.checkpoints == [event.position async for event in conn.read_all()]
         async with conn.subscribe_all(page_size=2) as events:
             seen = []
             async for item in events.with_notices():

@@ -43,7 +43,7 @@ OPS = Credentials("ops", "secret")
 # --- entering
 
 
-async def test_what_is_sent():
+async def test_the_frames_of_a_consumer():
     """The group's name to connect, the confirmed id to ack: pitfall 38. Credentials on all but the unsubscribing."""
     peer = GroupServer(subscription_id="s::g, as the server calls it", then=(7,))
     async with (

@@ -389,7 +389,7 @@ async def test_on_error_naks_the_event_of_a_cancelled_worker_too():
 
 
 @pytest.mark.parametrize("why", ["left", "overflow"])
-async def test_what_was_said_leaves_before_the_unsubscribing(why):
+async def test_acks_are_sent_before_unsubscribing(why):
     async with opened(then=(1, 2)) as group:
         await group.peer.block_writer()
         await group.events.ack(*await group.take(2))
@@ -399,7 +399,7 @@ async def test_what_was_said_leaves_before_the_unsubscribing(why):
 
 
 @pytest.mark.parametrize("how", ["normally", "an error", "cancelled", "interrupted"])
-async def test_what_was_said_leaves_with_the_connection(how):
+async def test_acks_are_sent_before_the_connection_closes(how):
     """Both blocks are left at once: kurrentdbclient#7."""
     peer = GroupServer(then=(1, 2))
     with trio.CancelScope() as scope, suppress(ZeroDivisionError, KeyboardInterrupt):

@@ -11,8 +11,8 @@ from trio.testing import wait_all_tasks_blocked
 
 from tests.sessions import actions
 from tests.sessions.actions import ACTIONS, GROUP, PEOPLE, SIZE
+from tests.sessions.scenario import client_tasks
 from tests.sessions.steps import GRPC, TCP, cancelled_at
-from tests.sessions.story import client_tasks
 from trio_extreme import NewEvent, StreamMetadata, open_connection
 from trio_extreme.embedded import open_node
 

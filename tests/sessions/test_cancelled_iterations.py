@@ -7,7 +7,7 @@ import pytest
 import trio
 
 from tests.sessions.steps import cancelled_at
-from tests.support.following import place_of
+from tests.support.following import checkpoint_of
 from tests.support.helpers import assert_nothing_left, new_events
 from trio_extreme import (
     CaughtUp,
@@ -83,7 +83,7 @@ async def collect(items, step, *, of_all, last=SIZE - 1):
 def unpack(item):
     """Return a list with the notice, or with the checkpoints of the events."""
     single = isinstance(item, Notice) or hasattr(item, "number")
-    return [place_of(item)] if single else [event.number for event in item]
+    return [checkpoint_of(item)] if single else [event.number for event in item]
 
 
 def numbers_of(seen):

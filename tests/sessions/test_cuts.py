@@ -8,7 +8,7 @@ from types import NoneType
 
 import pytest
 
-from tests.sessions.story import BROKEN_NETWORK, check_against_store, run_scenario
+from tests.sessions.scenario import BROKEN_NETWORK, check_against_store, run_scenario
 from tests.sessions.streams import (
     HEAD,
     LAST_BYTE,

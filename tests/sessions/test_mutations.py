@@ -6,8 +6,8 @@ from random import Random
 
 import pytest
 
+from tests.sessions.scenario import run_scenario
 from tests.sessions.steps import GRPC, TCP
-from tests.sessions.story import run_scenario
 from tests.sessions.streams import Mutating
 from trio_extreme import InvalidArgument, TrioExtremeError
 from trio_extreme.embedded import open_node

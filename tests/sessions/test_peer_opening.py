@@ -4,8 +4,8 @@ import pytest
 import trio
 from trio.testing import wait_all_tasks_blocked
 
+from tests.sessions.scenario import client_tasks
 from tests.sessions.scripted import SETTINGS, UNKNOWN_ID, answered, check_alive, open_scripted, reply_to
-from tests.sessions.story import client_tasks
 from tests.support.peer import ANONYMOUS, ANSWERS, Network, Peer, encode
 from trio_extreme import (
     BadRequest,

@@ -55,7 +55,7 @@ def acks_lost_on_leaving():
 
 
 @bug
-def said_of_what_a_dead_session_gave():
+def acked_over_the_next_session():
     """An ack of an event that came before a reconnect is sent as if it had come by the new connection."""
 
     with patch.object(PersistentBuffer, "settle", lambda self, event, handled: event.ack_id_bytes):
@@ -63,7 +63,7 @@ def said_of_what_a_dead_session_gave():
 
 
 @bug
-def place_leaked_with_each_reconnect():
+def limiter_leaks_with_each_reconnect():
     """A consumer of a group that connects again takes room in the limiter, and never releases it."""
     adopt = RequestManager.adopt
 

@@ -51,7 +51,7 @@ def silence_not_noticed():
 
 
 @bug
-def place_behind_the_door_lost():
+def limiter_leaks_on_cancellation():
     """A cancelled request keeps its place in the limiter."""
     abandon = PendingRequest.abandon
 

@@ -48,7 +48,7 @@ def ended_by_chance():
 
 
 @bug
-def place_of_what_was_buffered():
+def buffered_counts_as_delivered():
     """Events that are still in the mailbox when its session ends count as delivered."""
     listen = CatchUpSubscription._listen
 
@@ -62,7 +62,7 @@ def place_of_what_was_buffered():
 
 
 @bug
-def old_queue_beside_the_new():
+def old_mailbox_delivered_too():
     """Events that are still in the mailbox when its session ends are delivered, and pages return them again."""
     listen = CatchUpSubscription._listen
 
@@ -144,7 +144,7 @@ def exclusive_after_checkpoint():
 
 
 @bug
-def place_told_before_its_events():
+def checkpoint_before_its_events():
     """A checkpoint is reported as soon as it is known, while events before it still wait to be handed out."""
 
     def report_at_once(self, least):
@@ -157,7 +157,7 @@ def place_told_before_its_events():
 
 
 @bug
-def all_that_is_pushed_matches():
+def pushes_not_filtered():
     """Events pushed by a server that cannot filter are not filtered here."""
 
     def take_all(self, messages):
@@ -171,7 +171,7 @@ def all_that_is_pushed_matches():
 
 
 @bug
-def gap_told_only_once():
+def gap_reported_only_once():
     """The possible gap of the first reconnect is reported, and none of the later ones."""
     opened = Mailbox.opened
     reported: list[Mailbox] = []

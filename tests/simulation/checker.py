@@ -16,7 +16,7 @@ from itertools import pairwise
 
 import trio
 
-from tests.sessions.story import client_tasks
+from tests.sessions.scenario import client_tasks
 from tests.simulation.consumers import Consumer, Noticed, Period, Seen
 from tests.simulation.ledger import Call, Ledger, summarize
 from tests.simulation.oracle import Offset, Oracle

@@ -79,7 +79,7 @@ class GroupChecker:
             key = f"{settings.event_stream_id}::{settings.subscription_group_name}"
             checkpoint = groups._streams.checkpoint(key)
             if checkpoint is not None:
-                self._first[key] = checkpoint + (not groups._version.notes_what_is_not_handled)
+                self._first[key] = checkpoint + (not groups._version.checkpoints_first_unhandled)
 
     def _joins(self, group: Group, consumer: Consumer) -> None:
         self._out[consumer] = {}

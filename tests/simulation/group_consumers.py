@@ -69,7 +69,7 @@ class Team:
 
     def _check_checkpoint(self, store: Store, group: Group) -> Iterator[str]:
         last = store.records(checkpoint_stream(self.key))
-        offset = json.loads(last[-1].event.data) if last else 0 if store.version.notes_what_is_not_handled else -1
+        offset = json.loads(last[-1].event.data) if last else 0 if store.version.checkpoints_first_unhandled else -1
         behind = store.last_number(self.stream) - int(offset)
         if behind >= self.settings.checkpoint_min_count:
             yield f"{self.key}: its checkpoint is {offset}, {behind} behind the last that was handled: {group!r}"

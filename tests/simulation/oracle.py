@@ -80,12 +80,12 @@ class Oracle:
 
         For a transaction that was committed already, servers return either nothing or the event's position.
         """
-        return (record.commit, record.position) if self._store.version.says_where_it_was else (record.commit,)
+        return (record.commit, record.position) if self._store.version.repeats_position else (record.commit,)
 
     @property
     def may_find_nothing(self) -> bool:
         """Return whether a stream that never existed cannot be deleted."""
-        return not self._store.version.deletes_what_never_was
+        return not self._store.version.deletes_missing_streams
 
     def is_hard_deleted(self, source: str) -> bool:
         """Return whether the stream was hard-deleted."""

@@ -20,7 +20,10 @@ def test_each_bug_has_a_seed_and_says_what_it_breaks():
 def test_a_planted_bug_is_found_by_its_seed(bug):
     seed, persists = FOUND_BY[bug], bug in WITH_A_FILE
     with planted(bug):
-        assert simulate(seed, persists=persists).problems
+        problems = simulate(seed, persists=persists).problems
+    assert problems
+    # These would mean that the patch no longer fits the library.
+    assert not [problem for problem in problems if "TypeError" in problem or "AttributeError" in problem]
     # The first days are run without it in any case.
     if seed >= (DAYS_WITH_A_FILE if persists else DAYS):
         assert simulate(seed, persists=persists).problems == []

@@ -41,7 +41,7 @@ async def append(conn, count, first=0):
 # --- consumers
 
 
-def place_of(item):
+def checkpoint_of(item):
     """Return an event's checkpoint as a number, or a notice unchanged."""
     if isinstance(item, Notice):
         return item
@@ -49,8 +49,8 @@ def place_of(item):
 
 
 async def take(items, count):
-    """Return the next items, as `place_of` shows them."""
-    return [place_of(await anext(items)) for _ in range(count)]
+    """Return the next items, as `checkpoint_of` shows them."""
+    return [checkpoint_of(await anext(items)) for _ in range(count)]
 
 
 async def take_until(items, last):
@@ -81,7 +81,7 @@ class Consumer:
     async def _run(self, items):
         try:
             async for item in items:
-                self.seen.append(place_of(item))
+                self.seen.append(checkpoint_of(item))
                 if self.pace:
                     await trio.sleep(self.pace)
         except TrioExtremeError as error:

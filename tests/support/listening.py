@@ -11,7 +11,7 @@ class Seen:
     """A handler that records event numbers or positions."""
 
     def __init__(self, *, seconds=lambda event: 0, stop_at=None):
-        self.places = []
+        self.checkpoints = []
         self._seconds = seconds
         self._moved = trio.lowlevel.ParkingLot()
         self.stop_at = stop_at
@@ -25,16 +25,16 @@ class Seen:
         await trio.sleep(self._seconds(event))
         if event.checkpoint == self.stop_at:
             return STOP
-        self.places.append(event.checkpoint)
+        self.checkpoints.append(event.checkpoint)
         self._moved.unpark_all()
         return None
 
     async def wait_for(self, count):
         """Return all events, once there are this many."""
         with trio.fail_after(100):  # noqa: ASYNC912 - it waits if there are too few
-            while len(self.places) < count:
+            while len(self.checkpoints) < count:
                 await self._moved.park()
-        return self.places
+        return self.checkpoints
 
 
 @asynccontextmanager

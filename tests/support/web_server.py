@@ -15,7 +15,7 @@ def told(document, status=200):
     return Response(status, (("content-type", "application/json"),), json.dumps(document).encode())
 
 
-class Office:
+class WebServer:
     """Answers each connection with the next of these: a response, the bytes of one, or nothing at all for None."""
 
     def __init__(self, nursery, *answers):

@@ -24,7 +24,7 @@ from trio_extreme.cli.shared.url_option import find_target, parse_url
 from trio_extreme.client.admin import open_admin
 from trio_extreme.copying.check import find_differences
 from trio_extreme.copying.copier import Copier, open_copier
-from trio_extreme.copying.groups import GroupLeft
+from trio_extreme.copying.groups import UncopiedGroup
 from trio_extreme.errors import ProjectionsNotRunning, TrioExtremeError
 from trio_extreme.model.filters import Filter
 from trio_extreme.model.groups import PersistentSettings
@@ -149,7 +149,7 @@ async def _check(source: Target, target: Target, chosen: Filter | None, change: 
     notice("both servers have the same")
 
 
-async def _list_uncopied(source: Target, target: Target, groups: Iterable[GroupLeft]) -> None:
+async def _list_uncopied(source: Target, target: Target, groups: Iterable[UncopiedGroup]) -> None:
     """List the users, projections and groups that are not copied, with commands that create them."""
     to = target.url_for(target.settings.username)
     commands = []

@@ -58,7 +58,7 @@ NO_COLOR               turns colours off
 )
 @click.version_option(__version__, prog_name=NAME)
 def commands() -> None:
-    """Append to, read and watch the streams of an Event Store over its TCP protocol.
+    """Append to, read and watch the streams of an Event Store, over TCP or gRPC.
 
     Results go to standard output: as text on a terminal, as JSON lines elsewhere. Everything else goes to standard
     error.

@@ -17,7 +17,7 @@ import trio
 
 from trio_extreme.client.connection import Connection
 from trio_extreme.copying.calls import NO_ANSWER, logger, read_events, retry, run_concurrently
-from trio_extreme.copying.groups import GroupLeft, copy_groups
+from trio_extreme.copying.groups import UncopiedGroup, copy_groups
 from trio_extreme.copying.numbers import PROGRESS, find_numbers
 from trio_extreme.copying.selection import Change, Selection
 from trio_extreme.copying.writer import Writer
@@ -81,7 +81,7 @@ class Copier:
         if self._last is not None:
             await self._save_checkpoint(self._last)
 
-    async def copy_groups(self) -> list[GroupLeft]:
+    async def copy_groups(self) -> list[UncopiedGroup]:
         """Create the groups of all copied streams, or update them, to start where they are on the source.
 
         The last event that a group has handled comes once more. Once a group on the target has a checkpoint, it

@@ -15,7 +15,7 @@ from trio_extreme.errors import InvalidArgument
 from trio_extreme.model.groups import PersistentSettings
 from trio_extreme.model.values import ALL, END
 
-GroupLeft: TypeAlias = tuple[str, str, PersistentSettings | None]
+UncopiedGroup: TypeAlias = tuple[str, str, PersistentSettings | None]
 """The stream and name of a group, and its settings unless they are some that this library would refuse."""
 
 _CONFIGURATION = "$persistentSubscriptionConfig"
@@ -40,10 +40,10 @@ _SETTINGS: dict[str, tuple[str, Callable[[Any], Any]]] = {
 
 async def copy_groups(
     source: Connection, target: Connection, numbers: Numbers, includes: Callable[[str], bool]
-) -> list[GroupLeft]:
+) -> list[UncopiedGroup]:
     """Create or update all groups of streams that are copied. Return the others."""
     stored = await last_event(source, _CONFIGURATION)
-    left: list[GroupLeft] = []
+    left: list[UncopiedGroup] = []
     for entry in stored.json()["entries"] if stored else ():
         stream, group = entry["stream"], entry["group"]
         try:

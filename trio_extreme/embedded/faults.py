@@ -44,7 +44,7 @@ _STOPPING_TIME = 0.1
 """Seconds for which a stopping server refuses requests before it closes its connections."""
 
 
-class Happening(NamedTuple):
+class HistoryEntry(NamedTuple):
     """One entry of `Faults.history`."""
 
     time: float
@@ -114,7 +114,7 @@ class Faults:
         random: Random,
     ) -> None:
         #: Every start, end and hit of a fault, oldest first.
-        self.history: list[Happening] = []
+        self.history: list[HistoryEntry] = []
         #: How often the node was killed or restarted.
         self.deaths = 0
         #: Called when the node pauses, resumes, dies or starts, so that its cluster can react.
@@ -156,7 +156,7 @@ class Faults:
         """
         self._record("half_open", self._count_connections())
         for connection in self._all:
-            connection.vanish()
+            connection.go_half_open()
             self._injector.forget(connection)
         self._connections.clear()
         self._http.grpc.clear()
@@ -440,7 +440,7 @@ class Faults:
         return f"{number} connection{'' if number == 1 else 's'}"
 
     def _record(self, name: str, details: str) -> None:
-        happening = Happening(trio.current_time(), name, details)
+        happening = HistoryEntry(trio.current_time(), name, details)
         self.history.append(happening)
         logger.info("fault at %.3f: %s, %s", *happening)
 

@@ -139,11 +139,11 @@ class Node:
         self._scheduler = scheduler = Scheduler()
         self._injector = injector = FaultInjector(scheduler)
         if isinstance(storage, LogCopy):
-            committer: Committer = MajorityCommitter(storage, injector.go_on, self._release)
+            committer: Committer = MajorityCommitter(storage, injector.wait_unpaused, self._release)
         else:
-            committer = Committer(storage, run_sync, injector.go_on, self._release)
+            committer = Committer(storage, run_sync, injector.wait_unpaused, self._release)
         self._committer = committer
-        service.groups.keep_time(scheduler.after, trio.current_time, lambda: injector.stopped)
+        service.groups.start_clock(scheduler.after, trio.current_time, lambda: injector.stopped)
         service.scavenging.run_in_steps(scheduler.after, lambda: injector.stopped)
         service.accounts.after = scheduler.after
         self.web = web = Web(service, "http" if options.http_tls is None else "https")
@@ -280,7 +280,7 @@ class Node:
     async def _serve_http(self, stream: trio.abc.Stream) -> None:
         if self._options.http_tls is not None:
             # A paused process does not answer the handshake.
-            await self._injector.go_on()
+            await self._injector.wait_unpaused()
             stream = secured(stream, self._options.http_tls)
         await self._http.serve(stream)
 
@@ -303,7 +303,7 @@ class Node:
     async def _serve(self, connection: Connection) -> None:
         try:
             if self._options.tls is not None:
-                await self._injector.go_on()
+                await self._injector.wait_unpaused()
             await connection.run()
         finally:
             # `half_open` may have removed it already.

@@ -170,7 +170,7 @@ class Service:
         if self.role is State.MASTER:
             self.groups.load()
         else:
-            self.groups.rest()
+            self.groups.unload()
 
     def receive(self, client: Client, frame: Frame) -> None:
         """Handle one frame. Raises `StorageError` if the node's file cannot be read.
@@ -247,7 +247,7 @@ class Service:
         self, client: Client, command: int, correlation: bytes, identity: Identity | None, payload: bytes
     ) -> None:
         # The server has one table of codecs for each version it knows, and none for a later one.
-        require(client.speaks in _KNOWN_VERSIONS, f"no codec for version {client.speaks}")
+        require(client.protocol_version in _KNOWN_VERSIONS, f"no codec for version {client.protocol_version}")
         if command == Command.PING:
             client.reply(Command.PONG, correlation, payload)
         elif command not in _UNANSWERED:
@@ -305,7 +305,7 @@ def _identify_client(client: Client, correlation: bytes, payload: bytes) -> None
         message = parse(schema.IdentifyClient, payload)
     except ProtocolError:
         return
-    client.speaks = message.version
+    client.protocol_version = message.version
     client.name = message.connection_name
     client.reply(Command.CLIENT_IDENTIFIED, correlation)
 

@@ -37,7 +37,7 @@ class GroupChecks(Enum):
 
     NONE = "created, but delivers nothing"
     SILENT = "never answered"
-    TOLD = "refused with a reason, as is a start below -1"
+    REFUSED = "refused with a reason, as is a start below -1"
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -63,7 +63,7 @@ class WebRules:
     #: The status for an invalid body.
     bad_body: int = 500
     #: A request that is never handled gets 408 after ten seconds, instead of no answer.
-    gives_up: bool = True
+    times_out: bool = True
     #: Fields without a value are null, instead of left out.
     writes_nulls: bool = False
     #: The internal numbers and labels of the messages that pages show.
@@ -77,8 +77,6 @@ class ServerVersion:
     name: str
     #: Its key in `VERSIONS`.
     short: str
-    #: There are recordings of this release.
-    is_recorded: bool = True
     #: The main changes for clients, shown by `--help`.
     summary: str
     web: WebRules
@@ -139,9 +137,9 @@ class ServerVersion:
     says_current_version: Annotated[bool, "append"] = False
     says_current_version_of_deletes: Annotated[bool, "delete_soft"] = False
     #: The reply to an idempotent repeat has the original position, instead of -1.
-    says_where_it_was: Annotated[bool, "append_idempotence"] = False
+    repeats_position: Annotated[bool, "append_idempotence"] = False
     #: A stream that never existed can be soft-deleted.
-    deletes_what_never_was: Annotated[bool, "delete_soft"] = True
+    deletes_missing_streams: Annotated[bool, "delete_soft"] = True
     #: The size limit of an event ignores its metadata and type.
     counts_data_only: Annotated[bool, SOURCES] = False
     #: Live events are usually pushed before their append is answered.
@@ -173,7 +171,7 @@ class ServerVersion:
     strategies: Annotated[tuple[str, ...], SOURCES] = ("RoundRobin", "DispatchToSingle", "Pinned")
     group_checks: Annotated[GroupChecks, "persistent_admin"] = GroupChecks.NONE
     #: Changing groups needs write access to `$settings`, instead of the role `$admins` or `$ops`.
-    lets_settings_rule_groups: Annotated[bool, "http_groups"] = True
+    groups_use_settings_acl: Annotated[bool, "http_groups"] = True
     refuses_anonymous_consumers: Annotated[bool, SOURCES] = False
     #: Events are delivered with their retry count.
     sends_retry_count: Annotated[bool, "persistent_nack_stop"] = False
@@ -186,7 +184,7 @@ class ServerVersion:
     #: A message timeout of 0 means never, instead of at once.
     waits_forever_for_0: Annotated[bool, SOURCES] = True
     #: A checkpoint is the first unhandled event, instead of the one before it.
-    notes_what_is_not_handled: Annotated[bool, "persistent_consume"] = True
+    checkpoints_first_unhandled: Annotated[bool, "persistent_consume"] = True
     #: A replay before anything was parked blocks all later replays.
     stalls_after_empty_replay: Annotated[bool, "http_groups"] = True
     writes_checkpoints_as_text: Annotated[bool, "persistent_consume"] = False
@@ -228,21 +226,21 @@ class ServerVersion:
     #: `/info` has `features` and `authentication`, instead of `projectionsMode`.
     shows_features: Annotated[bool, "http_info"] = False
     #: `/stats` needs no login.
-    opens_statistics: Annotated[bool, "http_gossip"] = True
+    has_public_statistics: Annotated[bool, "http_gossip"] = True
     #: Viewing users, groups and projections needs no login, and neither does changing a known password.
-    opens_administration: Annotated[bool, "http_users"] = True
+    has_public_administration: Annotated[bool, "http_users"] = True
     #: A change of a user's groups applies soon, instead of only after the next change of password.
     refreshes_groups: Annotated[bool, "http_users"] = False
     #: Users can change only their own password, even if they know another one.
-    owns_passwords: Annotated[bool, "http_users"] = False
+    changes_own_password_only: Annotated[bool, "http_users"] = False
     #: `$ops` may start and stop projections.
-    lets_operators_project: Annotated[bool, "http_projections"] = False
+    ops_manage_projections: Annotated[bool, "http_projections"] = False
     #: `replayParked` supports `stopAt`, and consumers are listed with their connection names.
-    replays_some: Annotated[bool, "http_groups"] = False
+    supports_stop_at: Annotated[bool, "http_groups"] = False
     #: The page of a group has `outstandingMessagesCount`.
     counts_outstanding: Annotated[bool, "http_groups"] = False
     #: The page of a group has `parkedMessageCount`, and its positions as text too.
-    tells_parked: Annotated[bool, "http_groups"] = False
+    counts_parked: Annotated[bool, "http_groups"] = False
 
     @cached_property
     def number_size(self) -> int:
@@ -277,7 +275,7 @@ _V4 = replace(
     stalls_after_empty_replay=False,
     sends_retry_count=True,
     keeps_deadlines=False,
-    notes_what_is_not_handled=False,
+    checkpoints_first_unhandled=False,
     projections=("$stream_by_category", "$by_category", "$streams", "$by_event_type"),
 )
 _V5 = replace(
@@ -295,14 +293,14 @@ _V5 = replace(
     summary="also sends heartbeats after its own silence",
     heartbeats_when_idle=True,
     counts_outstanding=True,
-    lets_operators_project=True,
+    ops_manage_projections=True,
     shows_unreadable_links=True,
     nameless_subscription=Nameless.EVERYTHING,
     projections=(*_V3.projections, "$by_correlation_id"),
-    lets_settings_rule_groups=False,
+    groups_use_settings_acl=False,
     categorizes_metadata=False,
     reports_end_of_scavenge=False,
-    opens_administration=False,
+    has_public_administration=False,
     refreshes_groups=True,
 )
 _V20 = replace(
@@ -318,7 +316,7 @@ _V20 = replace(
         login_coding="ascii",
         splits_decoded_paths=False,
         bad_body=200,
-        gives_up=False,
+        times_out=False,
         messages=_messages(229, 105, 55, 288, 294),
     ),
     summary="filters; bearer tokens; no access check on link targets",
@@ -329,7 +327,7 @@ _V20 = replace(
     rechecks_logins=False,
     nameless_subscription=Nameless.DENIED,
     says_current_version_of_deletes=True,
-    says_where_it_was=True,
+    repeats_position=True,
     pushes_first=False,
     accepts_any_transaction_write=False,
     checks_link_targets=False,
@@ -351,8 +349,8 @@ _V20 = replace(
     has_grpc=True,
     has_one_http_endpoint=True,
     shows_features=True,
-    owns_passwords=True,
-    replays_some=True,
+    changes_own_password_only=True,
+    supports_stop_at=True,
 )
 _V22 = replace(
     _V20,
@@ -365,12 +363,12 @@ _V22 = replace(
     omits_zeros=True,
     counts_epochs=False,
     nameless_subscription=Nameless.EVERYTHING,
-    deletes_what_never_was=False,
+    deletes_missing_streams=False,
     counts_data_only=True,
     has_loose_metastream_prefix=False,
     ignores_empty_windows=True,
-    tells_parked=True,
-    group_checks=GroupChecks.TOLD,
+    counts_parked=True,
+    group_checks=GroupChecks.REFUSED,
     refuses_empty_acks=False,
     refuses_scavenges=False,
     writes_checkpoints_as_text=True,
@@ -388,7 +386,7 @@ _V23 = replace(
     gossips_version=True,
     says_caught_up=True,
     hides_missing_services=True,
-    opens_statistics=False,
+    has_public_statistics=False,
 )
 
 _V26 = replace(

@@ -253,11 +253,11 @@ class Engine:
         """Return the delays for a subscription that retries on its own."""
         return Backoff(self.settings, self._rng)
 
-    def join(self, subscription: Observed) -> None:
+    def observe(self, subscription: Observed) -> None:
         """Include a subscription in the statistics, until `part`."""
         self._observed[subscription] = None
 
-    def part(self, subscription: Observed) -> None:
+    def stop_observing(self, subscription: Observed) -> None:
         self._observed.pop(subscription, None)
 
     @property

@@ -44,7 +44,7 @@ class FilterSupport:
         """True if `$all` must be read with a filter that matches everything; None if unknown in this session."""
         return self._traits.skips_events if self._session == self._current.sessions else None
 
-    async def find_out(self, credentials: Credentials | None, deadline: float) -> bool:
+    async def detect(self, credentials: Credentials | None, deadline: float) -> bool:
         """Return whether the server supports filters, as `find_traits` does."""
         traits = await self.find_traits(credentials, deadline)
         if not traits.filters:
@@ -75,7 +75,7 @@ class FilterSupport:
         finally:
             self._asking.release()
 
-    def lacks_it(self) -> None:
+    def mark_unsupported(self) -> None:
         """Note that the server did not know a filtered request, which was meant for an earlier, newer server."""
         self._traits = ServerTraits(filters=False, skips_events=False)
         self._session = self._current.sessions

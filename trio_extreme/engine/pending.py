@@ -250,7 +250,7 @@ class PendingRequest(Generic[T]):
         error = error or self.error
         assert error is not None
         # Requests may share an error, and each traceback grows.
-        final = fresh(error)
+        final = copy_error(error)
         if self.doubtful or self._ignored:
             why = str(error)
             if error is self.refusal:
@@ -446,7 +446,7 @@ class PendingSubscription(PendingRequest[Confirmation]):
             super().fail(error)
         else:
             self.abandon()
-            self.mailbox.end(fresh(error))
+            self.mailbox.end(copy_error(error))
 
 
 class RequestLimiter:
@@ -507,7 +507,7 @@ class RequestLimiter:
         return self.in_flight < self._max_in_flight and fits
 
 
-def fresh(error: TrioExtremeError) -> TrioExtremeError:
+def copy_error(error: TrioExtremeError) -> TrioExtremeError:
     """Return a copy of an error, without the traceback it has got from being raised elsewhere."""
     again = copy(error)
     again.__cause__ = error.__cause__

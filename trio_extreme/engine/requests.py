@@ -25,7 +25,7 @@ from trio_extreme.engine.pending import (
     WAITING,
     PendingRequest,
     RequestLimiter,
-    fresh,
+    copy_error,
 )
 from trio_extreme.engine.session import CurrentSession
 from trio_extreme.errors import (
@@ -147,7 +147,7 @@ class RequestManager:
         if self.settings.read_only and request.operation.command not in HARMLESS:
             self.check_writable()
         if self.ended is not None:
-            raise fresh(self.ended)
+            raise copy_error(self.ended)
         limit = self.settings.max_frame_size
         size = request.size - LENGTH_SIZE
         if size > limit:

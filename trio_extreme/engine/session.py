@@ -22,7 +22,15 @@ import trio
 
 from trio_extreme.engine.nodes import NodeSelector
 from trio_extreme.engine.outbox import BATCH_SIZE, Outbox
-from trio_extreme.engine.pending import DONE, Moved, PendingRequest, PendingSubscription, SessionRequest, State, fresh
+from trio_extreme.engine.pending import (
+    DONE,
+    Moved,
+    PendingRequest,
+    PendingSubscription,
+    SessionRequest,
+    State,
+    copy_error,
+)
 from trio_extreme.errors import ConnectionLost, NotMaster, ProtocolError, TrioExtremeError
 from trio_extreme.model.notices import Counters
 from trio_extreme.model.settings import Settings
@@ -136,7 +144,7 @@ class Session:
     async def ask(self, operation: Operation[T], credentials: bytes) -> T:
         """Return the answer to a request of the engine's own. Raises its error, also if the session ends."""
         if self.cause is not None:
-            raise fresh(self.cause)
+            raise copy_error(self.cause)
         request = SessionRequest(operation, credentials)
         self.submit(request)
         try:

@@ -14,7 +14,7 @@ from math import inf
 import trio
 
 from trio_extreme.engine.mailbox import Inbox
-from trio_extreme.engine.pending import RETRY_DELAY, PendingSubscription, fresh
+from trio_extreme.engine.pending import RETRY_DELAY, PendingSubscription, copy_error
 from trio_extreme.engine.requests import RequestManager
 from trio_extreme.engine.session import CurrentSession
 from trio_extreme.errors import StreamDeleted, TrioExtremeError
@@ -78,7 +78,7 @@ class SubscriptionManager:
     def end(self, error: TrioExtremeError) -> None:
         """There will be no session any more."""
         for request in self._lasting:
-            request.mailbox.end(fresh(error))
+            request.mailbox.end(copy_error(error))
 
     def _close(self, request: PendingSubscription) -> None:
         keeper = self._lasting.pop(request, None)

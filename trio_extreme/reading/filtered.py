@@ -45,7 +45,7 @@ class FilteredPager(LogPager):
 
     async def _fetch(self, start: int | Position, deadline: float, limit: int) -> Any:  # noqa: ARG002 - see the class
         if self._ahead is None and self._support.known is None:
-            await self._support.find_out(self._credentials, deadline)
+            await self._support.detect(self._credentials, deadline)
         return await super()._fetch(start, deadline, MAX_READ)
 
     async def fetch_ahead(self, start: int | Position, limit: int = MAX_READ) -> None:  # noqa: ARG002 - see the class
@@ -90,7 +90,7 @@ class FilteredSubscription(CatchUpSubscription[LogEvent]):
     async def _subscribe(self, operation: Subscribe) -> None:  # noqa: ASYNC910 - it waits for the server
         support, position = self._engine.filter_support, self._filtered
         if support.known is None:
-            await support.find_out(self._credentials, inf)
+            await support.detect(self._credentials, inf)
         if not support.known:
             position.local_filter = position.requests.local_filter
             await super()._subscribe(operation)
@@ -99,7 +99,7 @@ class FilteredSubscription(CatchUpSubscription[LogEvent]):
         try:
             await super()._subscribe(SubscribeFiltered(position.filter, resolve_links=position.requests.resolve_links))
         except Unsupported:
-            support.lacks_it()
+            support.mark_unsupported()
 
     def _go_live(self) -> None:
         assert self._mailbox is not None

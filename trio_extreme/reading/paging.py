@@ -155,7 +155,7 @@ class LogPager(Pager):
                 if not self._sent_filter:
                     raise
                 # The request was made for the server of an earlier session.
-                self._support.lacks_it()
+                self._support.mark_unsupported()
                 continue
             if page.may_skip_events and self._support.skips_events is None:
                 await self._support.find_traits(self._credentials, deadline)

@@ -12,7 +12,7 @@ from trio.lowlevel import checkpoint, checkpoint_if_cancelled
 
 from trio_extreme.engine.engine import Engine
 from trio_extreme.engine.mailbox import MAX_TAKE
-from trio_extreme.engine.pending import fresh
+from trio_extreme.engine.pending import copy_error
 from trio_extreme.errors import InvalidArgument, ProtocolError, StreamDeleted, TrioExtremeError
 from trio_extreme.model.events import PersistentEvent
 from trio_extreme.model.groups import NakAction
@@ -232,7 +232,7 @@ class PersistentSubscription(Subscription[PersistentEvent]):
         finally:
             self._busy = False
         assert buffer.error is not None
-        raise fresh(buffer.error)
+        raise copy_error(buffer.error)
 
     async def _wait(self) -> None:  # noqa: ASYNC910 - connecting waits for the server
         """Wait until something changes. After leaving the group, one of the tasks that wait connects again."""
@@ -288,7 +288,7 @@ class PersistentSubscription(Subscription[PersistentEvent]):
         """Ack or nak events, and return how many of them the server was waiting for. An error changes nothing."""
         buffer = self._buffer
         if buffer.error is not None:
-            raise fresh(buffer.error)
+            raise copy_error(buffer.error)
         handled = nak is None or nak[0] in _HANDLED
         if handled and len(events) == 1 and isinstance(events[0], GroupEvents) and buffer.settle_all(events[0]):
             ids = events[0].ids

@@ -13,7 +13,7 @@ import trio
 
 from trio_extreme.engine.engine import Engine
 from trio_extreme.engine.mailbox import Mailbox
-from trio_extreme.engine.pending import fresh
+from trio_extreme.engine.pending import copy_error
 from trio_extreme.errors import ConnectFailed, ConnectionClosed, DropReason, SubscriptionDropped, TrioExtremeError
 from trio_extreme.model.events import Event
 from trio_extreme.model.notices import CaughtUp, FellBehind, Notice, Reconnected, SubscriptionStatistics
@@ -48,12 +48,12 @@ class Subscription(ABC, Generic[E]):
         if self._entered:
             raise RuntimeError("a subscription can be entered once; ask the connection for another")
         self._entered = True
-        self._engine.join(self)
+        self._engine.observe(self)
         try:
             await self._start()
         except BaseException:
             self._unsubscribe()
-            self._engine.part(self)
+            self._engine.stop_observing(self)
             raise
         self._inside = True
         return self
@@ -62,7 +62,7 @@ class Subscription(ABC, Generic[E]):
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
         self._body_ended(kind)
-        self._engine.part(self)
+        self._engine.stop_observing(self)
         self._stop(SubscriptionDropped(f"the subscription's block to {self._name} was left", DropReason.LEFT))
 
     def __aiter__(self) -> Self:
@@ -193,7 +193,7 @@ class SingleSubscription(ListIterator[E], Subscription[E]):
                 if not self._end_logged:
                     self._end_logged = True
                     self._log_end(self._error)
-                raise fresh(self._error)
+                raise copy_error(self._error)
             await self._advance()
 
     def _log_notice(self, notice: Notice) -> None:

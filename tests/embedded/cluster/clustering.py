@@ -4,7 +4,7 @@ from random import Random
 
 import trio
 
-from tests.embedded.talk import ADMIN, Clock, Talk, append, new_events, pack, read_stream, talk_to
+from tests.embedded.raw_client import ADMIN, Clock, RawClient, append, connect_raw, new_events, pack, read_stream
 from tests.embedded.web.visiting import document, get
 from trio_extreme.embedded import open_cluster
 from trio_extreme.wire import schema
@@ -19,15 +19,15 @@ def small_cluster(size=3, seed=0, failover_time=FAILOVER, **options):
     return open_cluster(size, port=None, failover_time=failover_time, now=Clock(), random=Random(seed), **options)
 
 
-class HeartbeatingTalk(Talk):
-    async def hear(self):
-        while (reply := await super().hear()) and reply.command == Command.HEARTBEAT_REQUEST:
+class HeartbeatingClient(RawClient):
+    async def receive(self):
+        while (reply := await super().receive()) and reply.command == Command.HEARTBEAT_REQUEST:
             await self.stream.send_all(pack(Command.HEARTBEAT_RESPONSE, correlation=reply.correlation))
         return reply
 
 
 async def talk_with(node):
-    return HeartbeatingTalk(await node.connect(node.host, node.port))
+    return HeartbeatingClient(await node.connect(node.host, node.port))
 
 
 async def gossip(node, *fields):
@@ -40,14 +40,14 @@ async def states(node):
     return sorted(state if is_alive else f"({state})" for state, is_alive in await gossip(node, "state", "isAlive"))
 
 
-async def write(talk, count=1):
-    return (await talk.ask(Command.WRITE_EVENTS, append("people", new_events(count)))).message
+async def write(raw, count=1):
+    return (await raw.ask(Command.WRITE_EVENTS, append("people", new_events(count)))).message
 
 
 async def count_events(node):
-    talk = await talk_to(node)
-    reply = await talk.ask(Command.READ_STREAM_EVENTS_FORWARD, read_stream("people"), ADMIN)
-    await talk.stream.aclose()
+    raw = await connect_raw(node)
+    reply = await raw.ask(Command.READ_STREAM_EVENTS_FORWARD, read_stream("people"), ADMIN)
+    await raw.stream.aclose()
     return len(reply.message.events)
 
 
@@ -61,10 +61,10 @@ def master_of(cluster):
     return cluster.master
 
 
-async def redirect_target(talk):
+async def redirect_target(raw):
     """Return the master to which a replica redirects a write."""
     request = append("people", new_events(1))
     request.require_master = True
-    reply = await talk.ask(Command.WRITE_EVENTS, request)
+    reply = await raw.ask(Command.WRITE_EVENTS, request)
     assert (reply.command, reply.message.reason) == (Command.NOT_HANDLED, schema.NotHandled.NotHandledReason.NotMaster)
     return schema.NotHandled.MasterInfo.FromString(reply.message.additional_info)

@@ -17,21 +17,21 @@ from tests.embedded.cluster.clustering import (
     talk_with,
     write,
 )
-from tests.embedded.securing import make_secret, over_tls
-from tests.embedded.talk import (
-    Talk,
+from tests.embedded.raw_client import (
+    RawClient,
     append,
     assert_ended,
     begin,
     commit,
+    connect_raw_socket,
     delete,
     is_alive,
     new_event,
     new_events,
     subscribe,
-    talk_through_socket,
     write as write_into,
 )
+from tests.embedded.securing import make_tls_contexts, over_tls
 from tests.embedded.web.visiting import document, get
 from trio_extreme.embedded import open_cluster, open_node
 from trio_extreme.errors import InvalidArgument
@@ -54,8 +54,8 @@ async def test_all_nodes_report_the_same_master(version, names, autojump_clock):
 
 async def test_connect_reaches_each_node_by_its_ports(cluster):
     for node in cluster.nodes:
-        talk = Talk(await cluster.connect("anywhere", node.port))
-        assert await is_alive(talk)
+        raw = RawClient(await cluster.connect("anywhere", node.port))
+        assert await is_alive(raw)
         assert len(node.traffic()) == 1
         assert document(await get(node, "/gossip", cluster.connect))["serverPort"] == node.http_port
     with pytest.raises(ConnectionRefusedError, match="no node of the cluster has this port"):
@@ -63,27 +63,27 @@ async def test_connect_reaches_each_node_by_its_ports(cluster):
 
 
 async def test_events_and_metadata_are_replicated(cluster):
-    talk, follower = await talk_with(cluster.master), await talk_with(cluster.replicas[0])
+    raw, follower = await talk_with(cluster.master), await talk_with(cluster.replicas[0])
     await follower.ask(Command.SUBSCRIBE_TO_STREAM, subscribe("people"))
-    assert (await write(talk, count=3)).result == Result.Success
+    assert (await write(raw, count=3)).result == Result.Success
     # One round trip to a replica.
     assert trio.current_time() == pytest.approx(0.001)
     assert [await count_events(node) for node in cluster.nodes] == [3, 3, 3]
-    pushed = await follower.hear_for(0.1)
+    pushed = await follower.receive_for(0.1)
     assert [reply and reply.message.event.event.event_number for reply in pushed] == [0, 1, 2]
     assert len({(node.store.log.end, node.store.log.last) for node in cluster.nodes}) == 1
     # The reads above have cached the metadata.
-    await talk.ask(Command.WRITE_EVENTS, append("$$people", [new_event("$metadata", b'{"$maxCount":1}')]))
+    await raw.ask(Command.WRITE_EVENTS, append("$$people", [new_event("$metadata", b'{"$maxCount":1}')]))
     assert [await count_events(node) for node in cluster.nodes] == [1, 1, 1]
 
 
 async def test_a_lagging_replica_shows_writes_late(cluster):
-    talk, (late, timely) = await talk_with(cluster.master), cluster.replicas
+    raw, (late, timely) = await talk_with(cluster.master), cluster.replicas
     cluster.lag(late, 5)
-    await write(talk)
+    await write(raw)
     assert [await count_events(late), await count_events(timely)] == [0, 1]
     await trio.sleep(3)
-    await write(talk)
+    await write(raw)
     await trio.sleep(2.5)
     assert [await count_events(late), await count_events(timely)] == [1, 2]
     assert set(await gossip(late, "state")) == {("Master",), ("Slave",)}
@@ -98,22 +98,22 @@ async def test_an_invalid_lag_is_refused(cluster, seconds):
 
 
 async def test_a_cluster_with_tls_advertises_its_secure_ports(autojump_clock):
-    secret = make_secret()
+    secret = make_tls_contexts()
     async with small_cluster(version="20.10", tls=secret.server, http_tls=secret.server) as cluster:
         replica = cluster.replicas[0]
         secure = over_tls(cluster.connect, secret.client)
         members = document(await get(replica, "/gossip", secure))["members"]
         ports = [(member["externalTcpPort"], member["externalSecureTcpPort"]) for member in members]
         assert ports == [(0, 1113), (0, 1114), (0, 1115)]
-        talk = Talk(await secure(replica.host, replica.port))
-        info = await redirect_target(talk)
+        raw = RawClient(await secure(replica.host, replica.port))
+        info = await redirect_target(raw)
         assert (info.external_tcp_port, info.external_secure_tcp_port) == (0, cluster.master.port)
 
 
 async def test_writes_forwarded_to_a_dead_master_time_out(autojump_clock):
     async with small_cluster(failover_time=60) as cluster:
         replica = cluster.replicas[0]
-        talk = await talk_with(replica)
+        raw = await talk_with(replica)
         cluster.kill()
         requests = (
             (Command.WRITE_EVENTS, append("people", new_events(1))),
@@ -124,7 +124,7 @@ async def test_writes_forwarded_to_a_dead_master_time_out(autojump_clock):
         )
         for command, message in requests:
             start = trio.current_time()
-            reply = await talk.ask(command, message)
+            reply = await raw.ask(command, message)
             assert (reply.command, reply.message.result) == (command + 1, Result.ForwardTimeout)
             assert getattr(reply.message, "transaction_id", -1) == getattr(message, "transaction_id", -1)
             assert trio.current_time() - start == pytest.approx(4.3)
@@ -132,26 +132,26 @@ async def test_writes_forwarded_to_a_dead_master_time_out(autojump_clock):
 
 async def test_a_forwarded_write_without_a_majority_times_out(autojump_clock):
     async with small_cluster(failover_time=60) as cluster:
-        talk = await talk_with(cluster.replicas[0])
-        await talk.tell(Command.WRITE_EVENTS, append("people", new_events(1)))
+        raw = await talk_with(cluster.replicas[0])
+        await raw.send(Command.WRITE_EVENTS, append("people", new_events(1)))
         await trio.sleep(0.0015)
         # The master has written the event, but not replicated it yet.
         for node in cluster.replicas:
             cluster.isolate(node)
-        replies = await talk.hear_for(10)
+        replies = await raw.receive_for(10)
         assert [reply and reply.message.result for reply in replies] == [Result.ForwardTimeout]
 
 
 async def test_a_forwarded_write_survives_its_client_and_its_replica(cluster):
     replica = cluster.replicas[0]
-    talk = await talk_with(replica)
-    await talk.tell(Command.WRITE_EVENTS, append("people", new_events(1)))
+    raw = await talk_with(replica)
+    await raw.send(Command.WRITE_EVENTS, append("people", new_events(1)))
     await trio.sleep(0.0005)
-    await talk.stream.aclose()
+    await raw.stream.aclose()
     await settle()
     assert await count_events(replica) == 1
-    talk = await talk_with(replica)
-    await talk.tell(Command.WRITE_EVENTS, append("people", new_events(1)))
+    raw = await talk_with(replica)
+    await raw.send(Command.WRITE_EVENTS, append("people", new_events(1)))
     await trio.sleep(0.0005)
     cluster.kill(replica)
     cluster.start(replica)
@@ -185,17 +185,17 @@ async def test_a_node_from_outside_the_cluster_is_refused(autojump_clock):
 async def test_forwarding_and_failover_work_over_sockets(caplog):
     caplog.set_level(logging.INFO, "trio_extreme.embedded")
     async with open_cluster(failover_time=0.05) as cluster:
-        talk = await talk_through_socket(cluster.replicas[0])
-        assert (await write(talk)).result == Result.Success
+        raw = await connect_raw_socket(cluster.replicas[0])
+        assert (await write(raw)).result == Result.Success
         answer = document(await get(cluster.nodes[0], "/gossip", trio.open_tcp_stream))
         assert [one["externalTcpPort"] for one in answer["members"]] == [node.port for node in cluster.nodes]
         with trio.fail_after(5):
             killed = cluster.kill()
-            await assert_ended(await talk_through_socket(killed))
-            new = await talk_through_socket(await cluster.wait_for_master())
+            await assert_ended(await connect_raw_socket(killed))
+            new = await connect_raw_socket(await cluster.wait_for_master())
             assert (await write(new)).last_event_number == 1
         assert f"<Peer {killed.port}, MASTER> is missing" in caplog.text
-        for one in (talk, new):
+        for one in (raw, new):
             await one.stream.aclose()
 
 

@@ -16,7 +16,7 @@ from tests.embedded.cluster.clustering import (
     write,
 )
 from tests.embedded.groups import competing
-from tests.embedded.talk import append, is_alive, new_events, read_stream, subscribe
+from tests.embedded.raw_client import append, is_alive, new_events, read_stream, subscribe
 from tests.embedded.web.visiting import document, get
 from trio_extreme.errors import InvalidArgument
 from trio_extreme.wire import schema
@@ -57,9 +57,9 @@ async def test_a_new_master_forgets_recent_event_ids(cluster):
     """This is why the client searches the stream before it repeats an append with ANY."""
     events = new_events(1)
     for _ in range(2):
-        talk = await talk_with(cluster.master)
+        raw = await talk_with(cluster.master)
         for _ in range(2):
-            await talk.ask(Command.WRITE_EVENTS, append("people", events))
+            await raw.ask(Command.WRITE_EVENTS, append("people", events))
         killed = cluster.kill()
         await cluster.wait_for_master()
         cluster.start(killed)
@@ -73,15 +73,15 @@ async def test_an_unreplicated_write_is_never_visible_and_may_be_lost(cluster):
     await reader.ask(Command.SUBSCRIBE_TO_STREAM, subscribe("people"))
     for node in cluster.replicas:
         cluster.isolate(node)
-    await writer.tell(Command.WRITE_EVENTS, append("people", new_events(1)))
-    await reader.tell(Command.READ_STREAM_EVENTS_FORWARD, read_stream("people"))
+    await writer.send(Command.WRITE_EVENTS, append("people", new_events(1)))
+    await reader.send(Command.READ_STREAM_EVENTS_FORWARD, read_stream("people"))
     with trio.move_on_after(FAILOVER / 2):
-        assert await reader.hear() is None
+        assert await reader.receive() is None
     assert await is_alive(await talk_with(master))
     cluster.kill(master)
     for node in cluster.nodes:
         cluster.rejoin(node)
-    assert [await talk.hear() for talk in (writer, reader)] == [None, None]
+    assert [await raw.receive() for raw in (writer, reader)] == [None, None]
     await cluster.wait_for_master()
     cluster.start(master)
     await settle()
@@ -91,10 +91,10 @@ async def test_an_unreplicated_write_is_never_visible_and_may_be_lost(cluster):
 
 async def test_an_unreplicated_write_survives_if_its_master_returns_in_time(cluster):
     master = cluster.master
-    talk = await talk_with(master)
-    await talk.tell(Command.WRITE_EVENTS, append("people", new_events(1)))
+    raw = await talk_with(master)
+    await raw.send(Command.WRITE_EVENTS, append("people", new_events(1)))
     await trio.sleep(0.0005)
-    assert await talk.hear_for(0) == []
+    assert await raw.receive_for(0) == []
     cluster.kill()
     cluster.start(master)
     # The event is stored, but hidden until a majority has it.
@@ -105,14 +105,14 @@ async def test_an_unreplicated_write_survives_if_its_master_returns_in_time(clus
 
 
 async def test_subscriptions_to_replicas_outlive_the_master(cluster):
-    talks = [await talk_with(node) for node in cluster.replicas]
-    for talk in talks:
-        await talk.ask(Command.SUBSCRIBE_TO_STREAM, subscribe("people"))
+    raws = [await talk_with(node) for node in cluster.replicas]
+    for raw in raws:
+        await raw.ask(Command.SUBSCRIBE_TO_STREAM, subscribe("people"))
     cluster.kill()
     await write(await talk_with(await cluster.wait_for_master()))
     await settle()
-    for talk in talks:
-        pushed = await talk.hear()
+    for raw in raws:
+        pushed = await raw.receive()
         assert pushed.command == Command.STREAM_EVENT_APPEARED
 
 
@@ -123,8 +123,8 @@ async def test_without_a_majority_there_is_no_master(cluster):
     assert cluster.master is master
     await trio.sleep(FAILOVER + 0.01)
     assert cluster.master is None
-    talk = await talk_with(master)
-    reply = await talk.ask(Command.WRITE_EVENTS, append("people", new_events(1)))
+    raw = await talk_with(master)
+    reply = await raw.ask(Command.WRITE_EVENTS, append("people", new_events(1)))
     assert (reply.command, reply.message.reason) == (Command.NOT_HANDLED, NotHandled.NotHandledReason.NotReady)
     assert await count_events(master) == 0
     await trio.sleep(60)
@@ -138,16 +138,16 @@ async def test_without_a_majority_there_is_no_master(cluster):
 
 async def test_an_isolated_master_acknowledges_nothing(cluster):
     old = cluster.master
-    talk, idle = await talk_with(old), await talk_with(old)
-    await write(talk)
+    raw, idle = await talk_with(old), await talk_with(old)
+    await write(raw)
     cluster.isolate(old)
-    await talk.tell(Command.WRITE_EVENTS, append("people", new_events(1)))
-    assert await talk.hear_for(FAILOVER / 2) == []
+    await raw.send(Command.WRITE_EVENTS, append("people", new_events(1)))
+    assert await raw.receive_for(FAILOVER / 2) == []
     assert await states(old) == ["(Slave)", "(Slave)", "Master"]
     new = await cluster.wait_for_master()
     await settle()
     # The old master steps down and discards its unreplicated write.
-    assert [await one.hear() for one in (talk, idle)] == [None, None]
+    assert [await one.receive() for one in (raw, idle)] == [None, None]
     assert await states(old) == ["(Slave)", "(Slave)", "Unknown"]
     assert await states(new) == ["(Master)", "Master", "Slave"]
     assert await count_events(old) == 1
@@ -160,14 +160,14 @@ async def test_an_isolated_master_acknowledges_nothing(cluster):
 
 async def test_a_master_that_was_paused_too_long_follows_its_successor(cluster):
     old = cluster.master
-    talk = await talk_with(old)
-    await talk.tell(Command.WRITE_EVENTS, append("people", new_events(1)))
+    raw = await talk_with(old)
+    await raw.send(Command.WRITE_EVENTS, append("people", new_events(1)))
     await trio.sleep(0.0005)
     with old.faults.pause():
         new = await cluster.wait_for_master()
         assert new is not old
         await settle()
-    assert await talk.hear() is None
+    assert await raw.receive() is None
     assert [await count_events(node) for node in cluster.nodes] == [0, 0, 0]
     await settle()
     assert await states(old) == ["Master", "Slave", "Slave"]
@@ -175,7 +175,7 @@ async def test_a_master_that_was_paused_too_long_follows_its_successor(cluster):
 
 async def test_a_master_that_comes_back_in_time_is_still_the_master(cluster):
     master = cluster.master
-    talk = await talk_with(master)
+    raw = await talk_with(master)
     for begin, end in (
         (lambda: cluster.isolate(master), lambda: cluster.rejoin(master)),
         (master.faults.pause, master.faults.resume),
@@ -185,14 +185,14 @@ async def test_a_master_that_comes_back_in_time_is_still_the_master(cluster):
         end()
         await trio.sleep(FAILOVER)
         assert cluster.master is master
-        assert (await write(talk)).result == Result.Success
+        assert (await write(raw)).result == Result.Success
     assert await states(master) == ["Master", "Slave", "Slave"]
 
 
 async def test_a_replica_that_restarts_catches_up(cluster):
-    talk, replica = await talk_with(cluster.master), cluster.replicas[0]
+    raw, replica = await talk_with(cluster.master), cluster.replicas[0]
     replica.faults.restart(down=0.5)
-    await write(talk, count=3)
+    await write(raw, count=3)
     assert await count_events(cluster.replicas[0]) == 3
     await trio.sleep(1)
     replica.faults.restart()
@@ -209,9 +209,9 @@ async def test_a_cluster_of_five_survives_two_failures_but_not_three(autojump_cl
         assert (await write(await talk_with(cluster.master))).last_event_number == 2
         # A master that only one other follows has no majority of five.
         cluster.kill(cluster.replicas[0])
-        talk = await talk_with(cluster.master)
-        await talk.tell(Command.WRITE_EVENTS, append("people", new_events(1)))
-        assert await talk.hear_for(FAILOVER - 0.1) == []
+        raw = await talk_with(cluster.master)
+        await raw.send(Command.WRITE_EVENTS, append("people", new_events(1)))
+        assert await raw.receive_for(FAILOVER - 0.1) == []
         assert await count_events(cluster.replicas[0]) == 3
 
 
@@ -230,43 +230,43 @@ CREATE = competing.create(event_stream_id="people", max_retry_count=10)
 CONNECT = competing.connect(stream="people")
 
 
-async def consume(talk):
+async def consume(raw):
     """Connect a consumer and return the event numbers that it gets."""
-    confirmed, *pushed = await try_to_consume(talk)
+    confirmed, *pushed = await try_to_consume(raw)
     assert confirmed.command == Command.PERSISTENT_SUBSCRIPTION_CONFIRMATION
     return [reply.message.event.event.event_number for reply in pushed]
 
 
-async def try_to_consume(talk):
-    await talk.tell(Command.CONNECT_TO_PERSISTENT_SUBSCRIPTION, CONNECT)
-    return await talk.hear_for(0.5)
+async def try_to_consume(raw):
+    await raw.send(Command.CONNECT_TO_PERSISTENT_SUBSCRIPTION, CONNECT)
+    return await raw.receive_for(0.5)
 
 
 async def test_groups_move_with_the_master(cluster):
     old = cluster.master
-    talk = await talk_with(old)
-    created = await talk.ask(Command.CREATE_PERSISTENT_SUBSCRIPTION, CREATE)
+    raw = await talk_with(old)
+    created = await raw.ask(Command.CREATE_PERSISTENT_SUBSCRIPTION, CREATE)
     assert created.message.result == 0
-    await write(talk, count=3)
-    assert await consume(talk) == [0, 1, 2]
+    await write(raw, count=3)
+    assert await consume(raw) == [0, 1, 2]
     (refused,) = await try_to_consume(await talk_with(cluster.replicas[0]))
     assert refused.command == Command.NOT_HANDLED
     cluster.isolate(old)
     new = await cluster.wait_for_master()
     await settle()
     # The old master drops its consumers, and the new one delivers the unacked events again.
-    dropped = await talk.hear()
+    dropped = await raw.receive()
     assert dropped.command == Command.SUBSCRIPTION_DROPPED
     assert await consume(await talk_with(new)) == [0, 1, 2]
-    (refused,) = await try_to_consume(talk)
+    (refused,) = await try_to_consume(raw)
     assert refused.command == Command.NOT_HANDLED
 
 
 async def test_groups_write_nothing_on_replicas(cluster):
-    talk = await talk_with(cluster.master)
-    await talk.ask(Command.CREATE_PERSISTENT_SUBSCRIPTION, CREATE)
-    await write(talk, count=3)
-    await consume(talk)
+    raw = await talk_with(cluster.master)
+    await raw.ask(Command.CREATE_PERSISTENT_SUBSCRIPTION, CREATE)
+    await write(raw, count=3)
+    await consume(raw)
     for _ in range(3):
         killed = cluster.kill()
         await cluster.wait_for_master()

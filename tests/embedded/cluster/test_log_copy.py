@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.embedded.talk import new_events
+from tests.embedded.raw_client import new_events
 from trio_extreme.embedded.cluster.log_copy import LogCopy
 from trio_extreme.embedded.storage.records import LogPosition
 from trio_extreme.embedded.storage.store import Store, Written

@@ -9,7 +9,7 @@ import trio
 from trio.testing import MockClock
 
 from tests.embedded.cluster.clustering import settle, small_cluster, talk_with
-from tests.embedded.talk import append, new_events, read_stream
+from tests.embedded.raw_client import append, new_events, read_stream
 from tests.simulation.determinism import run_deterministically
 from trio_extreme.embedded.storage.records import LogPosition
 from trio_extreme.wire import schema
@@ -35,26 +35,26 @@ class Clients:
             node = self._random.choice(self._cluster.nodes)
             with trio.move_on_after(self._random.uniform(0.01, 6)), suppress(trio.BrokenResourceError):
                 try:
-                    talk = await talk_with(node)
+                    raw = await talk_with(node)
                 except ConnectionRefusedError:
                     await trio.sleep(0.05)
                     continue
-                async with talk.stream:
+                async with raw.stream:
                     for _ in range(self._random.randint(1, 20)):
-                        await request(talk)
+                        await request(raw)
 
-    async def append(self, talk):
+    async def append(self, raw):
         (event,) = new_events(1)
         request = append(STREAM, [event])
         request.require_master = self._random.random() < 0.5
-        reply = await talk.ask(Command.WRITE_EVENTS, request)
+        reply = await raw.ask(Command.WRITE_EVENTS, request)
         if reply is not None and reply.command == Command.WRITE_EVENTS_COMPLETED and not reply.message.result:
             self.acknowledged[event.event_id] = reply.message.first_event_number
         await trio.sleep(self._random.uniform(0, 0.2))
 
-    async def read(self, talk):
+    async def read(self, raw):
         start = self._random.randint(0, max(self.seen, default=0))
-        reply = await talk.ask(Command.READ_STREAM_EVENTS_FORWARD, read_stream(STREAM, start))
+        reply = await raw.ask(Command.READ_STREAM_EVENTS_FORWARD, read_stream(STREAM, start))
         if reply is not None and isinstance(reply.message, schema.ReadStreamEventsCompleted):
             for indexed in reply.message.events:
                 number, event_id = indexed.event.event_number, indexed.event.event_id

@@ -4,7 +4,7 @@ import pytest
 
 from tests.embedded.cluster.clustering import talk_with
 from tests.embedded.groups.competing import ACK, CONNECT, ack, connect
-from tests.embedded.talk import ADMIN, append, commit, new_events, read_stream, subscribe
+from tests.embedded.raw_client import ADMIN, append, commit, new_events, read_stream, subscribe
 from trio_extreme.embedded.cluster.gossip import Endpoints
 from trio_extreme.embedded.cluster.routing import name_master
 from trio_extreme.embedded.cluster.states import State
@@ -25,7 +25,7 @@ def for_master(message):
 async def test_a_replica_serves_forwards_or_refuses_by_its_state(cluster, state):
     follows = state in (State.PRE_REPLICA, State.REPLICA)
     refusal = Reason.NotMaster if follows else Reason.NotReady
-    talk = await talk_with(cluster.replicas[0])
+    raw = await talk_with(cluster.replicas[0])
     for command, message, expected in (
         (READ, read_stream("people"), [READ + 1]),
         (SUBSCRIBE, subscribe("people"), [SUBSCRIBE + 1]),
@@ -37,8 +37,8 @@ async def test_a_replica_serves_forwards_or_refuses_by_its_state(cluster, state)
         (ACK, ack([b"short"]), []),
     ):
         cluster.replicas[0]._service.role = state
-        await talk.tell(command, message, ADMIN)
-        replies = await talk.hear_for(0.1)
+        await raw.send(command, message, ADMIN)
+        replies = await raw.receive_for(0.1)
         assert [getattr(reply.message, "reason", reply.command) for reply in replies] == expected
 
 

@@ -1,6 +1,6 @@
-"""Requests about groups, and a consumer for a `Desk`."""
+"""Requests about groups, and a consumer for a `Server`."""
 
-from tests.embedded.talk import ADMIN, new_events, new_id, pack
+from tests.embedded.raw_client import ADMIN, new_events, new_id, pack
 from trio_extreme.wire import schema
 from trio_extreme.wire.commands import Command
 
@@ -74,11 +74,11 @@ class Worker:
         self.ids = {}
         self._key = key
         stream, _, group = key.partition("::")
-        self.tell(CONNECT, connect(size, group, stream))
+        self.send(CONNECT, connect(size, group, stream))
         self._next(CONFIRMED)
 
-    def tell(self, command, message=b"", credentials=ADMIN):
-        self.caller.tell(pack(command, message, credentials, self.correlation))
+    def send(self, command, message=b"", credentials=ADMIN):
+        self.caller.send(pack(command, message, credentials, self.correlation))
 
     def _next(self, command):
         reply = next(reply for reply in self.caller.replies if reply.correlation == self.correlation)
@@ -103,13 +103,13 @@ class Worker:
         return [number for number, _ in self.take()]
 
     def ack(self, *numbers):
-        self.tell(ACK, ack([self.ids[number] for number in numbers], self._key))
+        self.send(ACK, ack([self.ids[number] for number in numbers], self._key))
 
     def nak(self, *numbers, action=NakAction.Retry, message="why"):
-        self.tell(NAK, nak([self.ids[number] for number in numbers], action, self._key, message))
+        self.send(NAK, nak([self.ids[number] for number in numbers], action, self._key, message))
 
     def unsubscribe(self):
-        self.tell(UNSUBSCRIBE)
+        self.send(UNSUBSCRIBE)
         self.pushed()
         assert not self._next(DROPPED).HasField("reason")
         assert not self.pushed()

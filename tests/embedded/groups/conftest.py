@@ -1,6 +1,6 @@
 import pytest
 
-from tests.embedded.talk import Desk
+from tests.embedded.raw_client import Server
 
 
 @pytest.fixture
@@ -10,4 +10,4 @@ def version():
 
 @pytest.fixture
 def server(version):
-    return Desk(version)
+    return Server(version)

@@ -19,7 +19,7 @@ from tests.embedded.groups.competing import (
     tick,
     worker_with_events,
 )
-from tests.embedded.talk import Desk, delete, link, new_event, new_events, new_id, read_stream
+from tests.embedded.raw_client import Server, delete, link, new_event, new_events, new_id, read_stream
 from trio_extreme.embedded.requests.clients import Client
 from trio_extreme.embedded.versions import VERSIONS
 from trio_extreme.wire.commands import Command
@@ -76,7 +76,7 @@ def test_a_stream_may_be_pinned_to_a_consumer_without_room(server):
 
 
 def test_pinned_by_correlation_uses_the_id_in_the_metadata():
-    server = Desk("20.10")
+    server = Server("20.10")
     create_group(server, named_consumer_strategy="PinnedByCorrelation")
     first, second = Worker(server), Worker(server)
     metadata = [b'{"$correlationId":"x"}', b'{"$correlationId":"y"}', b'{"$correlationId":7}', b"[]", b"\xff", b""]
@@ -87,7 +87,7 @@ def test_pinned_by_correlation_uses_the_id_in_the_metadata():
 
 @pytest.mark.parametrize("strategy", ["Pinned", "PinnedByCorrelation"])
 def test_dead_links_are_pinned_to_the_stream_they_name(strategy):
-    server = Desk("20.10")
+    server = Server("20.10")
     create_group(server, named_consumer_strategy=strategy, resolve_link_tos=True)
     first, second = Worker(server), Worker(server)
     server.write("jobs", [link(data) for data in ("0@gone", "0@lost", "1@gone", "1@lost", "nowhere")])
@@ -246,7 +246,7 @@ def test_lost_connections_count_as_retries_only_on_later_servers(server, version
 
 def test_a_connection_with_several_consumers_is_lost_once():
     """Its consumers must not pass their events on to each other."""
-    server = Desk("20.10")
+    server = Server("20.10")
     create_group(server, max_retry_count=1)
     server.write("jobs", new_events(4))
     caller = server.new_caller()

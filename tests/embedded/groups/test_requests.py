@@ -31,7 +31,7 @@ from tests.embedded.groups.competing import (
     update,
     worker_with_events,
 )
-from tests.embedded.talk import ADMIN, append, new_event, new_events, new_id, pack, read_stream, talk_to
+from tests.embedded.raw_client import ADMIN, append, connect_raw, new_event, new_events, new_id, pack, read_stream
 from trio_extreme.embedded import open_node, run_inline
 from trio_extreme.embedded.requests.acl import User
 from trio_extreme.embedded.storage.reading import StreamResult
@@ -47,8 +47,8 @@ JANE, OPS = Credentials("jane", "secret"), Credentials("ops", "changeit")
 
 
 @pytest.fixture
-async def talk(node):
-    return await talk_to(node)
+async def raw(node):
+    return await connect_raw(node)
 
 
 @pytest.mark.parametrize("version", VERSIONS)
@@ -110,11 +110,11 @@ def test_only_privileged_users_change_groups(server, version):
 def test_malformed_requests_get_bad_request(server):
     create_group(server)
     for message in (connect(-1), connect(group=""), connect(stream="")):
-        assert server.hear(CONNECT, message, ADMIN).command == Command.BAD_REQUEST
+        assert server.ask_as_new_client(CONNECT, message, ADMIN).command == Command.BAD_REQUEST
     for command, message in ((ACK, ack([])), (NAK, nak([])), (ACK, ack([b"short"])), (NAK, nak([b"short"]))):
-        assert server.hear(command, message, ADMIN).command == Command.BAD_REQUEST
+        assert server.ask_as_new_client(command, message, ADMIN).command == Command.BAD_REQUEST
     worker = Worker(server)
-    worker.tell(CONNECT, connect())
+    worker.send(CONNECT, connect())
     assert worker.caller.replies.popleft().command == Command.BAD_REQUEST
 
 
@@ -122,7 +122,7 @@ def test_acks_naks_and_unsubscribes_for_unknown_ids_get_no_reply(server):
     create_group(server)
     for key in ("jobs::none", "jobs::group"):
         for command, message in ((ACK, ack([bytes(16)], key)), (NAK, nak([bytes(16)], 77, key)), (UNSUBSCRIBE, b"")):
-            server.caller.tell(pack(command, message, ADMIN))
+            server.caller.send(pack(command, message, ADMIN))
     assert not server.caller.replies
 
 
@@ -221,66 +221,66 @@ def test_an_invalid_stored_checkpoint_is_ignored(server, data):
     assert Worker(server).numbers() == ([] if data == b"true" else [0, 1])
 
 
-async def test_a_node_ticks_while_it_has_groups(node, talk):
-    await talk.ask(CREATE, create(message_timeout_milliseconds=1500))
-    await talk.ask(CONNECT, connect())
-    await talk.tell(Command.WRITE_EVENTS, append("jobs", new_events(1)), ADMIN)
+async def test_a_node_ticks_while_it_has_groups(node, raw):
+    await raw.ask(CREATE, create(message_timeout_milliseconds=1500))
+    await raw.ask(CONNECT, connect())
+    await raw.send(Command.WRITE_EVENTS, append("jobs", new_events(1)), ADMIN)
     began = trio.current_time()
     pushes = []
     while len(pushes) < 3:
-        reply = await talk.hear()
+        reply = await raw.receive()
         if reply.command == APPEARED:
             pushes.append((round(trio.current_time() - began, 6), reply.message.retryCount))
     assert pushes == [(0, 0), (2, 1), (4, 2)]
-    await talk.ask(DELETE, delete_group())
+    await raw.ask(DELETE, delete_group())
     await trio.sleep(2)
     assert not node._scheduler._calls
 
 
-async def test_events_do_not_time_out_during_a_pause(node, talk):
+async def test_events_do_not_time_out_during_a_pause(node, raw):
     """A timely ack stays unread until the node resumes."""
-    await talk.ask(CREATE, create(message_timeout_milliseconds=1500, max_retry_count=3))
-    await talk.ask(Command.WRITE_EVENTS, append("jobs", new_events(2)))
-    replies = [await talk.ask(CONNECT, connect()), *await talk.hear_for(0.1)]
+    await raw.ask(CREATE, create(message_timeout_milliseconds=1500, max_retry_count=3))
+    await raw.ask(Command.WRITE_EVENTS, append("jobs", new_events(2)))
+    replies = [await raw.ask(CONNECT, connect()), *await raw.receive_for(0.1)]
     ids = [reply.message.event.event.event_id for reply in replies[1:] if reply]
     node.faults.pause()
-    await talk.tell(ACK, ack(ids[:1]), ADMIN)
-    assert await talk.hear_for(60) == []
+    await raw.send(ACK, ack(ids[:1]), ADMIN)
+    assert await raw.receive_for(60) == []
     node.faults.resume()
-    replies = await talk.hear_for(1.5)
+    replies = await raw.receive_for(1.5)
     pushed = [reply.message for reply in replies if reply and reply.command == APPEARED]
     assert [(push.event.event.event_number, push.retryCount) for push in pushed] == [(1, 1)]
     assert node.store.last_number(PARKED) == -1
 
 
 @pytest.mark.parametrize("command", [CONNECT, ACK])
-async def test_faults_on_answers_ignore_pushed_events(node, talk, command):
+async def test_faults_on_answers_ignore_pushed_events(node, raw, command):
     """Pushed events share the correlation id of the request and of its acks."""
-    await talk.ask(CREATE, create())
-    await talk.ask(Command.WRITE_EVENTS, append("jobs", new_events(3)))
+    await raw.ask(CREATE, create())
+    await raw.ask(Command.WRITE_EVENTS, append("jobs", new_events(3)))
     node.faults.answer_twice(Command(command), count=2)
     correlation = new_id()
-    await talk.stream.send_all(pack(CONNECT, connect(2), ADMIN, correlation))
-    replies = [reply for reply in await talk.hear_for(0.1) if reply]
-    await talk.stream.send_all(pack(ACK, ack([replies[-1].message.event.event.event_id]), ADMIN, correlation))
-    commands = [reply.command for reply in (*replies, *await talk.hear_for(0.1)) if reply]
+    await raw.stream.send_all(pack(CONNECT, connect(2), ADMIN, correlation))
+    replies = [reply for reply in await raw.receive_for(0.1) if reply]
+    await raw.stream.send_all(pack(ACK, ack([replies[-1].message.event.event.event_id]), ADMIN, correlation))
+    commands = [reply.command for reply in (*replies, *await raw.receive_for(0.1)) if reply]
     assert commands == [CONFIRMED] * (2 if command == CONNECT else 1) + [APPEARED] * 3
 
 
 async def test_a_group_in_a_file_resumes_from_its_checkpoint(tmp_path, autojump_clock):
     path = tmp_path / "node.db"
     async with open_node(port=None, path=path, run_sync=run_inline) as node:
-        talk = await talk_to(node)
-        await talk.ask(CREATE, create())
-        await talk.ask(Command.WRITE_EVENTS, append("jobs", new_events(5)))
-        replies = [await talk.ask(CONNECT, connect(3)), *await talk.hear_for(0.1)]
+        raw = await connect_raw(node)
+        await raw.ask(CREATE, create())
+        await raw.ask(Command.WRITE_EVENTS, append("jobs", new_events(5)))
+        replies = [await raw.ask(CONNECT, connect(3)), *await raw.receive_for(0.1)]
         ids = [reply.message.event.event.event_id for reply in replies[1:] if reply]
-        await talk.tell(ACK, ack(ids[:2]), ADMIN)
+        await raw.send(ACK, ack(ids[:2]), ADMIN)
         await trio.sleep(1.5)
     async with open_node(port=None, path=path, run_sync=run_inline) as node:
         for _ in range(2):
-            talk = await talk_to(node)
-            replies = [await talk.ask(CONNECT, connect()), *await talk.hear_for(0.1)]
+            raw = await connect_raw(node)
+            replies = [await raw.ask(CONNECT, connect()), *await raw.receive_for(0.1)]
             pushed = [reply.message for reply in replies[1:] if reply]
             assert [(push.event.event.event_number, push.retryCount) for push in pushed] == [(2, 0), (3, 0), (4, 0)]
             assert node._service.groups.find("jobs", "group").rate > 0
@@ -289,20 +289,20 @@ async def test_a_group_in_a_file_resumes_from_its_checkpoint(tmp_path, autojump_
 
 
 async def test_a_stopping_node_drops_consumers_without_redelivering(node):
-    talks = [await talk_to(node), await talk_to(node)]
-    await talks[0].ask(CREATE, create())
-    await talks[0].ask(Command.WRITE_EVENTS, append("jobs", new_events(1)))
-    for talk in talks:
-        await talk.ask(CONNECT, connect())
+    raws = [await connect_raw(node), await connect_raw(node)]
+    await raws[0].ask(CREATE, create())
+    await raws[0].ask(Command.WRITE_EVENTS, append("jobs", new_events(1)))
+    for raw in raws:
+        await raw.ask(CONNECT, connect())
     node.faults.restart(graceful=True)
-    replies = [[reply.command if reply else None for reply in await talk.hear_for(1)] for talk in talks]
+    replies = [[reply.command if reply else None for reply in await raw.receive_for(1)] for raw in raws]
     assert replies == [[APPEARED, DROPPED, None], [DROPPED, None]]
 
 
-async def test_a_consumer_is_removed_if_its_confirmation_is_dropped(node, talk):
-    await talk.ask(CREATE, create(subscriber_max_count=1))
+async def test_a_consumer_is_removed_if_its_confirmation_is_dropped(node, raw):
+    await raw.ask(CREATE, create(subscriber_max_count=1))
     node.faults.drop_reply(CONNECT)
-    await talk.tell(CONNECT, connect(), ADMIN)
-    assert await talk.hear_for(1) == []
-    reply = await talk.ask(CONNECT, connect())
+    await raw.send(CONNECT, connect(), ADMIN)
+    assert await raw.receive_for(1) == []
+    reply = await raw.ask(CONNECT, connect())
     assert reply.command == CONFIRMED

@@ -8,9 +8,9 @@ import trio
 import trio.testing
 from hypothesis import given, settings, strategies as st
 
-from tests.embedded.talk import (
+from tests.embedded.raw_client import (
     ADMIN,
-    Talk,
+    RawClient,
     append,
     delete,
     new_event,
@@ -134,20 +134,20 @@ FRAMES_OF_GARBAGE = st.builds(
 STREAMS_OF_BYTES = st.lists(REQUESTS | VALID_REQUESTS | FRAMES_OF_GARBAGE, max_size=30).map(b"".join)
 
 
-async def read_all(talk):
+async def read_all(raw):
     with suppress(trio.BrokenResourceError):
-        async for _ in talk.stream:
+        async for _ in raw.stream:
             pass
 
 
 async def attack(attacks, version):
     """Send each of them over a connection of its own, while one client subscribes to everything and another pings."""
     async with open_node(port=None, version=version) as node, trio.open_nursery() as nursery:
-        subscriber, pinger = [Talk(await node.connect("", 0)) for _ in range(2)]
-        await subscriber.tell(Command.SUBSCRIBE_TO_STREAM, subscribe("", links=True), ADMIN)
+        subscriber, pinger = [RawClient(await node.connect("", 0)) for _ in range(2)]
+        await subscriber.send(Command.SUBSCRIBE_TO_STREAM, subscribe("", links=True), ADMIN)
         nursery.start_soon(read_all, subscriber)
         for data in attacks:
-            attacker = Talk(await node.connect("", 0))
+            attacker = RawClient(await node.connect("", 0))
             nursery.start_soon(read_all, attacker)
             with suppress(trio.BrokenResourceError):
                 await attacker.stream.send_all(data)

@@ -9,10 +9,20 @@ import pytest
 import trio
 from hypothesis import given, strategies as st
 
-from tests.conformance.compare import without_places_and_times
+from tests.conformance.compare import without_positions_and_times
 from tests.conformance.recorded import load
 from tests.conformance.replay import recorded_conversation, replay
-from tests.embedded.talk import Desk, append, delete, link, new_event, new_events, read_stream, subscribe, talk_to
+from tests.embedded.raw_client import (
+    Server,
+    append,
+    connect_raw,
+    delete,
+    link,
+    new_event,
+    new_events,
+    read_stream,
+    subscribe,
+)
 from trio_extreme.embedded import User, open_node, run_inline
 from trio_extreme.embedded.projections.links import category_of
 from trio_extreme.embedded.projections.projections import DELAY, STEP, Projections
@@ -27,8 +37,8 @@ FORWARD = Command.READ_STREAM_EVENTS_FORWARD
 WIDE = 2**63 - 1
 
 
-class ProjectingServer(Desk):
-    """A `Desk` with projections that run on request."""
+class ProjectingServer(Server):
+    """A `Server` with projections that run on request."""
 
     def __post_init__(self):
         super().__post_init__()
@@ -177,7 +187,7 @@ def made_by_projections(conversation):
     events = [content["event"]["event"] for content in pushed if isinstance(content, dict)]
     fields = itemgetter("event_stream_id", "event_type", "data", "data_content_type", "metadata_content_type")
     return Counter(
-        (*fields(event), without_places_and_times(event["metadata"]))
+        (*fields(event), without_positions_and_times(event["metadata"]))
         for event in events
         if event["event_stream_id"].startswith(("$ce-", "$et-", "$streams", "$category-", "$$$ce-", "$$$category-"))
     )
@@ -472,13 +482,13 @@ def test_random_restarts_lose_and_duplicate_no_link(operations):
 
 async def test_links_are_pushed_a_moment_after_the_answer(autojump_clock):
     async with open_node(port=None, projections=True) as node:
-        talk = await talk_to(node)
-        await talk.ask(Command.SUBSCRIBE_TO_STREAM, subscribe("$ce-people", links=True))
+        raw = await connect_raw(node)
+        await raw.ask(Command.SUBSCRIBE_TO_STREAM, subscribe("$ce-people", links=True))
         started = trio.current_time()
-        reply = await talk.ask(Command.WRITE_EVENTS, append("people-1", new_events(1)))
+        reply = await raw.ask(Command.WRITE_EVENTS, append("people-1", new_events(1)))
         assert reply.command == Command.WRITE_EVENTS_COMPLETED
         assert trio.current_time() == started
-        pushed = await talk.hear()
+        pushed = await raw.receive()
         assert pushed.message.event.event.event_stream_id == "people-1"
         assert pushed.message.event.link.event_stream_id == "$ce-people"
         assert trio.current_time() == pytest.approx(started + DELAY)
@@ -493,8 +503,8 @@ async def test_projections_resume_when_a_file_is_reopened(tmp_path, autojump_clo
     for number in range(6):
         # Two runs without projections, then runs that end at different moments.
         async with open_file(path, projections=number > 1) as node:
-            talk = await talk_to(node)
-            await talk.ask(Command.WRITE_EVENTS, append("people-1", new_events(2)))
+            raw = await connect_raw(node)
+            await raw.ask(Command.WRITE_EVENTS, append("people-1", new_events(2)))
             await trio.sleep(number % 3 * DELAY)
     async with open_file(path) as node:
         await trio.sleep(1)
@@ -508,8 +518,8 @@ async def test_projections_resume_when_a_file_is_reopened(tmp_path, autojump_clo
 async def test_a_crash_loses_and_doubles_no_link(tmp_path, autojump_clock, moment, *, graceful):
     async with open_file(tmp_path / "node.db") as node:
         for number in range(5):
-            talk = await talk_to(node)
-            await talk.ask(Command.WRITE_EVENTS, append(f"people-{number}", new_events(1)))
+            raw = await connect_raw(node)
+            await raw.ask(Command.WRITE_EVENTS, append(f"people-{number}", new_events(1)))
             await trio.sleep(moment)
             node.faults.restart(graceful=graceful)
         await trio.sleep(1)

@@ -8,10 +8,10 @@ from google.protobuf.json_format import MessageToDict
 from google.protobuf.message import Message
 
 from tests.embedded.groups.competing import CONNECT, connect
-from tests.embedded.talk import (
+from tests.embedded.raw_client import (
     ADMIN,
     OPS,
-    Desk,
+    Server,
     append,
     begin,
     choose,
@@ -93,7 +93,7 @@ def set_acls(server, acls, **defaults):
 
 
 def open_server(version="4.1.1", acls=None, **defaults):
-    server = Desk(version)
+    server = Server(version)
     server.users["jane"] = User("secret", ("staff",))
     server.write("guarded", new_events(2))
     set_acls(server, acls or {}, **defaults)
@@ -111,7 +111,7 @@ def test_the_rights_for_every_request_are_tested():
     # See test_transactions.py, and the tests of groups.
     elsewhere = {Command.TRANSACTION_WRITE, Command.TRANSACTION_COMMIT}
     elsewhere |= {Command[f"{verb}_PERSISTENT_SUBSCRIPTION"] for verb in ("CREATE", "UPDATE", "DELETE")}
-    assert Desk("20.10").service.requests - elsewhere == {kind.command for kind in KINDS}
+    assert Server("20.10").service.requests - elsewhere == {kind.command for kind in KINDS}
 
 
 @each_kind

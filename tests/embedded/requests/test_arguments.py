@@ -1,8 +1,8 @@
 import pytest
 
-from tests.embedded.talk import (
+from tests.embedded.raw_client import (
     ADMIN,
-    Desk,
+    Server,
     append,
     begin,
     commit,
@@ -39,7 +39,7 @@ INVALID = {
 @pytest.mark.parametrize("version", ["3.9.4", "4.1.1", "23.10"])
 @pytest.mark.parametrize("command", INVALID, ids=lambda command: command.name)
 def test_invalid_arguments_are_a_bad_request(version, command):
-    server = Desk(version)
+    server = Server(version)
     replies = [server.caller.ask(command, message, ADMIN).command for message in INVALID[command]]
     assert replies == [Command.BAD_REQUEST] * len(replies)
     assert not server.caller.hung_up
@@ -58,7 +58,7 @@ def test_the_size_limit_of_an_event_is_exact(server):
     [(Command.WRITE_EVENTS, append("$$", new_events(1))), (Command.TRANSACTION_START, begin("$$"))],
 )
 def test_a_write_that_would_crash_a_server_is_refused_and_logged(version, command, message, caplog):
-    server = Desk(version)
+    server = Server(version)
     end = server.store.log.end
     assert server.caller.ask(command, message, ADMIN).command == Command.BAD_REQUEST
     assert server.store.log.end == end

@@ -2,7 +2,17 @@
 
 import pytest
 
-from tests.embedded.talk import ADMIN, OPS, Desk, choose, link, new_event, new_events, read_filtered, subscribe_filtered
+from tests.embedded.raw_client import (
+    ADMIN,
+    OPS,
+    Server,
+    choose,
+    link,
+    new_event,
+    new_events,
+    read_filtered,
+    subscribe_filtered,
+)
 from trio_extreme.embedded.requests.reading import LogResult
 from trio_extreme.wire import schema
 from trio_extreme.wire.commands import Command
@@ -15,7 +25,7 @@ each_version = pytest.mark.parametrize("version", ["20.10", "23.10"])
 
 def open_server(*streams, version="20.10"):
     """A log with one event for each name."""
-    server = Desk(version)
+    server = Server(version)
     for stream in streams:
         server.write(stream, [new_event(type=f"{stream}-event")])
     return server

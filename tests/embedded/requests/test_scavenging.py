@@ -5,7 +5,7 @@ from uuid import UUID
 import pytest
 from trio.testing import wait_all_tasks_blocked
 
-from tests.embedded.talk import ADMIN, OPS, Desk, new_event, new_events, read_event, read_stream, talk_to
+from tests.embedded.raw_client import ADMIN, OPS, Server, connect_raw, new_event, new_events, read_event, read_stream
 from trio_extreme.embedded.requests import scavenging
 from trio_extreme.embedded.storage.storage import MemoryStorage
 from trio_extreme.wire import schema
@@ -18,7 +18,7 @@ Started = schema.ScavengeDatabaseResponse.ScavengeResult
 
 @pytest.fixture(params=["3.9.4", "23.10"])
 def server(request):
-    return Desk(request.param)
+    return Server(request.param)
 
 
 def in_log(server, stream="s"):
@@ -132,7 +132,7 @@ def test_the_result_does_not_depend_on_the_size_of_the_steps(server, size, monke
 
 
 def test_old_versions_answer_with_the_bytes_saved():
-    server = Desk("4.1.1")
+    server = Server("4.1.1")
     first, second = [server.write("s", new_events(1)).commit_position for _ in range(2)]
     server.set_metadata("s", b'{"$maxCount":1}')
     for credentials, saved in ((OPS, second - first), (ADMIN, 0)):
@@ -141,28 +141,28 @@ def test_old_versions_answer_with_the_bytes_saved():
 
 
 def test_newer_versions_answer_with_a_new_id():
-    server = Desk("5.0")
+    server = Server("5.0")
     first, second = [server.ask(Command.SCAVENGE_DATABASE, b"", credentials) for credentials in (OPS, ADMIN)]
     assert first.result == second.result == Started.Started
     assert UUID(first.scavengeId) != UUID(second.scavengeId)
 
 
 @pytest.fixture
-async def talk(node, monkeypatch):
+async def raw(node, monkeypatch):
     """A connection that has just asked for a scavenge of many steps."""
     monkeypatch.setattr(scavenging, "_PAGE", 1)
     node.store.append("s", -2, new_events(20))
     node.store.append("$$s", -2, [new_event("$metadata", b'{"$maxCount":1}')])
-    talk = await talk_to(node)
-    await talk.tell(Command.SCAVENGE_DATABASE, b"", ADMIN)
-    return talk
+    raw = await connect_raw(node)
+    await raw.send(Command.SCAVENGE_DATABASE, b"", ADMIN)
+    return raw
 
 
 @pytest.mark.parametrize("version", ["4.1.1", "5.0"])
-async def test_a_node_answers_during_a_scavenge(node, talk, version):
-    await talk.tell(Command.SCAVENGE_DATABASE, b"", ADMIN)
-    await talk.tell(Command.PING, b"x")
-    first, second, third = [reply.message for reply in await talk.hear_for(1)]
+async def test_a_node_answers_during_a_scavenge(node, raw, version):
+    await raw.send(Command.SCAVENGE_DATABASE, b"", ADMIN)
+    await raw.send(Command.PING, b"x")
+    first, second, third = [reply.message for reply in await raw.receive_for(1)]
     if version == "4.1.1":
         assert (first.result, second, third.result) == (Finished.InProgress, b"x", Finished.Success)
     else:
@@ -172,10 +172,10 @@ async def test_a_node_answers_during_a_scavenge(node, talk, version):
 
 
 @pytest.mark.parametrize("version", ["4.1.1"])
-async def test_a_killed_node_forgets_its_scavenge(node, talk):
+async def test_a_killed_node_forgets_its_scavenge(node, raw):
     await wait_all_tasks_blocked()
     node.faults.restart()
-    assert await talk.hear_for(1) == [None]
+    assert await raw.receive_for(1) == [None]
     assert len(node.store.records("s")) == 20
-    reply = await (await talk_to(node)).ask(Command.SCAVENGE_DATABASE)
+    reply = await (await connect_raw(node)).ask(Command.SCAVENGE_DATABASE)
     assert (reply.message.result, len(node.store.records("s"))) == (Finished.Success, 1)

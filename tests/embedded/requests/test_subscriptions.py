@@ -1,4 +1,4 @@
-from tests.embedded.talk import ADMIN, link, new_events, new_id, pack, subscribe
+from tests.embedded.raw_client import ADMIN, link, new_events, new_id, pack, subscribe
 from trio_extreme.wire.commands import Command
 from trio_extreme.wire.schema import UnsubscribeFromStream
 
@@ -38,11 +38,11 @@ def test_the_name_all_subscribes_to_an_ordinary_stream(server):
 def test_an_id_used_twice_gets_events_twice(server):
     reader, correlation = server.new_caller(), new_id()
     for _ in range(2):
-        reader.tell(pack(Command.SUBSCRIBE_TO_STREAM, subscribe("people"), None, correlation))
+        reader.send(pack(Command.SUBSCRIBE_TO_STREAM, subscribe("people"), None, correlation))
     reader.replies.clear()
     server.write("people", new_events(1))
     assert numbers(reader) == [0, 0]
-    reader.tell(pack(Command.UNSUBSCRIBE_FROM_STREAM, UnsubscribeFromStream(), None, correlation))
+    reader.send(pack(Command.UNSUBSCRIBE_FROM_STREAM, UnsubscribeFromStream(), None, correlation))
     reader.replies.clear()
     server.write("people", new_events(1))
     assert numbers(reader) == [1]

@@ -3,8 +3,8 @@
 import pytest
 
 from tests.conformance.recorded import load
+from tests.embedded.raw_client import OPS, Server, new_event, new_events, write
 from tests.embedded.storage.persisting import open_file
-from tests.embedded.talk import OPS, Desk, new_event, new_events, write
 from trio_extreme.wire import schema
 from trio_extreme.wire.commands import Command
 
@@ -13,7 +13,7 @@ Result = schema.OperationResult
 
 @pytest.fixture(params=["3.9.4", "23.10"])
 def server(request):
-    return Desk(request.param)
+    return Server(request.param)
 
 
 def test_events_are_pushed_at_the_commit(server):
@@ -42,7 +42,7 @@ def test_positions_are_as_far_apart_as_in_a_real_log(version):
     ends = [
         int(a.message["commit_position"]) for a in answers if a.command.startswith("TransactionCommit") and a.message
     ]
-    server = Desk(version)
+    server = Server(version)
     stream = "tx-12345678"
     transaction = server.begin(stream, [new_event("tested", b'{"n":1}') for _ in range(3)], -1)
     reply = server.commit(transaction)

@@ -7,9 +7,9 @@ from random import Random
 import pytest
 import trio
 
+from tests.embedded.raw_client import append, connect_raw, new_event
 from tests.embedded.storage.disk import Disk
 from tests.embedded.storage.persisting import open_file
-from tests.embedded.talk import append, new_event, talk_to
 from trio_extreme.embedded import StorageError, open_node, run_inline
 from trio_extreme.embedded.storage.sqlite_writer import Writer
 from trio_extreme.wire.commands import Command
@@ -32,7 +32,7 @@ def frequent_checkpoints(monkeypatch):
 async def ask(node, command, message):
     """Return the answer, or None if the node ends before it comes."""
     with suppress(trio.BrokenResourceError, ConnectionRefusedError):
-        return await (await talk_to(node)).ask(command, message)
+        return await (await connect_raw(node)).ask(command, message)
 
 
 async def write(path, random, acknowledged):

@@ -12,8 +12,8 @@ from time import perf_counter
 import pytest
 import trio
 
+from tests.embedded.raw_client import new_event
 from tests.embedded.storage.persisting import flush, open_file, running_node
-from tests.embedded.talk import new_event
 from trio_extreme import NewEvent, Settings, StreamMetadata, open_connection
 from trio_extreme.embedded.storage.sqlite_storage import SqliteStorage
 from trio_extreme.embedded.versions import find_version

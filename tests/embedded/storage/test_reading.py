@@ -1,7 +1,7 @@
 import pytest
 from hypothesis import given, strategies as st
 
-from tests.embedded.talk import Desk, new_event, new_events
+from tests.embedded.raw_client import Server, new_event, new_events
 from trio_extreme.embedded.storage.reading import EventResult, read_backward, read_event, read_forward, resolve
 from trio_extreme.embedded.storage.records import LogPosition, Record
 from trio_extreme.model.values import ANY
@@ -81,7 +81,7 @@ def test_a_missing_target_or_invalid_data_makes_a_dead_link(store):
 
 @given(count=st.integers(1, 13), bound=st.integers(0, 14), size=st.integers(1, 6))
 def test_paging_returns_each_visible_event_once(count, bound, size):
-    server = Desk()
+    server = Server()
     server.write("people", new_events(count))
     server.set_metadata("people", b'{"$tb":%d}' % bound)
     for read, start, step in ((read_forward, 0, 1), (read_backward, -1, -1)):

@@ -1,6 +1,6 @@
 from hypothesis import given, settings, strategies as st
 
-from tests.embedded.talk import new_event
+from tests.embedded.raw_client import new_event
 from trio_extreme.embedded.storage.records import encode_varint, make_event, make_record, make_records, record_size
 from trio_extreme.wire import schema
 

@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 import trio
 
+from tests.embedded.raw_client import append, connect_raw, new_event, new_events, read_log, read_stream
 from tests.embedded.storage.persisting import open_file
-from tests.embedded.talk import append, new_event, new_events, read_log, read_stream, talk_to
 from trio_extreme.embedded import StorageError, open_node, run_inline
 from trio_extreme.wire.commands import Command
 
@@ -118,8 +118,8 @@ async def test_a_path_may_be_a_string_or_relative(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     for count, path in enumerate(["node.db", tmp_path / "node.db", "./node.db"]):
         async with open_node(port=None, path=path) as node:
-            talk = await talk_to(node)
-            reply = await talk.ask(Command.WRITE_EVENTS, append("people", new_events(1), count - 1))
+            raw = await connect_raw(node)
+            reply = await raw.ask(Command.WRITE_EVENTS, append("people", new_events(1), count - 1))
             assert reply.message.first_event_number == count
 
 
@@ -242,11 +242,11 @@ async def test_a_file_that_is_moved_away_ends_the_node_and_loses_nothing(path):
     match = "was moved or deleted while the node was using it: put it back and start"
     with pytest.raises(StorageError, match=match):  # noqa: PT012 - the node's block raises it
         async with open_node(port=None, path=path, run_sync=run_inline) as node:
-            talk = await talk_to(node)
-            assert await talk.ask(Command.WRITE_EVENTS, append("people", new_events(1)))
+            raw = await connect_raw(node)
+            assert await raw.ask(Command.WRITE_EVENTS, append("people", new_events(1)))
             path.rename(elsewhere)
             # It is not acknowledged.
-            assert await talk.ask(Command.WRITE_EVENTS, append("people", new_events(1))) is None
+            assert await raw.ask(Command.WRITE_EVENTS, append("people", new_events(1))) is None
     elsewhere.rename(path)
     with open_file(path) as store:
         assert store.last_number("people") >= 0
@@ -268,12 +268,12 @@ async def test_damage_ends_the_node(damaged):
     with pytest.raises(StorageError, match=MALFORMED) as caught:  # noqa: PT012 - the node's block raises it
         async with open_node(port=None, path=damaged, run_sync=run_inline) as node:
             # Two clients find it at once, and one error is raised.
-            talks = [await talk_to(node) for _ in range(2)]
-            for talk in talks:
-                await talk.tell(Command.READ_STREAM_EVENTS_FORWARD, read_stream("people"))
-                await talk.tell(Command.READ_ALL_EVENTS_FORWARD, read_log())
-            for talk in talks:
-                replies += await talk.hear_for(5)
+            raws = [await connect_raw(node) for _ in range(2)]
+            for raw in raws:
+                await raw.send(Command.READ_STREAM_EVENTS_FORWARD, read_stream("people"))
+                await raw.send(Command.READ_ALL_EVENTS_FORWARD, read_log())
+            for raw in raws:
+                replies += await raw.receive_for(5)
     assert caught.value.path == str(damaged)
     assert {reply and reply.command for reply in replies} <= {None}
 

@@ -5,7 +5,7 @@ from random import Random
 
 import pytest
 
-from tests.embedded.talk import new_event
+from tests.embedded.raw_client import new_event
 from trio_extreme.embedded.storage.records import WIDE_TOMBSTONE, LogPosition, make_event, make_record
 from trio_extreme.embedded.storage.sqlite_storage import SqliteStorage
 from trio_extreme.embedded.storage.storage import Batch, MemoryStorage

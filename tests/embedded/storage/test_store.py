@@ -2,7 +2,7 @@ from random import Random
 
 import pytest
 
-from tests.embedded.talk import new_event, new_events
+from tests.embedded.raw_client import new_event, new_events
 from trio_extreme.embedded.storage.metadata import NO_METADATA, Metadata
 from trio_extreme.embedded.storage.records import WIDE_TOMBSTONE
 from trio_extreme.embedded.storage.store import Refused, Store, Written

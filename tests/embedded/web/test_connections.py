@@ -6,7 +6,7 @@ import pytest
 import trio
 from trio.testing import wait_all_tasks_blocked
 
-from tests.embedded.talk import ADMIN, Talk, append, new_events, talk_to
+from tests.embedded.raw_client import ADMIN, RawClient, append, connect_raw, new_events
 from tests.embedded.web.visiting import document, get
 from trio_extreme.embedded import StorageError, open_node, run_inline
 from trio_extreme.embedded.web.node_pages import NodePages
@@ -21,7 +21,7 @@ async def is_up(node):
 
 async def test_statistics_show_both_addresses_of_a_socket():
     async with open_node() as node, await trio.open_tcp_stream(node.host, node.port) as stream:
-        await Talk(stream).ask(Command.PING)
+        await RawClient(stream).ask(Command.PING)
         statistics = document(await get(node, "/stats/tcp"))
         host, port = stream.socket.getsockname()
         assert statistics[0]["remoteEndPoint"] == f"{host}:{port}"
@@ -67,8 +67,8 @@ async def test_pages_wait_for_the_commit(tmp_path, autojump_clock, monkeypatch):
         return await run_inline(function, *args)
 
     async with open_node(port=None, path=tmp_path / "node.db", run_sync=slowly) as node:
-        talk = await talk_to(node)
-        await talk.tell(Command.WRITE_EVENTS, append("people", new_events(1)), ADMIN)
+        raw = await connect_raw(node)
+        await raw.send(Command.WRITE_EVENTS, append("people", new_events(1)), ADMIN)
         await wait_all_tasks_blocked()
         statistics = document(await get(node, "/stats"))
         assert statistics["es"]["checksum"] == node.store.log.end

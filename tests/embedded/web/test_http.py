@@ -4,7 +4,7 @@ import logging
 
 import pytest
 
-from tests.embedded.talk import Desk
+from tests.embedded.raw_client import Server
 from tests.embedded.web.visiting import ADMIN, ask, basic
 from trio_extreme.embedded.requests.acl import ADMINS, OPERATORS, User
 from trio_extreme.embedded.web.http import ANY_USER, JSON, TEXT, Web, plain
@@ -14,7 +14,7 @@ TOKEN = "a.b.c"
 
 @pytest.fixture
 def web():
-    server = Desk("20.10", tokens={TOKEN: "admin"})
+    server = Server("20.10", tokens={TOKEN: "admin"})
     server.users["jane"] = User("secret")
     return Web(server.service)
 
@@ -77,7 +77,7 @@ def test_pages_check_credentials_and_roles(web, headers, statuses):
 
 
 def test_old_servers_refuse_bearer_tokens():
-    web = Web(Desk("5.0", tokens={TOKEN: "admin"}).service)
+    web = Web(Server("5.0", tokens={TOKEN: "admin"}).service)
     web.add("GET", "/show_login", show_login)
     assert ask(web, "/show_login", ("authorization", f"Bearer {TOKEN}")).status == 401
 

@@ -9,7 +9,7 @@ import pytest
 import trio
 from trio.testing import wait_all_tasks_blocked
 
-from tests.embedded.talk import append, new_event, read_stream, talk_to
+from tests.embedded.raw_client import append, connect_raw, new_event, read_stream
 from tests.embedded.web.visiting import ADMIN, ask, basic, document
 from trio_extreme import NewEvent, open_admin, open_connection
 from trio_extreme.embedded import open_node
@@ -67,10 +67,10 @@ async def test_info_reports_a_node_that_is_not_ready(node):
 
 async def test_statistics_count_the_bytes_of_open_and_closed_connections(autojump_clock):
     async with open_node(port=None, now=lambda: 1_614_852_000) as node:
-        talk = await talk_to(node)
-        await talk.ask(Command.IDENTIFY_CLIENT, schema.IdentifyClient(version=1, connection_name="my-app"))
-        await talk.ask(Command.WRITE_EVENTS, append("people", [new_event(data=bytes(1_000_000))]))
-        await talk.tell(Command.READ_STREAM_EVENTS_FORWARD, read_stream("people"))
+        raw = await connect_raw(node)
+        await raw.ask(Command.IDENTIFY_CLIENT, schema.IdentifyClient(version=1, connection_name="my-app"))
+        await raw.ask(Command.WRITE_EVENTS, append("people", [new_event(data=bytes(1_000_000))]))
+        await raw.send(Command.READ_STREAM_EVENTS_FORWARD, read_stream("people"))
         await wait_all_tasks_blocked()
         (one,) = document(ask(node.web, "/stats/tcp"))
         assert (one["remoteEndPoint"], one["clientConnectionName"]) == ("memory", "my-app")
@@ -81,7 +81,7 @@ async def test_statistics_count_the_bytes_of_open_and_closed_connections(autojum
             "proc": {"startTime": "2021-03-04T10:00:00Z", "id": os.getpid(), "tcp": tcp},
             "es": {"checksum": node.store.log.end, "checksumNonFlushed": node.store.log.end},
         }
-        await talk.stream.aclose()
+        await raw.stream.aclose()
         await wait_all_tasks_blocked()
         assert document(ask(node.web, "/stats/tcp")) == []
         assert document(ask(node.web, "/stats"))["proc"]["tcp"] == {"connections": 0, "pendingSend": 0, **totals}

@@ -8,7 +8,7 @@ import pytest
 import trio
 
 from tests.conformance.recorded import VERSIONS as VERSIONS_RECORDED, load
-from tests.embedded.talk import ADMIN, Desk, append, new_event
+from tests.embedded.raw_client import ADMIN, Server, append, new_event
 from tests.embedded.web.visiting import basic
 from trio_extreme.embedded import open_node, run_inline
 from trio_extreme.embedded.requests.acl import OPERATORS, User
@@ -22,7 +22,7 @@ from trio_extreme.wire.commands import Command
 JANE = {"loginName": "jane", "fullName": "Jane Doe", "groups": ["staff"], "password": "secret"}
 
 
-class UserServer(Desk):
+class UserServer(Server):
     """A server with the pages for users."""
 
     def __post_init__(self):
@@ -43,7 +43,7 @@ class UserServer(Desk):
         return self.request("POST", f"/users/{login}/command/{command}", body, credentials)
 
     def accepts(self, login, password):
-        reply = self.hear(Command.PING, b"echo", Credentials(login, password))
+        reply = self.ask_as_new_client(Command.PING, b"echo", Credentials(login, password))
         return reply.command == Command.PONG
 
 

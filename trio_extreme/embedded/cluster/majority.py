@@ -31,8 +31,10 @@ class MajorityCommitter(Committer):
         Command.BAD_REQUEST,
     }
 
-    def __init__(self, copy: LogCopy, go_on: Callable[[], Awaitable[None]], on_commit: Callable[[], None]) -> None:
-        super().__init__(copy, run_inline, go_on, on_commit)
+    def __init__(
+        self, copy: LogCopy, wait_unpaused: Callable[[], Awaitable[None]], on_commit: Callable[[], None]
+    ) -> None:
+        super().__init__(copy, run_inline, wait_unpaused, on_commit)
         self._copy = copy
         self._leads = False
         self._confirmed = 0

@@ -87,7 +87,7 @@ class Peer:
         """Stop being the master. The batches that no majority has are lost, and then servers restart."""
         self.committer.resign()
         self.service.role = State.UNKNOWN
-        self.service.groups.rest()
+        self.service.groups.unload()
         self._truncate(self.committer.durable)
 
     def _truncate(self, count: int) -> None:
@@ -102,4 +102,4 @@ class Peer:
             self.copy.hide(self.committer.durable)
         self.master = None
         self.service.role = State.DISCOVERING
-        self.service.groups.rest()
+        self.service.groups.unload()

@@ -102,7 +102,7 @@ class Router:
 
             # The master encodes its reply for the client.
             relay = Client(master.node.store.version, send_back, lambda: None)
-            relay.speaks = request.client.speaks
+            relay.protocol_version = request.client.protocol_version
             master.service.perform(request._replace(client=relay))
 
         self._after(_FORWARD_TIMEOUT, partial(answer, None))

@@ -46,7 +46,7 @@ class Group:
         #: The highest event number that was delivered.
         self.last_number = -1
         #: The last stored checkpoint.
-        self.last_checkpoint = 0 if version.notes_what_is_not_handled else -1
+        self.last_checkpoint = 0 if version.checkpoints_first_unhandled else -1
         self.has_checkpoint = False
         #: The last event number that it read or was given.
         self.last_known = -1
@@ -77,7 +77,7 @@ class Group:
             self.last_checkpoint = self.last_number = checkpoint
             self.has_checkpoint = True
             # Some servers store the first event that was not handled. It is delivered again.
-            self._next = checkpoint if version.notes_what_is_not_handled else checkpoint + 1
+            self._next = checkpoint if version.checkpoints_first_unhandled else checkpoint + 1
         self._read()
 
     def __repr__(self) -> str:
@@ -286,7 +286,7 @@ class Group:
         lowest = min(waiting, default=self.last_number + 1)
         if lowest > self.last_number:
             return self.last_number
-        return lowest if self._version.notes_what_is_not_handled else lowest - 1
+        return lowest if self._version.checkpoints_first_unhandled else lowest - 1
 
 
 def key_of(stream: str, group: str) -> str:

@@ -12,7 +12,7 @@ from typing import Any
 from trio_extreme.embedded.groups.consumers import Message
 from trio_extreme.embedded.groups.group import Group
 from trio_extreme.embedded.groups.streams import GroupStreams
-from trio_extreme.embedded.requests.filters import make_chooser
+from trio_extreme.embedded.requests.filters import make_predicate
 from trio_extreme.embedded.storage.reading import StreamPage, StreamResult
 from trio_extreme.embedded.storage.records import LogPosition, Record
 
@@ -24,7 +24,7 @@ class LogGroup(Group):
     """A group and its consumers. `settings` are `streams.LogSettings`."""
 
     def __init__(self, settings: Any, streams: GroupStreams, clock: Callable[[], float]) -> None:
-        chooses = make_chooser(settings.filter)
+        chooses = make_predicate(settings.filter)
         self._chooses: Callable[[Record], bool] = lambda record: chooses(record) and not record.stream.startswith(_OWN)
         # The numbers of its events since the last checkpoint, ascending.
         self._numbers: list[int] = []

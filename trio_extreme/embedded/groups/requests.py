@@ -32,7 +32,7 @@ _ALL = "$all"
 class Groups:
     """All groups of a node.
 
-    Until `keep_time` is called, it uses the store's clock and its owner has to call `tick`.
+    Until `start_clock` is called, it uses the store's clock and its owner has to call `tick`.
     """
 
     def __init__(self, store: Store, hub: Hub) -> None:
@@ -53,7 +53,7 @@ class Groups:
     def __repr__(self) -> str:
         return f"<Groups: {len(self._groups)} groups, {len(self._consumers)} consumers>"
 
-    def keep_time(
+    def start_clock(
         self,
         after: Callable[[float, Callable[[], None]], None],
         clock: Callable[[], float],
@@ -73,7 +73,7 @@ class Groups:
                 with suppress(Refusal):
                     self._begin(settings)
 
-    def rest(self) -> None:
+    def unload(self) -> None:
         """Unload all groups and drop their consumers, because the node is not the master."""
         for client, correlation in self._consumers:
             client.reply(Command.SUBSCRIPTION_DROPPED, correlation)
@@ -138,7 +138,7 @@ class Groups:
 
     def may_change(self, identity: Identity | None) -> bool:
         """Return whether a user may create, update and delete groups, and replay parked events."""
-        if self._version.lets_settings_rule_groups:
+        if self._version.groups_use_settings_acl:
             return is_allowed(self._store, identity, Right.WRITE, SETTINGS_STREAM)
         return identity is not None and not identity.roles.isdisjoint((ADMINS, OPERATORS))
 
@@ -152,9 +152,9 @@ class Groups:
             reason = "Bad stream name."
         elif settings.named_consumer_strategy not in self._version.strategies:
             reason = f"Consumer strategy {settings.named_consumer_strategy} does not exist."
-        elif checks is GroupChecks.TOLD and settings.start_from < -1:
+        elif checks is GroupChecks.REFUSED and settings.start_from < -1:
             reason = "Invalid Start From position: event number must be greater than or equal to -1."
-        elif checks is GroupChecks.TOLD and is_batch_too_large:
+        elif checks is GroupChecks.REFUSED and is_batch_too_large:
             reason = "Read batch size must be less than buffer size."
         else:
             return not (checks is GroupChecks.SILENT and is_batch_too_large)

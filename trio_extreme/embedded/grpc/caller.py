@@ -30,13 +30,13 @@ class Caller(Client):
 
     def __init__(self, core: Core, call: Call) -> None:
         super().__init__(core.store.version, self._take_frame, call.cut_connection)
-        self.speaks = 1
+        self.protocol_version = 1
         self.name = call.headers.get("connection-name", "<unknown>")
         # The attributes of `FaultyConnection`.
         self.client: Client = self
         self.asked: Frame | None = None
         self.hanging_up = False
-        self.on_its_way = 0
+        self.delayed_frames = 0
         self._call = call
         self._core = core
         self._requires_leader = call.headers.get("requires-leader", "").lower() == "true"

@@ -38,7 +38,7 @@ class GrpcConnection(Http2Connection):
         #: True once the node sends nothing more.
         self.hanging_up = False
         #: The number of chunks that a fault is delaying.
-        self.on_its_way = 0
+        self.delayed_frames = 0
         self._answer = answer
         self._injector = injector
         self._calls: trio.Nursery
@@ -88,10 +88,10 @@ class GrpcConnection(Http2Connection):
     def hang_up(self) -> None:
         """Send nothing new, and close once the outbox is empty."""
         self.hanging_up = True
-        if not self.on_its_way:
+        if not self.delayed_frames:
             self.close_when_sent()
 
-    def vanish(self) -> None:
+    def go_half_open(self) -> None:
         """Make the connection half-open: end all calls without notice, and ignore the client."""
         self.hanging_up = True
         for request in list(self._requests.values()):

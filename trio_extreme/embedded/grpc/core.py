@@ -15,7 +15,7 @@ from trio_extreme.embedded.network.fault_injection import FaultInjector
 from trio_extreme.embedded.requests.acl import SYSTEM, Identity, authenticate
 from trio_extreme.embedded.service import Service
 from trio_extreme.embedded.storage.committer import Committer
-from trio_extreme.embedded.web.node_pages import Subject
+from trio_extreme.embedded.web.node_pages import NodeInfo
 from trio_extreme.grpc.calls import CallFailed, Status
 from trio_extreme.model.values import Credentials
 
@@ -26,7 +26,7 @@ class Core:
 
     service: Service
     #: The source of gossip and statistics.
-    subject: Subject
+    subject: NodeInfo
     committer: Committer
     injector: FaultInjector
     random: Random
@@ -66,7 +66,7 @@ class Core:
 
     def restart_groups(self) -> None:
         """Reload all groups from storage, and drop their consumers."""
-        self.service.groups.rest()
+        self.service.groups.unload()
         self.service.groups.load()
 
 

@@ -16,7 +16,7 @@ from trio_extreme.embedded.grpc.filters import decode_filter
 from trio_extreme.embedded.grpc.pages import LogFollower, StreamFollower, StreamNotFound, log_pages, stream_pages
 from trio_extreme.embedded.requests.acl import ALL_STREAM, is_allowed
 from trio_extreme.embedded.requests.clients import Refusal
-from trio_extreme.embedded.requests.filters import make_chooser
+from trio_extreme.embedded.requests.filters import make_predicate
 from trio_extreme.embedded.storage.log import LogReadError
 from trio_extreme.embedded.storage.metadata import Right
 from trio_extreme.embedded.storage.records import WIDE_TOMBSTONE, LogPosition
@@ -73,7 +73,7 @@ class _Reader:
         if not is_allowed(core.store, call.identity, Right.READ, self._stream):
             raise access_denied()
         try:
-            self._chooses = make_chooser(decode_filter(options, _OPTIONS))
+            self._chooses = make_predicate(decode_filter(options, _OPTIONS))
         except Refusal as error:
             raise handler_failed() from error
         structured = options.uuid_option.HasField("structured")

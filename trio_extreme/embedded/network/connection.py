@@ -65,7 +65,7 @@ class Connection:
         #: True once requests are ignored.
         self.hanging_up = False
         #: The number of frames that a fault has delayed.
-        self.on_its_way = 0
+        self.delayed_frames = 0
         self._service = service
         self._injector = injector
         self._committer = committer
@@ -118,7 +118,7 @@ class Connection:
         self.hanging_up = True
         self._scope.cancel()
 
-    def vanish(self) -> None:
+    def go_half_open(self) -> None:
         """Stop serving, but keep the stream open: the connection is half-open."""
         # A connection that was just cut must still be closed.
         self._vanished = not self._scope.cancel_called
@@ -138,13 +138,13 @@ class Connection:
                 while chunk := await self._stream.receive_some(READ_SIZE):
                     self._received += len(chunk)
                     if self._injector.stopped:
-                        await self._injector.go_on()
+                        await self._injector.wait_unpaused()
                     await self._answer(buffer.feed(chunk))
                     buffer.check()
                     if 0 < buffer.buffered < LENGTH_SIZE + HEADER_SIZE:
                         head = (head + chunk)[-buffer.buffered :]
                         _check_length(head)
-            await self._injector.go_on()
+            await self._injector.wait_unpaused()
             self.cut()
         except ProtocolError as error:
             self._service.hang_up(self.client, f"Invalid TCP frame received. Error: {error}.")
@@ -162,7 +162,7 @@ class Connection:
             if self._unsent + self._held_size > _PIECE or self._committer.is_overloaded:
                 await self._apply_back_pressure()
             elif index % _YIELD_AFTER == 0:
-                await self._injector.go_on()
+                await self._injector.wait_unpaused()
 
     async def _apply_back_pressure(self) -> None:  # noqa: ASYNC910 - only waits if frames are queued
         """Wait for the disk, to bound memory, and then yield to the writer while it makes progress.
@@ -177,12 +177,12 @@ class Connection:
         idle_turns = 0
         while self._unsent > _PIECE and idle_turns < _IDLE_TURNS:
             unsent = self._unsent
-            await self._injector.go_on()
+            await self._injector.wait_unpaused()
             idle_turns = idle_turns + 1 if self._unsent == unsent else 0
 
     async def _write(self) -> None:  # noqa: ASYNC910 - it ends with the connection
         with suppress(trio.BrokenResourceError, trio.ClosedResourceError):
-            while self._queue or self._held or self.on_its_way or not self.hanging_up:
+            while self._queue or self._held or self.delayed_frames or not self.hanging_up:
                 if self._queue:
                     await self._send_pieces(memoryview(self._pop_frames()))
                 else:
@@ -194,7 +194,7 @@ class Connection:
         for start in range(0, len(data), _PIECE):
             piece = data[start : start + _PIECE]
             if self._injector.stopped:
-                await self._injector.go_on()
+                await self._injector.wait_unpaused()
             await self._stream.send_all(piece)
             self._unsent -= len(piece)
             self._sent += len(piece)
@@ -218,14 +218,14 @@ class Connection:
         waited = 0.0
         while True:
             await trio.sleep(version.heartbeat_interval - waited)
-            await self._injector.go_on()
+            await self._injector.wait_unpaused()
             is_silent, is_idle = self._received == received, self._sent == sent
             received, sent, waited = self._received, self._sent, 0.0
             if is_silent or (is_idle and version.heartbeats_when_idle):
                 self.client.reply(Command.HEARTBEAT_REQUEST, self._random.randbytes(16))
             if is_silent:
                 await trio.sleep(version.heartbeat_timeout)
-                await self._injector.go_on()
+                await self._injector.wait_unpaused()
                 if self._received == received and not self._waits_for_disk:
                     self.cut()
                 if version.heartbeats_when_idle:
@@ -255,7 +255,7 @@ class Connection:
         while self._unsent > limit:
             sent = self._sent
             await trio.sleep(_READ_TIMEOUT)
-            await self._injector.go_on()
+            await self._injector.wait_unpaused()
             if self._sent == sent:
                 self._overflow(f"Connection pending send bytes is too large: {self._unsent}.")
                 break

@@ -29,7 +29,7 @@ class FaultyConnection(Protocol):
     is_call: bool
     asked: Frame | None
     hanging_up: bool
-    on_its_way: int
+    delayed_frames: int
 
     def queue(self, frame: bytes, /) -> None:
         """Send a frame after those that are queued."""
@@ -82,7 +82,7 @@ class FaultInjector:
         self.stopped = False
         self._paused_tasks.unpark_all()
 
-    async def go_on(self) -> None:
+    async def wait_unpaused(self) -> None:
         """Yield to other tasks, and wait while the node is paused."""
         await trio.lowlevel.checkpoint()
         while self.stopped:
@@ -165,7 +165,7 @@ class FaultInjector:
         """Queue a frame after the current delay, if there is one."""
         if self.delay:
             self._delayed.append((trio.current_time() + self.delay, connection, frame))
-            connection.on_its_way += 1
+            connection.delayed_frames += 1
             self._scheduler.after(self.delay, self._send_due)
         else:
             connection.queue(frame)
@@ -175,5 +175,5 @@ class FaultInjector:
         now = trio.current_time() if self.delay else float("inf")
         while self._delayed and self._delayed[0][0] <= now:
             _, connection, frame = self._delayed.popleft()
-            connection.on_its_way -= 1
+            connection.delayed_frames -= 1
             connection.queue(frame)

@@ -29,7 +29,7 @@ class Client:
     close: Callable[[], None]
     #: The connection name and the protocol version from IdentifyClient (docs/protocol.md, 1.3).
     name: str = ""
-    speaks: int = 0
+    protocol_version: int = 0
     #: The credentials of the last Authenticate, even if wrong, and its result. They apply to frames without their own.
     login: Credentials | None = None
     identity: Identity | None = None
@@ -37,12 +37,12 @@ class Client:
     subscriptions: dict[bytes, Any] = field(default_factory=dict)
 
     def __repr__(self) -> str:
-        return f"<Client {self.name!r}, version {self.speaks}>"
+        return f"<Client {self.name!r}, version {self.protocol_version}>"
 
     @property
     def form(self) -> Form:
         """The encoding of replies to this client."""
-        is_wide = self.speaks > 0 or not self.version.narrows_numbers
+        is_wide = self.protocol_version > 0 or not self.version.narrows_numbers
         return Form(wide=is_wide, zeros=not self.version.omits_zeros)
 
     def number(self, number: int) -> int:

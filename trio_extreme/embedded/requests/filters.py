@@ -22,7 +22,7 @@ _DOTNET_SYNTAX = re.compile(
 """Syntax that differs in .NET: named groups, references to them, and `\\z`. Character classes are skipped whole."""
 
 
-def make_chooser(filter: schema.Filter) -> Callable[[Record], bool]:
+def make_predicate(filter: schema.Filter) -> Callable[[Record], bool]:
     """Return a predicate for records, which does not follow links. Raises `Refusal` for an invalid filter.
 
     An empty filter matches everything. All prefixes count, but only the first regular expression.

@@ -11,7 +11,7 @@ from google.protobuf.message import Message
 
 from trio_extreme.embedded.requests.acl import ALL_STREAM, is_allowed
 from trio_extreme.embedded.requests.clients import COMPLETED, Request, require
-from trio_extreme.embedded.requests.filters import Search, make_chooser
+from trio_extreme.embedded.requests.filters import Search, make_predicate
 from trio_extreme.embedded.storage.encoding import Form, encode
 from trio_extreme.embedded.storage.log import LogPage, LogReadError
 from trio_extreme.embedded.storage.metadata import META, Right
@@ -133,7 +133,7 @@ class Reads:
             window = count
         # Limited so that one page cannot block the node. Clients simply continue with the next page.
         window = min(window, MAX_READ)
-        self.log(request, Search(make_chooser(message.filter), count, window, version.skips_in_transactions))
+        self.log(request, Search(make_predicate(message.filter), count, window, version.skips_in_transactions))
 
     def log(self, request: Request, search: Search | None = None) -> None:
         """Handle ReadAllEvents in either direction. Servers leave out a result of Success."""

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 from trio_extreme.embedded.requests.acl import ALL_STREAM, is_allowed
 from trio_extreme.embedded.requests.clients import Client, Request
-from trio_extreme.embedded.requests.filters import make_chooser
+from trio_extreme.embedded.requests.filters import make_predicate
 from trio_extreme.embedded.storage.encoding import Form, encode
 from trio_extreme.embedded.storage.metadata import Right
 from trio_extreme.embedded.storage.reading import MEMORY, resolve
@@ -55,7 +55,7 @@ class Hub:
     def subscribe_filtered(self, request: Request) -> None:
         """Handle FilteredSubscribeToStream, for the log or one stream."""
         message: schema.FilteredSubscribeToStream = request.message
-        self.subscribe(request, make_chooser(message.filter), message.checkpoint_interval)
+        self.subscribe(request, make_predicate(message.filter), message.checkpoint_interval)
 
     def subscribe(self, request: Request, matches: _Predicate | None = None, interval: int = _NEVER) -> None:
         """Handle SubscribeToStream. An id used twice gets events twice, and only the second can be unsubscribed."""

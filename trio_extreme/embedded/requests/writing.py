@@ -124,7 +124,7 @@ class Writes:
             reply.commit_position = 0
             return
         position = outcome.position
-        if position < 0 and self._store.version.says_where_it_was:
+        if position < 0 and self._store.version.repeats_position:
             found = self._store.storage.event(stream, outcome.last)
             position = _NOWHERE if found is None else found.position
         reply.first_event_number, reply.last_event_number = outcome.first, outcome.last

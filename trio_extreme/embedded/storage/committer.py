@@ -14,7 +14,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from functools import partial
 from pathlib import Path
-from typing import Any, Protocol, TypeAlias, TypeVar
+from typing import Any, Protocol, TypeVar
 
 import trio
 
@@ -71,24 +71,25 @@ async def open_storage(
             await run_sync(storage.close)
 
 
-MakeCommitter: TypeAlias = Callable[[Storage, RunSync, Callable[[], Awaitable[None]], Callable[[], None]], "Committer"]
-
-
 class Committer:
     """Commits what is written to a storage. In memory, everything is durable at once.
 
-    `on_commit` is called after each commit. `go_on` waits while a fault pauses the node's process.
+    `on_commit` is called after each commit. `wait_unpaused` waits while a fault pauses the node's process.
     """
 
     #: Commands of frames that depend on no write.
     exempt = SIGNS_OF_LIFE
 
     def __init__(
-        self, storage: Storage, run_sync: RunSync, go_on: Callable[[], Awaitable[None]], on_commit: Callable[[], None]
+        self,
+        storage: Storage,
+        run_sync: RunSync,
+        wait_unpaused: Callable[[], Awaitable[None]],
+        on_commit: Callable[[], None],
     ) -> None:
         self._storage = storage if isinstance(storage, SqliteStorage) else None
         self._run_sync = run_sync
-        self._go_on = go_on
+        self._go_on = wait_unpaused
         self._on_commit = on_commit
         self._failure: StorageError | None = None
         self._idle = trio.lowlevel.ParkingLot()

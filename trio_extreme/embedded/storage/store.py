@@ -189,7 +189,7 @@ class Store:
         current = self.last_number(stream)
         if outcome := self._check(stream, current, expected, [self.new_id()]):
             return outcome
-        if not (hard or self.version.deletes_what_never_was or self._has_existed(stream)):
+        if not (hard or self.version.deletes_missing_streams or self._has_existed(stream)):
             return Refused(schema.OperationResult.WrongExpectedVersion, current)
         batch = Batch(self.storage)
         if hard:

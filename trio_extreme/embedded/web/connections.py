@@ -44,15 +44,15 @@ class HttpStream(trio.abc.Stream):
         if not self._first:
             data = await self._stream.receive_some(max_bytes)
             if self._injector.stopped:
-                await self._injector.go_on()
+                await self._injector.wait_unpaused()
             return data
-        await self._injector.go_on()
+        await self._injector.wait_unpaused()
         first, self._first = self._first[:max_bytes], b"" if max_bytes is None else self._first[max_bytes:]
         return first
 
     async def send_all(self, data: bytes | bytearray | memoryview) -> None:
         if self._injector.stopped:
-            await self._injector.go_on()
+            await self._injector.wait_unpaused()
         await self._stream.send_all(data)
 
     async def wait_send_all_might_not_block(self) -> None:
@@ -108,7 +108,7 @@ class HttpConnections:
             self._committer.fail(error)
             return Response(500)  # noqa: ASYNC910 - sending it is a checkpoint
         except NeverAnswered:
-            await trio.sleep(_GIVE_UP if self._web.rules.gives_up else _FOREVER)
+            await trio.sleep(_GIVE_UP if self._web.rules.times_out else _FOREVER)
             return self._web.empty(408)
         if self._web.reads_log(request):
             await self._committer.wait_durable()

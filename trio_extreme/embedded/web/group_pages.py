@@ -14,7 +14,7 @@ from trio_extreme.embedded.requests.acl import ADMINS, OPERATORS
 from trio_extreme.embedded.requests.clients import Client
 from trio_extreme.embedded.service import Service
 from trio_extreme.embedded.storage.records import WIDE_TOMBSTONE
-from trio_extreme.embedded.web.http import ANY_USER, ANYBODY, JSON, Visit, Web, as_json, plain
+from trio_extreme.embedded.web.http import ANY_USER, ANYBODY, JSON, PageRequest, Web, as_json, plain
 from trio_extreme.net.http import Response
 
 _CONFIG = {
@@ -44,7 +44,7 @@ class GroupPages:
         self._version = version = service.store.version
         self._web = web
         self._peer_of = peer_of
-        see = ANYBODY if version.opens_administration else ANY_USER
+        see = ANYBODY if version.has_public_administration else ANY_USER
         web.add("GET", "/subscriptions", self.all, roles=see)
         web.add("GET", "/subscriptions/{stream}", self.of_stream, roles=see)
         web.add("GET", "/subscriptions/{stream}/{group}/info", self.details, roles=see)
@@ -55,18 +55,18 @@ class GroupPages:
             web.add("GET", events, self.all, roles=see, kinds=())
         web.add("POST", "/subscriptions/{stream}/{group}", lambda _: web.empty(501), roles=replay, reads_json=True)
 
-    def all(self, visit: Visit) -> Response:
+    def all(self, visit: PageRequest) -> Response:
         return as_json([self._summary(group, visit) for group in self._groups.all()])
 
-    def of_stream(self, visit: Visit) -> Response:
+    def of_stream(self, visit: PageRequest) -> Response:
         """List the groups of a stream. The status is 404 if it never had one."""
         stream = visit.parts["stream"]
         found = [self._summary(group, visit) for group in self._groups.all() if group.stream == stream]
         return as_json(found, status=200 if found or self._groups.had_group(stream) else 404)
 
-    def replay(self, visit: Visit) -> Response:
+    def replay(self, visit: PageRequest) -> Response:
         group = self._groups.find(visit.parts["stream"], visit.parts["group"])
-        stop_at = visit.query.get("stopAt") if self._version.replays_some else None
+        stop_at = visit.query.get("stopAt") if self._version.supports_stop_at else None
         if stop_at is not None and not (re.fullmatch("[0-9]{1,100}", stop_at) and int(stop_at) < WIDE_TOMBSTONE):
             return plain(400, "stopAt should be a properly formed positive long")
         if not self._groups.may_change(visit.identity):
@@ -82,7 +82,7 @@ class GroupPages:
         members = {"correlationId": str(UUID(bytes=self._store.new_id())), "reason": reason, "result": result}
         return self._web.document("groups", members)
 
-    def _summary(self, group: Group, visit: Visit) -> dict[str, Any]:
+    def _summary(self, group: Group, visit: PageRequest) -> dict[str, Any]:
         stream, name = quote(group.stream, safe=""), quote(group.settings.subscription_group_name, safe="")
         here = self._web.url(visit, f"/subscriptions/{stream}/{name}")
         parked = self._web.url(visit, f"/streams/%24persistentsubscription-{stream}::{name}-parked")
@@ -104,7 +104,7 @@ class GroupPages:
     def _positions(self, group: Group) -> dict[str, Any]:
         checkpoint = group.last_checkpoint if group.has_checkpoint else -1
         known = group.last_known
-        if not self._version.tells_parked:
+        if not self._version.counts_parked:
             return {"lastProcessedEventNumber": checkpoint, "lastKnownEventNumber": known}
         return {
             "lastProcessedEventNumber": max(checkpoint, 0),
@@ -113,7 +113,7 @@ class GroupPages:
             "lastKnownEventPosition": str(known) if known >= 0 else None,
         }
 
-    def details(self, visit: Visit) -> Response:
+    def details(self, visit: PageRequest) -> Response:
         group = self._groups.find(visit.parts["stream"], visit.parts["group"])
         if group is None:
             return plain(404, "", kind=JSON)
@@ -133,7 +133,7 @@ class GroupPages:
         }
         if self._version.counts_outstanding:
             document["outstandingMessagesCount"] = len(group.outstanding)
-        if self._version.tells_parked:
+        if self._version.counts_parked:
             document["parkedMessageCount"] = group.parked
             config["startPosition"] = str(config["startFrom"])
         return as_json(document)
@@ -148,5 +148,5 @@ class GroupPages:
             "extraStatistics": [],
             "availableSlots": consumer.room,
             "inFlightMessages": consumer.size - consumer.room,
-            **({"connectionName": consumer.client.name} if self._version.replays_some else {}),
+            **({"connectionName": consumer.client.name} if self._version.supports_stop_at else {}),
         }

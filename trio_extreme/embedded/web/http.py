@@ -1,6 +1,6 @@
 """Routing and authentication for the web interface (docs/protocol.md, 5).
 
-A page is a function from a `Visit` to a `Response`, registered with `Web.add`.
+A page is a function from a `PageRequest` to a `Response`, registered with `Web.add`.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ ANYBODY: frozenset[str] = frozenset()
 ANY_USER = frozenset((EVERYONE,))
 
 
-class Visit(NamedTuple):
+class PageRequest(NamedTuple):
     """One request for a page."""
 
     request: Request
@@ -43,7 +43,7 @@ class Visit(NamedTuple):
     content_type: str
 
 
-Page: TypeAlias = Callable[[Visit], Response]
+Page: TypeAlias = Callable[[PageRequest], Response]
 
 
 class _Route(NamedTuple):
@@ -170,10 +170,10 @@ class Web:
         for accepted in accept.split(","):
             for kind in route.kinds:
                 if accepted.partition(";")[0].strip() in (kind, "*/*"):
-                    return route.page(Visit(request, parts, query, identity, kind))
+                    return route.page(PageRequest(request, parts, query, identity, kind))
         return self.empty(406)
 
-    def url(self, visit: Visit, path: str) -> str:
+    def url(self, visit: PageRequest, path: str) -> str:
         """Return the URL of a path, with the host name that the client used."""
         return f"{self._scheme}://{visit.request.header('host') or ''}{path}"
 

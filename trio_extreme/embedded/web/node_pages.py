@@ -11,7 +11,7 @@ from xml.sax.saxutils import escape
 from trio_extreme.embedded.cluster.gossip import Endpoints, Member, encode_gossip, encode_time
 from trio_extreme.embedded.requests.clients import NeverAnswered
 from trio_extreme.embedded.service import Service
-from trio_extreme.embedded.web.http import ANY_USER, ANYBODY, JSON, TEXT, XML, Visit, Web, as_json, plain
+from trio_extreme.embedded.web.http import ANY_USER, ANYBODY, JSON, TEXT, XML, PageRequest, Web, as_json, plain
 from trio_extreme.net.http import Response
 
 _PING = "Ping request successfully handled"
@@ -29,7 +29,7 @@ class Traffic(NamedTuple):
     is_secure: bool = False
 
 
-class Subject(Protocol):
+class NodeInfo(Protocol):
     """The part of `Node` that these pages describe."""
 
     started: int
@@ -46,7 +46,7 @@ class Subject(Protocol):
 class NodePages:
     """The pages about one node. `/gossip` answers only if `gossips` is true."""
 
-    def __init__(self, service: Service, subject: Subject, web: Web, *, gossips: bool) -> None:
+    def __init__(self, service: Service, subject: NodeInfo, web: Web, *, gossips: bool) -> None:
         self._service = service
         self._version = service.store.version
         self._node = subject
@@ -58,18 +58,18 @@ class NodePages:
         web.add("GET", "/ping", self.ping, kinds=kinds, reads_log=False)
         web.add("GET", "/", partial(self._redirect, "index.html"), reads_log=False)
         web.add("GET", "/projections", partial(self._redirect, "projections.htm"), reads_log=False)
-        for_statistics = ANYBODY if self._version.opens_statistics else ANY_USER
+        for_statistics = ANYBODY if self._version.has_public_statistics else ANY_USER
         web.add("GET", "/stats", lambda _: as_json(statistics_of(service, subject)), roles=for_statistics)
         web.add("GET", "/stats/tcp", self.connections, roles=for_statistics)
         web.add("GET", "/stats/replication", _never_answer, roles=for_statistics)
         web.add("GET", "/streams/{stream}", self.stream, roles=ANY_USER)
 
-    def gossip(self, visit: Visit) -> Response:
+    def gossip(self, visit: PageRequest) -> Response:
         document = encode_gossip(self._node.members(), self._node.endpoints, self._version)
         kind = visit.content_type
         return _as_xml("ClusterInfoDto", document) if kind == XML else as_json(document, kind=kind)
 
-    def info(self, visit: Visit) -> Response:
+    def info(self, visit: PageRequest) -> Response:
         projects = self._service.projections is not None
         state = self._service.state.name_at(self._version).lower()
         document: dict[str, Any] = {"esVersion": f"{self._version.name}.0", "state": state}
@@ -81,27 +81,27 @@ class NodePages:
         # Servers send JSON for every content type.
         return as_json(document, kind=visit.content_type)
 
-    def ping(self, visit: Visit) -> Response:
+    def ping(self, visit: PageRequest) -> Response:
         if visit.content_type == TEXT:
             return plain(200, f"Text: {_PING}")
         if visit.content_type == XML:
             return _as_xml("TextMessage", {"Text": _PING})
         return as_json(self._web.document("ping", {"text": _PING}))
 
-    def _redirect(self, page: str, _: Visit) -> Response:
+    def _redirect(self, page: str, _: PageRequest) -> Response:
         return plain(302, "Moved", ("location", f"{self._node.web_address}/web/{page}"))
 
-    def stream(self, visit: Visit) -> Response:
+    def stream(self, visit: PageRequest) -> Response:
         """`/streams/NAME`: 200 if the stream exists. Servers also show its events."""
         store, stream = self._service.store, visit.parts["stream"]
         exists = store.last_number(stream) >= 0 and not store.is_soft_deleted(stream)
         return as_json({"streamId": stream}) if exists else self._web.empty(404)
 
-    def connections(self, _: Visit) -> Response:
+    def connections(self, _: PageRequest) -> Response:
         return as_json([_describe_connection(traffic) for traffic in self._node.traffic()])
 
 
-def statistics_of(service: Service, subject: Subject) -> dict[str, Any]:
+def statistics_of(service: Service, subject: NodeInfo) -> dict[str, Any]:
     """Return the document of `/stats`: the statistics of a server that also apply to the node."""
     end = service.store.log.end
     received, sent = subject.traffic_of_all()
@@ -116,7 +116,7 @@ def statistics_of(service: Service, subject: Subject) -> dict[str, Any]:
     return {"proc": process, "es": {"checksum": end, "checksumNonFlushed": end}}
 
 
-def _never_answer(_: Visit) -> Response:
+def _never_answer(_: PageRequest) -> Response:
     raise NeverAnswered
 
 

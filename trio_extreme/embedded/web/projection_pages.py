@@ -13,7 +13,7 @@ from trio_extreme.embedded.requests.acl import ADMINS, OPERATORS
 from trio_extreme.embedded.storage.metadata import dump
 from trio_extreme.embedded.storage.records import LogPosition
 from trio_extreme.embedded.storage.store import Store
-from trio_extreme.embedded.web.http import ANY_USER, ANYBODY, JSON, Visit, Web, as_json, may_see, plain
+from trio_extreme.embedded.web.http import ANY_USER, ANYBODY, JSON, PageRequest, Web, as_json, may_see, plain
 from trio_extreme.net.http import Response
 
 _JAVASCRIPT = "application/javascript"
@@ -36,8 +36,8 @@ class ProjectionPages:
         self._store = store
         self._web = web
         self._version = version = store.version
-        see = ANYBODY if version.opens_administration else ANY_USER
-        self._command_roles = frozenset((ADMINS, OPERATORS) if version.lets_operators_project else (ADMINS,))
+        see = ANYBODY if version.has_public_administration else ANY_USER
+        self._command_roles = frozenset((ADMINS, OPERATORS) if version.ops_manage_projections else (ADMINS,))
         # The standard projections are all continuous.
         for kind in ("any", "all-non-transient", "continuous"):
             web.add("GET", f"/projections/{kind}", self.all, roles=see)
@@ -47,17 +47,17 @@ class ProjectionPages:
             web.add("GET", "/projection/{name}" + page, partial(self._show, page), roles=see)
         web.add("GET", "/projection/{name}/query", partial(self._show, "/query"), roles=see, kinds=(JSON, _JAVASCRIPT))
         if version.web.messages["config"][0]:
-            configure = ANYBODY if version.opens_administration else self._command_roles
+            configure = ANYBODY if version.has_public_administration else self._command_roles
             web.add("GET", "/projection/{name}/config", partial(self._show, "/config"), roles=configure)
         commands = {"enable": projections.enable, "disable": projections.disable, "reset": projections.reset}
         for name, act in commands.items():
             web.add("POST", f"/projection/{{name}}/command/{name}", partial(self._command, act), roles=see)
 
-    def all(self, visit: Visit) -> Response:
+    def all(self, visit: PageRequest) -> Response:
         states = filter(None, map(self._projections.state, MAKE_LINK))
         return as_json({"projections": [self._describe(state, visit) for state in states]})
 
-    def _show(self, page: str, visit: Visit) -> Response:
+    def _show(self, page: str, visit: PageRequest) -> Response:
         """Show a page about one projection. The standard ones have no source code, state or result."""
         state = self._projections.state(visit.parts["name"])
         if state is None:
@@ -72,7 +72,7 @@ class ProjectionPages:
         document = self._describe(state, visit)
         return as_json({"projections": [document]} if page == "/statistics" else document)
 
-    def _command(self, act: Callable[[ProjectionState], None], visit: Visit) -> Response:
+    def _command(self, act: Callable[[ProjectionState], None], visit: PageRequest) -> Response:
         """Start, stop or reset one projection."""
         if not may_see(visit.identity, self._command_roles):
             return plain(401, "Not authorized", ("www-authenticate", self._version.web.page_challenge))
@@ -82,7 +82,7 @@ class ProjectionPages:
         act(state)
         return as_json(self._web.document("projections", {"name": state.name}))
 
-    def _describe(self, state: ProjectionState, visit: Visit) -> dict[str, Any]:
+    def _describe(self, state: ProjectionState, visit: PageRequest) -> dict[str, Any]:
         here = self._web.url(visit, f"/projection/{state.name}")
         return {
             **figures_of(self._projections, self._store, state),

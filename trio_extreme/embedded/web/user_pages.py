@@ -13,7 +13,7 @@ from trio_extreme.embedded.requests.accounts import Stored, Unwritable
 from trio_extreme.embedded.requests.acl import ADMINS
 from trio_extreme.embedded.requests.clients import NeverAnswered
 from trio_extreme.embedded.service import Service
-from trio_extreme.embedded.web.http import ANY_USER, ANYBODY, Page, Visit, Web, as_json, may_see
+from trio_extreme.embedded.web.http import ANY_USER, ANYBODY, Page, PageRequest, Web, as_json, may_see
 from trio_extreme.errors import InvalidArgument
 from trio_extreme.model.values import Credentials, utf8_size
 from trio_extreme.net.http import Response
@@ -32,7 +32,7 @@ class UserPages:
         self._web = web
         self._version = version = service.store.version
         # Older servers check rights only for changes, and do so inside the page.
-        admins, users = (ANYBODY, ANYBODY) if version.opens_administration else (ONLY_ADMINS, ANY_USER)
+        admins, users = (ANYBODY, ANYBODY) if version.has_public_administration else (ONLY_ADMINS, ANY_USER)
         for path in ("/users/", "/users") if version.web.allows_short_users else ("/users/",):
             web.add("GET", path, self.all, roles=admins)
             web.add("POST", path, partial(self._catch_errors, self.create), roles=admins, reads_json=True)
@@ -51,16 +51,16 @@ class UserPages:
         page = partial(self._catch_errors, self.change_password)
         web.add("POST", "/users/{login}/command/change-password", page, roles=users, reads_json=True)
 
-    def all(self, visit: Visit) -> Response:
+    def all(self, visit: PageRequest) -> Response:
         return self._answer("Success", {"data": [self._describe(one, visit) for one in self._accounts.all()]}, _ALL)
 
-    def one(self, visit: Visit) -> Response:
+    def one(self, visit: PageRequest) -> Response:
         account = self._accounts.find(visit.parts["login"])
         if account is None:
             return self._answer("NotFound", {"data": None}, _ONE)
         return self._answer("Success", {"data": self._describe(account, visit)}, _ONE)
 
-    def current(self, visit: Visit) -> Response:
+    def current(self, visit: PageRequest) -> Response:
         """Show the authenticated user."""
         if visit.identity is None:
             return self._answer("Unauthorized", {"data": None}, _CURRENT)
@@ -70,7 +70,7 @@ class UserPages:
         data = self._encode(account, encode_time(account.changed, zone="+00:00"))
         return self._answer("Success", {"data": data}, _CURRENT)
 
-    def create(self, visit: Visit) -> Response:
+    def create(self, visit: PageRequest) -> Response:
         """Add a user. This also succeeds if the user exists with the same password."""
         body = _Body(visit)
         login = body.text("loginName")
@@ -83,10 +83,10 @@ class UserPages:
         there = ("location", self._web.url(visit, f"/users/{quote(login, safe='')}"))
         return self._answer("Success", {"loginName": login}, 0, there, status=201)
 
-    def change_password(self, visit: Visit) -> Response:
+    def change_password(self, visit: PageRequest) -> Response:
         """Set a password after checking the old one. Later servers let users change only their own."""
         login = visit.parts["login"]
-        if self._version.owns_passwords and (visit.identity is None or visit.identity.login != login):
+        if self._version.changes_own_password_only and (visit.identity is None or visit.identity.login != login):
             return self._web.deny()
         body = _Body(visit)
         current, password = body.password("currentPassword"), body.password("newPassword")
@@ -99,7 +99,7 @@ class UserPages:
         self._accounts.set_password(account, password)
         return self._result(login, "Success")
 
-    def _change(self, action: str, visit: Visit) -> Response:
+    def _change(self, action: str, visit: PageRequest) -> Response:
         """Apply an action that needs an admin to the account named in the path."""
         login = visit.parts["login"]
         if not may_see(visit.identity, ONLY_ADMINS):
@@ -121,7 +121,7 @@ class UserPages:
             self._accounts.update(account, logs_out=action == "disable", is_disabled=action == "disable")
         return self._result(login, "Success")
 
-    def _catch_errors(self, page: Page, visit: Visit) -> Response:
+    def _catch_errors(self, page: Page, visit: PageRequest) -> Response:
         try:
             return page(visit)
         except (_BadBody, InvalidArgument):
@@ -130,7 +130,7 @@ class UserPages:
         except Unwritable:
             return self._answer("Error", {}, 0)
 
-    def _describe(self, account: Stored, visit: Visit) -> dict[str, Any]:
+    def _describe(self, account: Stored, visit: PageRequest) -> dict[str, Any]:
         """Return an account, with links to everything that can be done to it."""
         # .NET leaves existing escapes alone.
         login = re.sub("%(?![0-9A-Fa-f]{2})", "%25", account.login.replace("\\", "/"))
@@ -177,7 +177,7 @@ class _BadBody(Exception):
 class _Body:
     """The members of a request's JSON object. Names are case-insensitive."""
 
-    def __init__(self, visit: Visit) -> None:
+    def __init__(self, visit: PageRequest) -> None:
         try:
             document = json.loads(visit.request.body)
         except (ValueError, RecursionError):

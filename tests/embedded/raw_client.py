@@ -132,7 +132,7 @@ class Clock:
 
 
 @dataclass
-class Desk:
+class Server:
     """A `Service` without a network, which answers synchronously."""
 
     version: str | ServerVersion = "4.1.1"
@@ -150,7 +150,7 @@ class Desk:
     def new_caller(self):
         return Caller(self.service.receive, self.store.version)
 
-    def hear(self, command, message=b"", credentials=None):
+    def ask_as_new_client(self, command, message=b"", credentials=None):
         """Send a request as a new client, and return the first reply."""
         return self.new_caller().ask(command, message, credentials)
 
@@ -197,7 +197,7 @@ class Desk:
 
 
 class Caller:
-    """One client of a `Desk`. `replies` are its unread frames."""
+    """One client of a `Server`. `replies` are its unread frames."""
 
     def __init__(self, receive, version):
         self.replies = deque()
@@ -211,13 +211,13 @@ class Caller:
     def _close(self):
         self.hung_up = True
 
-    def tell(self, data):
+    def send(self, data):
         for frame in FrameBuffer().feed(data):
             self._receive(self.client, frame)
 
     def ask(self, command, message=b"", credentials=None):
         assert not self.replies, "an earlier reply was not looked at"
-        self.tell(pack(command, message, credentials))
+        self.send(pack(command, message, credentials))
         return self.replies.popleft()
 
     def pushed(self):
@@ -226,7 +226,7 @@ class Caller:
         return [self.replies.popleft().message.event for _ in range(len(self.replies))]
 
 
-class Talk:
+class RawClient:
     """One connection over a stream."""
 
     def __init__(self, stream):
@@ -234,10 +234,10 @@ class Talk:
         self._buffer = FrameBuffer()
         self._replies = deque()
 
-    async def tell(self, command, message=b"", credentials=None):
+    async def send(self, command, message=b"", credentials=None):
         await self.stream.send_all(pack(command, message, credentials))
 
-    async def hear(self):
+    async def receive(self):
         """Return the next frame, or None if the node has hung up."""
         while not self._replies:
             chunk = await self.stream.receive_some()
@@ -247,36 +247,36 @@ class Talk:
         return self._replies.popleft()
 
     async def ask(self, command, message=b"", credentials=ADMIN):
-        await self.tell(command, message, credentials)
-        return await self.hear()
+        await self.send(command, message, credentials)
+        return await self.receive()
 
-    async def hear_for(self, seconds):
+    async def receive_for(self, seconds):
         """Return the frames that arrive within `seconds`, followed by None if the node hangs up."""
-        heard = []
+        received = []
         with trio.move_on_after(seconds):
             while True:
-                heard.append(await self.hear())
-                if heard[-1] is None:
+                received.append(await self.receive())
+                if received[-1] is None:
                     break
-        return heard
+        return received
 
 
-async def talk_to(node):
+async def connect_raw(node):
     """A connection in memory."""
-    return Talk(await node.connect(node.host, node.port))
+    return RawClient(await node.connect(node.host, node.port))
 
 
-async def talk_through_socket(node):
-    return Talk(await trio.open_tcp_stream(node.host, node.port))
+async def connect_raw_socket(node):
+    return RawClient(await trio.open_tcp_stream(node.host, node.port))
 
 
-async def is_alive(talk):
-    reply = await talk.ask(Command.PING, b"echo")
+async def is_alive(raw):
+    reply = await raw.ask(Command.PING, b"echo")
     return reply is not None and reply.message == b"echo"
 
 
-async def assert_ended(talk):
+async def assert_ended(raw):
     """Assert that the socket was closed or reset."""
     with suppress(trio.BrokenResourceError):
-        assert await talk.hear() is None
-    await talk.stream.aclose()
+        assert await raw.receive() is None
+    await raw.stream.aclose()
