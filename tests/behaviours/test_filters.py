@@ -3,7 +3,7 @@
 import pytest
 import trio
 
-from tests.behaviours.consuming import assert_silent, connected, next_item
+from tests.behaviours.consuming import assert_silent, connected, next_item, take_items, take_items_until
 from tests.support.helpers import new_events
 from trio_extreme import (
     BadRequest,
@@ -163,3 +163,18 @@ async def test_a_reconnect_does_not_search_the_log_again(node):
             assert item.stream == "rare"
             # A thousand events would be more.
             assert conn.statistics().bytes_received - before < 10_000
+
+
+async def test_the_first_live_checkpoint_on_an_empty_log_is_reported(conn):
+    async with conn.subscribe_all(filter=Filter.by_stream("rare")) as events:
+        await take_items_until(events, CaughtUp())
+        written = []
+        for _ in range(21):
+            written.append(await conn.append("other", new_events(500)))
+            with trio.move_on_after(5):
+                [notice] = await take_items(events, 1)
+                break
+        else:
+            pytest.fail("no Checkpoint came within 10,500 events")
+    assert isinstance(notice, Checkpoint)
+    assert notice.position > written[0].position

@@ -199,9 +199,10 @@ async def test_after_an_unreadable_last_record_pages_are_read_up_to_the_next_pus
         if filters:
             server.send_bytes(server.checkpoint(server.subscriptions[0], 20))
         await settle()
-        assert consumer.seen[3:] == [10]
+        checkpoints = [between(30, 0)] if filters else []
+        assert consumer.seen[3:] == [10, *checkpoints]
         await write(server, "yes")
-        assert consumer.seen[3:] == [10, 30]
+        assert consumer.seen[3:] == [10, *checkpoints, 30]
     assert server.commands().count(SUBSCRIBE_FILTERED if filters else SUBSCRIBE) == 1
 
 

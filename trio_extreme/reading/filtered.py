@@ -71,6 +71,8 @@ class FilteredSubscription(CatchUpSubscription[LogEvent]):
     """
 
     _log_pager = FilteredPager
+    # Set if a checkpoint of the server has to wait until pages have been read up to it.
+    _checkpoint_due = False
 
     @property
     def _filtered(self) -> FilteredCatchUpPosition:
@@ -103,7 +105,8 @@ class FilteredSubscription(CatchUpSubscription[LogEvent]):
 
     def _go_live(self) -> None:
         assert self._mailbox is not None
-        if not self._mailbox.ended and not self._caught_up_reported:
+        if not self._mailbox.ended and (self._checkpoint_due or not self._caught_up_reported):
+            self._checkpoint_due = False
             self._report_checkpoint(0)
         super()._go_live()
 
@@ -122,5 +125,6 @@ class FilteredSubscription(CatchUpSubscription[LogEvent]):
             self._handle_end(error, correlation)
             return
         if self._filtered.skip_to(position):
+            self._checkpoint_due = True
             self._fill_gap()
         self._report_checkpoint(0)
