@@ -19,6 +19,7 @@ from trio_extreme import (
     Retry,
     Skip,
     SqliteCheckpoints,
+    Stop,
 )
 
 
@@ -132,7 +133,7 @@ async def test_invalid_policies_and_other_arguments_are_refused(conn):
         (partial(FanoutListener, conn, "", Seen()), "stream must be a non-empty string"),
         (partial(Retry, 0), "times must be 1 or more"),
         (partial(Retry, None), "times must be 1 or more"),
-        (partial(Retry, then=Skip), "then must be Skip(), Park(…), Stop() or None"),
+        (partial(Retry, then="skip"), "then must be Skip(), Park(…), Stop() or None"),
         (partial(Retry, 3, backoff=60), "backoff must be between 0 and max_backoff (30.0 seconds), not 60"),
         (partial(Park, ""), "stream must be a non-empty string"),
     ):
@@ -142,3 +143,8 @@ async def test_invalid_policies_and_other_arguments_are_refused(conn):
     for stream, written in (("people", "x"), ("people", Position(1, 1)), (ALL, 1)):
         with pytest.raises(InvalidArgument, match="written"):
             await listen(conn, Seen(), stream).reached(written)
+
+
+@pytest.mark.parametrize("policy", [Skip, Stop])
+def test_retry_accepts_the_class_of_a_policy(policy):
+    assert Retry(then=policy).then == policy()

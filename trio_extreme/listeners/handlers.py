@@ -8,7 +8,7 @@ from dis import get_instructions
 from enum import Enum
 from inspect import isasyncgenfunction, iscoroutinefunction, isfunction, isgeneratorfunction, ismethod, signature
 from itertools import pairwise
-from typing import Any, Final, TypeAlias, TypeVar
+from typing import Any, Final, TypeAlias, TypeVar, cast
 
 from trio_extreme.errors import InvalidArgument
 from trio_extreme.listeners.sqlite_checkpoints import SqliteTransaction
@@ -149,6 +149,10 @@ class Retry:
     def __post_init__(self) -> None:
         if not is_count(self.times):
             raise InvalidArgument(f"times must be 1 or more, not {self.times!r}")
+        for policy in (Skip, Stop):
+            # Released programs may pass the class.
+            if cast("object", self.then) is policy:
+                object.__setattr__(self, "then", policy())
         if not isinstance(self.then, Skip | Stop | Park | None):
             raise InvalidArgument(f"then must be Skip(), Park(…), Stop() or None, not {self.then!r}")
         if not 0 <= self.backoff <= self.max_backoff:
