@@ -7,6 +7,8 @@ from unittest.mock import AsyncMock
 import pytest
 
 from tests.cli.shell import run_on_terminal
+from tests.embedded.securing import make_tls_contexts
+from trio_extreme.cli.shared.target import http_get
 
 TIMEOUTS = "connect_timeout=0.3&identify_timeout=0.2&attempt_timeout=3&gossip_timeout=0.5"
 
@@ -120,3 +122,11 @@ def test_ping_prints_a_line_for_each_answer(cli, server):
     lines = cli("ping --count 3 --interval 0").json_lines()
     assert [line["number"] for line in lines] == [1, 2, 3]
     assert all(0 < line["seconds"] < 5 and line["host"] == "127.0.0.1" for line in lines)
+
+
+def test_the_state_of_a_grpc_server_is_requested_with_http_1(cli, start_server, monkeypatch):
+    """The embedded node would answer anyway, but servers insist on the negotiated protocol."""
+    server = start_server(version="26.1", http_tls=make_tls_contexts().server)
+    monkeypatch.setattr("trio_extreme.cli.doctor.http_get", get := AsyncMock(wraps=http_get))
+    assert "26.1" in last_message(cli("doctor", f"esdb://127.0.0.1:{server.http_port}?tlsVerifyCert=false"))
+    assert get.call_args.args[0].selected_alpn_protocol() == "http/1.1"

@@ -41,7 +41,7 @@ NAMES = [
     ("$$", r"stream must not be '\$\$': servers"),
 ]
 STREAMS = [*NAMES, ("$all", r"stream must not be '\$all': use read_all\(\).*subscribe_all_live\(\)")]
-GROUP_STREAMS = [*NAMES, ("$all", r"stream must not be '\$all': over TCP")]
+GROUP_STREAMS = [*NAMES, ("$all", r"stream must not be '\$all': this client")]
 OWNERS = [*NAMES, ("$$s", r"stream must be 's', not '\$\$s', which holds its metadata"), ("$$$all", r"be '\$all'")]
 
 

@@ -29,7 +29,7 @@ from trio_extreme.errors import ProjectionsNotRunning, TrioExtremeError
 from trio_extreme.model.filters import Filter
 from trio_extreme.model.groups import PersistentSettings
 from trio_extreme.model.nodes import join_address
-from trio_extreme.model.settings import Settings
+from trio_extreme.model.settings import Settings, web_tls_of
 from trio_extreme.model.values import ALL, END
 from trio_extreme.net.nursery import open_plain_nursery
 
@@ -187,4 +187,4 @@ async def _list_uncopied(source: Target, target: Target, groups: Iterable[Uncopi
 
 
 def _web_address(server: Target) -> str:
-    return f"{'https' if server.settings.web_tls else 'http'}://{join_address(*server.settings.web_endpoint)}"
+    return f"{'https' if web_tls_of(server.settings) else 'http'}://{join_address(*server.settings.web_endpoint)}"

@@ -152,7 +152,7 @@ class _Steps:
         discovery = Discovery(as_cluster(settings), connect_tcp, Random(0))  # noqa: S311 - there is only one
         (asked, *_) = await discovery.seeds()
         host, port = asked.seed.host, asked.seed.port
-        web = settings.replace(tls=asked.tls or None, connect_timeout=settings.gossip_timeout)
+        web = settings.replace(tls=asked.tls or None, grpc=False, connect_timeout=settings.gossip_timeout)
         stream = await open_stream(web, connect_tcp, self.node._replace(host=host, port=port, name=asked.name))
         try:
             with trio.fail_after(settings.gossip_timeout):

@@ -30,7 +30,7 @@ from trio_extreme.errors import (
 )
 from trio_extreme.model.admin import ProjectionDetails, UserDetails
 from trio_extreme.model.groups import GroupDetails, GroupSummary
-from trio_extreme.model.settings import Settings, seeds_of
+from trio_extreme.model.settings import Settings, web_tls_of
 from trio_extreme.model.values import MAX_NUMBER, Credentials, check_credentials, check_integer, utf8_size
 from trio_extreme.net.http import Headers, Redirected, Request, Response, exchange
 from trio_extreme.net.transport import Connect, connect_tcp
@@ -82,9 +82,7 @@ class Admin:
 
     def __init__(self, settings: Settings, connect: Connect) -> None:
         host, port = settings.web_endpoint
-        tls = settings.web_tls
-        if settings.nodes and not settings.http_host and (is_https := seeds_of(settings)[0].tls) is not None:
-            tls = is_https and (tls or settings.tls or True)
+        tls = web_tls_of(settings)
         # With `grpc`, the TLS handshake would negotiate HTTP/2.
         self._settings = settings.replace(host=host, port=port, nodes=(), cluster_dns="", tls=tls, grpc=False)
         self._connect = connect

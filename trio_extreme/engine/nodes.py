@@ -25,7 +25,7 @@ from trio_extreme.errors import (
     TrioExtremeError,
 )
 from trio_extreme.model.nodes import Endpoint, Seed, join_address, map_endpoint
-from trio_extreme.model.settings import Settings, seeds_of
+from trio_extreme.model.settings import Settings, seeds_of, web_tls_of
 from trio_extreme.net.http import Request, exchange
 from trio_extreme.net.transport import Address, Connect, Tls, start_tls
 from trio_extreme.operations.gossip import TARGET, Member, choose, explain_no_choice, read_gossip, unknown_states
@@ -184,7 +184,7 @@ class Discovery:
             seeds = seeds_of(settings)
         addresses = []
         for seed in seeds:
-            tls = settings.web_tls if seed.tls is None else seed.tls and (settings.web_tls or settings.tls or True)
+            tls = web_tls_of(settings, seed)
             name = settings.tls_server_name or settings.cluster_dns or seed.host
             addresses.append(SeedAddress(seed._replace(tls=bool(tls)), name, tls))
         self._rng.shuffle(addresses)

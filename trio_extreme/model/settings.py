@@ -271,6 +271,15 @@ def seeds_of(settings: Settings) -> tuple[Seed, ...]:
     return cast("tuple[Seed, ...]", settings.nodes)
 
 
+def web_tls_of(settings: Settings, seed: Seed | None = None) -> bool | ssl.SSLContext:
+    """Return the TLS for a seed, by default for `web_endpoint`. A seed's own scheme overrides the settings."""
+    if seed is None and settings.nodes and not settings.http_host:
+        seed = seeds_of(settings)[0]
+    if seed is None or seed.tls is None:
+        return settings.web_tls
+    return seed.tls and (settings.web_tls or settings.tls or True)
+
+
 @cache
 def _fields_of(annotation: str) -> list[str]:
     return [field.name for field in fields(Settings) if field.type == annotation]

@@ -51,7 +51,7 @@ def refuse_harmful_stream(stream: str) -> None:
 def check_stream_of_group(stream: str) -> str:
     """Accept the name of a stream that can have groups."""
     if stream == ALL:
-        raise InvalidArgument(f"stream must not be {ALL!r}: over TCP only streams have groups")
+        raise InvalidArgument(f"stream must not be {ALL!r}: this client supports groups only on streams")
     return check_stream(stream)
 
 
