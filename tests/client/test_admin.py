@@ -138,6 +138,8 @@ async def test_token_authentication(autojump_clock):
         async with open_admin(settings, connect=node.connect) as admin:
             await add_jane(admin)
             assert await admin.user("jane") == JANE
+            # Released programs may write `credentials=name and Credentials(name, …)`.
+            assert await admin.user("jane", credentials="") == JANE
             with pytest.raises(NotAuthenticated):
                 await admin.users(credentials=Credentials(token="x.y.z"))
 

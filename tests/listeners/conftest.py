@@ -40,6 +40,11 @@ def version(request):
 
 
 @pytest.fixture
+def path(tmp_path):
+    return tmp_path / "čekpoint.db"
+
+
+@pytest.fixture
 def store():
     return RecordingStore()
 

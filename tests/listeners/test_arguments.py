@@ -54,7 +54,6 @@ async def test_handlers_dispatches_by_event_type(conn):
 
 
 async def test_a_plain_function_may_return_an_awaitable(conn, seen):
-
     def handle(event):
         return seen(event)
 

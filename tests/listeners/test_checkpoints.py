@@ -26,11 +26,6 @@ from trio_extreme.testing import check_checkpoints
 SETUP = "CREATE TABLE IF NOT EXISTS counts (what TEXT PRIMARY KEY, many INTEGER NOT NULL)"
 
 
-@pytest.fixture
-def path(tmp_path):
-    return tmp_path / "čekpoint.db"
-
-
 def in_file(path):
     return FileCheckpoints(path, run_sync=run_inline)
 

@@ -13,11 +13,6 @@ from trio_extreme import STOP, CheckpointError, ListenerState, Park, Retry, Skip
 
 
 @pytest.fixture
-def path(tmp_path):
-    return tmp_path / "model.db"
-
-
-@pytest.fixture
 def store(path):
     return SqliteCheckpoints(path, setup="CREATE TABLE IF NOT EXISTS seen (number INTEGER)")
 

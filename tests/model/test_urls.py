@@ -62,6 +62,7 @@ VALID = {
     # The .NET client.
     "ConnectTo=tcp://admin:changeit@h:1114": Settings(host="h", port=1114, username="admin", password="changeit"),
     "connect to = tcp://h ;": Settings(host="h"),
+    "ConnectTo='tcp://h:1114 '": Settings(host="h", port=1114),
     "ConnectTo=discover://a:b@es:2114": Settings(cluster_dns="es", gossip_port=2114, username="a", password="b"),
     "GossipSeeds=h1:2113, https://h2:2114": Settings(nodes=NODES),
     "ClusterDns=es.example;ExternalGossipPort=30778": Settings(cluster_dns="es.example", gossip_port=30778),

@@ -260,7 +260,7 @@ class Admin:
             raise ConnectionClosed(_ENDED)
         if request.changes and settings.read_only:
             raise ReadOnly(f"{request.action}: the settings say read_only=True")
-        call = _Call(settings, self._connect, request, settings.credentials if credentials is None else credentials)
+        call = _Call(settings, self._connect, request, credentials or settings.credentials)
         with trio.move_on_after(settings.operation_timeout) as scope:
             self._calls.add(scope)
             try:

@@ -15,10 +15,10 @@ from uuid import uuid5
 import trio
 
 from trio_extreme.errors import CheckpointError, InvalidArgument, NotReady, OperationTimedOut, OutcomeUnknown
-from trio_extreme.listeners.handlers import STOP, OnError, Park, Retry, Stop, is_count
+from trio_extreme.listeners.handlers import STOP, OnError, Park, Retry, Stop
 from trio_extreme.listeners.progress import Progress
 from trio_extreme.model.events import LINK_TYPE, Event, NewEvent
-from trio_extreme.model.values import Position
+from trio_extreme.model.values import Position, check_integer
 from trio_extreme.net.nursery import open_plain_nursery
 from trio_extreme.reading.readers import ITEMS_PER_TURN, TURN
 
@@ -333,6 +333,4 @@ def make_delivery(
 
 
 def check_event_count(argument: str, value: int) -> int:
-    if not is_count(value):
-        raise InvalidArgument(f"{argument} must be a number of events, 1 or more, not {value!r}")
-    return value
+    return check_integer(argument, value, 1, wanted="a number of events, 1 or more")

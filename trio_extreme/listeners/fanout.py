@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack
 from functools import partial
@@ -12,14 +11,12 @@ import trio
 
 from trio_extreme.client.connection import Connection
 from trio_extreme.errors import ConnectionLost, DropReason, NotMaster, NotReady, OperationTimedOut, SubscriptionDropped
-from trio_extreme.listeners.delivery import RETRY_DELAY
+from trio_extreme.listeners.delivery import RETRY_DELAY, logger
 from trio_extreme.listeners.handlers import STOP, check_handler
 from trio_extreme.model.notices import Notice, Reconnected
 from trio_extreme.model.values import ALL, Credentials
 from trio_extreme.operations import validation
 from trio_extreme.reading.live import LiveSubscription
-
-logger = logging.getLogger("trio_extreme.listeners")
 
 
 class FanoutListener:

@@ -10,9 +10,10 @@ from inspect import isasyncgenfunction, iscoroutinefunction, isfunction, isgener
 from itertools import pairwise
 from typing import Any, Final, TypeAlias, TypeVar, cast
 
-from trio_extreme.errors import InvalidArgument
+from trio_extreme.errors import InvalidArgument, refuse
 from trio_extreme.listeners.sqlite_checkpoints import SqliteTransaction
 from trio_extreme.model.events import Event
+from trio_extreme.model.values import check_integer
 from trio_extreme.operations import validation
 
 Handler: TypeAlias = Callable[[Any], Awaitable[object]] | Callable[[Any, SqliteTransaction], Awaitable[object]]
@@ -102,10 +103,6 @@ def check_handler(handler: Callable[..., object], argument: str = "handle") -> N
         raise InvalidArgument(f"{argument} must be a coroutine function; {handler!r} {problem}")
 
 
-def is_count(value: object) -> bool:
-    return isinstance(value, int) and not isinstance(value, bool) and value >= 1
-
-
 async def _ignore(*_: object) -> None:  # noqa: ASYNC910 - the listener lets other tasks run
     """Handle an event by doing nothing."""
 
@@ -147,17 +144,15 @@ class Retry:
     then: Skip | Stop | Park | None = None
 
     def __post_init__(self) -> None:
-        if not is_count(self.times):
-            raise InvalidArgument(f"times must be 1 or more, not {self.times!r}")
+        check_integer("times", self.times, 1, wanted="1 or more")
         for policy in (Skip, Stop):
             # Released programs may pass the class.
             if cast("object", self.then) is policy:
                 object.__setattr__(self, "then", policy())
         if not isinstance(self.then, Skip | Stop | Park | None):
-            raise InvalidArgument(f"then must be Skip(), Park(…), Stop() or None, not {self.then!r}")
+            refuse("then", "Skip(), Park(…), Stop() or None", self.then)
         if not 0 <= self.backoff <= self.max_backoff:
-            msg = f"backoff must be between 0 and max_backoff ({self.max_backoff!r} seconds), not {self.backoff!r}"
-            raise InvalidArgument(msg)
+            refuse("backoff", f"between 0 and max_backoff ({self.max_backoff!r} seconds)", self.backoff)
 
     def delay(self, attempt: int) -> float:
         """Return how many seconds to wait before this retry. The first retry is number 0."""

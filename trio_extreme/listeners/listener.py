@@ -20,6 +20,7 @@ from trio_extreme.errors import (
     OperationTimedOut,
     StreamNotFound,
     SubscriptionDropped,
+    refuse,
 )
 from trio_extreme.listeners.checkpoints import BEFORE_FIRST, Checkpoints, check_name, to_text
 from trio_extreme.listeners.delivery import RETRY_DELAY, Brake, HandlerRunner, check_event_count, make_delivery
@@ -114,14 +115,13 @@ class Listener:
         # Raise errors about these arguments here, not in `run`.
         self._subscribe(start=start)
         if not hasattr(checkpoints, "hold"):
-            msg = f"checkpoints must be a store, such as FileCheckpoints('checkpoints.json'), not {checkpoints!r}"
-            raise InvalidArgument(msg)
+            refuse("checkpoints", "a store, such as FileCheckpoints('checkpoints.json')", checkpoints)
         self._name = check_name(stream if name is None else name)
         check_event_count("checkpoint_events", checkpoint_events)
         if not checkpoint_seconds > 0:
-            raise InvalidArgument(f"checkpoint_seconds must be more than 0, not {checkpoint_seconds!r}")
+            refuse("checkpoint_seconds", "more than 0", checkpoint_seconds)
         if not isinstance(on_error, OnError):
-            raise InvalidArgument(f"on_error must be Retry(…), Skip(), Park(…), Stop() or None, not {on_error!r}")
+            refuse("on_error", "Retry(…), Skip(), Park(…), Stop() or None", on_error)
         check_handler(handle)
         if caught_up is not None:
             check_handler(caught_up, "caught_up")
@@ -491,5 +491,5 @@ class Listener:
                 return await self._conn.head(require_master=True, credentials=self._credentials)
             checkpoint = written.position
         if isinstance(checkpoint, Position) != (self._stream == ALL) or not isinstance(checkpoint, int | Position):
-            raise InvalidArgument(f"written must be a WriteResult or a checkpoint of {self._stream!r}, not {written!r}")
+            refuse("written", f"a WriteResult or a checkpoint of {self._stream!r}", written)
         return checkpoint

@@ -92,7 +92,7 @@ def _connect_to(value: str) -> dict[str, Any]:
     if not value.startswith(("tcp://", "discover://")):
         msg = "url: ConnectTo must be tcp://user:password@host:1113 or discover://user:password@name:2113"
         raise InvalidArgument(msg)
-    return parse_url(value, {})
+    return parse_url(value.strip(), {})
 
 
 def _credentials(value: str) -> dict[str, Any]:

@@ -32,8 +32,8 @@ TOMBSTONE_TYPE = "$streamDeleted"
 
 # .NET counts ticks of 100 nanoseconds from the year 1; bit 62 means UTC.
 _TICKS_MASK = 0x3FFF_FFFF_FFFF_FFFF
-_YEAR_1 = datetime(1, 1, 1, tzinfo=UTC)
-_YEAR_1970 = datetime(1970, 1, 1, tzinfo=UTC)
+YEAR_1 = datetime(1, 1, 1, tzinfo=UTC)
+YEAR_1970 = datetime(1970, 1, 1, tzinfo=UTC)
 
 
 def _new_id() -> bytes:
@@ -209,8 +209,8 @@ class RecordedEvent:
         record = self._record
         try:
             if record.created:
-                return _YEAR_1 + timedelta(microseconds=(record.created & _TICKS_MASK) // 10)
-            return _YEAR_1970 + timedelta(milliseconds=record.created_epoch)
+                return YEAR_1 + timedelta(microseconds=(record.created & _TICKS_MASK) // 10)
+            return YEAR_1970 + timedelta(milliseconds=record.created_epoch)
         except OverflowError:
             msg = f"the time of event {self.number} of stream {self.stream!r} is out of range: {record.created}"
             raise ProtocolError(msg) from None

@@ -138,15 +138,15 @@ def _check_roles(right: str, roles: str | Iterable[str] | None) -> tuple[str, ..
 def read_acl(key: str, members: object) -> Acl:
     """Return the ACL that is stored under `key`. Raises `ValueError` if servers do not accept it."""
     if not isinstance(members, dict):
-        _refuse(f"{key} is not an object")
+        _unreadable(f"{key} is not an object")
     if unknown := members.keys() - RIGHTS.values():
-        _refuse(f"{key} has an unknown right {min(unknown)[:40]!r}")
+        _unreadable(f"{key} has an unknown right {min(unknown)[:40]!r}")
     acl = Acl()
     for right, name in RIGHTS.items():
         if name in members:
             roles = [members[name]] if isinstance(members[name], str) else members[name]
             if not isinstance(roles, list) or not all(isinstance(role, str) for role in roles):
-                _refuse(f"{name} in {key} is neither a role nor a list of roles")
+                _unreadable(f"{name} in {key} is neither a role nor a list of roles")
             # The constructor would refuse an empty string, which for servers is a role that nobody has.
             object.__setattr__(acl, right, tuple(roles))
     return acl
@@ -288,10 +288,10 @@ class StreamMetadata(_Document):
         """
         try:
             if not is_json:
-                _refuse("its event is not marked as JSON")
+                _unreadable("its event is not marked as JSON")
             document = _load(data)
             if not isinstance(document.get("$tmp", False), bool):
-                _refuse("$tmp is neither true nor false")
+                _unreadable("$tmp is neither true nor false")
             max_age = _stored_number(document, "$maxAge", 1, _MAX_STORED_SECONDS)
             cache_control = _stored_number(document, "$cacheControl", 1, _MAX_STORED_SECONDS)
             metadata = cls(
@@ -363,16 +363,16 @@ def _load(data: bytes) -> dict[str, Any]:
         text = data.decode("utf-8-sig")
     except UnicodeDecodeError:
         # Servers replace the invalid bytes and read on. To write that back would lose what is stored.
-        _refuse("no JSON: it is not UTF-8, though servers may obey it all the same")
+        _unreadable("no JSON: it is not UTF-8, though servers may obey it all the same")
     try:
         found = _parse(text)
     except json.JSONDecodeError as error:
         try:
             found = _parse(to_strict_json(text))
         except json.JSONDecodeError:
-            _refuse(f"no JSON: {error}")
+            _unreadable(f"no JSON: {error}")
     if not isinstance(found, dict):
-        _refuse("no JSON object")
+        _unreadable("no JSON object")
     return found
 
 
@@ -384,9 +384,9 @@ def _parse(text: str) -> Any:
 def _parse_float(text: str) -> float:
     """Refuse numbers that could not be written again."""
     if text in ("NaN", "Infinity", "-Infinity"):
-        _refuse(f"no JSON: {text} in it")
+        _unreadable(f"no JSON: {text} in it")
     if isinf(float(text)):
-        _refuse("a number in it is too large")
+        _unreadable("a number in it is too large")
     return float(text)
 
 
@@ -396,9 +396,9 @@ def _stored_number(document: Mapping[str, Any], key: str, least: int, most: int)
         return None
     value = document[key]
     if not is_integer(value, -most - 1, most):
-        _refuse(f"{key} is no whole number that a server can count")
+        _unreadable(f"{key} is no whole number that a server can count")
     return value if value >= least else None
 
 
-def _refuse(problem: str) -> NoReturn:
+def _unreadable(problem: str) -> NoReturn:
     raise ValueError(problem)

@@ -7,14 +7,12 @@ from typing import overload
 from uuid import UUID
 
 from trio_extreme.errors import InvalidArgument
-from trio_extreme.model.events import LINK_TYPE, Event, LogEvent, NewEvent, PersistentEvent
+from trio_extreme.model.events import LINK_TYPE, YEAR_1, YEAR_1970, Event, LogEvent, NewEvent, PersistentEvent
 from trio_extreme.model.values import Position
 from trio_extreme.operations import validation
 from trio_extreme.reading.persistent_buffer import GroupConnection
 from trio_extreme.wire.schema import EventRecord, ResolvedEvent, ResolvedIndexedEvent
 
-_YEAR_1 = datetime(1, 1, 1, tzinfo=UTC)
-_YEAR_1970 = datetime(1970, 1, 1, tzinfo=UTC)
 _TICKS_PER_MICROSECOND = 10
 _UTC_FLAG = 1 << 62
 
@@ -107,6 +105,6 @@ def _record(event: NewEvent, stream: str, number: int, created: datetime) -> Eve
         metadata_content_type=0,
         data=event.data,
         metadata=event.metadata,
-        created=(created - _YEAR_1) // timedelta(microseconds=1) * _TICKS_PER_MICROSECOND | _UTC_FLAG,
-        created_epoch=(created - _YEAR_1970) // timedelta(milliseconds=1),
+        created=(created - YEAR_1) // timedelta(microseconds=1) * _TICKS_PER_MICROSECOND | _UTC_FLAG,
+        created_epoch=(created - YEAR_1970) // timedelta(milliseconds=1),
     )
