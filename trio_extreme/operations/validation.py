@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
+from numbers import Integral
 
 from trio_extreme.errors import InvalidArgument, refuse
 from trio_extreme.model.events import NewEvent
@@ -121,7 +122,10 @@ def check_events(events: NewEvent | Iterable[NewEvent]) -> list[NewEvent]:
     """Accept one event, or any number of them."""
     if isinstance(events, NewEvent):
         return [events]
-    is_batch = isinstance(events, Iterable) and not isinstance(events, str | bytes | Mapping)
+    is_batch = isinstance(events, Iterable) and not isinstance(events, str | bytes)
+    if isinstance(events, Mapping):
+        # Most likely the data of an event, unless events are its keys.
+        is_batch = any(isinstance(key, NewEvent) for key in events)
     batch: list[NewEvent] = list(events) if is_batch else [events]  # type: ignore[list-item]  # refused below
     for event in batch:
         if not isinstance(event, NewEvent):
@@ -135,8 +139,10 @@ def check_number(number: int, argument: str = "number") -> int:
 
 
 def check_position(argument: str, position: object, wanted: str) -> Position:
+    # Not only `int`: a saved position may come back with the integers of NumPy.
     if not isinstance(position, Position) or not all(
-        is_integer(number, 0, MAX_NUMBER) for number in (position.commit, position.prepare)
+        isinstance(number, Integral) and 0 <= int(number) <= MAX_NUMBER
+        for number in (position.commit, position.prepare)
     ):
         refuse(argument, wanted, position, "Position.parse() reads its text")
     return position

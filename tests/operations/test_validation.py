@@ -1,0 +1,22 @@
+"""Unusual arguments that are valid. tests/client/test_bad_input.py has those that are refused."""
+
+from numbers import Integral
+
+from tests.support.helpers import new_events
+from trio_extreme import Position
+from trio_extreme.operations.validation import check_events, check_position
+
+
+def test_a_position_may_hold_integers_like_those_of_numpy():
+    @Integral.register
+    class Five:
+        def __index__(self):
+            return 5
+
+    position = Position(Five(), Five())
+    assert check_position("after", position, "a Position") is position
+
+
+def test_events_may_be_the_keys_of_a_dict():
+    events = new_events(2)
+    assert check_events(dict.fromkeys(events)) == events
