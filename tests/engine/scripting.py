@@ -4,7 +4,7 @@ import pytest
 
 from tests.support.answers import NotHandled, event_read, not_handled, page, written
 from tests.support.kinds import NO_STREAM_YET
-from tests.support.lost import AT_ONCE, answer_all, asked, settle
+from tests.support.lost import AT_ONCE, settle
 from tests.support.peer import Call, Peer
 from trio_extreme import ConnectFailed, open_connection
 from trio_extreme.wire.commands import Command
@@ -22,13 +22,13 @@ _ANSWERS = {READ: (READ_DONE, event_read(7)), WRITE: (WRITE_DONE, written(7, 7))
 def serve(peer, *commands):
     """Answer these commands from now on: reads and writes with event 7, searches with an empty stream."""
     for command in commands:
-        answer_all(peer, command, _ANSWERS[command])
+        peer.always(command, *_ANSWERS[command])
     return peer
 
 
 def answering_ping(answer):
     peer = Peer()
-    answer_all(peer, Command.PING, answer)
+    peer.always(Command.PING, *answer)
     return peer
 
 
@@ -40,12 +40,8 @@ def stored(numbers, ours=(), *, end=False, last=None):
     return message
 
 
-def received(peer, command):
-    return [request for request in asked(peer) if request.command == command]
-
-
 def streams(peer, command):
-    return [request.message.event_stream_id for request in received(peer, command)]
+    return [request.message.event_stream_id for request in peer.requests(command)]
 
 
 async def start(nursery, function, *args, **options):

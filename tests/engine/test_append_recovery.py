@@ -8,10 +8,10 @@ from typing import NamedTuple
 import pytest
 import trio
 
-from tests.engine.scripting import SEARCH, SEARCH_DONE, WRITE, received, stored
+from tests.engine.scripting import SEARCH, SEARCH_DONE, WRITE, stored
 from tests.support.answers import NotHandled, Read, not_handled, written
 from tests.support.helpers import new_events
-from tests.support.lost import AT_ONCE, answer_all, open_over
+from tests.support.lost import AT_ONCE, open_over
 from tests.support.peer import Call, Peer
 from tests.support.serving import OPS
 from trio_extreme import Connection, OutcomeUnknown, WriteResult
@@ -35,7 +35,7 @@ class Unanswered(NamedTuple):
 
     @property
     def page_sizes(self):
-        return [request.message.max_count for request in received(self.peer, SEARCH)]
+        return [request.message.max_count for request in self.peer.requests(SEARCH)]
 
 
 @pytest.fixture(params=["lost", "overdue"])
@@ -50,7 +50,7 @@ async def append(request, nursery):
         yield Unanswered(conn, call, peers[-1])
         await conn.ping()
         assert conn.statistics().reconnects == len(peers) - 1
-    assert sum(len(received(peer, WRITE)) for peer in peers) == 1
+    assert sum(len(peer.requests(WRITE)) for peer in peers) == 1
 
 
 # --- the search and its result
@@ -89,7 +89,7 @@ async def test_much_older_event_proves_that_the_append_is_missing(age, is_retrie
     async with open_engine(engine) as conn:
         await trio.sleep(1000)
         append = Call(nursery, conn.append, "s", new_events(1))
-        answer_all(peer, SEARCH, (SEARCH_DONE, last_event))
+        peer.always(SEARCH, SEARCH_DONE, last_event)
         await peer.receive(WRITE)
         if is_retried:
             again = await peer.receive(WRITE)
@@ -126,7 +126,7 @@ async def assert_unknown(append):
 
 @pytest.mark.parametrize("answer", INCONCLUSIVE.values(), ids=INCONCLUSIVE.keys())
 async def test_inconclusive_answer_raises_outcome_unknown(answer, append):
-    answer_all(append.peer, SEARCH, answer if isinstance(answer, tuple) else (SEARCH_DONE, answer))
+    append.peer.always(SEARCH, *(answer if isinstance(answer, tuple) else (SEARCH_DONE, answer)))
     await assert_unknown(append)
 
 
@@ -140,6 +140,6 @@ async def test_search_gives_up_after_4096_events(append):
 
 
 async def test_search_gives_up_at_an_event_that_is_too_large(append):
-    answer_all(append.peer, SEARCH, (SEARCH_DONE, TOO_LARGE))
+    append.peer.always(SEARCH, SEARCH_DONE, TOO_LARGE)
     await assert_unknown(append)
     assert append.page_sizes == [8, 2, 1]

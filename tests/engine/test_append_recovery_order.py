@@ -7,7 +7,7 @@ from tests.engine.scripting import READ, SEARCH, WRITE, finish, serve, start
 from tests.engine.test_append_recovery_waiting import answer_no_stream
 from tests.support.answers import Written, not_written, page
 from tests.support.helpers import assert_nothing_left
-from tests.support.lost import AT_ONCE, MUCH_LATER, answer_all, asked, lose, open_over, settle
+from tests.support.lost import AT_ONCE, MUCH_LATER, asked, lose, open_over, settle
 from tests.support.peer import Network, Peer
 from tests.support.serving import OPS
 from trio_extreme import ANY, ConnectionClosed, NewEvent, OperationTimedOut, OutcomeUnknown, open_connection
@@ -107,7 +107,7 @@ async def test_later_append_waits_for_the_search_of_each_user(nursery, peer, sec
 
 async def test_failed_search_releases_later_appends(nursery, peer, second):
     serve(second, WRITE)
-    answer_all(second, SEARCH, (Command.BAD_REQUEST, b"what?"))
+    second.always(SEARCH, Command.BAD_REQUEST, b"what?")
     async with open_over(peer, second) as conn:
         uncertain = await append(nursery, conn, "uncertain")
         later = await append(nursery, conn, "later", 3)

@@ -7,7 +7,7 @@ from tests.engine.scripting import NOT_READY, READ_DONE, SEARCH, WRITE, finish, 
 from tests.support.answers import NotHandled, Written, event_read, not_written, page, written
 from tests.support.helpers import assert_nothing_left, new_events
 from tests.support.kinds import NO_STREAM_YET
-from tests.support.lost import AT_ONCE, answer_all, asked, lose, not_handled_by, open_over, settle
+from tests.support.lost import AT_ONCE, asked, lose, not_handled_by, open_over, settle
 from tests.support.peer import ANONYMOUS, Call, Peer
 from trio_extreme import OutcomeUnknown, WriteResult, WrongExpectedVersion
 from trio_extreme.engine.pending import RETRY_DELAY
@@ -229,7 +229,7 @@ async def test_cancelling_ends_the_search_and_the_next_append_starts_another(nur
 @pytest.mark.parametrize("answer", ["silence", "not ready"])
 async def test_search_ends_when_its_append_times_out(answer, nursery, peer, second):
     if answer == "not ready":
-        answer_all(second, SEARCH, NOT_READY)
+        second.always(SEARCH, *NOT_READY)
     async with open_over(peer, second, settings=AT_ONCE.replace(operation_timeout=20)) as conn:
         call = await append(nursery, conn, peer)
         peer.hang_up()

@@ -41,7 +41,7 @@ def not_master(host="", port=0, *, secure=False):
 
 def refuse(peer, refusal, *commands):
     for command in commands or (WRITE,):
-        peer.handlers[command] = lambda request: peer.send(Command.NOT_HANDLED, request.correlation, refusal)
+        peer.always(command, Command.NOT_HANDLED, refusal)
     return peer
 
 

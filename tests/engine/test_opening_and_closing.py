@@ -10,7 +10,7 @@ import trio
 
 from tests.engine.scripting import NOT_AUTHENTICATED, NOT_READY, answering_ping, fail_to_open, start
 from tests.support.helpers import assert_nothing_left, new_events
-from tests.support.lost import answer_all, lose, open_over, settle, warnings
+from tests.support.lost import lose, open_over, settle, warnings
 from tests.support.peer import ADMIN, ANONYMOUS, Call, Network, Peer, answering, open_to
 from trio_extreme import (
     BadRequest,
@@ -116,7 +116,7 @@ async def test_a_wrong_password_is_refused_at_once(settings, caplog):
 async def test_failed_handshake_is_retried_in_every_session(command, answer, error, words, *, peer, second, caplog):
     failing = [Peer() for _ in range(3)]
     for each in failing:
-        answer_all(each, command, answer)
+        each.always(command, *answer)
     settings = ADMIN.replace(max_frame_size=1024)
     async with open_over(failing[0], peer, failing[1], second, settings=settings) as conn:
         await lose(peer)

@@ -6,7 +6,7 @@ import trio
 from tests.engine.scripting import READ, READ_DONE, WRITE, WRITE_DONE, finish, serve, start
 from tests.support.answers import NotHandled, event_read
 from tests.support.helpers import assert_nothing_left, new_events
-from tests.support.lost import AT_ONCE, answer_all, not_handled_by, open_over, settle
+from tests.support.lost import AT_ONCE, not_handled_by, open_over, settle
 from tests.support.peer import ADMIN, ANONYMOUS, Call, Peer, open_to
 from trio_extreme import (
     ConnectionClosed,
@@ -35,8 +35,8 @@ async def test_credentials_of_a_call_override_the_settings(peer):
 
 async def test_oversized_answer_fails_only_its_call(peer):
     async with open_to(peer, ANONYMOUS.replace(max_frame_size=1024)) as conn:
-        answer_all(peer, READ, (READ_DONE, event_read(data=bytes(2000))))
-        answer_all(peer, WRITE, (WRITE_DONE, bytes(2000)))
+        peer.always(READ, READ_DONE, event_read(data=bytes(2000)))
+        peer.always(WRITE, WRITE_DONE, bytes(2000))
         with pytest.raises(FrameTooLarge):
             await conn.read_event("s", 0)
         # The answer was skipped, so the write may have succeeded or failed.
@@ -57,7 +57,7 @@ async def test_invalid_answer_raises_protocol_error(answer, nursery, peer, secon
     async with open_over(peer, second) as conn:
         other = Call(nursery, conn.read_event, "other", 0)
         await peer.receive(READ)
-        answer_all(peer, READ, answer)
+        peer.always(READ, *answer)
         with pytest.raises(ProtocolError):
             await conn.read_event("s", 0)
         assert (await other.value()).number == 7

@@ -9,7 +9,7 @@ from tests.engine.scripting import NOT_READY, READ, SEARCH, WRITE, WRITE_DONE, s
 from tests.support.answers import NotHandled, Written, written
 from tests.support.helpers import assert_nothing_left, new_events
 from tests.support.kinds import KINDS, each, each_kind, of_kind, refusal, sample, send
-from tests.support.lost import AT_ONCE, answer_all, asked, block_writer, not_handled_by, open_over, settle
+from tests.support.lost import AT_ONCE, asked, block_writer, not_handled_by, open_over, settle
 from tests.support.peer import ANONYMOUS, Call, open_to
 from trio_extreme import ConnectionClosed, NotReady, OperationTimedOut, OutcomeUnknown, open_connection
 from trio_extreme.engine.pending import RETRY_DELAY
@@ -45,7 +45,7 @@ async def test_unhandled_request_is_retried(kind, nursery, conn, peer):
 @each_kind
 async def test_not_ready_is_raised_at_the_deadline(kind, peer):
     async with open_to(peer, ANONYMOUS.replace(operation_timeout=2)) as conn:
-        answer_all(peer, kind.command, NOT_READY)
+        peer.always(kind.command, *NOT_READY)
         with pytest.raises(NotReady) as info:
             await kind.verb(conn)
         assert 1.5 <= trio.current_time() <= 2
@@ -80,7 +80,7 @@ async def test_server_timeout_is_retried_if_that_is_safe(kind, result, nursery, 
 @each(Resend.SAME_IDS, Resend.LOOK_UP)
 async def test_server_timeouts_until_the_deadline_raise_outcome_unknown(kind, peer):
     serve(peer, SEARCH)
-    answer_all(peer, kind.command, (kind.command + 1, refusal(kind, Written.CommitTimeout)))
+    peer.always(kind.command, kind.command + 1, refusal(kind, Written.CommitTimeout))
     async with open_to(peer, ANONYMOUS.replace(operation_timeout=2)) as conn:
         with pytest.raises(OutcomeUnknown) as info:
             await kind.verb(conn)

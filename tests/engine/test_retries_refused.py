@@ -14,7 +14,6 @@ from tests.support.kinds import EVENTS, KINDS, each, each_kind, of_kind, refusal
 from tests.support.lost import (
     AT_ONCE,
     MUCH_LATER,
-    answer_all,
     asked,
     block_writer,
     lose,
@@ -101,7 +100,7 @@ async def assert_unknown(call, kind, cause):
 @each_append
 @pytest.mark.parametrize(("answer", "error"), REFUSALS)
 async def test_refused_retry_of_an_append_raises_outcome_unknown(kind, write, answer, error):
-    answer_all(write.peer, SEARCH, (Command.BAD_REQUEST, b"not now"))
+    write.peer.always(SEARCH, Command.BAD_REQUEST, b"not now")
     write.refuse(answer)
     await assert_unknown(write.call, kind, error)
 
@@ -109,7 +108,7 @@ async def test_refused_retry_of_an_append_raises_outcome_unknown(kind, write, an
 @each_append
 async def test_wrong_version_stands_if_the_stream_has_passed_the_number(kind, write):
     """Without a number, an attempt may still be executed: NO_STREAM is true again after a soft delete."""
-    answer_all(write.peer, SEARCH, (SEARCH_DONE, stored(range(5, -1, -1), end=True)))
+    write.peer.always(SEARCH, SEARCH_DONE, stored(range(5, -1, -1), end=True))
     write.refuse(Written.WrongExpectedVersion)
     is_protected = kind.resend is Resend.SAME_IDS
     assert type(await write.call.error()) is (WrongExpectedVersion if is_protected else OutcomeUnknown)
@@ -129,7 +128,7 @@ async def test_wrong_version_is_unknown_if_the_stream_may_still_reach_it(kind, w
 
 @each_append
 async def test_wrong_version_is_success_if_the_events_are_found(kind, write):
-    answer_all(write.peer, SEARCH, (SEARCH_DONE, stored([8, 7, 6], [*new_events(1), *EVENTS[::-1]])))
+    write.peer.always(SEARCH, SEARCH_DONE, stored([8, 7, 6], [*new_events(1), *EVENTS[::-1]]))
     write.refuse(Written.WrongExpectedVersion)
     assert await write.call.value() == WriteResult(6, 7, None)
 
@@ -158,7 +157,7 @@ async def test_wrong_version_stands_for_a_hard_delete(kind, write):
 
 @each(Resend.SAME_IDS, Resend.LOOK_UP)
 async def test_retry_that_is_never_handled_raises_outcome_unknown(kind, write):
-    answer_all(write.peer, kind.command, NOT_READY)
+    write.peer.always(kind.command, *NOT_READY)
     write.refuse(NOT_READY)
     await assert_unknown(write.call, kind, NotReady)
 

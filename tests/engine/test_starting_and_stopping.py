@@ -8,9 +8,8 @@ import trio
 
 from tests.engine.scripting import NOT_AUTHENTICATED, fail_to_open
 from tests.support import grouping
-from tests.support.following import ignore
 from tests.support.lost import AT_ONCE, open_over
-from tests.support.peer import ADMIN, ANONYMOUS, Network, Peer, answering, open_to
+from tests.support.peer import ADMIN, ANONYMOUS, Network, Peer, answering, ignore, open_to
 from trio_extreme import GroupExists
 from trio_extreme.wire import schema
 from trio_extreme.wire.commands import Command

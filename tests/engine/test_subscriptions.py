@@ -13,7 +13,7 @@ import trio
 from tests.engine.scripting import READ, SOON, serve
 from tests.support.answers import Drop, NotHandled, confirm, confirmed, dropped
 from tests.support.helpers import assert_nothing_left
-from tests.support.lost import AT_ONCE, answer_all, asked, lose, not_handled_by, open_over, settle
+from tests.support.lost import AT_ONCE, asked, lose, not_handled_by, open_over, settle
 from tests.support.peer import ANONYMOUS, Call, Peer, encode, open_to
 from trio_extreme.engine.mailbox import Mailbox
 from trio_extreme.engine.pending import RETRY_DELAY
@@ -70,8 +70,8 @@ async def test_open_subscription_takes_no_room_in_the_limiter(lasting, peer):
 
 
 async def test_subscriptions_are_reopened_in_order(conn, peer, second):
-    answer_all(peer, SUBSCRIBE, (CONFIRMATION, confirmed()))
-    answer_all(second, SUBSCRIBE, (CONFIRMATION, confirmed()))
+    peer.always(SUBSCRIBE, CONFIRMATION, confirmed())
+    second.always(SUBSCRIBE, CONFIRMATION, confirmed())
     subscriptions = [await subscribe(conn, stream=f"s-{number}") for number in range(50)]
     subscriptions.pop(20).close()
     await settle()

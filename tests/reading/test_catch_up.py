@@ -24,7 +24,7 @@ from tests.support.following import (
 from tests.support.leaks import tasks_below
 from tests.support.peer import ANONYMOUS
 from trio_extreme import END, START, CaughtUp, Credentials, FellBehind, StreamDeleted, StreamMissing
-from trio_extreme.reading.catch_up import PATIENCE, PUSH_PATIENCE
+from trio_extreme.reading.catch_up import END_TIMEOUT, GAP_TIMEOUT
 from trio_extreme.wire import schema
 
 FEW = ANONYMOUS.replace(buffer_events=3)
@@ -76,7 +76,7 @@ async def test_it_goes_live_without_an_unreadable_event_and_fills_the_gap_later(
         await peer.send_page(0, end=True)
         peer.always(READ, READ_COMPLETED, nothing)
         await peer.confirm(1)
-        await trio.sleep(PATIENCE + 0.3)
+        await trio.sleep(END_TIMEOUT + 0.3)
         assert consumer.seen == [0, CaughtUp()]
         assert len(peer.page_starts()) < 25
         del peer.handlers[READ]
@@ -310,7 +310,7 @@ async def test_an_unreadable_gap_is_skipped_with_a_warning_after_a_while(caplog)
         assert await subscription.items(1) == [5]
         began = trio.current_time()
         assert await subscription.items(2) == [8, 9]
-        assert PUSH_PATIENCE <= trio.current_time() - began < PUSH_PATIENCE + 1
+        assert GAP_TIMEOUT <= trio.current_time() - began < GAP_TIMEOUT + 1
         [record] = caplog.records
         assert record.message.startswith("stream 's': pages do not come as far as what is pushed; going on with 8")
         await subscription.push(10)

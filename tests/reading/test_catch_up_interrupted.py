@@ -33,7 +33,7 @@ from trio_extreme import (
     SubscriptionDropped,
     open_connection,
 )
-from trio_extreme.reading.catch_up import PATIENCE
+from trio_extreme.reading.catch_up import END_TIMEOUT
 from trio_extreme.wire.commands import Command
 
 # --- at each point
@@ -122,8 +122,8 @@ async def test_lost_sessions_at_the_end_of_the_stream_are_tolerated_up_to_a_limi
     async with followed(conn.subscribe("s")) as consumer:
         await append(conn, 3)
         await trio.sleep(1)
-        for deaths in (2, 2, 5):
-            node.faults.drop_reply(READ, count=deaths, kill=True)
+        for losses in (2, 2, 5):
+            node.faults.drop_reply(READ, count=losses, kill=True)
             node.faults.kill_connections()
             await trio.sleep(60)
         await append(conn, 1, first=3)
@@ -232,7 +232,7 @@ async def test_a_drop_instead_of_a_confirmation_is_retried_with_a_delay_and_no_n
 async def test_a_refusal_is_raised_after_the_events_that_were_read(reason, kind, peer):
     async with open_to_each(peer) as conn, followed(conn.subscribe("s")) as consumer:
         await peer.send_page(0, 1, end=True)
-        await peer.reply(SUBSCRIBE, DROPPED, dropped(reason))
+        await peer.answer_next(SUBSCRIBE, DROPPED, dropped(reason))
         assert consumer.seen == [0, 1]
         assert isinstance(consumer.error, kind)
     assert peer.commands() == [READ, SUBSCRIBE]
@@ -249,7 +249,7 @@ async def test_leaving_wakes_a_task_that_waits_for_the_server(moment, nursery, p
         waiting = Call(nursery, take_until, items, None)
         await peer.advance_to(moment)
         await events.__aexit__(None, None, None)
-        await trio.sleep(PATIENCE)
+        await trio.sleep(END_TIMEOUT)
         assert waiting.done
         assert (await waiting.error()).reason is DropReason.LEFT
         # Late events are ignored.

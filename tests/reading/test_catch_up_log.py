@@ -16,7 +16,7 @@ from tests.support.following import (
     take,
 )
 from trio_extreme import CaughtUp, Credentials, NewEvent, Position
-from trio_extreme.reading.catch_up import PATIENCE, PUSH_PATIENCE
+from trio_extreme.reading.catch_up import END_TIMEOUT, GAP_TIMEOUT
 from trio_extreme.wire import schema
 
 
@@ -45,7 +45,7 @@ async def test_events_of_a_transaction_are_told_apart_by_their_prepare_position(
         answer = log_page([], 50, 50)
         answer.events.extend(inside[:2])
         answer.next_prepare_position = 21
-        await peer.reply(READ_LOG, READ_LOG_COMPLETED, answer)
+        await peer.answer_next(READ_LOG, READ_LOG_COMPLETED, answer)
         await peer.send_log_page()
         request = await peer.confirm_log(49)
         peer.send(APPEARED, request.correlation, schema.StreamEventAppeared(event=inside[1]))
@@ -117,7 +117,7 @@ async def test_after_an_unreadable_last_record_pages_are_read_before_the_next_pu
         await peer.send_log_page()
         peer.always(READ_LOG, READ_LOG_COMPLETED, log_page([], 15, 15))
         await peer.confirm_log(30)
-        await trio.sleep(PATIENCE + 0.3)
+        await trio.sleep(END_TIMEOUT + 0.3)
         assert consumer.seen == [10, CaughtUp()]
         assert len(peer.requests(READ_LOG)) < 25
         del peer.handlers[READ_LOG]
@@ -136,9 +136,9 @@ async def test_pushed_events_that_pages_never_reach_are_delivered_after_a_while(
         await peer.send_log_page()
         peer.always(READ_LOG, READ_LOG_COMPLETED, log_page([], 15, 15))
         await peer.confirm_log(30)
-        await trio.sleep(PATIENCE + 0.3)
+        await trio.sleep(END_TIMEOUT + 0.3)
         await peer.push(40, 50)
-        await trio.sleep(PUSH_PATIENCE - 1)
+        await trio.sleep(GAP_TIMEOUT - 1)
         await peer.push(60)
         assert consumer.seen == [10, CaughtUp()]
         await trio.sleep(2)
@@ -155,7 +155,7 @@ async def test_it_catches_up_with_a_log_that_ends_with_an_empty_append(conn, ver
         items = events.with_notices()
         assert await take(items, 4) == [*await positions(conn), CaughtUp()]
         # Over gRPC the log ends with its last event, so there is nothing to wait for.
-        wait = 0 if version == "26.1" else PATIENCE
+        wait = 0 if version == "26.1" else END_TIMEOUT
         assert wait <= trio.current_time() - began < wait + 0.5
         for _ in range(5):
             await append(conn, 2)

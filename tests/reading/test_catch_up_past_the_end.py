@@ -34,7 +34,7 @@ async def send_end(peer, last, *, of_master=None):
     """Answer a read with the end of the stream, and then the probe of the master, which is returned."""
     await peer.send_page(following=last + 1, end=True)
     last = last if of_master is None else of_master
-    return await peer.reply(READ_BACK, READ_BACK_COMPLETED, page([last], -1, end=True, last=last))
+    return await peer.answer_next(READ_BACK, READ_BACK_COMPLETED, page([last], -1, end=True, last=last))
 
 
 # --- streams
@@ -142,7 +142,7 @@ async def test_a_position_past_the_end_of_the_log_is_reported_and_waited_for(cap
     position = Position(900, 900)
     async with open_to_each(peer) as conn, followed(conn.subscribe_all(after=position)) as consumer:
         await peer.send_log_page()
-        asked = (await peer.reply(READ_LOG, READ_LOG_COMPLETED, log_page([], 300, 300))).message
+        asked = (await peer.answer_next(READ_LOG, READ_LOG_COMPLETED, log_page([], 300, 300))).message
         assert (asked.commit_position, asked.prepare_position, asked.require_master) == (-1, -1, True)
         assert (asked.max_count, asked.resolve_link_tos) == (1, False)
         await peer.confirm_log(250)

@@ -17,7 +17,7 @@ from trio_extreme import (
     Position,
     Unsupported,
 )
-from trio_extreme.engine.filter_support import MAX_DEATHS
+from trio_extreme.engine.filter_support import MAX_PROBE_LOSSES
 from trio_extreme.wire.commands import Command
 
 YES = Filter.by_stream("yes")
@@ -193,7 +193,7 @@ async def test_the_deadline_applies_to_the_probe_and_to_waiting_for_it(nursery):
 
 
 async def test_the_probe_survives_some_lost_sessions():
-    dying = [LogServer() for _ in range(MAX_DEATHS - 1)]
+    dying = [LogServer() for _ in range(MAX_PROBE_LOSSES - 1)]
     for server in dying:
         server.handlers[FILTERED] = lambda _, server=server: server.hang_up()
     async with open_to_servers(*dying, LogServer(RARE)) as conn:
@@ -201,7 +201,7 @@ async def test_the_probe_survives_some_lost_sessions():
 
 
 async def test_too_many_lost_sessions_fail_the_probe_with_the_last_cause():
-    dying = [LogServer() for _ in range(MAX_DEATHS)]
+    dying = [LogServer() for _ in range(MAX_PROBE_LOSSES)]
     broken = ConnectionResetError("reset by the peer")
     for server in dying:
         server.handlers[FILTERED] = lambda _, server=server: server.break_reading(broken)

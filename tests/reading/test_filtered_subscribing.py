@@ -20,8 +20,8 @@ from tests.support.lost import lose, settle
 from tests.support.peer import open_to
 from trio_extreme import END, AheadOfServer, CaughtUp, Checkpoint, CheckpointBeyondEnd, Filter, Position, ProtocolError
 from trio_extreme.operations.filtering import CHECKPOINT_INTERVAL
-from trio_extreme.reading.catch_up import PATIENCE
-from trio_extreme.reading.paging import MAX_DEATHS_LASTING
+from trio_extreme.reading.catch_up import END_TIMEOUT
+from trio_extreme.reading.paging import MAX_SUBSCRIPTION_LOSSES
 from trio_extreme.wire import schema
 
 YES = Filter.by_stream("yes")
@@ -173,7 +173,7 @@ async def test_an_invalid_checkpoint_from_a_lost_session_does_not_end_the_next_o
 
 @each_server
 async def test_a_subscription_tolerates_more_lost_sessions_than_a_reader(filters):
-    dying = [LogServer(["yes"], filters=filters, drops_pages=True) for _ in range(MAX_DEATHS_LASTING - 1)]
+    dying = [LogServer(["yes"], filters=filters, drops_pages=True) for _ in range(MAX_SUBSCRIPTION_LOSSES - 1)]
     async with (
         open_to_servers(*dying, LogServer(["yes"], filters=filters)) as conn,
         followed(subscribe(conn, page_size=1)) as consumer,
@@ -192,7 +192,7 @@ async def test_after_an_unreadable_last_record_pages_are_read_up_to_the_next_pus
     server = LogServer(["yes", "yes"], filters=filters)
     server.visible = 1
     async with open_to(server) as conn, followed(subscribe(conn)) as consumer:
-        await trio.sleep(PATIENCE + 0.3)
+        await trio.sleep(END_TIMEOUT + 0.3)
         assert consumer.seen == [0, between(10, 0), CaughtUp()]
         server.visible = None
         server.write("no")

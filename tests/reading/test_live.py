@@ -14,12 +14,11 @@ from tests.support.following import (
     append,
     assert_silent,
     followed,
-    ignore,
     open_to_each,
     opened,
     take,
 )
-from tests.support.peer import ANONYMOUS, Call, encode, open_to
+from tests.support.peer import ANONYMOUS, Call, encode, ignore, open_to
 from trio_extreme import (
     AccessDenied,
     BadRequest,

@@ -6,9 +6,10 @@ import pytest
 import trio
 from trio.testing import wait_all_tasks_blocked
 
-from tests.support.following import UNSUBSCRIBE, ignore, take
+from tests.support.following import UNSUBSCRIBE, take
 from tests.support.grouping import ACK, CONNECT, GroupServer, delivery, id_of, opened
-from tests.support.peer import ANONYMOUS, Call, open_to
+from tests.support.lost import block_writer
+from tests.support.peer import ANONYMOUS, Call, ignore, open_to
 from trio_extreme import (
     DropReason,
     InvalidArgument,
@@ -213,7 +214,7 @@ async def test_acks_never_wait_behind_requests(nursery):
     """They wait only for the send that is in progress."""
     async with opened(then=(1, 2, 3)) as group:
         events = await group.take(3)
-        await group.peer.block_writer()
+        await block_writer(group.peer)
         for _ in range(50):
             Call(nursery, group.conn.append, "t", NewEvent("happened", bytes(100_000)))
         await wait_all_tasks_blocked()
@@ -229,7 +230,7 @@ async def test_too_many_unsent_acks_block_until_they_are_sent_or_dropped(how, nu
     async with opened(in_flight=20_000) as group:
         await group.push(*range(MAX_UNSENT))
         batches = [await anext(group.events.batches()) for _ in range(3)]
-        await group.peer.block_writer()
+        await block_writer(group.peer)
         await group.events.ack(*batches[0], *batches[1])
         acking = Call(nursery, group.events.ack, *batches[2])
         await wait_all_tasks_blocked()
@@ -391,7 +392,7 @@ async def test_on_error_naks_the_event_of_a_cancelled_worker_too():
 @pytest.mark.parametrize("why", ["left", "overflow"])
 async def test_acks_are_sent_before_unsubscribing(why):
     async with opened(then=(1, 2)) as group:
-        await group.peer.block_writer()
+        await block_writer(group.peer)
         await group.events.ack(*await group.take(2))
         await (group.leave() if why == "left" else group.push(*range(3, 50)))
         assert await group.peer.unblock_writer() == [ACK, UNSUBSCRIBE]

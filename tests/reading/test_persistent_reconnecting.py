@@ -7,6 +7,7 @@ from trio.testing import wait_all_tasks_blocked
 from tests.support.answers import Drop, NotHandled, dropped, not_handled
 from tests.support.following import DROPPED, NO_GAP, open_to_each, take
 from tests.support.grouping import ACK, CONFIRMATION, CONNECT, GroupServer, confirmed, frames, opened, play
+from tests.support.lost import block_writer
 from tests.support.peer import ANONYMOUS, Call, encode, open_to
 from trio_extreme import AccessDenied, FellBehind, GroupNotFound, NotMaster, StreamDeleted, TooManyConsumers
 from trio_extreme.wire.commands import Command
@@ -37,7 +38,7 @@ async def test_acks_of_events_from_a_lost_session_are_ignored_and_counted(reconn
 async def test_unsent_acks_are_dropped_and_counted_after_an_interruption(how):
     second = GroupServer()
     async with opened(second, then=(1, 2, 3)) as group:
-        await group.peer.block_writer()
+        await block_writer(group.peer)
         one, two, three = await group.take(3)
         await group.events.ack(one, two)
         await group.events.nak(three)

@@ -67,10 +67,10 @@ def limiter_leaks_with_each_reconnect():
     """A consumer of a group that connects again takes room in the limiter, and never releases it."""
     adopt = RequestManager.adopt
 
-    def take_another(self, slot):
-        if isinstance(slot.operation, Connect):
+    def take_another(self, request):
+        if isinstance(request.operation, Connect):
             self.limiter.in_flight += 1
-        adopt(self, slot)
+        adopt(self, request)
 
     with patch.object(RequestManager, "adopt", take_another):
         yield

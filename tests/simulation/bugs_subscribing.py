@@ -18,7 +18,7 @@ from trio_extreme.operations.subscribing import Subscribe
 from trio_extreme.reading import catch_up
 from trio_extreme.reading.catch_up import CatchUpSubscription
 from trio_extreme.reading.filtered import FilteredSubscription
-from trio_extreme.reading.paging import MAX_DEATHS
+from trio_extreme.reading.paging import MAX_READER_LOSSES
 
 # --- catching up
 
@@ -43,7 +43,7 @@ def no_second_read():
 @bug
 def ended_by_chance():
     """Two sessions in a row that die while one event is asked for end a subscription, as they do a reader."""
-    with patch.object(catch_up, "MAX_DEATHS_LASTING", MAX_DEATHS):
+    with patch.object(catch_up, "MAX_SUBSCRIPTION_LOSSES", MAX_READER_LOSSES):
         yield
 
 
@@ -159,11 +159,7 @@ def checkpoint_before_its_events():
 @bug
 def pushes_not_filtered():
     """Events pushed by a server that cannot filter are not filtered here."""
-
-    def take_all(self, messages):
-        return LogCatchUpPosition.take_pushed(self, messages)
-
-    with patch.object(FilteredCatchUpPosition, "take_pushed", take_all):
+    with patch.object(FilteredCatchUpPosition, "take_pushed", LogCatchUpPosition.take_pushed):
         yield
 
 

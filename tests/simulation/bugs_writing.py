@@ -11,6 +11,18 @@ from trio_extreme.operations.writing import Append, CommitTransaction, WriteTran
 from trio_extreme.wire.schema import WriteEvents
 
 
+def _with_rule(operation, resend, applies=lambda *args: True):
+    """Patch the retry rule of an operation, if `applies` accepts its positional arguments."""
+    init = operation.__init__
+
+    def set_rule(self, *args, **options):
+        init(self, *args, **options)
+        if applies(*args):
+            self.resend = resend
+
+    return patch.object(operation, "__init__", set_rule)
+
+
 @bug
 def resent_with_new_ids():
     """An append whose session died is sent again with new event ids."""
@@ -31,27 +43,14 @@ def resent_with_new_ids():
 @bug
 def any_resent_without_looking():
     """An append with ANY is sent again without a search of the stream, and the node may have forgotten its ids."""
-    init = Append.__init__
-
-    def trust_the_node(self, *args, **options):
-        init(self, *args, **options)
-        self.resend = Resend.SAME_IDS
-
-    with patch.object(Append, "__init__", trust_the_node):
+    with _with_rule(Append, Resend.SAME_IDS):
         yield
 
 
 @bug
 def no_stream_taken_for_a_number():
     """An append with NO_STREAM is sent again like one with a number, though its stream may have come and gone."""
-    init = Append.__init__
-
-    def trust_the_version(self, stream, events, expected, **options):
-        init(self, stream, events, expected, **options)
-        if expected == NO_STREAM:
-            self.resend = Resend.SAME_IDS
-
-    with patch.object(Append, "__init__", trust_the_version):
+    with _with_rule(Append, Resend.SAME_IDS, lambda stream, events, expected: expected == NO_STREAM):
         yield
 
 
@@ -85,27 +84,14 @@ def committed_in_doubt():
 @bug
 def any_commit_sent_again():
     """The commit of a transaction that was begun with ANY is sent again, and the node may have forgotten its ids."""
-    init = CommitTransaction.__init__
-
-    def trust_the_node(self, transaction, begun, *args, **options):
-        init(self, transaction, begun, *args, **options)
-        if begun is not None and begun.expected == ANY:
-            self.resend = Resend.SAME_IDS
-
-    with patch.object(CommitTransaction, "__init__", trust_the_node):
+    with _with_rule(CommitTransaction, Resend.SAME_IDS, lambda _, origin, ids: origin and origin.expected == ANY):
         yield
 
 
 @bug
 def written_to_a_transaction_twice():
     """A write to a transaction that got no answer is sent again."""
-    init = WriteTransaction.__init__
-
-    def repeat(self, *args, **options):
-        init(self, *args, **options)
-        self.resend = Resend.AGAIN
-
-    with patch.object(WriteTransaction, "__init__", repeat):
+    with _with_rule(WriteTransaction, Resend.AGAIN):
         yield
 
 
@@ -125,9 +111,5 @@ def sent_for_the_cancelled():
 @bug
 def doubt_forgotten():
     """An append that was sent and has got no answer in time is reported as never sent."""
-
-    def failure(self, error=None):
-        return error or self.error
-
-    with patch.object(PendingRequest, "failure", failure):
+    with patch.object(PendingRequest, "failure", lambda self, error=None: error or self.error):
         yield

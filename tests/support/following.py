@@ -7,9 +7,10 @@ import trio
 from trio.testing import wait_all_tasks_blocked
 
 from tests.support.answers import confirm, confirmed, log_page, page, pushed
-from tests.support.helpers import assert_nothing_left, new_events
-from tests.support.peer import ANONYMOUS, Network, Peer, encode
-from trio_extreme import CaughtUp, LogEvent, Notice, Reconnected, TrioExtremeError, open_connection
+from tests.support.helpers import new_events
+from tests.support.lost import open_in_turn
+from tests.support.peer import ANONYMOUS, Peer, encode, ignore
+from trio_extreme import CaughtUp, LogEvent, Notice, Reconnected, TrioExtremeError
 from trio_extreme.wire import schema
 from trio_extreme.wire.commands import Command
 
@@ -25,13 +26,6 @@ NO_GAP = Reconnected(gap_possible=False)
 
 #: The moments at which a catch-up subscription waits for the server.
 MOMENTS = ["first page", "prefetch", "confirmation", "page after confirmation", "unreadable end"]
-
-#: Mock seconds; a test that waits for longer waits for ever.
-LONG_ENOUGH = 10_000
-
-
-def ignore(request):
-    """No answer."""
 
 
 async def append(conn, count, first=0):
@@ -108,51 +102,26 @@ async def followed(events, *, pace=0.0):
 # --- scripted servers
 
 
-@asynccontextmanager
-async def open_to_each(*outcomes, settings=ANONYMOUS):
-    """Connect to one peer after another, without delay, then fail. None stands for a failed attempt.
-
-    An unsubscribe gets no answer.
-    """
+def open_to_each(*outcomes, settings=ANONYMOUS):
+    """Like `open_in_turn`, without a delay before the first attempt. An unsubscribe gets no answer."""
     for peer in outcomes:
         if peer is not None:
             peer.handlers[UNSUBSCRIBE] = ignore
-    network = Network(*outcomes, None)
-    async with open_connection(settings.replace(reconnect_delay=0), connect=network.connect) as conn:
-        with trio.fail_after(LONG_ENOUGH):
-            yield conn
-            await wait_all_tasks_blocked()
-        assert_nothing_left(conn)
+    return open_in_turn(*outcomes, settings=settings.replace(reconnect_delay=0))
 
 
-class ScriptedServer(Peer):
-    """A peer with shortcuts. Its async methods return after the client has reacted."""
+class StreamServer(Peer):
+    """Answers reads and subscriptions of stream "s" or the log: one by one, or all after `serve`.
 
-    def requests(self, command):
-        return [request for request in self.log if request.command == command]
+    Its async methods return after the client has reacted.
+    """
 
-    def unsubscribed(self):
-        return [request.correlation for request in self.requests(UNSUBSCRIBE)]
-
-    def always(self, command, answer, message):
-        """Give this answer to every request with this command."""
-        self.handlers[command] = lambda request: self.send(answer, request.correlation, message)
-
-    async def reply(self, command, answer, message):
+    async def answer_next(self, command, answer, message):
         """Give this answer to the next request, and return the request."""
         request = await self.receive(command)
         self.send(answer, request.correlation, message)
         await wait_all_tasks_blocked()
         return request
-
-    async def disconnect(self):
-        """Hang up, and give the client time to reconnect."""
-        self.hang_up()
-        await trio.sleep(1)
-
-
-class StreamServer(ScriptedServer):
-    """Answers reads and subscriptions of stream "s" or the log: one by one, or all after `serve`."""
 
     def serve(self, last=4, *, then=()):
         """Have a stream that ends with this number, and push `then` with each confirmation."""
@@ -193,7 +162,7 @@ class StreamServer(ScriptedServer):
         """Answer the next read with NoStream. `last` is the last number of a deleted stream."""
         answer = page((), -1, end=True, last=last)
         answer.result = NO_STREAM
-        await self.reply(READ, READ_COMPLETED, answer)
+        await self.answer_next(READ, READ_COMPLETED, answer)
 
     async def confirm(self, last_number=4, *, then=()):
         request = await confirm(self, last_number, then=then)
@@ -201,7 +170,9 @@ class StreamServer(ScriptedServer):
         return request
 
     async def confirm_log(self, commit):
-        return await self.reply(SUBSCRIBE, CONFIRMATION, schema.SubscriptionConfirmation(last_commit_position=commit))
+        return await self.answer_next(
+            SUBSCRIBE, CONFIRMATION, schema.SubscriptionConfirmation(last_commit_position=commit)
+        )
 
     async def push(self, *numbers, data=b""):
         """Push events to the latest subscription, in one chunk. Their positions equal their numbers."""

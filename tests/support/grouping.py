@@ -5,12 +5,11 @@ from contextlib import asynccontextmanager
 from trio.testing import wait_all_tasks_blocked
 
 from tests.support.answers import record
-from tests.support.following import UNSUBSCRIBE, OpenSubscription, ScriptedServer, ignore, open_to_each
-from tests.support.peer import ANONYMOUS, encode
+from tests.support.following import UNSUBSCRIBE, OpenSubscription, open_to_each
+from tests.support.peer import ANONYMOUS, Peer, encode, ignore
 from trio_extreme import NakAction
 from trio_extreme.wire import schema
 from trio_extreme.wire.commands import Command
-from trio_extreme.wire.framing import NO_CORRELATION
 
 CONNECT = Command.CONNECT_TO_PERSISTENT_SUBSCRIPTION
 CONFIRMATION = Command.PERSISTENT_SUBSCRIPTION_CONFIRMATION
@@ -56,7 +55,7 @@ def play(peer, *, last=4, subscription_id="s::g", then=(), **options):
     peer.handlers[UNSUBSCRIBE] = peer.handlers[ACK] = peer.handlers[NAK] = ignore
 
 
-class GroupServer(ScriptedServer):
+class GroupServer(Peer):
     """The server of group "g" of stream "s". It takes the options of `play`."""
 
     def __init__(self, **options):
@@ -79,15 +78,8 @@ class GroupServer(ScriptedServer):
     async def acked(self):
         return [number for kind, *_, numbers in await self.acks_and_naks() if kind == "ack" for number in numbers]
 
-    async def block_writer(self):
-        """Keep the client's writer in the middle of an answer to a heartbeat."""
-        self.hold()
-        self.handlers[Command.HEARTBEAT_RESPONSE] = ignore
-        self.send(Command.HEARTBEAT_REQUEST, NO_CORRELATION)
-        await wait_all_tasks_blocked()
-
     async def unblock_writer(self):
-        """Return the commands that waited behind the heartbeat."""
+        """End `block_writer`, and return the commands that had to wait."""
         before = len(self.commands())
         self.release()
         await wait_all_tasks_blocked()

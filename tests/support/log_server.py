@@ -9,15 +9,9 @@ from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from typing import NamedTuple
 
-import trio
-from trio.testing import wait_all_tasks_blocked
-
 from tests.support.answers import record
-from tests.support.following import LONG_ENOUGH
-from tests.support.helpers import assert_nothing_left
-from tests.support.lost import AT_ONCE
-from tests.support.peer import Network, Peer, encode
-from trio_extreme import open_connection
+from tests.support.lost import AT_ONCE, open_in_turn
+from tests.support.peer import Peer, answer_to, encode
 from trio_extreme.wire import schema
 from trio_extreme.wire.commands import Command
 
@@ -30,7 +24,6 @@ APPEARED, CHECKPOINT = Command.STREAM_EVENT_APPEARED, Command.CHECKPOINT_REACHED
 SIZE = 10
 """Bytes of a record: the first is at 0, the next at 10, and so on."""
 
-_ANSWERS = {command: Command[f"{command.name}_COMPLETED"] for command in (READ, READ_BACK, FILTERED, FILTERED_BACK)}
 _ACCESS_DENIED = schema.ReadAllEventsCompleted.ReadAllResult.AccessDenied
 
 
@@ -163,9 +156,9 @@ class LogServer(Peer):
             done = schema.ReadAllEventsCompleted(
                 result=_ACCESS_DENIED, next_commit_position=-1, next_prepare_position=-1
             )
-            self.send(_ANSWERS[plain], request.correlation, done)
+            self.send(answer_to(plain), request.correlation, done)
         else:
-            self.send(_ANSWERS[request.command], request.correlation, self._answer(request, matches))
+            self.reply(request, self._answer(request, matches))
 
     def _answer(self, request, matches):
         message = request.message
@@ -225,11 +218,7 @@ def _matcher(filter):
 
 @asynccontextmanager
 async def open_to_servers(*servers, settings=AT_ONCE):
-    """Connect to one peer after another, then fail."""
-    network = Network(*servers, None)
-    async with open_connection(settings, connect=network.connect) as conn:
-        with trio.fail_after(LONG_ENOUGH):
-            yield conn
-            await wait_all_tasks_blocked()
-        assert_nothing_left(conn)
+    """Like `open_in_turn`, and no server may keep a subscription."""
+    async with open_in_turn(*servers, settings=settings) as conn:
+        yield conn
     assert not any(server.subscriptions for server in servers)

@@ -8,7 +8,7 @@ import trio.testing
 
 from tests.support.answers import not_handled
 from tests.support.helpers import assert_nothing_left
-from tests.support.peer import ANONYMOUS, Network, Peer, answering
+from tests.support.peer import ANONYMOUS, Network, Peer, ignore
 from trio_extreme import open_connection
 from trio_extreme.wire.commands import Command
 
@@ -33,13 +33,24 @@ async def open_over(*outcomes, settings=AT_ONCE):
     assert all(peer.closed for peer in outcomes if isinstance(peer, Peer))
 
 
+@asynccontextmanager
+async def open_in_turn(*outcomes, settings):
+    """Like `open_over`, but peers may stay unused, and attempts after the last one hang."""
+    async with open_connection(settings, connect=Network(*outcomes, None).connect) as conn:
+        # Mock seconds; a test that waits for longer waits for ever.
+        with trio.fail_after(10_000):
+            yield conn
+            await settle()
+        assert_nothing_left(conn)
+
+
 async def settle():
     await trio.testing.wait_all_tasks_blocked()
 
 
 def answer_all(peer, command, answer):
     """From now on each request of a command gets this answer."""
-    peer.handlers[command] = answering(*answer)(peer)
+    peer.always(command, *answer)
 
 
 def not_handled_by(peer, request, reason):
@@ -49,7 +60,7 @@ def not_handled_by(peer, request, reason):
 async def block_writer(peer):
     """Nothing is sent from now on: the answer to a heartbeat is under way, and does not arrive."""
     peer.hold()
-    peer.handlers[Command.HEARTBEAT_RESPONSE] = lambda request: None
+    peer.handlers[Command.HEARTBEAT_RESPONSE] = ignore
     peer.send(Command.HEARTBEAT_REQUEST, bytes(range(16)))
     await settle()
 

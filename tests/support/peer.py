@@ -94,6 +94,12 @@ class Peer:
         """Return the requests that wait for `receive`."""
         return [self._queue.receive_nowait() for _ in range(self._queue.statistics().current_buffer_used)]
 
+    def requests(self, command):
+        return [request for request in self.log if request.command == command]
+
+    def unsubscribed(self):
+        return [request.correlation for request in self.requests(Command.UNSUBSCRIBE_FROM_STREAM)]
+
     def commands(self):
         """Return all received commands, without heartbeats, the handshake and the question for filters."""
         return [r.command for r in self.log if r.command not in ANSWERS and not r.asks_for_filters]
@@ -134,6 +140,10 @@ class Peer:
         """Answer with the command that completes this request."""
         self.send(answer_to(request.command), request.correlation, message)
 
+    def always(self, command, answer, message=b""):
+        """From now on, give this answer to every request with this command."""
+        self.handlers[command] = answering(answer, message)(self)
+
     def send_bytes(self, data):
         """Frames that are sent without a pause arrive in one chunk."""
         self._to_client.put_data(data)
@@ -143,7 +153,12 @@ class Peer:
     def hang_up(self):
         """Close the connection: the client reads all sent data, then the end. It can still write."""
         self._to_client.put_eof()
-        self.handlers = dict.fromkeys(ANSWERS, lambda request: None)
+        self.handlers = dict.fromkeys(ANSWERS, ignore)
+
+    async def disconnect(self):
+        """Hang up, and give the client time to reconnect."""
+        self.hang_up()
+        await trio.sleep(1)
 
     def hold(self):
         """From now on the client's `send_all` does not return."""
@@ -233,6 +248,10 @@ async def open_to(peer, settings=ANONYMOUS):
         await trio.testing.wait_all_tasks_blocked()
         assert_nothing_left(conn)
     assert peer.closed
+
+
+def ignore(request):
+    """A handler that does not answer."""
 
 
 def answer_to(command):

@@ -13,9 +13,9 @@ class Server(Peer):
     def __init__(self, command, answer, answer_command=None):
         super().__init__()
         self._command = command
-        self.handlers[command] = lambda request: self.send(answer_command or command + 1, request.correlation, answer)
+        self.always(command, answer_command or command + 1, answer)
 
     @property
     def last(self):
         """The message of the last request with that command."""
-        return next(request.message for request in reversed(self.log) if request.command == self._command)
+        return self.requests(self._command)[-1].message

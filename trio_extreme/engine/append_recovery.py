@@ -13,13 +13,7 @@ import trio
 
 from trio_extreme.engine.pending import RETRY_DELAY, PendingRequest, State
 from trio_extreme.engine.session import CurrentSession
-from trio_extreme.errors import (
-    FrameTooLarge,
-    NotMaster,
-    ProtocolError,
-    StreamNotFound,
-    TrioExtremeError,
-)
+from trio_extreme.errors import FrameTooLarge, NotMaster, ProtocolError, StreamNotFound, TrioExtremeError
 from trio_extreme.operations.append_lookup import MAX_EVENTS, AppendLookup
 from trio_extreme.operations.base import RetryLater
 from trio_extreme.operations.reading import PageSizer

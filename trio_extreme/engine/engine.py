@@ -13,7 +13,6 @@ import time
 from collections.abc import Awaitable, Callable
 from math import inf
 from random import Random
-from typing import Protocol
 
 import trio
 
@@ -67,12 +66,6 @@ _TEMPORARY = (ConnectionLost, ProtocolError, OperationTimedOut, BadRequest, Fram
 """The errors that are retried while the first session is opened. For later sessions, all are."""
 
 
-class Observed(Protocol):
-    """A subscription, as the statistics see it."""
-
-    def statistics(self) -> SubscriptionStatistics: ...
-
-
 class Engine:
     """One connection. `run` serves it until `close`.
 
@@ -103,7 +96,8 @@ class Engine:
         # When a server refused the credentials for the first time since one accepted them.
         self._refused_at = inf
         self._scope = trio.CancelScope()
-        self._observed: dict[Observed, None] = {}
+        #: The subscriptions whose blocks are open, each with the function that returns its statistics.
+        self.observed: dict[object, Callable[[], SubscriptionStatistics]] = {}
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Connect, and reconnect when a session ends. Started when a server has accepted us for the first time.
@@ -253,13 +247,6 @@ class Engine:
         """Return the delays for a subscription that retries on its own."""
         return Backoff(self.settings, self._rng)
 
-    def observe(self, subscription: Observed) -> None:
-        """Include a subscription in the statistics, until `part`."""
-        self._observed[subscription] = None
-
-    def stop_observing(self, subscription: Observed) -> None:
-        self._observed.pop(subscription, None)
-
     @property
     def statistics(self) -> Statistics:
         counters, limiter = self._counters, self.requests.limiter
@@ -273,5 +260,5 @@ class Engine:
             in_flight=limiter.in_flight,
             waiting=len(limiter.waiting),
             queued_bytes=limiter.queued_bytes,
-            subscriptions=tuple(subscription.statistics() for subscription in self._observed),
+            subscriptions=tuple(statistics() for statistics in self.observed.values()),
         )

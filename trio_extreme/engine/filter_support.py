@@ -18,7 +18,7 @@ from trio_extreme.operations.filtering import CheckFilterSupport, ServerTraits
 
 logger = logging.getLogger("trio_extreme.connection")
 
-MAX_DEATHS = 10
+MAX_PROBE_LOSSES = 10
 """The number of sessions in a row that may end during the probe before the reader gets an error."""
 
 
@@ -61,15 +61,15 @@ class FilterSupport:
         if scope.cancelled_caught:
             raise self._requests.out_of_time()
         try:
-            deaths = 0
+            losses = 0
             while self.known is None:
                 try:
                     probe = CheckFilterSupport()
                     self._traits = await self._requests.call(probe, credentials, deadline=deadline, is_page=True)
                     self._session = self._current.sessions
                 except Interrupted as lost:
-                    deaths += lost.died
-                    if deaths >= MAX_DEATHS:
+                    losses += lost.died
+                    if losses >= MAX_PROBE_LOSSES:
                         raise ConnectionLost(str(lost)) from lost.__cause__
             return self._traits
         finally:

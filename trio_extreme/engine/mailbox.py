@@ -18,6 +18,11 @@ MAX_TAKE = 4096
 class Inbox(Protocol):
     """Takes the frames that the server pushes to a subscription. The reader calls these methods, so they never wait."""
 
+    @property
+    def ended(self) -> bool:
+        """True if it accepts no more frames."""
+        ...
+
     def opened(self, batch: FrameBatch, /, *, again: bool) -> None:
         """The server has confirmed the subscription; `again` after an interruption."""
 
@@ -73,7 +78,6 @@ class Mailbox:
 
     @property
     def ended(self) -> bool:
-        """True after `end`."""
         return self._error is not None
 
     def end(self, error: TrioExtremeError) -> None:

@@ -11,7 +11,7 @@ Rule 3: errors that are to be expected are not raised here: the session ends, an
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable
 from functools import partial
 from itertools import count
 from math import inf
@@ -156,10 +156,6 @@ class Session:
             self.forget(request)
             request.abandon()
 
-    def send_joined(self, make: Callable[[], Iterable[bytes]]) -> None:
-        """Send frames before all that is queued. They are made when the writer comes to them."""
-        self.outbox.put_joined(make)
-
     def end(self, cause: TrioExtremeError) -> None:
         """End the session. The first cause stays, and each request learns of it at once."""
         if self.cause is None:
@@ -173,7 +169,7 @@ class Session:
 
     async def leave(self) -> None:
         """End the session for a move to the master, once every request has its answer or `LAST_ANSWERS` is over."""
-        with trio.move_on_after(LAST_ANSWERS):
+        with trio.move_on_after(LAST_ANSWERS):  # noqa: ASYNC912 - there may be nothing to wait for
             # Not an event, because the reader would have to check for each answer whether it is the last.
             while any(each.state in (State.QUEUED, State.SENT) for each in self.requests.values()):  # noqa: ASYNC110
                 await trio.sleep(_POLL)

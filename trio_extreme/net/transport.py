@@ -84,10 +84,10 @@ async def start_tls(stream: trio.abc.Stream, tls: Tls, name: str, *, http2: bool
         with trio.CancelScope(shield=True):
             await trio.aclose_forcefully(stream)
         if isinstance(error, trio.BrokenResourceError):
-            raise _handshake_failure(error.__cause__, name) from error
+            raise _handshake_failure(error.__cause__, name) from error  # noqa: ASYNC104 - not a cancellation
         if isinstance(error, ValueError):
             msg = f"tls_server_name must be a name that a certificate can have, not {name!r}: {error}"
-            raise InvalidArgument(msg) from error
+            raise InvalidArgument(msg) from error  # noqa: ASYNC104 - as above
         raise
     return secure
 

@@ -25,7 +25,7 @@ from trio_extreme.errors import (
     Unsupported,
 )
 from trio_extreme.model.metadata import is_metastream, stream_of
-from trio_extreme.model.nodes import is_host, is_port
+from trio_extreme.model.nodes import Endpoint, is_host, is_port
 from trio_extreme.model.values import ALL
 from trio_extreme.operations.resending import Resend
 from trio_extreme.wire import schema
@@ -121,8 +121,8 @@ class Operation(ABC, Generic[T]):
 def _raise_not_handled(answer: schema.NotHandled) -> NoReturn:
     if answer.reason == _Reason.NotMaster:
         master = parse(schema.NotHandled.MasterInfo, answer.additional_info)
-        plain = _endpoint(master.external_tcp_address, master.external_tcp_port)
-        secure = _endpoint(master.external_secure_tcp_address, master.external_secure_tcp_port)
+        plain = read_endpoint(master.external_tcp_address, master.external_tcp_port)
+        secure = read_endpoint(master.external_secure_tcp_address, master.external_secure_tcp_port)
         known = plain or secure
         where = f"which is {known[0]}:{known[1]}" if known else "and this node does not know its address"
         raise NotMaster(f"this node is not the master (leader); only the master does this, {where}", plain, secure)
@@ -133,7 +133,8 @@ def _raise_not_handled(answer: schema.NotHandled) -> NoReturn:
     raise RetryLater(NotReady(msg), executed=False)
 
 
-def _endpoint(host: str, port: int) -> tuple[str, int] | None:
+def read_endpoint(host: object, port: object) -> Endpoint | None:
+    """Return the endpoint that a server names, or None if it is invalid."""
     return (host, port) if is_host(host) and is_port(port) else None
 
 

@@ -12,7 +12,8 @@ from random import Random
 from typing import Any, NamedTuple
 
 from trio_extreme.errors import ProtocolError
-from trio_extreme.model.nodes import Endpoint, is_host, is_port
+from trio_extreme.model.nodes import Endpoint
+from trio_extreme.operations.base import read_endpoint
 
 TARGET = "/gossip?format=json"
 EXTERNAL_TCP = "EnableExternalTcp, off by default since 20.6"
@@ -88,16 +89,11 @@ def _read_member(fields: dict[str, Any]) -> Member:
     return Member(
         state[:_MAX_SHOWN] if isinstance(state, str) and state.isprintable() else "Unknown",
         fields.get("isAlive") is True,
-        _read_endpoint(fields, "externalTcpIp", "externalTcpPort"),
-        _read_endpoint(fields, "externalTcpIp", "externalSecureTcpPort"),
-        _read_endpoint(fields, "httpEndPointIp", "httpEndPointPort")
-        or _read_endpoint(fields, "externalHttpIp", "externalHttpPort"),
+        read_endpoint(fields.get("externalTcpIp"), fields.get("externalTcpPort")),
+        read_endpoint(fields.get("externalTcpIp"), fields.get("externalSecureTcpPort")),
+        read_endpoint(fields.get("httpEndPointIp"), fields.get("httpEndPointPort"))
+        or read_endpoint(fields.get("externalHttpIp"), fields.get("externalHttpPort")),
     )
-
-
-def _read_endpoint(fields: dict[str, Any], host: str, port: str) -> Endpoint | None:
-    found = fields.get(host), fields.get(port)
-    return (found[0], found[1]) if is_host(found[0]) and is_port(found[1]) else None
 
 
 def is_usable(member: Member) -> bool:

@@ -40,19 +40,19 @@ from trio_extreme.model.notices import (
 from trio_extreme.model.values import Credentials
 from trio_extreme.operations.catch_up import CatchUpPosition, LogCatchUpPosition
 from trio_extreme.operations.subscribing import Subscribe
-from trio_extreme.reading.paging import MAX_DEATHS_LASTING, LogPager, Pager
+from trio_extreme.reading.paging import MAX_SUBSCRIPTION_LOSSES, LogPager, Pager
 from trio_extreme.reading.subscription import SingleSubscription, logger
 from trio_extreme.wire.framing import FrameBatch
 
 E = TypeVar("E", bound=Event)
 
-PATIENCE = 1.0
+END_TIMEOUT = 1.0
 """Seconds for which pages may end before the position that the server has confirmed.
 
 Some records become readable a little later than they count, and some never do (docs/protocol.md, pitfall 32).
 """
 
-PUSH_PATIENCE = 10.0
+GAP_TIMEOUT = 10.0
 """The same for pages that end before an event that was pushed to us, and so must become readable."""
 
 _FIRST_DELAY, _LONGEST_DELAY = 0.001, 0.25
@@ -126,7 +126,7 @@ class CatchUpSubscription(SingleSubscription[E]):
             self._pager = self._log_pager(requests, position.request, self._credentials, self._page_size, support)
         else:
             self._pager = Pager(requests, position.request, self._credentials, self._page_size)
-        self._pager.max_deaths = MAX_DEATHS_LASTING
+        self._pager.max_losses = MAX_SUBSCRIPTION_LOSSES
 
     def _stop(self, error: TrioExtremeError) -> None:
         if self._error is None:
@@ -182,7 +182,7 @@ class CatchUpSubscription(SingleSubscription[E]):
             await self._pager.fetch_ahead(self._position.next)
         elif self._mailbox is not None and not self._queue:
             # The pages end before the pushed events begin. Read again a little later, but not for ever.
-            if self._waited >= (PUSH_PATIENCE if self._position.held_back else PATIENCE):
+            if self._waited >= (GAP_TIMEOUT if self._position.held_back else END_TIMEOUT):
                 self._stop_waiting_for_pages()
                 self._go_live()
             else:

@@ -20,7 +20,7 @@ from trio_extreme.operations.reading import PAGE_BYTES, PageSizer
 MakeRequest: TypeAlias = Callable[..., Operation[Any]]
 """Makes the request for a page from its start and its size. In `$all` it also takes `by_server`: who filters."""
 
-MAX_DEATHS, MAX_DEATHS_LASTING = 2, 10
+MAX_READER_LOSSES, MAX_SUBSCRIPTION_LOSSES = 2, 10
 """How many sessions in a row may die while a single event is requested, before a reader and before a subscription
 raises an error. A subscription gets more attempts, because it is meant to survive a series of accidents."""
 
@@ -32,13 +32,13 @@ class Pager:
     not be part of a reference cycle: `request` must not refer to the pager's owner.
 
     If a page is too large to receive, is overdue, or its session dies, a quarter of its events are requested next: a
-    server may fail each time it has to send the large page. `max_deaths` sessions in a row may die over a single event.
+    server may fail each time it has to send the large page. `max_losses` sessions in a row may die over a single event.
     """
 
     def __init__(
         self, requests: RequestManager, request: MakeRequest, credentials: Credentials | None, page_size: int
     ) -> None:
-        self.max_deaths = MAX_DEATHS
+        self.max_losses = MAX_READER_LOSSES
         self._requests = requests
         self._request = request
         self._credentials = credentials
@@ -55,7 +55,7 @@ class Pager:
 
     async def fetch(self, start: int | Position, deadline: float, limit: int = MAX_READ) -> Any:
         """Return the next page: the one that `fetch_ahead` requested, or a new one. Raises what a read raises."""
-        deaths = 0
+        losses = 0
         while True:
             try:
                 page = await self._fetch(start, deadline, limit)
@@ -64,10 +64,10 @@ class Pager:
                     raise
             except Interrupted as lost:
                 if not self._sizer.shrink(self._requested):
-                    deaths += lost.died
-                    if deaths >= self.max_deaths:
+                    losses += lost.died
+                    if losses >= self.max_losses:
                         msg = (
-                            f"{lost}. {deaths} connections in a row were lost while this event was requested. If it "
+                            f"{lost}. {losses} connections in a row were lost while this event was requested. If it "
                             "has more than 10 MiB, read it on a connection of its own: some servers (4.1 to 20.10) "
                             "close a connection on which that much waits to be sent"
                         )
@@ -160,4 +160,4 @@ class LogPager(Pager):
             if page.may_skip_events and self._support.skips_events is None:
                 await self._support.find_traits(self._credentials, deadline)
             if not page.may_skip_events or (self.is_fresh and not self._support.skips_events):
-                return page
+                return page  # noqa: ASYNC910 - fetching the page waited

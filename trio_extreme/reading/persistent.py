@@ -314,7 +314,7 @@ class PersistentSubscription(Subscription[PersistentEvent]):
             session = self._engine.current.alive
             # The buffer is told first that a session has ended, so it has no connection then.
             assert session is not None
-            session.send_joined(connection.frames)
+            session.outbox.put_joined(connection.frames)
         connection.unsent.add(ids, nak)
 
     async def _slow_down(self) -> None:  # noqa: ASYNC910 - only after a while

@@ -12,14 +12,13 @@ from typing import Generic, Self, TypeVar
 import trio
 
 from trio_extreme.engine.engine import Engine
-from trio_extreme.engine.mailbox import Mailbox
+from trio_extreme.engine.mailbox import Inbox
 from trio_extreme.engine.pending import copy_error
 from trio_extreme.errors import ConnectFailed, ConnectionClosed, DropReason, SubscriptionDropped, TrioExtremeError
 from trio_extreme.model.events import Event
 from trio_extreme.model.notices import CaughtUp, FellBehind, Notice, Reconnected, SubscriptionStatistics
 from trio_extreme.model.values import Credentials
 from trio_extreme.operations.subscribing import Confirmation, Subscribe
-from trio_extreme.reading.persistent_buffer import PersistentBuffer
 from trio_extreme.reading.readers import Batches, ListIterator
 
 E = TypeVar("E", bound=Event)
@@ -48,12 +47,12 @@ class Subscription(ABC, Generic[E]):
         if self._entered:
             raise RuntimeError("a subscription can be entered once; ask the connection for another")
         self._entered = True
-        self._engine.observe(self)
+        self._engine.observed[self] = self.statistics
         try:
             await self._start()
         except BaseException:
             self._unsubscribe()
-            self._engine.stop_observing(self)
+            self._engine.observed.pop(self, None)
             raise
         self._inside = True
         return self
@@ -62,7 +61,7 @@ class Subscription(ABC, Generic[E]):
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
         self._body_ended(kind)
-        self._engine.stop_observing(self)
+        self._engine.observed.pop(self, None)
         self._stop(SubscriptionDropped(f"the subscription's block to {self._name} was left", DropReason.LEFT))
 
     def __aiter__(self) -> Self:
@@ -109,7 +108,7 @@ class Subscription(ABC, Generic[E]):
         """Release everything. A task that still iterates gets this error after the events that it already has."""
 
     async def _open(
-        self, operation: Subscribe, inbox: Mailbox | PersistentBuffer, *, lasting: bool, deadline: float | None = None
+        self, operation: Subscribe, inbox: Inbox, *, lasting: bool, deadline: float | None = None
     ) -> Confirmation:
         """Ask the server to push events into `inbox`, until `_unsubscribe` is called."""
         confirmation, self._close = await self._engine.subscriptions.open(
