@@ -60,7 +60,7 @@ def event(type="A", data=b"{}", metadata=b""):
     return NewEvent(type, data, metadata, is_json=True)
 
 
-def behind(written, bytes):
+def position_after(written, bytes):
     """Return the position this many bytes after that of a write."""
     return Position(written.position.commit + bytes, written.position.prepare + bytes)
 

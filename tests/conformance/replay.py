@@ -216,7 +216,7 @@ def _make_append(stream, count, size):
 
 
 class _Translator:
-    """Puts the node's transaction ids and positions in requests, in position of those of the recorded server.
+    """Puts the node's transaction ids and positions in requests, in place of those of the recorded server.
 
     The logs of the two hold the same events of this conversation, but other events between them.
     """

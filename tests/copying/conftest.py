@@ -1,7 +1,5 @@
 """Two servers, and connections to them."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 import pytest
@@ -28,10 +26,8 @@ class Servers(NamedTuple):
 
     async def numbers(self, stream):
         """The numbers and types of the events of a stream on the new server."""
-        return [
-            (event.number, event.type)
-            async for event in self.new.read_stream(stream, missing_ok=True, resolve_links=False)
-        ]
+        reader = self.new.read_stream(stream, missing_ok=True, resolve_links=False)
+        return [(event.number, event.type) async for event in reader]
 
 
 @pytest.fixture

@@ -1,4 +1,4 @@
-"""What a copy keeps, what it changes, and what stops it."""
+"""Copies of events, metadata and groups, and the errors that stop them."""
 
 import json
 

@@ -6,14 +6,7 @@ from random import Random
 import pytest
 import trio
 
-from trio_extreme import (
-    ANY,
-    Acl,
-    NewEvent,
-    StreamMetadata,
-    TrioExtremeError,
-    open_connection,
-)
+from trio_extreme import ANY, Acl, NewEvent, StreamMetadata, TrioExtremeError, open_connection
 from trio_extreme.copying import find_differences, open_copier
 from trio_extreme.embedded import open_node
 

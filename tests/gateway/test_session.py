@@ -145,11 +145,9 @@ async def test_an_answer_that_cannot_be_decoded_ends_the_session(conn, handlers)
     await conn.ping()
 
 
-async def test_the_limit_of_an_append_is_named(autojump_clock):
-    async with (
-        open_node(port=None, version="23.10") as node,
-        open_connection(node.connection_string, connect=node.connect) as conn,
-    ):
+@pytest.mark.parametrize("version", ["23.10"])
+async def test_the_limit_of_an_append_is_named(node):
+    async with open_connection(node.connection_string, connect=node.connect) as conn:
         with pytest.raises(BadRequest, match="limit for an append is 1,048,576 bytes"):
             await conn.append("s", NewEvent("t", bytes(MIB + 1)))
 
@@ -296,6 +294,12 @@ async def test_a_follower_names_the_leader_when_it_refuses_an_append(autojump_cl
         assert caught.value.endpoint == (cluster.master.host, cluster.master.http_port)
 
 
+async def test_the_repr_of_a_request_hides_its_credentials(conn):
+    async with conn.subscribe_live("s"):
+        ((request, _),) = conn._engine.current.session._stream._subscriptions.values()
+        assert request.authorization not in repr(request)
+
+
 async def test_a_token_is_sent_as_a_bearer(autojump_clock):
     async with (
         open_node(port=None, version="26.1", tokens={"secret": "admin"}) as node,
@@ -333,8 +337,8 @@ async def test_a_raw_transaction_request_is_a_bad_request(conn):
 async def test_at_most_eight_abandoned_readers_keep_a_call_and_not_for_long(conn):
     await conn.append("s", new_events(20))
     pages = conn._engine.current.session._stream._pages
-    for count in range(2, 12):
-        assert await numbers(conn.read_stream("s", page_size=1, start=12 - count, count=2)) == [12 - count, 13 - count]
+    for start in range(10, 0, -1):
+        assert await numbers(conn.read_stream("s", page_size=1, start=start, count=2)) == [start, start + 1]
     assert len(pages._open) == 8
     await trio.sleep(21)
     assert not pages._open

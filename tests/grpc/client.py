@@ -140,8 +140,7 @@ class RunningCall:
             buffer = b""
             while data := await self.request.receive():
                 buffer += data
-                while len(buffer) >= 5 and len(buffer) >= 5 + int.from_bytes(buffer[1:5], "big"):
-                    end = 5 + int.from_bytes(buffer[1:5], "big")
+                while len(buffer) >= (end := 5 + int.from_bytes(buffer[1:5], "big")):
                     self.answers.append(as_recorded(self.method.response.FromString(buffer[5:end])))
                     buffer = buffer[end:]
                     self._arrived.unpark_all()

@@ -6,6 +6,7 @@ from random import Random
 import pytest
 import trio
 
+from tests.conformance.replay import open_recorded_node
 from tests.grpc.client import frame, open_client, proposed
 from tests.grpc.replay import FOLDER, Labels, encode, load, replay
 from trio_extreme.embedded import open_cluster, open_node
@@ -57,12 +58,8 @@ UNMATCHED = {
 
 @pytest.mark.parametrize("name", sorted({path.stem for path in FOLDER.iterdir()} - {*OWN_TESTS}))
 async def test_the_node_answers_as_the_server_did(version, name, autojump_clock):
-    def now():
-        return 1_700_000_000 + trio.current_time()
-
-    async with open_node(
-        port=None, version=version, insecure=name not in SECURE, projections=name == "projections", now=now
-    ) as node:
+    options = {"insecure": name not in SECURE, "projections": name == "projections"}
+    async with open_recorded_node(version, replica=False, **options) as (node, _):
         pattern, _ = UNMATCHED.get(name, ("$", ""))
         differences = await replay(version, name, node)
         assert [text for text in differences if not re.search(f": {pattern}", text, re.DOTALL)] == []
@@ -75,21 +72,20 @@ async def test_a_cluster_answers_as_the_servers_did(version, autojump_clock):
         assert await replay(version, "cluster", *cluster.nodes) == []
 
 
-async def test_headers_and_trailers_are_those_of_the_server(version, autojump_clock):
+async def test_headers_and_trailers_are_those_of_the_server(version, client):
     """Dates, and the name of the runtime, are left out."""
-    async with open_node(port=None, version=version, insecure=True) as node, open_client(node) as client:
-        for line in load(version, "http2"):
-            if ">" in line:
-                request = client.connection.open_request(line[">"]["headers"])
-                await request.send(bytes.fromhex(line[">"]["wire"]), end=True)
-            elif "headers" in line.get("<", {}):
-                await trio.sleep(1)
-                assert request.headers == line["<"]["headers"]
-            elif "trailers" in line.get("<", {}):
-                while data := await request.receive():
-                    # Unlike 26.1, the node never compresses: grpcio's asyncio client sometimes fails to unzip.
-                    assert data[0] == 0
-                assert request.trailers == line["<"]["trailers"]
+    for line in load(version, "http2"):
+        if ">" in line:
+            request = client.connection.open_request(line[">"]["headers"])
+            await request.send(bytes.fromhex(line[">"]["wire"]), end=True)
+        elif "headers" in line.get("<", {}):
+            await trio.sleep(1)
+            assert request.headers == line["<"]["headers"]
+        elif "trailers" in line.get("<", {}):
+            while data := await request.receive():
+                # Unlike 26.1, the node never compresses: grpcio's asyncio client sometimes fails to unzip.
+                assert data[0] == 0
+            assert request.trailers == line["<"]["trailers"]
 
 
 async def test_the_node_names_the_methods_that_it_has(version):
@@ -132,10 +128,10 @@ async def test_faults_give_the_answers_of_a_starting_server(version, name, autoj
             node.faults.clear()
 
 
-async def test_a_slow_consumer_is_dropped_or_gets_everything(version, autojump_clock, monkeypatch):
+async def test_a_slow_consumer_is_dropped_or_gets_everything(version, node, monkeypatch):
     """To save time, there are a hundred times fewer events, and the client's window is smaller too."""
     monkeypatch.setattr(http2, "WINDOW", 65_536)
-    async with open_node(port=None, version=version, insecure=True) as node, open_client(node) as client:
+    async with open_client(node) as client:
         for number in (1, 2):
             first, *middle, last = [line for line in load(version, "subscribe_slow") if line.get("call") == number]
             call = client.call(first["method"], listen=False)

@@ -64,11 +64,10 @@ class _Comparison:
     differences: list[Difference] = field(default_factory=list)
 
     async def compare(self, stream: str) -> None:
-        """Find the first difference in a stream."""
-        if text := await retry(self._compare, stream):
+        if text := await retry(self._first_difference, stream):
             self.differences.append(Difference(stream, text))
 
-    async def _compare(self, stream: str) -> str:
+    async def _first_difference(self, stream: str) -> str:
         metadata = {}
         for side, conn in (("source", self.source), ("target", self.target)):
             with suppress(StreamDeleted):

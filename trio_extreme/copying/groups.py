@@ -43,7 +43,7 @@ async def copy_groups(
 ) -> list[UncopiedGroup]:
     """Create or update all groups of streams that are copied. Return the others."""
     stored = await last_event(source, _CONFIGURATION)
-    left: list[UncopiedGroup] = []
+    uncopied: list[UncopiedGroup] = []
     for entry in stored.json()["entries"] if stored else ():
         stream, group = entry["stream"], entry["group"]
         try:
@@ -52,7 +52,7 @@ async def copy_groups(
         except InvalidArgument:
             settings = None
         if settings is None or not includes(stream):
-            left.append((stream, group, settings))
+            uncopied.append((stream, group, settings))
             continue
         checkpoint = await last_event(source, f"$persistentsubscription-{stream}::{group}-checkpoint")
         # A checkpoint is the last event that the group has handled, except on 3.9, where it is the next one.
@@ -60,7 +60,7 @@ async def copy_groups(
         if isinstance(start, int):
             settings = settings.replace(start_from=await numbers.find_next(stream, start))
         await retry(target.ensure_persistent, stream, group, settings, update=True)
-    return left
+    return uncopied
 
 
 def _read_settings(entry: dict[str, Any]) -> PersistentSettings:

@@ -78,7 +78,7 @@ class Appends:
             with self._scope:
                 while (self._pending or not self._is_ending) and (responses := await self._call.receive()):
                     for response in responses:
-                        self._pass_on(response)
+                        self._relay(response)
         except CallFailed as failure:
             # Unless the call was refused as a whole, the error may be about only one of the appends.
             if len(self._pending) == 1 or not (self._has_answered or failure.status == Status.UNAVAILABLE):
@@ -86,17 +86,31 @@ class Appends:
         for correlation in self._pending:
             self._exchange.reply(correlation, *answer)
 
-    def _pass_on(self, response: Any) -> None:
+    def _relay(self, response: Any) -> None:
         self._has_answered = True
         correlation = decode_id(response.correlation_id)
         count = self._pending.pop(correlation, 0)
         if response.HasField("success"):
             done = _success(response.success, count)
-        elif (refused := _refusal(response.error.details)) is not None:
-            done = refused
         else:
-            self._exchange.reply(correlation, *_failure(response.error))
-            return
+            error = response.error
+            # The results of the TCP protocol have the same names.
+            match name := error.details.type_url.rpartition(".")[2]:
+                case "StreamDeleted" | "AccessDenied":
+                    done = schema.WriteEventsCompleted(result=name)
+                case "WrongExpectedVersion":
+                    wrong = shared.WrongExpectedVersion.FromString(error.details.value)
+                    current = wrong.current_stream_revision if wrong.HasField("current_stream_revision") else NO_STREAM
+                    done = schema.WriteEventsCompleted(result=name, current_version=current)
+                case "MaximumAppendSizeExceeded":
+                    limit = shared.MaximumAppendSizeExceeded.FromString(error.details.value).maxAppendSize
+                    text = f"the server's limit for an append is {limit:,} bytes: append less at a time"
+                    self._exchange.reply(correlation, Command.BAD_REQUEST, text.encode())
+                    return
+                case _:
+                    failure = CallFailed(error.code or Status.UNKNOWN, error.message)
+                    self._exchange.reply(correlation, *refuse(Command.WRITE_EVENTS, failure))
+                    return
         self._unanswered.remove(correlation)
         self._exchange.reply(correlation, Command.WRITE_EVENTS_COMPLETED, done)
 
@@ -120,24 +134,6 @@ def _success(success: Any, count: int) -> Message:
     else:
         done.commit_position = done.prepare_position = -1
     return done
-
-
-def _refusal(details: Any) -> Message | None:
-    """Return the answer for an error that the TCP protocol has too, under the same name."""
-    name = details.type_url.rpartition(".")[2]
-    if name == "WrongExpectedVersion":
-        wrong = shared.WrongExpectedVersion.FromString(details.value)
-        current = wrong.current_stream_revision if wrong.HasField("current_stream_revision") else NO_STREAM
-        return schema.WriteEventsCompleted(result=name, current_version=current)
-    return schema.WriteEventsCompleted(result=name) if name in ("StreamDeleted", "AccessDenied") else None
-
-
-def _failure(error: Any) -> tuple[int, Message | bytes]:
-    if error.details.type_url.endswith(".MaximumAppendSizeExceeded"):
-        limit = shared.MaximumAppendSizeExceeded.FromString(error.details.value).maxAppendSize
-        text = f"the server's limit for an append is {limit:,} bytes: append less at a time"
-        return Command.BAD_REQUEST, text.encode()
-    return refuse(Command.WRITE_EVENTS, CallFailed(error.code or Status.UNKNOWN, error.message))
 
 
 async def delete_stream(request: Request, message: schema.DeleteStream) -> Message:

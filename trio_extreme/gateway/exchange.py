@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any
 
 import trio
@@ -75,7 +75,7 @@ class Request:
     correlation: bytes
     body: bytes
     #: The header with the frame's credentials, or empty.
-    authorization: str
+    authorization: str = field(repr=False)
     #: These are cancelled when the request ends, because servers allow only a limited number.
     calls: list[Call]
     #: True once an ack or nak was sent for this subscription.

@@ -22,7 +22,7 @@ CHANGES = {
 }
 """The method for each request that changes a group."""
 
-_LEAVING = 0.5
+_DISCONNECT_LAG = 0.5
 """Seconds in which a server may still count a consumer that has just left. The engine asks again after one second."""
 
 _STRATEGIES = ("DispatchToSingle", "RoundRobin", "Pinned")
@@ -30,12 +30,12 @@ _STRATEGIES = ("DispatchToSingle", "RoundRobin", "Pinned")
 
 async def consume(request: Request) -> None:
     """Connect to a group, and pass its events on. Raises `CallFailed` if the server refuses, and `RequestReset`."""
-    message = schema.ConnectToPersistentSubscription.FromString(request.body)
+    message = request.decode()
     stream = message.event_stream_id
-    options = _name_group(stream, message.subscription_id)
+    options = name_stream(stream) | {"group_name": message.subscription_id}
     options |= {"buffer_size": message.allowed_in_flight_messages, "uuid_option": {"structured": {}}}
     last = await find_last_number(request, stream)
-    deadline = trio.current_time() + _LEAVING
+    deadline = trio.current_time() + _DISCONNECT_LAG
     responses: list[Any] = []
     while True:
         call = await request.open_call("PersistentSubscriptions/Read")
@@ -46,7 +46,7 @@ async def consume(request: Request) -> None:
         except CallFailed as failure:
             if failure.exception != "maximum-subscribers-reached" or trio.current_time() > deadline:
                 raise
-        await trio.sleep(_LEAVING / 10)
+        await trio.sleep(_DISCONNECT_LAG / 10)
     reply, correlation = request.exchange.reply, request.correlation
     try:
         while responses:
@@ -85,7 +85,8 @@ async def change_group(request: Request) -> None:
     """Create, update or delete a group."""
     method, message = CHANGES[Command(request.command)], request.decode()
     stream = message.event_stream_id
-    options = _name_group(stream, message.subscription_group_name)
+    options: dict[str, Any] = {"all": {}} if stream == ALL else name_stream(stream)
+    options["group_name"] = message.subscription_group_name
     if method != "Delete":
         start = message.start_from
         if stream == ALL:
@@ -112,7 +113,3 @@ async def change_group(request: Request) -> None:
     await request.ask(f"PersistentSubscriptions/{method}", options=options)
     answer: Any = MESSAGES[completed(request.command)]
     request.reply(completed(request.command), answer(result="Success"))
-
-
-def _name_group(stream: str, group: str) -> dict[str, Any]:
-    return {"group_name": group, **({"all": {}} if stream == ALL else name_stream(stream))}

@@ -67,6 +67,7 @@ class Pages:
         is_lookup = backwards and query.requires_leader and not query.resolve_links
         if read.is_missing and is_lookup and query.stream in self._unanswered:
             # Servers report the last number of a soft-deleted stream only when they refuse an append.
+            # This one has no events, and expects a number that no stream reaches.
             impossible = name_stream(query.stream) | {"revision": MAX_NUMBER // 2}
             wrong = (await request.ask("Streams/Append", options=impossible)).wrong_expected_version
             if wrong.HasField("current_revision"):

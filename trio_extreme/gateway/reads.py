@@ -13,7 +13,6 @@ from trio_extreme.gateway.calls import Call
 from trio_extreme.gateway.events import stream_at
 from trio_extreme.gateway.exchange import Request
 from trio_extreme.grpc.calls import CallFailed
-from trio_extreme.grpc.messages import streams
 from trio_extreme.model.values import MAX_NUMBER
 from trio_extreme.wire import schema
 
@@ -115,7 +114,7 @@ async def open_read(request: Request, query: Query, start: int | LogPosition, li
     else:
         options["no_filter"] = {}
     call = await request.open_call("Streams/Read", requires_leader=query.requires_leader)
-    await call.send(streams.ReadReq(options=options), end=True)
+    await call.send(call.method.request(options=options), end=True)
     return Read(call, limit, after)
 
 

@@ -8,7 +8,6 @@ from trio_extreme.gateway.exchange import Request
 from trio_extreme.gateway.reads import encode_filter, find_end, find_last_number
 from trio_extreme.gateway.refusals import drop
 from trio_extreme.grpc.calls import CallFailed
-from trio_extreme.grpc.messages import streams
 from trio_extreme.model.values import MAX_NUMBER
 from trio_extreme.wire import schema
 from trio_extreme.wire.commands import Command
@@ -39,7 +38,7 @@ async def subscribe(request: Request) -> None:
         options["all"] = end.encode()
         confirmation.last_commit_position = end.commit
     call = await request.open_call("Streams/Read")
-    await call.send(streams.ReadReq(options=options), end=True)
+    await call.send(call.method.request(options=options), end=True)
     await _relay(request, call, confirmation)
 
 

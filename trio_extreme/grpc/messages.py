@@ -54,7 +54,6 @@ _CLASSES: dict[str, Any] = {
     for path, file in _FILES.items()
 }
 streams = _CLASSES["streams.proto"]
-projections = _CLASSES["projections.proto"]
 shared = _CLASSES["shared.proto"]
 METHODS = {
     f"{service.name}/{method.name}": Method(

@@ -78,7 +78,7 @@ class Call:
 
     async def send_encoded(self, bodies: Iterable[bytes]) -> None:
         """Send responses, as fast as the client takes them."""
-        await self._begin()
+        await self._send_headers()
         # The headers may allow gzip, but each message says whether it uses it. None does, because grpcio's asyncio
         # client fails to unzip about one fast answer in several thousand.
         parts = []
@@ -89,7 +89,7 @@ class Call:
     async def end(self, failure: CallFailed | None = None) -> None:
         """Send the status. Nothing follows it."""
         if failure is None:
-            await self._begin()
+            await self._send_headers()
             trailers = {"grpc-status": "0"}
         else:
             details = quote(failure.details, safe=" !\"#$&'()*+,-./:;<=>?@[\\]^_`{|}~")
@@ -101,7 +101,7 @@ class Call:
             # The client need not send the rest of its request.
             self._request.reset(ErrorCodes.NO_ERROR)
 
-    async def _begin(self) -> None:
+    async def _send_headers(self) -> None:
         if not self._has_answered:
             self._has_answered = True
             await self._request.send_headers(_HEADERS | {"grpc-encoding": "gzip"} if self._compresses else _HEADERS)

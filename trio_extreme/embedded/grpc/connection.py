@@ -33,7 +33,7 @@ class GrpcConnection(Http2Connection):
         version: ServerVersion,
         injector: FaultInjector,
     ) -> None:
-        super().__init__(stream, on_request=self._begin)
+        super().__init__(stream, on_request=self._start_call)
         self.client = Client(version, self.queue, self.hang_up)
         #: True once the node sends nothing more.
         self.hanging_up = False
@@ -46,11 +46,11 @@ class GrpcConnection(Http2Connection):
     async def serve(self) -> None:
         """Serve the client until either side closes."""
         async with trio.open_nursery() as self._calls:
-            self._calls.start_soon(self._watch)
+            self._calls.start_soon(self._keep_alive)
             await self.run()
             self.cut()
 
-    async def _watch(self) -> None:
+    async def _keep_alive(self) -> None:
         """Drop a client that has disappeared, so that its groups give their events to other consumers."""
         with suppress(RequestReset):
             while True:
@@ -61,7 +61,7 @@ class GrpcConnection(Http2Connection):
                     if scope.cancelled_caught and not (self._injector.stopped or self.hanging_up):
                         self.cut()
 
-    def _begin(self, request: Http2Request) -> None:
+    def _start_call(self, request: Http2Request) -> None:
         if not self.hanging_up:
             self._calls.start_soon(self._answer, request, self)
 

@@ -26,7 +26,7 @@ class Core:
 
     service: Service
     #: The source of gossip and statistics.
-    subject: NodeInfo
+    node: NodeInfo
     committer: Committer
     injector: FaultInjector
     random: Random

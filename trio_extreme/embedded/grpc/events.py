@@ -18,6 +18,8 @@ from trio_extreme.wire.schema import EventRecord
 
 JSON = "application/json"
 BINARY = "application/octet-stream"
+TICKS_PER_MICROSECOND = 10
+MAX_UINT64 = 2**64 - 1
 
 _PARKED = "$persistentsubscription-"
 _RecordedEvent = streams.ReadResp.ReadEvent.RecordedEvent
@@ -78,9 +80,8 @@ class EventEncoder:
         if pushed.HasField("event"):
             # Servers give an event that was parked the position of the link to it.
             is_parked = pushed.link.event_stream_id.startswith(_PARKED)
-            events = encode_field(
-                1, self._encode_event(pushed.event, *(position if is_parked else self._position_of(pushed.event)))
-            )
+            own_position = position if is_parked else self._position_of(pushed.event)
+            events = encode_field(1, self._encode_event(pushed.event, *own_position))
         if pushed.HasField("link"):
             events += encode_field(2, self._encode_event(pushed.link, *position))
         return _answer(events, position[1], b"\x28" + encode_varint(retries))

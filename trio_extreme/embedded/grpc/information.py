@@ -9,7 +9,7 @@ import trio
 
 from trio_extreme.embedded.grpc.calls import Call
 from trio_extreme.embedded.grpc.core import Core, Handlers
-from trio_extreme.embedded.grpc.events import set_uuid
+from trio_extreme.embedded.grpc.events import TICKS_PER_MICROSECOND, set_uuid
 from trio_extreme.embedded.web.node_pages import statistics_of
 from trio_extreme.grpc.messages import METHODS
 
@@ -19,16 +19,14 @@ _FEATURES = {
     "Streams/BatchAppend": ["deadline_duration"],
 }
 """The optional features of a whole service, or of one method."""
-_TICKS = 10
-"""Ticks in a microsecond."""
 
 
 async def read_gossip(core: Core, call: Call) -> None:
     await call.receive_only()
     cluster = call.method.response()
-    for member in core.subject.members():
+    for member in core.node.members():
         info = cluster.members.add(
-            time_stamp=member.heard * _TICKS,
+            time_stamp=member.heard * TICKS_PER_MICROSECOND,
             state=member.state.name_at(core.store.version),
             is_alive=member.is_alive,
             http_end_point={"address": member.endpoints.host, "port": member.endpoints.http},
@@ -41,7 +39,7 @@ async def send_statistics(core: Core, call: Call) -> None:
     """Send the figures of `/stats` periodically, until the client cancels."""
     request = await call.receive_only()
     while True:
-        await call.send(stats=dict(_flatten(statistics_of(core.service, core.subject))))
+        await call.send(stats=dict(_flatten(statistics_of(core.service, core.node))))
         await trio.sleep(request.refresh_time_period_in_ms / 1000)
 
 

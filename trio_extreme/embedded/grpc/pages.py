@@ -37,9 +37,9 @@ def stream_pages(store: Store, stream: str, number: int, count: int, *, backward
 
 
 def log_pages(
-    store: Store, start: LogPosition, count: int, chooses: Callable[[Record], bool], *, backward: bool
+    store: Store, start: LogPosition, count: int, matches: Callable[[Record], bool], *, backward: bool
 ) -> Iterator[Sequence[Record]]:
-    """Read at most `count` of the chosen events from `start` on. Raises `CallFailed` if no record begins there."""
+    """Read at most `count` of the matching events from `start` on. Raises `CallFailed` if no record begins there."""
     while count:
         try:
             page = (store.log.backward if backward else store.log.forward)(start, PAGE)
@@ -47,7 +47,7 @@ def log_pages(
             raise CallFailed(Status.UNKNOWN, "Unexpected ReadAllResult: Error") from error
         if not page.records:
             return
-        records = [record for record in page.records if chooses(record)][:count]
+        records = [record for record in page.records if matches(record)][:count]
         count -= len(records)
         start = page.next
         yield records
@@ -99,20 +99,20 @@ class StreamFollower:
 
 
 class LogFollower:
-    """The chosen events of the log from `start` on, without the one at `after`.
+    """The matching events of the log from `start` on, without the one at `after`.
 
     Raises `LogReadError` if no record begins at `start`.
     """
 
     def __init__(
-        self, store: Store, start: LogPosition, after: LogPosition | None, chooses: Callable[[Record], bool]
+        self, store: Store, start: LogPosition, after: LogPosition | None, matches: Callable[[Record], bool]
     ) -> None:
-        #: The number of events since the last checkpoint, including those that were not chosen.
+        #: The number of events since the last checkpoint, including those that did not match.
         self.examined = 0
         self._store = store
         self._after = after or LogPosition(-1, -1)
         self._next = start
-        self._chooses = chooses
+        self._matches = matches
         self._reached = after or LogPosition(store.log.last, store.log.last)
         store.log.forward(start, 1)
 
@@ -122,7 +122,7 @@ class LogFollower:
             self._reached = LogPosition(page.records[-1].commit, page.records[-1].position)
             self.examined += len(page.records)
             after = self._after
-            yield [one for one in page.records if (one.commit, one.position) > after and self._chooses(one)]
+            yield [one for one in page.records if (one.commit, one.position) > after and self._matches(one)]
 
     def progress(self) -> dict[str, Any]:
         """Return the fields of `CaughtUp` that name the last event."""

@@ -27,8 +27,7 @@ _REASONS = {
     "(Parameter 'ReadBatchSize may not be greater than or equal to BufferSize')"
 }
 """The error texts that differ between TCP and gRPC."""
-_TICKS = 10_000
-"""Ticks in a millisecond."""
+_TICKS_PER_MS = 10_000
 _ERRORS = {
     "DoesNotExist": (Status.NOT_FOUND, "persistent-subscription-does-not-exist", "Subscription {} does not exist."),
     "AlreadyExists": (Status.ALREADY_EXISTS, "persistent-subscription-exists", "Subscription {} exists."),
@@ -226,14 +225,14 @@ def _decode_settings(options: Any, request: str, kind: Any) -> Any:
         event_stream_id=stream,
         resolve_link_tos=settings.resolve_links,
         start_from=-1 if where == "end" else start,
-        message_timeout_milliseconds=settings.message_timeout_ms or settings.message_timeout_ticks // _TICKS,
+        message_timeout_milliseconds=settings.message_timeout_ms or settings.message_timeout_ticks // _TICKS_PER_MS,
         record_statistics=settings.extra_statistics,
         live_buffer_size=settings.live_buffer_size,
         read_batch_size=settings.read_batch_size,
         buffer_size=settings.history_buffer_size,
         max_retry_count=settings.max_retry_count,
         prefer_round_robin=strategy == "RoundRobin",
-        checkpoint_after_time=settings.checkpoint_after_ms or settings.checkpoint_after_ticks // _TICKS,
+        checkpoint_after_time=settings.checkpoint_after_ms or settings.checkpoint_after_ticks // _TICKS_PER_MS,
         checkpoint_max_count=settings.max_checkpoint_count,
         checkpoint_min_count=settings.min_checkpoint_count,
         subscriber_max_count=settings.max_subscriber_count,

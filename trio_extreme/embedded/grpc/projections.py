@@ -7,24 +7,23 @@ from functools import partial
 
 from trio_extreme.embedded.grpc.calls import Call
 from trio_extreme.embedded.grpc.core import Core, Handlers
-from trio_extreme.embedded.projections.projections import Projections as Running
+from trio_extreme.embedded.projections.projections import Projections
 from trio_extreme.embedded.projections.state import ProjectionState
 from trio_extreme.embedded.requests.acl import ADMINS, EVERYONE, OPERATORS
 from trio_extreme.embedded.web.projection_pages import figures_of
 from trio_extreme.grpc.calls import CallFailed, Status
-from trio_extreme.grpc.messages import projections as messages
 
 
-class Projections:
+class ProjectionService:
     """The methods of the service, without those that need a program of the user's."""
 
-    def __init__(self, running: Running) -> None:
-        self._running = running
+    def __init__(self, projections: Projections) -> None:
+        self._projections = projections
         self.handlers: Handlers = {
             "Projections/Statistics": self.send_statistics,
-            "Projections/Enable": partial(self._command, running.enable),
-            "Projections/Disable": partial(self._command, running.disable),
-            "Projections/Reset": partial(self._command, running.reset),
+            "Projections/Enable": partial(self._command, projections.enable),
+            "Projections/Disable": partial(self._command, projections.disable),
+            "Projections/Reset": partial(self._command, projections.reset),
             "Projections/State": partial(self._send_state, "State"),
             "Projections/Result": partial(self._send_state, "Result"),
             "Projections/RestartSubsystem": self.restart,
@@ -37,16 +36,16 @@ class Projections:
         if mode == "name":
             states = [self._find(core, options.name, "Statistics")]
         else:
-            states = [] if mode in ("transient", "one_time") else [*self._running.states]
-        known = messages.StatisticsResp.Details.DESCRIPTOR.fields_by_name
+            states = [] if mode in ("transient", "one_time") else [*self._projections.states]
+        known = call.method.response.Details.DESCRIPTOR.fields_by_name
         for state in states:
-            figures = figures_of(self._running, core.store, state)
+            figures = figures_of(self._projections, core.store, state)
             await call.send(details={name: value for name, value in figures.items() if name in known})
 
     async def restart(self, _core: Core, call: Call) -> None:
         """Restart all projections from their checkpoints."""
         await call.receive_only(ADMINS, OPERATORS)
-        self._running.restart()
+        self._projections.restart()
         await call.send()
 
     async def _command(self, act: Callable[[ProjectionState], None], core: Core, call: Call) -> None:
@@ -64,7 +63,7 @@ class Projections:
         await call.send_encoded([response.SerializeToString()])
 
     def _find(self, core: Core, name: str, expected: str) -> ProjectionState:
-        state = self._running.state(name)
+        state = self._projections.state(name)
         if state is None:
             if core.store.version.names_missing_projections:
                 raise CallFailed(Status.NOT_FOUND, f"Projection '{name}' not found")

@@ -11,7 +11,7 @@ from trio_extreme.embedded.grpc.caller import Caller
 from trio_extreme.embedded.grpc.calls import Call
 from trio_extreme.embedded.grpc.core import Core, Handlers
 from trio_extreme.embedded.grpc.errors import access_denied, handler_failed, invalid_option, stream_deleted
-from trio_extreme.embedded.grpc.events import EventEncoder
+from trio_extreme.embedded.grpc.events import MAX_UINT64, EventEncoder
 from trio_extreme.embedded.grpc.filters import decode_filter
 from trio_extreme.embedded.grpc.pages import LogFollower, StreamFollower, StreamNotFound, log_pages, stream_pages
 from trio_extreme.embedded.requests.acl import ALL_STREAM, is_allowed
@@ -23,7 +23,6 @@ from trio_extreme.embedded.storage.records import WIDE_TOMBSTONE, LogPosition
 from trio_extreme.grpc.calls import CallFailed, Status
 from trio_extreme.wire.commands import Command
 
-_LARGEST = 2**64 - 1
 _OPTIONS = "Streams.ReadReq+Types+Options"
 _WINDOW = 32
 """Events that a filter examines at a time, unless the client gives a number."""
@@ -73,7 +72,7 @@ class _Reader:
         if not is_allowed(core.store, call.identity, Right.READ, self._stream):
             raise access_denied()
         try:
-            self._chooses = make_predicate(decode_filter(options, _OPTIONS))
+            self._matches = make_predicate(decode_filter(options, _OPTIONS))
         except Refusal as error:
             raise handler_failed() from error
         structured = options.uuid_option.HasField("structured")
@@ -85,9 +84,9 @@ class _Reader:
         await Caller(self._core, call).wait_until_admitted(command)
         await self._core.committer.wait_durable()
         if self._is_log:
-            pages = log_pages(self._store, self._start_position(), options.count, self._chooses, backward=backward)
+            pages = log_pages(self._store, self._start_position(), options.count, self._matches, backward=backward)
         else:
-            end = -1 if backward else _LARGEST
+            end = -1 if backward else MAX_UINT64
             number = end if options.stream.HasField("end") else options.stream.revision
             pages = stream_pages(self._store, self._stream, number, options.count, backward=backward)
         sent, last = 0, self._store.last_number(self._stream)
@@ -146,7 +145,7 @@ class _Reader:
             start = self._start_position()
             after = start if options.all.HasField("position") else None
             try:
-                follower = LogFollower(self._store, start, after, self._chooses)
+                follower = LogFollower(self._store, start, after, self._matches)
             except LogReadError as error:
                 if not is_new:
                     raise handler_failed() from error
@@ -164,7 +163,7 @@ class _Reader:
 
     def _start_position(self) -> LogPosition:
         where, position = self._options.all.WhichOneof("all_option"), self._options.all.position
-        if where == "end" or (position.commit_position == _LARGEST and self._backward):
+        if where == "end" or (position.commit_position == MAX_UINT64 and self._backward):
             return LogPosition(self._store.log.end, self._store.log.end)
         if where is None or position.commit_position < position.prepare_position:
             raise handler_failed()

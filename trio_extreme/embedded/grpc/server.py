@@ -34,7 +34,7 @@ class GrpcServer:
         handlers = persistent.HANDLERS | users.HANDLERS | reading.HANDLERS | writing.HANDLERS
         handlers |= operations.HANDLERS | information.HANDLERS
         if core.service.projections is not None:
-            handlers |= projections.Projections(core.service.projections).handlers
+            handlers |= projections.ProjectionService(core.service.projections).handlers
         handlers["ServerFeatures/GetSupportedMethods"] = partial(information.list_methods, handlers)
         self._handlers = {name: partial(handler, core) for name, handler in handlers.items()}
         self._names = {METHODS[name].path: name for name in handlers}
@@ -54,7 +54,7 @@ class GrpcServer:
     async def _answer(self, request: Http2Request, connection: GrpcConnection) -> None:
         call = Call(request, connection.cut, compresses=self._version.compresses_answers)
         # A handler may wait for something other than its request, and would not notice that the client has left.
-        with suppress(RequestReset), trio.CancelScope() as scope:
+        with suppress(RequestReset), trio.CancelScope() as scope:  # noqa: ASYNC912 - it is only for handlers that wait
             request.on_error = scope.cancel
             try:
                 if refusal := self._http_refusal(request.headers):

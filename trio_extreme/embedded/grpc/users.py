@@ -7,12 +7,10 @@ from functools import partial
 from trio_extreme.embedded.grpc.calls import Call
 from trio_extreme.embedded.grpc.core import Core, Handlers
 from trio_extreme.embedded.grpc.errors import access_denied
+from trio_extreme.embedded.grpc.events import TICKS_PER_MICROSECOND
 from trio_extreme.embedded.requests.accounts import Stored
 from trio_extreme.embedded.requests.acl import ADMINS, EVERYONE
 from trio_extreme.grpc.calls import CallFailed, Status
-
-_TICKS = 10
-"""Ticks in a microsecond."""
 
 
 async def create(core: Core, call: Call) -> None:
@@ -53,7 +51,7 @@ async def send_details(core: Core, call: Call) -> None:
             "full_name": account.full_name,
             "groups": account.groups,
             "disabled": account.is_disabled,
-            "last_updated": {"ticks_since_epoch": account.changed * _TICKS},
+            "last_updated": {"ticks_since_epoch": account.changed * TICKS_PER_MICROSECOND},
         }
         await call.send(user_details=details)
 

@@ -11,7 +11,7 @@ from trio_extreme.embedded.grpc.caller import Caller
 from trio_extreme.embedded.grpc.calls import Call
 from trio_extreme.embedded.grpc.core import Core, Handlers
 from trio_extreme.embedded.grpc.errors import access_denied, handler_failed, invalid_option, stream_deleted
-from trio_extreme.embedded.grpc.events import JSON, decode_uuid
+from trio_extreme.embedded.grpc.events import JSON, MAX_UINT64, decode_uuid
 from trio_extreme.embedded.storage.records import WIDE_TOMBSTONE
 from trio_extreme.grpc.calls import CallFailed, Status
 from trio_extreme.grpc.messages import shared
@@ -20,7 +20,6 @@ from trio_extreme.net.nursery import open_plain_nursery
 from trio_extreme.wire import schema
 from trio_extreme.wire.commands import Command
 
-_LARGEST = 2**64 - 1
 _EXPECTED = {"any": ANY, "no_stream": NO_STREAM, "stream_exists": STREAM_EXISTS}
 _Result = schema.OperationResult
 _REQUIRED = ("type", "content-type")
@@ -175,7 +174,7 @@ def _decode_expected(call: Call, options: Any) -> int:
         return _EXPECTED[case]
     # As the signed number that servers make of it: the largest is -1, the version of no stream.
     revision = int(options.revision)
-    if revision == _LARGEST:
+    if revision == MAX_UINT64:
         return NO_STREAM
     if revision > WIDE_TOMBSTONE:
         raise handler_failed()
@@ -218,7 +217,7 @@ def _wrong_version(options: Any, current: int) -> dict[str, Any]:
     case = options.WhichOneof("expected_stream_revision")
     fields = {f"expected_{case}": getattr(options, case)}
     if case in ("revision", "no_stream"):
-        fields["expected_revision_20_6_0"] = options.revision if case == "revision" else _LARGEST
+        fields["expected_revision_20_6_0"] = options.revision if case == "revision" else MAX_UINT64
     else:
         fields[f"{case}_20_6_0"] = {}
     if current < 0:
