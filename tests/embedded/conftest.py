@@ -1,6 +1,6 @@
 import pytest
 
-from tests.embedded.raw_client import Server
+from tests.embedded.raw_client import Server, connect_raw
 
 
 @pytest.fixture(params=["4.1.1", *(pytest.param(name, marks=pytest.mark.long) for name in ("3.9.4", "20.10", "23.10"))])
@@ -12,6 +12,11 @@ def version(request):
 @pytest.fixture
 def server():
     return Server()
+
+
+@pytest.fixture
+async def raw(node):
+    return await connect_raw(node)
 
 
 @pytest.fixture

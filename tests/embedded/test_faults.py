@@ -37,11 +37,6 @@ MIB = 1024 * 1024
 FORWARD = Command.READ_STREAM_EVENTS_FORWARD
 
 
-@pytest.fixture
-async def raw(node):
-    return await connect_raw(node)
-
-
 # Killed connections
 
 

@@ -25,11 +25,6 @@ from trio_extreme.wire.commands import Command
 READ = read_event("people", 0)
 
 
-@pytest.fixture
-async def raw(node):
-    return await connect_raw(node)
-
-
 def commands(replies):
     return [reply and reply.command for reply in replies]
 

@@ -440,9 +440,9 @@ class Faults:
         return f"{number} connection{'' if number == 1 else 's'}"
 
     def _record(self, name: str, details: str) -> None:
-        happening = HistoryEntry(trio.current_time(), name, details)
-        self.history.append(happening)
-        logger.info("fault at %.3f: %s, %s", *happening)
+        entry = HistoryEntry(trio.current_time(), name, details)
+        self.history.append(entry)
+        logger.info("fault at %.3f: %s, %s", *entry)
 
 
 PLAYED: Mapping[str, Callable[[Faults, Random, float], object]] = {

@@ -40,8 +40,8 @@ _NAMES: dict[int, str] = {command: command.name.title().replace("_", "") for com
 _ABOUT_CONNECTIONS = frozenset((Command.HEARTBEAT_REQUEST, Command.PING, Command.IDENTIFY_CLIENT, Command.AUTHENTICATE))
 """The node answers these in every state."""
 
-_ACKS = frozenset((Command.PERSISTENT_SUBSCRIPTION_ACK_EVENTS, Command.PERSISTENT_SUBSCRIPTION_NAK_EVENTS))
-_ACCEPTED_WHILE_STARTING = _ACKS | {Command.UNSUBSCRIBE_FROM_STREAM, Command.SCAVENGE_DATABASE}
+ACKS = frozenset((Command.PERSISTENT_SUBSCRIPTION_ACK_EVENTS, Command.PERSISTENT_SUBSCRIPTION_NAK_EVENTS))
+_ACCEPTED_WHILE_STARTING = ACKS | {Command.UNSUBSCRIBE_FROM_STREAM, Command.SCAVENGE_DATABASE}
 _NOT_READY = schema.NotHandled(reason=schema.NotHandled.NotHandledReason.NotReady)
 _Result, _CANCELED_TEXT = schema.OperationResult, "Request canceled by server"
 _CANCELLED = {
@@ -54,7 +54,7 @@ _CANCELLED = {
     ),
 }
 """The answers to a write that is in progress when the server stops."""
-_ABOUT_GROUPS = {command for command in Command if command.name.endswith("_PERSISTENT_SUBSCRIPTION")}
+ABOUT_GROUPS = {command for command in Command if command.name.endswith("_PERSISTENT_SUBSCRIPTION")}
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,8 +75,6 @@ class Service:
         self.hub = Hub(store)
         self.groups = Groups(store, self.hub)
         self.projections: Projections | None = None
-        #: The users that it was opened with. `accounts` includes later changes.
-        self.users = users
         self.accounts = StoredAccounts(store, self.hub, users)
         #: Login names by bearer token.
         self.tokens = tokens
@@ -121,17 +119,17 @@ class Service:
 
     def set_ready(self, *, ready: bool) -> None:
         """Serve requests, or refuse them like a starting server."""
-        self._handlers = self._served if ready else self._served | dict.fromkeys(self.requests, _reply_not_ready)
+        self._handlers = self._served if ready else self._served | dict.fromkeys(self.requests, reply_not_ready)
         self._is_ready = ready
 
     def stop(self) -> None:
         """Refuse requests and acks like a stopping server. The first write succeeds, but reports a timeout."""
-        refused = dict.fromkeys(self.requests | _ACKS, _reply_not_ready)
+        refused = dict.fromkeys(self.requests | ACKS, reply_not_ready)
         self._handlers = self._served | refused | dict.fromkeys(_CANCELLED, self._cancel)
         self._is_ready = False
 
     def _cancel(self, request: Request) -> None:
-        self._handlers |= dict.fromkeys(_CANCELLED, _reply_not_ready)
+        self._handlers |= dict.fromkeys(_CANCELLED, reply_not_ready)
         discarding = Client(self.store.version, lambda _: None, lambda: None)
         self._served[request.command](request._replace(client=discarding))
         request.complete(_CANCELLED[request.command])
@@ -258,9 +256,9 @@ class Service:
             if self.startup is not None:
                 now = self.startup.clock()
                 if now < self.startup.silent and command in self.requests:
-                    _reply_not_ready(request)
+                    reply_not_ready(request)
                     return
-                if now < self.startup.groupless and command in _ABOUT_GROUPS:
+                if now < self.startup.groupless and command in ABOUT_GROUPS:
                     return
             if self.admits is None or not self._is_ready or self.admits(request):
                 self._handlers[command](request)
@@ -310,5 +308,5 @@ def _identify_client(client: Client, correlation: bytes, payload: bytes) -> None
     client.reply(Command.CLIENT_IDENTIFIED, correlation)
 
 
-def _reply_not_ready(request: Request) -> None:
+def reply_not_ready(request: Request) -> None:
     request.reply(Command.NOT_HANDLED, _NOT_READY)

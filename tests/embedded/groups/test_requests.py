@@ -46,11 +46,6 @@ CONFIGURATION = "$persistentSubscriptionConfig"
 JANE, OPS = Credentials("jane", "secret"), Credentials("ops", "changeit")
 
 
-@pytest.fixture
-async def raw(node):
-    return await connect_raw(node)
-
-
 @pytest.mark.parametrize("version", VERSIONS)
 def test_an_invalid_stream_or_strategy_is_refused(server, version):
     for changes in ({"event_stream_id": ""}, {"event_stream_id": "$all"}, {"named_consumer_strategy": "Random"}):

@@ -18,11 +18,6 @@ def version():
 
 
 @pytest.fixture
-async def raw(node):
-    return await connect_raw(node)
-
-
-@pytest.fixture
 def connection(node, raw):
     """The node's end of `raw`."""
     return next(iter(node._connections))

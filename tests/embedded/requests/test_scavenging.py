@@ -48,6 +48,8 @@ def test_truncated_events_and_earlier_metadata_are_removed(server, metadata, lef
     server.service.scavenging.begin()
     assert (in_log(server), in_log(server, "$$s")) == (left, [1])
     assert server.numbers("s") == before
+    server.set_metadata("s", b"{}")
+    assert server.numbers("s") == left
 
 
 def test_expired_events_are_removed_except_the_last(server):

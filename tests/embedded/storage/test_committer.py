@@ -55,11 +55,6 @@ async def node(path, disk, autojump_clock):
         yield opened
 
 
-@pytest.fixture
-async def raw(node):
-    return await connect_raw(node)
-
-
 async def write(raw, count=1, *, stream="people"):
     await raw.send(Command.WRITE_EVENTS, append(stream, new_events(count)))
     await wait_all_tasks_blocked()

@@ -209,6 +209,13 @@ def test_a_full_disk_during_creation_is_reported(tmp_path, monkeypatch):
         log_size(tmp_path / "node.db")
 
 
+def test_a_log_that_cannot_be_examined_does_not_count_as_missing(tmp_path):
+    (tmp_path / "node.db-wal").symlink_to("node.db-wal")
+    with pytest.raises(OSError, match=r"node\.db-wal"):
+        log_size(tmp_path / "node.db")
+    assert not contents(tmp_path)
+
+
 def test_a_backup_replaces_a_damaged_file(path):
     """As the error says: the old write-ahead log has to go."""
     shutil.copy(path, path.parent / "backup")

@@ -8,8 +8,9 @@ from functools import partial
 from trio_extreme.embedded.cluster.gossip import Endpoints
 from trio_extreme.embedded.cluster.peer import Peer
 from trio_extreme.embedded.network.scheduler import Scheduler
-from trio_extreme.embedded.requests.clients import Client, Request
+from trio_extreme.embedded.requests.clients import COMPLETED, Client, Request
 from trio_extreme.embedded.requests.writing import INVALID
+from trio_extreme.embedded.service import ABOUT_GROUPS, ACKS, reply_not_ready
 from trio_extreme.embedded.versions import ServerVersion
 from trio_extreme.net import http
 from trio_extreme.wire import schema
@@ -30,15 +31,6 @@ _WRITES: dict[Command, dict[str, int]] = {
     Command.TRANSACTION_COMMIT: {**_NO_NUMBERS, "prepare_position": 0, "commit_position": 0},
 }
 """The requests that replicas forward, with the fields of the reply if that times out."""
-_ABOUT_GROUPS = frozenset(
-    (
-        Command.CREATE_PERSISTENT_SUBSCRIPTION,
-        Command.UPDATE_PERSISTENT_SUBSCRIPTION,
-        Command.DELETE_PERSISTENT_SUBSCRIPTION,
-        Command.CONNECT_TO_PERSISTENT_SUBSCRIPTION,
-    )
-)
-_ACKS = frozenset((Command.PERSISTENT_SUBSCRIPTION_ACK_EVENTS, Command.PERSISTENT_SUBSCRIPTION_NAK_EVENTS))
 
 
 class Router:
@@ -54,11 +46,11 @@ class Router:
         peer = self._peer
         if peer.leads:
             return True
-        requires_master = getattr(request.message, "require_master", False) or request.command in _ABOUT_GROUPS
+        requires_master = getattr(request.message, "require_master", False) or request.command in ABOUT_GROUPS
         if not requires_master and request.command not in _WRITES:
-            return request.command not in _ACKS
+            return request.command not in ACKS
         if not peer.follows:
-            request.reply(Command.NOT_HANDLED, schema.NotHandled(reason=schema.NotHandled.NotHandledReason.NotReady))
+            reply_not_ready(request)
         elif requires_master:
             # A node that knows no master names itself.
             master = (peer.master or peer).node
@@ -70,7 +62,6 @@ class Router:
     def _forward(self, request: Request) -> None:
         """Send a write to the master and pass its reply on. After a timeout, it may or may not have happened."""
         peer, deaths, is_answered = self._peer, self._peer.deaths, False
-        completed = Command(request.command + 1)
 
         def answer(frame: bytes | None) -> None:
             nonlocal is_answered
@@ -81,14 +72,14 @@ class Router:
                 fields: dict[str, object] = {"result": "ForwardTimeout", "message": "Forwarding timeout"}
                 if request.command in (Command.TRANSACTION_WRITE, Command.TRANSACTION_COMMIT):
                     fields["transaction_id"] = request.message.transaction_id
-                request.reply(completed, MESSAGES[completed](**fields, **_WRITES[request.command]))
+                request.complete(MESSAGES[COMPLETED[request.command]](**fields, **_WRITES[request.command]))
                 return
             ((command, _, _, payload),) = FrameBuffer().feed(frame)
             if command == Command.TRANSACTION_COMMIT_COMPLETED:
                 message = schema.TransactionCommitCompleted.FromString(bytes(payload))
                 # Replicas do not pass the positions on.
                 message.prepare_position = message.commit_position = 0
-                request.reply(completed, message)
+                request.complete(message)
             else:
                 request.client.send(frame)
 

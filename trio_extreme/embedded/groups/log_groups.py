@@ -24,14 +24,14 @@ class LogGroup(Group):
     """A group and its consumers. `settings` are `streams.LogSettings`."""
 
     def __init__(self, settings: Any, streams: GroupStreams, clock: Callable[[], float]) -> None:
-        chooses = make_predicate(settings.filter)
-        self._chooses: Callable[[Record], bool] = lambda record: chooses(record) and not record.stream.startswith(_OWN)
+        matches = make_predicate(settings.filter)
+        self._matches: Callable[[Record], bool] = lambda record: matches(record) and not record.stream.startswith(_OWN)
         # The numbers of its events since the last checkpoint, ascending.
         self._numbers: list[int] = []
         super().__init__(settings, streams, clock)
 
     def take(self, record: Record) -> None:
-        if self._chooses(record):
+        if self._matches(record):
             super().take(_number(record))
 
     def _add(self, record: Record, *, live: bool = False) -> None:
@@ -50,7 +50,7 @@ class LogGroup(Group):
                 # There may be more events of the last transaction.
                 records = [record for record in records if record.commit < last] or records
             start = records[-1].commit + 1
-            if chosen := [_number(record) for record in records if self._chooses(record)]:
+            if chosen := [_number(record) for record in records if self._matches(record)]:
                 return StreamPage(StreamResult.Success, chosen, start, is_end=False)
         return StreamPage(StreamResult.Success, (), start)
 

@@ -12,8 +12,8 @@ from trio_extreme.embedded.groups.consumers import DISPATCH_TO_SINGLE, ROUND_ROB
 from trio_extreme.embedded.groups.group import Group, key_of
 from trio_extreme.embedded.groups.log_groups import LogGroup
 from trio_extreme.embedded.groups.streams import GroupStreams, LogSettings, Settings
-from trio_extreme.embedded.requests.acl import ADMINS, OPERATORS, Identity, is_allowed
-from trio_extreme.embedded.requests.clients import Client, Refusal, Request, require
+from trio_extreme.embedded.requests.acl import ADMINS, ALL_STREAM, OPERATORS, Identity, has_role, is_allowed
+from trio_extreme.embedded.requests.clients import COMPLETED, Client, Refusal, Request, require
 from trio_extreme.embedded.requests.subscriptions import DropReason, Hub
 from trio_extreme.embedded.storage.metadata import Right
 from trio_extreme.embedded.storage.records import Record
@@ -26,7 +26,6 @@ TICK = 1.0
 """Seconds between two calls of `Group.tick`."""
 
 _ID_SIZE = 16
-_ALL = "$all"
 
 
 class Groups:
@@ -140,7 +139,7 @@ class Groups:
         """Return whether a user may create, update and delete groups, and replay parked events."""
         if self._version.groups_use_settings_acl:
             return is_allowed(self._store, identity, Right.WRITE, SETTINGS_STREAM)
-        return identity is not None and not identity.roles.isdisjoint((ADMINS, OPERATORS))
+        return has_role(identity, (ADMINS, OPERATORS))
 
     def _accepts(self, request: Request, settings: Settings) -> bool:
         """Fill in the default strategy and check the settings. If they are invalid, reply as this server does."""
@@ -148,7 +147,7 @@ class Groups:
             settings.named_consumer_strategy = ROUND_ROBIN if settings.prefer_round_robin else DISPATCH_TO_SINGLE
         stream, checks = settings.event_stream_id, self._version.group_checks
         is_batch_too_large = settings.read_batch_size >= settings.buffer_size
-        if not stream or (stream == _ALL and not isinstance(settings, LogSettings)):
+        if not stream or (stream == ALL_STREAM and not isinstance(settings, LogSettings)):
             reason = "Bad stream name."
         elif settings.named_consumer_strategy not in self._version.strategies:
             reason = f"Consumer strategy {settings.named_consumer_strategy} does not exist."
@@ -273,7 +272,7 @@ class Groups:
         for record in records:
             if not self._by_stream:
                 break
-            for group in (*self._by_stream.get(record.stream, ()), *self._by_stream.get(_ALL, ())):
+            for group in (*self._by_stream.get(record.stream, ()), *self._by_stream.get(ALL_STREAM, ())):
                 group.take(record)
 
     def tick(self) -> None:
@@ -299,6 +298,5 @@ class Groups:
 
 def _complete(request: Request, result: str, reason: str = "") -> None:
     """Answer a request to create, update or delete a group. `result` is a name from the reply's enum."""
-    completed = Command(request.command + 1)
-    make_reply: Callable[..., Message] = MESSAGES[completed]
-    request.reply(completed, make_reply(result=result, reason=reason))
+    make_reply: Callable[..., Message] = MESSAGES[COMPLETED[request.command]]
+    request.complete(make_reply(result=result, reason=reason))

@@ -13,9 +13,8 @@ from trio_extreme.embedded.groups.consumers import Message
 from trio_extreme.embedded.requests.subscriptions import Hub
 from trio_extreme.embedded.storage.metadata import META, dump
 from trio_extreme.embedded.storage.reading import read_forward, resolve
-from trio_extreme.embedded.storage.records import JSON, LINK_TYPE, METADATA_TYPE, WIDE_TOMBSTONE, Resolved
-from trio_extreme.embedded.storage.store import Store, Written
-from trio_extreme.model.values import ANY
+from trio_extreme.embedded.storage.records import LINK_TYPE, METADATA_TYPE, WIDE_TOMBSTONE, Resolved
+from trio_extreme.embedded.storage.store import Store
 from trio_extreme.wire import schema
 
 Settings: TypeAlias = schema.CreatePersistentSubscription
@@ -90,7 +89,7 @@ class GroupStreams:
             if isinstance(settings, LogSettings):
                 entries[-1]["filter"] = MessageToDict(settings.filter)
         document = {"version": "2", "updated": self._timestamp(), "updatedBy": login, "entries": entries}
-        self._write(CONFIGURATION, CONFIGURATION_TYPE, _indented(document), is_json=True)
+        self._hub.append(CONFIGURATION, CONFIGURATION_TYPE, _indented(document))
 
     def checkpoint(self, key: str) -> int | None:
         """Return the last stored checkpoint of a group: it has handled this event and all before it."""
@@ -105,7 +104,7 @@ class GroupStreams:
 
     def write_checkpoint(self, key: str, number: int) -> None:
         value: int | str = str(number) if self.store.version.writes_checkpoints_as_text else number
-        self._write(checkpoint_stream(key), CHECKPOINT_TYPE, json.dumps(value).encode(), is_json=True)
+        self._hub.append(checkpoint_stream(key), CHECKPOINT_TYPE, json.dumps(value).encode())
 
     def park(self, key: str, message: Message, reason: str) -> None:
         """Write a link to the event into the parked stream. If that was hard-deleted, the event is lost."""
@@ -116,7 +115,7 @@ class GroupStreams:
         event = message.event
         # A dead link is parked unchanged.
         link = f"{event.number}@{event.stream}".encode() if event else message.resolved.record.event.data
-        self._write(parked_stream(key), LINK_TYPE, link, _indented(metadata))
+        self._hub.append(parked_stream(key), LINK_TYPE, link, _indented(metadata), is_json=False)
 
     def parked(self, key: str, stop_at: int | None) -> Iterator[Resolved]:
         """Yield the parked events that were not replayed, up to `stop_at`, a number of the parked stream."""
@@ -133,23 +132,16 @@ class GroupStreams:
     def mark_replayed(self, key: str, number: int) -> None:
         """Hide the parked events below this number."""
         metadata = dump({"$tb": number, **_ADMINS})
-        self._write(META + parked_stream(key), METADATA_TYPE, metadata, is_json=True)
+        self._hub.append(META + parked_stream(key), METADATA_TYPE, metadata)
 
     def forget(self, key: str) -> None:
         """Soft-delete the checkpoint and the parked events of a group."""
         for stream in (checkpoint_stream(key), parked_stream(key)):
             if self.store.last_number(stream) not in (-1, WIDE_TOMBSTONE):
-                outcome = self.store.delete(stream, ANY, hard=False)
-                self._hub.publish(outcome.records if isinstance(outcome, Written) else ())
+                self._hub.soft_delete(stream)
 
     def _timestamp(self) -> str:
         return datetime.fromtimestamp(self.store.now() / 1_000_000, UTC).isoformat(timespec="microseconds")
-
-    def _write(self, stream: str, type_: str, data: bytes, metadata: bytes = b"", *, is_json: bool = False) -> None:
-        event = schema.NewEvent(event_id=self.store.new_id(), event_type=type_, data=data, metadata=metadata)
-        event.data_content_type = JSON if is_json else 0
-        outcome = self.store.append(stream, ANY, [event])
-        self._hub.publish(outcome.records if isinstance(outcome, Written) else ())
 
 
 def checkpoint_stream(key: str) -> str:

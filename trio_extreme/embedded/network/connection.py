@@ -82,7 +82,7 @@ class Connection:
         # True while `_enforce_send_limit` runs.
         self._is_above_limit = False
         self._received = self._sent = 0
-        self._vanished = False
+        self._is_half_open = False
         self._scope = trio.CancelScope()
 
     @property
@@ -104,7 +104,7 @@ class Connection:
                     nursery.start_soon(self._read)
                     nursery.start_soon(self._write)
                     nursery.start_soon(self._send_heartbeats)
-            if self._vanished:
+            if self._is_half_open:
                 # Keep the stream open and discard its data, so that the client notices nothing.
                 with suppress(trio.BrokenResourceError, trio.ClosedResourceError):
                     while await self._stream.receive_some(READ_SIZE):
@@ -121,7 +121,7 @@ class Connection:
     def go_half_open(self) -> None:
         """Stop serving, but keep the stream open: the connection is half-open."""
         # A connection that was just cut must still be closed.
-        self._vanished = not self._scope.cancel_called
+        self._is_half_open = not self._scope.cancel_called
         self._service.forget(self.client)
         self.cut()
 

@@ -21,8 +21,7 @@ from trio_extreme.embedded.requests.subscriptions import Hub
 from trio_extreme.embedded.storage.cache import Cache
 from trio_extreme.embedded.storage.metadata import META, dump
 from trio_extreme.embedded.storage.records import METADATA_TYPE, WIDE_TOMBSTONE
-from trio_extreme.embedded.storage.store import Store, Written
-from trio_extreme.model.values import ANY
+from trio_extreme.embedded.storage.store import Store
 
 USER, USERS = "$user-", "$users"
 NOTICES = "$users-password-notifications"
@@ -191,9 +190,7 @@ class StoredAccounts:
         """Delete an account. It can be created again."""
         self._keep_valid(account.login)
         self._ensure_stored(account)
-        deleted = self._store.delete(USER + account.login, ANY, hard=False)
-        if isinstance(deleted, Written):
-            self._hub.publish(deleted.records)
+        self._hub.soft_delete(USER + account.login)
         self._announce_change(account.login)
 
     def _ensure_stored(self, account: Stored) -> None:
@@ -214,7 +211,5 @@ class StoredAccounts:
         self._append(NOTICES, CHANGED, _indented({"loginName": login}))
 
     def _append(self, stream: str, type_: str, data: bytes, *, is_json: bool = True) -> None:
-        written = self._store.append(stream, ANY, [self._store.new_event(type_, data, is_json=is_json)])
-        if not isinstance(written, Written):
+        if not self._hub.append(stream, type_, data, is_json=is_json):
             raise Unwritable(stream)
-        self._hub.publish(written.records)

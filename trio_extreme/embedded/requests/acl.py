@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field, replace
 from hmac import compare_digest
 from types import MappingProxyType
@@ -79,6 +79,11 @@ class Identity:
 
 SYSTEM = Identity("system", frozenset((ADMINS,)))
 """The identity of every caller if the node ignores credentials."""
+
+
+def has_role(identity: Identity | None, roles: Collection[str]) -> bool:
+    """Return whether a user has one of these roles. Every user has `$all`, and anonymous clients have none."""
+    return identity is not None and (EVERYONE in roles or not identity.roles.isdisjoint(roles))
 
 
 class Account(Protocol):

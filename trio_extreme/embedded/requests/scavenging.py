@@ -10,7 +10,7 @@ from collections.abc import Callable
 from functools import partial
 from uuid import UUID
 
-from trio_extreme.embedded.requests.acl import ADMINS, OPERATORS
+from trio_extreme.embedded.requests.acl import ADMINS, OPERATORS, has_role
 from trio_extreme.embedded.requests.clients import Request
 from trio_extreme.embedded.storage.log import position_after
 from trio_extreme.embedded.storage.reading import first_visible, oldest_visible
@@ -100,7 +100,7 @@ class Scavenging:
     def scavenge(self, request: Request) -> None:
         """Handle ScavengeDatabase. Servers up to 4.1 answer when they finish, later ones when they start."""
         version, identity = self._store.version, request.identity
-        is_allowed = identity is not None and not identity.roles.isdisjoint((ADMINS, OPERATORS))
+        is_allowed = has_role(identity, (ADMINS, OPERATORS))
         if not is_allowed and not version.refuses_scavenges:
             return
         if version.reports_end_of_scavenge:

@@ -12,8 +12,9 @@ from trio_extreme.embedded.storage.encoding import Form, encode
 from trio_extreme.embedded.storage.metadata import Right
 from trio_extreme.embedded.storage.reading import MEMORY, resolve
 from trio_extreme.embedded.storage.records import Record, Resolved, encode_field, encode_resolved
-from trio_extreme.embedded.storage.store import Store
+from trio_extreme.embedded.storage.store import Store, Written
 from trio_extreme.embedded.versions import Nameless
+from trio_extreme.model.values import ANY
 from trio_extreme.wire import schema
 from trio_extreme.wire.commands import Command
 
@@ -106,6 +107,19 @@ class Hub:
             self.on_write(records)
         for notify in self.on_publish:
             notify()
+
+    def append(self, stream: str, type: str, data: bytes, metadata: bytes = b"", *, is_json: bool = True) -> bool:
+        """Write and publish an event of the node itself. Return False if the stream was hard-deleted."""
+        outcome = self._store.append(stream, ANY, [self._store.new_event(type, data, metadata, is_json=is_json)])
+        if isinstance(outcome, Written):
+            self.publish(outcome.records)
+        return isinstance(outcome, Written)
+
+    def soft_delete(self, stream: str) -> None:
+        """Delete a stream of the node itself, and publish that."""
+        outcome = self._store.delete(stream, ANY, hard=False)
+        if isinstance(outcome, Written):
+            self.publish(outcome.records)
 
     def drop_all(self, client: Client) -> None:
         """End the subscriptions of a client and tell it, like a stopping server."""

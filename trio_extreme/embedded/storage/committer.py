@@ -89,7 +89,7 @@ class Committer:
     ) -> None:
         self._storage = storage if isinstance(storage, SqliteStorage) else None
         self._run_sync = run_sync
-        self._go_on = wait_unpaused
+        self._wait_unpaused = wait_unpaused
         self._on_commit = on_commit
         self._failure: StorageError | None = None
         self._idle = trio.lowlevel.ParkingLot()
@@ -125,7 +125,7 @@ class Committer:
     async def run(self) -> None:
         """Commit changes until cancelled. Raises `StorageError` if the file fails, which ends the node."""
         while True:
-            await self._go_on()
+            await self._wait_unpaused()
             if self._failure is not None:
                 raise self._failure
             storage = self._storage

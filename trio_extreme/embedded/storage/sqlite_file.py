@@ -97,7 +97,11 @@ def _restore_backup(path: Path) -> str:
 
 
 def _has_content(path: Path) -> bool:
-    return path.exists() and path.stat().st_size > 0
+    # `Path.exists` hides other errors too, and a file that seems to be missing is replaced.
+    try:
+        return path.stat().st_size > 0
+    except FileNotFoundError:
+        return False
 
 
 def _create(path: Path, version: ServerVersion) -> None:

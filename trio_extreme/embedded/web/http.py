@@ -14,7 +14,7 @@ from contextlib import suppress
 from typing import Any, NamedTuple, TypeAlias
 from urllib.parse import parse_qsl, unquote, urlsplit
 
-from trio_extreme.embedded.requests.acl import EVERYONE, Identity
+from trio_extreme.embedded.requests.acl import EVERYONE, Identity, has_role
 from trio_extreme.embedded.requests.clients import NeverAnswered
 from trio_extreme.embedded.service import Service
 from trio_extreme.embedded.storage.storage import StorageError
@@ -210,9 +210,7 @@ class Web:
 
 def may_see(identity: Identity | None, roles: frozenset[str]) -> bool:
     """Return whether the user has one of these roles."""
-    if roles is ANYBODY:
-        return True
-    return identity is not None and (EVERYONE in roles or not identity.roles.isdisjoint(roles))
+    return roles is ANYBODY or has_role(identity, roles)
 
 
 def as_json(document: object, *headers: tuple[str, str], status: int = 200, kind: str = JSON) -> Response:

@@ -46,10 +46,10 @@ class NodeInfo(Protocol):
 class NodePages:
     """The pages about one node. `/gossip` answers only if `gossips` is true."""
 
-    def __init__(self, service: Service, subject: NodeInfo, web: Web, *, gossips: bool) -> None:
+    def __init__(self, service: Service, node: NodeInfo, web: Web, *, gossips: bool) -> None:
         self._service = service
         self._version = service.store.version
-        self._node = subject
+        self._node = node
         self._web = web
         kinds = (JSON, TEXT, XML)
         # By default, a single server before 20.6 never answers this.
@@ -59,7 +59,7 @@ class NodePages:
         web.add("GET", "/", partial(self._redirect, "index.html"), reads_log=False)
         web.add("GET", "/projections", partial(self._redirect, "projections.htm"), reads_log=False)
         for_statistics = ANYBODY if self._version.has_public_statistics else ANY_USER
-        web.add("GET", "/stats", lambda _: as_json(statistics_of(service, subject)), roles=for_statistics)
+        web.add("GET", "/stats", lambda _: as_json(statistics_of(service, node)), roles=for_statistics)
         web.add("GET", "/stats/tcp", self.connections, roles=for_statistics)
         web.add("GET", "/stats/replication", _never_answer, roles=for_statistics)
         web.add("GET", "/streams/{stream}", self.stream, roles=ANY_USER)
@@ -101,18 +101,18 @@ class NodePages:
         return as_json([_describe_connection(traffic) for traffic in self._node.traffic()])
 
 
-def statistics_of(service: Service, subject: NodeInfo) -> dict[str, Any]:
+def statistics_of(service: Service, node: NodeInfo) -> dict[str, Any]:
     """Return the document of `/stats`: the statistics of a server that also apply to the node."""
     end = service.store.log.end
-    received, sent = subject.traffic_of_all()
-    traffic = subject.traffic()
+    received, sent = node.traffic_of_all()
+    traffic = node.traffic()
     tcp = {
         "connections": len(traffic),
         "receivedBytesTotal": received,
         "sentBytesTotal": sent,
         "pendingSend": sum(one.unsent for one in traffic),
     }
-    process = {"startTime": encode_time(subject.started), "id": os.getpid(), "tcp": tcp}
+    process = {"startTime": encode_time(node.started), "id": os.getpid(), "tcp": tcp}
     return {"proc": process, "es": {"checksum": end, "checksumNonFlushed": end}}
 
 
