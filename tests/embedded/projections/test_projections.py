@@ -327,6 +327,9 @@ def test_a_projection_stays_disabled_after_a_restart(server):
     server.projections.enable(server.projections.state("$streams"))
     # Restart while it is catching up.
     server.reopen()
+    # Release 0.1.0 would take a higher stored version for a reset.
+    assert json.loads(server.links("$projections-$streams")[-1])["version"] == 1
+    assert server.projections.state("$streams").signature.endswith(":-1:3:3")
     assert server.links("$streams") == ["0@people-1", "0@people-2"]
     server.reopen()
     assert server.links("$streams") == ["0@people-1", "0@people-2"]
@@ -404,7 +407,7 @@ def test_disabling_right_after_a_restart_finds_the_position_first(server):
         b'{"enabled": false, "version": 1, "place": [-1, 0]}',
         b'{"enabled": false, "version": 0, "place": [0, 0]}',
         b'{"enabled": false, "version": "x", "place": [0, 0]}',
-        b'{"epoch": "x", "enabled": true, "version": 1, "place": null}',
+        b'{"started": "x", "enabled": true, "version": 1, "place": null}',
         b"[" * 100_000,
     ],
     ids=lambda data: f"{len(data)}-{data[:60].decode()}",

@@ -211,7 +211,7 @@ def test_a_full_disk_during_creation_is_reported(tmp_path, monkeypatch):
 
 def test_a_log_that_cannot_be_examined_does_not_count_as_missing(tmp_path):
     (tmp_path / "node.db-wal").symlink_to("node.db-wal")
-    with pytest.raises(OSError, match=r"node\.db-wal"):
+    with pytest.raises(StorageError, match="db-wal cannot be read"):
         log_size(tmp_path / "node.db")
     assert not contents(tmp_path)
 

@@ -54,7 +54,8 @@ class ProjectionState:
 
     def to_event(self, common: LogPosition) -> OwnEvent:
         """Return the event that stores the state, together with the common position."""
-        numbers = {"version": self.version, "epoch": self.epoch, "written": self.written}
+        # In file format 1, "version" is that of the last reset. If it rises, release 0.1.0 hides all earlier links.
+        numbers = {"version": max(self.epoch, FIRST_VERSION), "started": self.version, "written": self.written}
         data = dump({"enabled": self.is_enabled, **numbers, "place": self.position})
         return OwnEvent(STREAM + self.name, TYPE, data, dump({"$c": common.commit, "$p": common.prepare}), is_json=True)
 
@@ -72,12 +73,12 @@ def read_state(store: Store, name: str, number: int) -> ProjectionState:
         own = None if position is None and is_enabled else _to_position(*(position or ()))
     except _UNREADABLE:
         return state
-    # Files of earlier versions have the version alone, which was that of the last reset.
-    epoch = found.get("epoch", FIRST_EPOCH if version == FIRST_VERSION else version)
-    written = found.get("written", version)
-    if all(isinstance(one, int) for one in (version, epoch, written)) and version >= FIRST_VERSION:
+    # Release 0.1.0 stores only the version.
+    started, written = found.get("started", version), found.get("written", version)
+    if all(isinstance(one, int) for one in (version, started, written)) and version >= FIRST_VERSION:
         state.is_enabled, state.position = is_enabled, own
-        state.version, state.epoch, state.written = version, epoch, written
+        state.version, state.written = started, written
+        state.epoch = FIRST_EPOCH if version == FIRST_VERSION else version
         state.checkpoint = None if is_enabled else own
     return state
 

@@ -102,6 +102,8 @@ def _has_content(path: Path) -> bool:
         return path.stat().st_size > 0
     except FileNotFoundError:
         return False
+    except OSError as error:
+        raise file_error(path, f"cannot be read ({error.strerror}): check its disk and permissions") from None
 
 
 def _create(path: Path, version: ServerVersion) -> None:
