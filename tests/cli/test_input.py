@@ -78,6 +78,11 @@ def test_meta_set_accepts_the_output_of_meta_get(cli):
     assert cli("meta set people --replace", stdin=b'{"owner": "Zo\xeb"}').code == 1
 
 
+@pytest.mark.parametrize("own", [{"before": 1, "after": 2}, {"$maxCount": 5, "version": 2, "metadata": {"a": 1}}])
+def test_custom_keys_are_not_mistaken_for_the_output_of_meta(cli, own):
+    assert cli("meta set people --replace", stdin=json.dumps(own)).json()["after"] == own
+
+
 EVIL = "\x1b]0;PWNED\x07\x1b[31mred\x9b2J\nforged"
 
 

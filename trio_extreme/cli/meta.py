@@ -135,10 +135,11 @@ async def _read_input() -> StreamMetadata:
         _, texts = read_object(text)
     except InvalidArgument as error:
         raise CommandFailed(f"the metadata on standard input is {error if text.strip() else 'empty'}", hint) from None
-    if {"before", "after"} <= texts.keys():
+    # All keys must match, because a user's own keys can have any of these names.
+    if texts.keys() == {"stream", "version", "changed", "before", "after"}:
         msg = 'the input was printed by `meta set`, and has two versions: use the value of "before" or "after"'
         raise CommandFailed(msg, hint)
-    if "metadata" in texts and texts.keys() & {"stream", "version", "problem"}:
+    if texts.keys() == {"stream", "version", "metadata", "problem"}:
         text = texts["metadata"]
     metadata = StreamMetadata.parse(text.encode("utf-8", "replace"))
     if metadata.problem is not None:
