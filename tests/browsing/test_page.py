@@ -5,7 +5,7 @@ import json
 import pytest
 import trio
 
-from trio_extreme import NewEvent, PersistentSettings, open_admin, open_connection
+from trio_extreme import NewEvent, PersistentSettings, open_admin
 from trio_extreme.browsing import make_page, serve_page
 from trio_extreme.embedded import open_node
 from trio_extreme.errors import InvalidArgument
@@ -19,12 +19,6 @@ LOCAL = ("host", "127.0.0.1:2113")
 async def node():
     async with open_node(port=None, projections=True) as node:
         yield node
-
-
-@pytest.fixture
-async def conn(node):
-    async with open_connection(node.settings, connect=node.connect) as conn:
-        yield conn
 
 
 @pytest.fixture
@@ -189,9 +183,12 @@ async def test_serve_page_needs_the_token(page):
 
 
 async def test_browse_prints_the_address(node, capsys):
-    with trio.move_on_after(0.5):
-        await browse(node)
-    assert "see what is in the node: http://127.0.0.1:" in capsys.readouterr().out
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(browse, node)
+        while not (printed := capsys.readouterr().out):  # noqa: ASYNC110 - printing sets no event
+            await trio.sleep(0.01)
+        nursery.cancel_scope.cancel()
+    assert "see what is in the node: http://127.0.0.1:" in printed
 
 
 async def test_browse_refuses_a_mock_clock(node, autojump_clock):

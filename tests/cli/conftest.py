@@ -1,7 +1,9 @@
 """Nodes, and the command line in this process."""
 
+import logging
 import os
 import socket
+import sys
 from contextlib import ExitStack
 
 import pytest
@@ -16,6 +18,9 @@ def _environment(monkeypatch):
         monkeypatch.delenv(name, raising=False)
     monkeypatch.setenv("TERM", "xterm")
     monkeypatch.setenv("COLUMNS", "100")
+    # Commands change these for the rest of their process.
+    monkeypatch.setattr(logging.getLogger("trio_extreme"), "handlers", [])
+    monkeypatch.setattr(sys, "path", sys.path.copy())
     # The client repeats a refused password for a second, in case the server is still starting.
     monkeypatch.setattr("trio_extreme.engine.engine.REFUSAL_GRACE", 0)
 

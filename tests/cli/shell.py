@@ -2,6 +2,8 @@
 
 All three use real descriptors. A process takes 0.3 s to start, so use one only for signals and password prompts, or if
 the process itself is the subject. The first argument is split as a shell would; further ones are passed as they are.
+
+Descriptors belong to the whole process: a command in a thread must be silent while `run` runs another.
 """
 
 import json

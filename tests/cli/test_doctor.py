@@ -10,8 +10,6 @@ from tests.cli.shell import run_on_terminal
 from tests.embedded.securing import make_tls_contexts
 from trio_extreme.cli.shared.target import http_get
 
-TIMEOUTS = "connect_timeout=0.3&identify_timeout=0.2&attempt_timeout=3&gossip_timeout=0.5"
-
 
 @pytest.fixture
 def server_options():
@@ -20,7 +18,7 @@ def server_options():
 
 
 def url(server, user="", port=0, http_port=0):
-    return f"eventstore://{user}127.0.0.1:{port or server.port}?{TIMEOUTS}&http_port={http_port or server.http_port}"
+    return f"eventstore://{user}127.0.0.1:{port or server.port}?http_port={http_port or server.http_port}"
 
 
 def steps(result):
@@ -68,7 +66,7 @@ def test_the_web_port_fails_the_frames_step(cli, server):
 
 
 def test_a_server_without_tls_fails_the_tls_step(cli, server):
-    result = cli("doctor --url", url(server) + "&tls=true&gossip_tls=false")
+    result = cli("doctor --url", url(server) + "&tls=true&gossip_tls=false&connect_timeout=1")
     assert (result.code, steps(result)) == (3, {"name": "ok", "tcp": "ok", "tls": "failed"})
     assert "TLS" in last_message(result)
 
@@ -90,7 +88,7 @@ def test_an_unknown_host_fails_the_name_step(cli, monkeypatch):
 
 def test_one_seed_that_answers_is_enough(cli, server, closed_port):
     seeds = f"127.0.0.1:{server.http_port},127.0.0.1:{closed_port}"
-    cluster = f"eventstore+seeds://{seeds}?{TIMEOUTS}"
+    cluster = f"eventstore+seeds://{seeds}"
     result = cli("doctor --url", cluster)
     assert result.code == 0, result.err
     assert steps(result) == dict.fromkeys(("gossip", "name", "tcp", "frames"), "ok")
@@ -102,7 +100,7 @@ def test_one_seed_that_answers_is_enough(cli, server, closed_port):
 
 
 def test_a_silent_cluster_fails_the_gossip_step(cli, closed_port):
-    cluster = f"eventstore+seeds://127.0.0.1:{closed_port}?{TIMEOUTS}"
+    cluster = f"eventstore+seeds://127.0.0.1:{closed_port}"
     doctor, gossip = cli("doctor --url", cluster), cli("gossip --url", cluster)
     assert (doctor.code, steps(doctor)) == (3, {"gossip": "failed"})
     assert f"the step 'gossip' failed at the cluster of 127.0.0.1:{closed_port}" in doctor.err

@@ -132,7 +132,7 @@ def test_events_appended_during_an_export_of_a_stream_are_left_out(server):
 )
 def test_progress_is_shown_if_standard_error_is_a_terminal(admin, server, monkeypatch, command, name):
     server.append("[b]people", *numbered(3))
-    monkeypatch.setattr("trio_extreme.cli.export.is_terminal", lambda: False)
+    monkeypatch.setattr("trio_extreme.cli.export.stdout_is_terminal", lambda: False)
     result = run_on_terminal(command, typed="\x04")
     # The size of the input is unknown here.
     count = "0/?" if command == "import" else "%"

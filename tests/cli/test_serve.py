@@ -1,7 +1,8 @@
-"""`trio-extreme serve`."""
+"""`trio-extreme serve` and `browse`."""
 
 import errno
 import json
+import re
 import signal
 import socket
 from contextlib import closing, contextmanager
@@ -248,3 +249,17 @@ def test_the_url_of_a_cluster_reflects_tls_and_users(tmp_path):
         assert served["url"] == f"eventstores+seeds://admin@{seed}{'' if https else '?gossip_tls=false'}"
         assert (served["tls"], served["https"], served["password"]) == (True, https, None)
         assert "sesame" not in served["err"]
+
+
+# --- browse
+
+
+def test_the_page_is_served_at_the_printed_address(server):
+    with InThread("browse", server.url) as command:
+        port, path = re.search(r"http://127\.0\.0\.1:(\d+)(\S+)", command.wait_for("Ctrl-C ends")).groups()
+        assert b"<title>Event Store</title>" in fetch(port, path)
+        assert command.interrupt().code == 130
+
+
+def test_browse_reports_a_port_in_use(cli, server):
+    cli("browse", server.url, "--port", str(server.port)).assert_fails(1, "browse without --port")

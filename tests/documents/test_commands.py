@@ -98,17 +98,11 @@ ANSWERS = {
     Command.READ_STREAM_EVENTS_BACKWARD: page([0], -1, end=True),
     Command.READ_ALL_EVENTS_FORWARD: log_page([], 9, 9),
     Command.READ_ALL_EVENTS_BACKWARD: log_page([], 9, 9),
-    Command.FILTERED_READ_ALL_EVENTS_FORWARD: schema.FilteredReadAllEventsCompleted(
-        is_end_of_stream=True,
-    ),
-    Command.FILTERED_READ_ALL_EVENTS_BACKWARD: schema.FilteredReadAllEventsCompleted(
-        is_end_of_stream=True,
-    ),
+    Command.FILTERED_READ_ALL_EVENTS_FORWARD: schema.FilteredReadAllEventsCompleted(is_end_of_stream=True),
+    Command.FILTERED_READ_ALL_EVENTS_BACKWARD: schema.FilteredReadAllEventsCompleted(is_end_of_stream=True),
     Command.SUBSCRIBE_TO_STREAM: confirmed(0),
     Command.FILTERED_SUBSCRIBE_TO_STREAM: confirmed(0),
-    Command.CREATE_PERSISTENT_SUBSCRIPTION: schema.CreatePersistentSubscriptionCompleted(
-        result=1,
-    ),
+    Command.CREATE_PERSISTENT_SUBSCRIPTION: schema.CreatePersistentSubscriptionCompleted(result=1),
     Command.UPDATE_PERSISTENT_SUBSCRIPTION: b"",
     Command.DELETE_PERSISTENT_SUBSCRIPTION: b"",
 }

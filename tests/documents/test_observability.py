@@ -5,6 +5,7 @@ import re
 
 import pytest
 
+from tests.support.following import take
 from tests.support.helpers import new_events
 from trio_extreme import (
     ANY,
@@ -99,11 +100,6 @@ async def test_changes_of_a_live_subscription_are_logged(event_store, logged, au
         async with conn.subscribe_live("people"):
             pass
         assert logged("subscriptions") == []
-
-
-async def take(events, count):
-    for _ in range(count):
-        await anext(events)
 
 
 async def test_no_secret_and_no_payload_is_logged(caplog, autojump_clock):

@@ -9,7 +9,7 @@ import pytest
 import trio
 
 from examples import sse
-from tests.examples.test_killed import count_orders
+from tests.examples.test_killed import count_orders, wait_for_orders
 from trio_extreme import NewEvent, open_connection
 from trio_extreme.embedded import open_node
 
@@ -96,8 +96,7 @@ async def test_the_read_model_ends_quietly_when_it_is_stopped(tmp_path, signum):
         command = [sys.executable, str(EXAMPLES / "read_model.py"), url, str(path)]
         process = await trio.lowlevel.open_process(command, stderr=subprocess.PIPE)
         with trio.fail_after(30):
-            while not count_orders(path):  # noqa: ASYNC110 - another process counts them
-                await trio.sleep(0.05)
+            await wait_for_orders(1, path)
             process.send_signal(signum)
             assert await process.stderr.receive_some() == b""
             assert await process.wait() == 0

@@ -13,7 +13,7 @@ from trio_extreme.cli.shared.errors import CommandFailed
 from trio_extreme.cli.shared.event_json import to_exact_line
 from trio_extreme.cli.shared.from_option import check_direction, check_start, find_start, from_option
 from trio_extreme.cli.shared.options import parse_stream_or_log
-from trio_extreme.cli.shared.output import counted, is_terminal, notice, write
+from trio_extreme.cli.shared.output import counted, notice, stdout_is_terminal, write
 from trio_extreme.cli.shared.progress_bar import progress_bar
 from trio_extreme.cli.shared.target import Target, connect
 from trio_extreme.cli.shared.url_option import url_option
@@ -80,7 +80,7 @@ async def _export_streams(conn: Connection, streams: Sequence[str], start: Any, 
         ends[stream] = last
     for stream, last in ends.items():
         # If the events themselves come on the same terminal, they show the progress.
-        with progress_bar(stream, last + 1, hidden=is_terminal()) as show_progress:
+        with progress_bar(stream, last + 1, hidden=stdout_is_terminal()) as show_progress:
             begin: Any = await find_start(conn, stream, start)
             async with conn.read_stream(stream, start=begin, count=count, resolve_links=False) as reader:
                 async for page in reader.pages():
@@ -105,7 +105,7 @@ async def _export_log(conn: Connection, start: Any, count: int | None, *, exclud
             async for event in conn.read_stream(stream, count=1, resolve_links=False, missing_ok=True):
                 first_visible[stream] = event.number
 
-    with progress_bar(ALL, end.commit, hidden=is_terminal()) as show_progress:
+    with progress_bar(ALL, end.commit, hidden=stdout_is_terminal()) as show_progress:
         begin: Any = await find_start(conn, ALL, start)
         async with conn.read_all(start=begin) as reader:
             async for page in reader.pages():

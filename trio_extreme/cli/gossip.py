@@ -9,7 +9,7 @@ import click
 from trio_extreme.cli.shared.errors import NO_CONNECTION, CommandFailed
 from trio_extreme.cli.shared.options import json_option
 from trio_extreme.cli.shared.output import notice, wants_json, write_result, write_text
-from trio_extreme.cli.shared.target import Target
+from trio_extreme.cli.shared.target import PORT, Target
 from trio_extreme.cli.shared.url_option import url_argument
 from trio_extreme.engine.nodes import Discovery
 from trio_extreme.errors import TrioExtremeError
@@ -66,4 +66,4 @@ def as_cluster(settings: Settings) -> Settings:
     """Return settings that ask for gossip, also if they name a single node."""
     if settings.is_cluster:
         return settings
-    return settings.replace(host="localhost", port=1113, nodes=[settings.web_endpoint])
+    return settings.replace(host="localhost", port=PORT, nodes=[settings.web_endpoint])

@@ -21,12 +21,12 @@ from trio_extreme.cli.shared.target import Target, connect
 from trio_extreme.cli.shared.url_option import url_option
 from trio_extreme.model.events import TOMBSTONE_TYPE, LogEvent
 from trio_extreme.model.metadata import is_metastream, stream_of
-from trio_extreme.model.values import MAX_NUMBER
+from trio_extreme.model.values import MAX_NARROW_NUMBER, MAX_NUMBER
 
 SOFT, HARD = "soft", "hard"
 NAME_WIDTH = 20
 """The minimum width of the column of stream names."""
-SOFT_DELETE_MARKS = (2**31 - 1, MAX_NUMBER)
+SOFT_DELETE_MARKS = (MAX_NARROW_NUMBER, MAX_NUMBER)
 """`$tb` in the metadata of a soft-deleted stream: the first on 3.9, the second on later servers."""
 
 _EPILOG = """\

@@ -26,8 +26,7 @@ class OnceWriter:
     earlier run. With NO_STREAM or a number, the stream may have no other events after that.
     """
 
-    def __init__(self, conn: Connection, name: str, expected: int, *, grpc: bool = False) -> None:
-        self.name = name
+    def __init__(self, conn: Connection, stream: str, expected: int, *, grpc: bool = False) -> None:
         #: How many events were appended, and how many were already there.
         self.written = 0
         self.present = 0
@@ -35,6 +34,7 @@ class OnceWriter:
         self.first: int | None = None
         self.last: int | None = None
         self._conn = conn
+        self._stream = stream
         self._grpc = grpc
         self._expected = expected
         # Only our events may follow this number. None allows others.
@@ -70,8 +70,8 @@ class OnceWriter:
         """Read the events after the last known one, and return whether there were any changes."""
         before = self._end
         # Before the read, so that a stream that is created meanwhile is not taken for a deleted one.
-        hidden = await ask_last_number(self._conn, self.name) if self._grpc else None
-        reader = self._conn.read_stream(self.name, start=before + 1, resolve_links=False, require_master=True)
+        hidden = await ask_last_number(self._conn, self._stream) if self._grpc else None
+        reader = self._conn.read_stream(self._stream, start=before + 1, resolve_links=False, require_master=True)
         try:
             async for page in reader.pages():
                 self._first_visible = page[0].number if self._first_visible is None else self._first_visible
@@ -93,10 +93,10 @@ class OnceWriter:
         if self._end == NO_STREAM and self._deleted_at > NO_STREAM:
             # An empty append makes a soft-deleted stream visible again. Events with NO_STREAM would be taken for a
             # repetition of the hidden ones, and after an append with a number some servers keep the stream hidden.
-            self._end = (await self._conn.append(self.name, (), expected=ANY)).last
+            self._end = (await self._conn.append(self._stream, (), expected=ANY)).last
             self._first_visible, self._deleted_at = 0, NO_STREAM
         try:
-            result = await self._conn.append(self.name, events, expected=self._end)
+            result = await self._conn.append(self._stream, events, expected=self._end)
         except WrongExpectedVersion:
             if self._base is None and await self._read_new():  # noqa: ASYNC120 - a refusal wrote nothing
                 return {}
@@ -110,13 +110,13 @@ class OnceWriter:
     def _check_start(self) -> None:
         """Raise an error if the first event must not be appended to the stream as it was read."""
         if self._expected == STREAM_EXISTS and self._end == NO_STREAM:
-            raise WrongExpectedVersion(self.name, self._expected, self._end)
+            raise WrongExpectedVersion(self._stream, self._expected, self._end)
         if self._base is not None:
             has_others = bool(self._foreign) or (self._end > self._base and not self._first_was_there)
             if has_others or self._end < self._base:
-                raise WrongExpectedVersion(self.name, self._base, self._end)
+                raise WrongExpectedVersion(self._stream, self._base, self._end)
         elif self._end > NO_STREAM and self._first_visible != 0 and not self._first_was_there:
             gone = "all its events" if self._first_visible is None else f"its events before {self._first_visible}"
-            msg = f"stream {self.name!r} has lost {gone}, and the events to import may have been among them"
+            msg = f"stream {self._stream!r} has lost {gone}, and the events to import may have been among them"
             hint = f"the same command with --expected {self._end} if they were not, or --stream with another name"
             raise CommandFailed(msg, hint)

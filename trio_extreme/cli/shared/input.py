@@ -77,7 +77,7 @@ class Input:
     """
 
     def __init__(self, descriptor: int, name: str) -> None:
-        self.name = name
+        self._name = name
         #: In bytes, or None if it is not a regular file.
         self.size = status.st_size if stat.S_ISREG((status := os.fstat(descriptor)).st_mode) else None
         self.bytes_read = 0
@@ -97,7 +97,7 @@ class Input:
         while not self._has_ended:
             pieces.append(await self._read())
             if self.bytes_read > most:
-                msg = f"{self.name} has more than {most:,} bytes, which no server accepts"
+                msg = f"{self._name} has more than {most:,} bytes, which no server accepts"
                 raise CommandFailed(msg, "the same command with less input")
         return "".join(pieces)
 
@@ -137,7 +137,7 @@ class Input:
             else:
                 self._text, self._offset = self._text[self._offset :], 0
                 if len(self._text) > MAX_SIZE:
-                    msg = f"line {self._line} of {self.name} begins an event of more than {MAX_SIZE:,} characters"
+                    msg = f"line {self._line} of {self._name} begins an event of more than {MAX_SIZE:,} characters"
                     raise CommandFailed(msg, "the same command with one JSON object per line")
                 # Double a long text, so that its event is not parsed again and again.
                 pieces = [self._text, await self._read()]
@@ -145,7 +145,7 @@ class Input:
                     pieces.append(await self._read())
                 self._text = "".join(pieces)
         if not items and self._array_line:
-            msg = f"{self.name} is cut off: the JSON array that begins in line {self._array_line} has no end"
+            msg = f"{self._name} is cut off: the JSON array that begins in line {self._array_line} has no end"
             raise CommandFailed(msg, "the same command with the whole text")
         return items
 
@@ -181,7 +181,7 @@ class Input:
         chunk = await trio.to_thread.run_sync(os.read, self._descriptor, CHUNK, abandon_on_cancel=True)
         self.bytes_read += len(chunk)
         self._has_ended = not chunk
-        self._decoder = self._decoder or Decoder(self.name, chunk)
+        self._decoder = self._decoder or Decoder(self._name, chunk)
         return self._decoder.decode(chunk, final=self._has_ended)
 
 

@@ -6,7 +6,7 @@ import logging
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 
-from trio_extreme.cli.shared.output import is_watched, notice
+from trio_extreme.cli.shared.output import notice, stderr_is_terminal
 
 
 class _Handler(logging.Handler):
@@ -21,7 +21,7 @@ _handler = _Handler()
 
 def set_up_log() -> None:
     """Show the library's warnings on a terminal. In a script, only the error that ends the command is printed."""
-    _handler.setLevel(logging.WARNING if is_watched() else logging.CRITICAL)
+    _handler.setLevel(logging.WARNING if stderr_is_terminal() else logging.CRITICAL)
     logging.getLogger("trio_extreme").addHandler(_handler)
 
 

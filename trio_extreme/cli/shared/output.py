@@ -19,19 +19,17 @@ STDOUT = 1
 _CONTROLS = {code: f"\\x{code:02x}" for code in (*range(32), *range(127, 160))}
 
 
-def is_terminal() -> bool:
-    """Return whether standard output is a terminal."""
+def stdout_is_terminal() -> bool:
     return os.isatty(STDOUT)
 
 
-def is_watched() -> bool:
-    """Return whether standard error is a terminal, where progress can be shown."""
+def stderr_is_terminal() -> bool:
     return sys.stderr is not None and sys.stderr.isatty()
 
 
 def can_ask() -> bool:
     """Return whether the user can answer a question."""
-    return is_watched() and sys.stdin is not None and sys.stdin.isatty()
+    return stderr_is_terminal() and sys.stdin is not None and sys.stdin.isatty()
 
 
 def is_given(parameter: str) -> bool:
@@ -41,7 +39,7 @@ def is_given(parameter: str) -> bool:
 
 def wants_json() -> bool:
     """Return whether results are printed as JSON: with `--json`, or if standard output is not a terminal."""
-    return is_given("json") or not is_terminal()
+    return is_given("json") or not stdout_is_terminal()
 
 
 async def write(data: bytes) -> None:

@@ -8,7 +8,7 @@ from contextlib import contextmanager
 from rich.console import Console
 from rich.progress import BarColumn, MofNCompleteColumn, Progress, TaskProgressColumn, TextColumn, TimeElapsedColumn
 
-from trio_extreme.cli.shared.output import clean, is_watched
+from trio_extreme.cli.shared.output import clean, stderr_is_terminal
 
 
 @contextmanager
@@ -18,6 +18,7 @@ def progress_bar(
     """Show a bar with percentages or counts. Yields a function that takes how much is done, and perhaps a new name."""
     count = TaskProgressColumn() if percent else MofNCompleteColumn()
     columns = (TextColumn("{task.description:<28}", markup=False), BarColumn(), count, TimeElapsedColumn())
-    with Progress(*columns, console=Console(stderr=True), transient=True, disable=hidden or not is_watched()) as bar:
+    disable = hidden or not stderr_is_terminal()
+    with Progress(*columns, console=Console(stderr=True), transient=True, disable=disable) as bar:
         task = bar.add_task(clean(name), total=total)
         yield lambda done, name=name: bar.update(task, completed=done, description=clean(name))

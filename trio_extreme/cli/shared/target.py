@@ -22,7 +22,7 @@ from trio_extreme.net.http import Redirected, Request, Response, exchange
 from trio_extreme.net.nursery import open_plain_nursery
 from trio_extreme.net.transport import connect_tcp
 
-PORT, WEB_PORT = 1113, 2113
+PORT, WEB_PORT = Settings.port, Settings.http_port
 """The default ports of servers."""
 PROBE_AFTER = 1.5
 """Seconds without an answer after which the port may be that of a web interface, which ignores frames."""

@@ -11,7 +11,7 @@ from typing import Any
 import click
 
 from trio_extreme.cli.shared.options import as_bad_parameter, json_option
-from trio_extreme.cli.shared.output import is_given, is_watched
+from trio_extreme.cli.shared.output import is_given, stderr_is_terminal
 from trio_extreme.cli.shared.running import run
 from trio_extreme.cli.shared.target import FIRST_ATTEMPTS, Target, connect_web
 from trio_extreme.errors import InvalidArgument
@@ -74,7 +74,7 @@ def find_target(settings: Settings, stream: str = "", variable: str = PASSWORD) 
     if settings.username and not settings.password:
         password = os.environ.get(variable)
         if password is None:
-            if not is_watched():
+            if not stderr_is_terminal():
                 msg = f"there is no password for {settings.username!r}, and no terminal to ask for it: set {variable}."
                 raise click.UsageError(msg)
             prompt = f"Password of {settings.username} at {settings.address}"
