@@ -64,7 +64,8 @@ async def copy(source, target, *, to_end=False):
         if not to_end:
             await trio.sleep_forever()
         await copier.caught_up()
-        assert await find_differences(old, new) == []
+        differences = await find_differences(old, new)
+        assert not differences, differences
 
 
 @pytest.mark.parametrize("version", ["4.1.1", "26.1"])
