@@ -10,7 +10,7 @@ import trio
 
 from tests.embedded.raw_client import ADMIN, append, connect_raw, is_alive, new_event, pack, read_stream, subscribe
 from trio_extreme.embedded import open_node
-from trio_extreme.embedded.faults import PLAYED, HistoryEntry
+from trio_extreme.embedded.faults import PLAYED, Happening
 from trio_extreme.errors import InvalidArgument
 from trio_extreme.wire import schema
 from trio_extreme.wire.commands import Command
@@ -64,7 +64,7 @@ async def test_the_history_records_starts_hits_and_ends(node, caplog):
     node.faults.delay(0.5, lasting=2)
     await trio.sleep(3)
     assert node.faults.history == [
-        HistoryEntry(0, "drop_reply", "waits for 2 × READ_STREAM_EVENTS_FORWARD, and cuts the connection"),
+        Happening(0, "drop_reply", "waits for 2 × READ_STREAM_EVENTS_FORWARD, and cuts the connection"),
         (1, "drop_reply", "hit: READ_STREAM_EVENTS_FORWARD of <Client 'mine', version 1>"),
         (1, "delay", "0.5 s for 2 s"),
         (3, "delay", "over"),

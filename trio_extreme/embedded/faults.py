@@ -44,7 +44,7 @@ _STOPPING_TIME = 0.1
 """Seconds for which a stopping server refuses requests before it closes its connections."""
 
 
-class HistoryEntry(NamedTuple):
+class Happening(NamedTuple):
     """One entry of `Faults.history`."""
 
     time: float
@@ -114,7 +114,7 @@ class Faults:
         random: Random,
     ) -> None:
         #: Every start, end and hit of a fault, oldest first.
-        self.history: list[HistoryEntry] = []
+        self.history: list[Happening] = []
         #: How often the node was killed or restarted.
         self.deaths = 0
         #: Called when the node pauses, resumes, dies or starts, so that its cluster can react.
@@ -440,7 +440,7 @@ class Faults:
         return f"{number} connection{'' if number == 1 else 's'}"
 
     def _record(self, name: str, details: str) -> None:
-        entry = HistoryEntry(trio.current_time(), name, details)
+        entry = Happening(trio.current_time(), name, details)
         self.history.append(entry)
         logger.info("fault at %.3f: %s, %s", *entry)
 
