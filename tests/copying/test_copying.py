@@ -309,3 +309,41 @@ async def test_other_content_and_extra_events_are_differences(servers):
     expected = ["event 0 has another content on the target", "event 0 of the target is not on the source"]
     assert [one.text for one in await servers.differences()] == expected
     assert [one.text for one in await servers.differences(most=1)] == expected[:1]
+
+
+@pytest.mark.parametrize("how", ["scavenged", "left out"])
+async def test_a_link_to_a_lost_event_never_leads_to_the_one_that_takes_its_number(servers, how):
+    """The link is copied before any event after the gap, so the gap is not recorded yet."""
+    await servers.old.append("s", events(*"ab"))
+    await servers.old.append("links", NewEvent("$>", b"1@s"))
+    await servers.old.append("s", events(*"cd"))
+    options = {"filter": Filter.by_type("a", "c", "d", "$>")} if how == "left out" else {}
+    if how == "scavenged":
+        await servers.old.set_metadata("s", StreamMetadata(truncate_before=2))
+        await servers.old.scavenge()
+    await servers.copy(keep_order=True, **options)
+    assert not (await servers.new.read_event("links", 0)).resolved
+    assert await servers.differences(**options) == []
+
+
+async def test_a_dead_link_is_no_difference_before_its_gap_is_recorded(servers):
+    await servers.old.append("s", events(*"ab"))
+    await servers.old.append("links", NewEvent("$>", b"1@s"))
+    options = {"filter": Filter.by_type("a", "$>")}
+    await servers.copy(**options)
+    assert await servers.differences(**options) == []
+    await servers.old.delete_stream("s", expected=ANY, hard=True)
+    await servers.copy(**options)
+    assert await servers.differences(**options) == []
+
+
+async def test_links_to_future_and_hidden_events_keep_their_numbers(servers):
+    await servers.old.append("hidden", events(*"ab"))
+    await servers.old.set_metadata("hidden", StreamMetadata(max_count=1))
+    await servers.copy()
+    links = [b"0@hidden", b"2@hidden", b"0@later", b"0@never", b"0@$ce-s"]
+    await servers.old.append("links", [NewEvent("$>", data) for data in links])
+    await servers.old.append("later", events("a"))
+    await servers.copy(keep_order=True)
+    assert [event.data async for event in servers.new.read_stream("links", resolve_links=False)] == links
+    assert await servers.differences() == []

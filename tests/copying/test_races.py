@@ -31,8 +31,9 @@ async def test_a_soft_deleted_stream_is_not_written_again(servers):
 @pytest.mark.parametrize("limit", [StreamMetadata(truncate_before=4), StreamMetadata(max_count=2)], ids=["tb", "count"])
 async def test_two_copies_agree_if_the_source_was_scavenged_between_their_reads(servers, limit, first):
     async def prepare():
-        writer = Writer(servers.old, servers.new, await find_numbers(servers.old, servers.new), None)
-        (changes,) = Selection(None, None, origin=False).group([event async for event in servers.old.read_all()])
+        selection = Selection(None, None, origin=False)
+        writer = Writer(servers.old, servers.new, await find_numbers(servers.old, servers.new), selection, None)
+        (changes,) = selection.group([event async for event in servers.old.read_all()])
         await writer.assign_numbers(changes)
         return writer, changes
 

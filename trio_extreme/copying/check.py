@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 
 from trio_extreme.client.connection import Connection
 from trio_extreme.copying.calls import last_event, retry, run_concurrently
+from trio_extreme.copying.links import Links
 from trio_extreme.copying.numbers import Numbers, find_numbers, is_soft_delete
 from trio_extreme.copying.selection import Change, CopiedEvent, Selection, metadata_stream_of, without_origin
 from trio_extreme.errors import StreamDeleted
@@ -95,6 +96,7 @@ class _Comparison:
         )
         found = await anext(copy, None)
         first = None
+        links = Links(self.source, self.target, self.numbers, self.selection)
         async for event in original:
             first = event.number
             wanted = self.selection.convert(event)
@@ -103,7 +105,9 @@ class _Comparison:
             if found is None or found.id_bytes != wanted.id_bytes:
                 return f"event {event.number} is not on the target"
             if wanted.type == LINK_TYPE:
-                wanted.replace_data(await self.numbers.translate_link(wanted.data))
+                if not await links.is_translation(wanted.data, found.data):
+                    return f"event {event.number} links to another event on the target"
+                wanted.replace_data(found.data)
             if not _is_same(found, wanted):
                 return f"event {event.number} has another content on the target"
             found = await anext(copy, None)

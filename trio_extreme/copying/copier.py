@@ -53,10 +53,10 @@ class CopyStatus:
 class Copier:
     """A copy that is running. `open_copier` makes it."""
 
-    def __init__(self, writer: Writer, selection: Selection, position: Position | None, *, keep_order: bool) -> None:
+    def __init__(self, writer: Writer, position: Position | None, *, keep_order: bool) -> None:
         self._writer = writer
         self._source, self._target = writer.source, writer.target
-        self._selection = selection
+        self._selection = writer.selection
         self._keep_order = keep_order
         self._put, self._pages = trio.open_memory_channel[Sequence[LogEvent]](_PART_PAGES)
         self._last: LogEvent | None = None
@@ -175,8 +175,8 @@ async def open_copier(
       event ends the copy.
     """
     selection = Selection(filter, change, origin=origin)
-    writer = Writer(source, target, await find_numbers(source, target), on_too_large)
-    copier = Copier(writer, selection, await _load_checkpoint(source, target, selection), keep_order=keep_order)
+    writer = Writer(source, target, await find_numbers(source, target), selection, on_too_large)
+    copier = Copier(writer, await _load_checkpoint(source, target, selection), keep_order=keep_order)
     async with open_plain_nursery() as nursery:
         await nursery.start(copier.run)
         yield copier

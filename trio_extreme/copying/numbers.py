@@ -36,9 +36,6 @@ _GAPS = "$copy-gaps-"
 _MAX_CACHED = 50_000
 """Streams whose last events are remembered."""
 
-_GONE = MAX_NUMBER - 1
-"""An event number that no event has, for links to events that are gone."""
-
 
 class Gap(NamedTuple):
     """From event `first` of the source on, events continue as event `at` of the target."""
@@ -188,15 +185,14 @@ class Numbers:
             return number, MAX_NUMBER
         return (await self._load(stream, number)).locate(number)
 
-    async def translate_link(self, data: bytes) -> bytes:
-        """Return the data of a link, `number@stream`, with the number that its event has on the target."""
-        number, _, stream = data.decode(errors="replace").partition("@")
-        if not number.isdecimal() or not stream or len(number) > len(str(MAX_NUMBER)):
-            await trio.lowlevel.checkpoint()
-            return data
-        at, limit = await self._locate(stream, int(number))
-        new = at if at < limit else _GONE
-        return data if new == int(number) else f"{new}@{stream}".encode()
+    async def find(self, stream: str, number: int) -> int | None:
+        """Return the number of an event on the target, or None if it is in a recorded gap."""
+        at, limit = await self._locate(stream, number)
+        return at if at < limit else None
+
+    def has_passed(self, stream: str, number: int) -> bool:
+        """Return whether this event or a later one is known to have its number, so that a gap here is recorded."""
+        return stream in self._ends and number <= self._ends[stream][0]
 
     async def translate_metadata(self, stream: str, event: RecordedEvent) -> bytes:
         """Return metadata with the number that its `$tb` has on the target."""

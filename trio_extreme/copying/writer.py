@@ -17,8 +17,9 @@ from functools import partial
 
 from trio_extreme.client.connection import Connection
 from trio_extreme.copying.calls import last_event, last_number, read_events, retry
+from trio_extreme.copying.links import Links
 from trio_extreme.copying.numbers import Assignment, Gap, Numbers, is_soft_delete
-from trio_extreme.copying.selection import Changes, CopiedEvent
+from trio_extreme.copying.selection import Changes, CopiedEvent, Selection
 from trio_extreme.errors import BadRequest, CopyStopped, FrameTooLarge, StreamDeleted, WrongExpectedVersion
 from trio_extreme.model.events import LINK_TYPE
 from trio_extreme.model.values import ANY, NO_STREAM
@@ -39,6 +40,7 @@ class Writer:
     source: Connection
     target: Connection
     numbers: Numbers
+    selection: Selection
     on_too_large: Callable[[str], object] | None
     #: The number of events that are known to be on the target.
     events: int = 0
@@ -64,9 +66,10 @@ class Writer:
 
     async def _write(self, changes: Changes) -> None:
         if changes.has_links:
+            links = Links(self.source, self.target, self.numbers, self.selection)
             for event in changes.events:
                 if event.type == LINK_TYPE:
-                    event.replace_data(await self.numbers.translate_link(event.data))
+                    event.replace_data(await links.translate(event.data))
         own_gaps = list(changes.assigned.gaps) if changes.assigned else []
         # Metadata first, so that the events are never readable without their ACL.
         is_deleted = (changes.new_metadata or own_gaps) and await self._copy_metadata(changes)
