@@ -26,7 +26,7 @@ class HeartbeatingClient(RawClient):
         return reply
 
 
-async def talk_with(node):
+async def connect_with_heartbeats(node):
     return HeartbeatingClient(await node.connect(node.host, node.port))
 
 

@@ -9,12 +9,12 @@ import trio
 
 from tests.embedded.cluster.clustering import (
     Result,
+    connect_with_heartbeats,
     count_events,
     gossip,
     redirect_target,
     settle,
     small_cluster,
-    talk_with,
     write,
 )
 from tests.embedded.raw_client import (
@@ -63,7 +63,7 @@ async def test_connect_reaches_each_node_by_its_ports(cluster):
 
 
 async def test_events_and_metadata_are_replicated(cluster):
-    raw, follower = await talk_with(cluster.master), await talk_with(cluster.replicas[0])
+    raw, follower = await connect_with_heartbeats(cluster.master), await connect_with_heartbeats(cluster.replicas[0])
     await follower.ask(Command.SUBSCRIBE_TO_STREAM, subscribe("people"))
     assert (await write(raw, count=3)).result == Result.Success
     # One round trip to a replica.
@@ -78,7 +78,7 @@ async def test_events_and_metadata_are_replicated(cluster):
 
 
 async def test_a_lagging_replica_shows_writes_late(cluster):
-    raw, (late, timely) = await talk_with(cluster.master), cluster.replicas
+    raw, (late, timely) = await connect_with_heartbeats(cluster.master), cluster.replicas
     cluster.lag(late, 5)
     await write(raw)
     assert [await count_events(late), await count_events(timely)] == [0, 1]
@@ -113,7 +113,7 @@ async def test_a_cluster_with_tls_advertises_its_secure_ports(autojump_clock):
 async def test_writes_forwarded_to_a_dead_master_time_out(autojump_clock):
     async with small_cluster(failover_time=60) as cluster:
         replica = cluster.replicas[0]
-        raw = await talk_with(replica)
+        raw = await connect_with_heartbeats(replica)
         cluster.kill()
         requests = (
             (Command.WRITE_EVENTS, append("people", new_events(1))),
@@ -132,7 +132,7 @@ async def test_writes_forwarded_to_a_dead_master_time_out(autojump_clock):
 
 async def test_a_forwarded_write_without_a_majority_times_out(autojump_clock):
     async with small_cluster(failover_time=60) as cluster:
-        raw = await talk_with(cluster.replicas[0])
+        raw = await connect_with_heartbeats(cluster.replicas[0])
         await raw.send(Command.WRITE_EVENTS, append("people", new_events(1)))
         await trio.sleep(0.0015)
         # The master has written the event, but not replicated it yet.
@@ -144,13 +144,13 @@ async def test_a_forwarded_write_without_a_majority_times_out(autojump_clock):
 
 async def test_a_forwarded_write_survives_its_client_and_its_replica(cluster):
     replica = cluster.replicas[0]
-    raw = await talk_with(replica)
+    raw = await connect_with_heartbeats(replica)
     await raw.send(Command.WRITE_EVENTS, append("people", new_events(1)))
     await trio.sleep(0.0005)
     await raw.stream.aclose()
     await settle()
     assert await count_events(replica) == 1
-    raw = await talk_with(replica)
+    raw = await connect_with_heartbeats(replica)
     await raw.send(Command.WRITE_EVENTS, append("people", new_events(1)))
     await trio.sleep(0.0005)
     cluster.kill(replica)

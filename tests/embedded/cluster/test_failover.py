@@ -6,13 +6,13 @@ import trio
 from tests.embedded.cluster.clustering import (
     FAILOVER,
     Result,
+    connect_with_heartbeats,
     count_events,
     gossip,
     redirect_target,
     settle,
     small_cluster,
     states,
-    talk_with,
     write,
 )
 from tests.embedded.groups import competing
@@ -26,7 +26,7 @@ NotHandled = schema.NotHandled
 
 
 async def test_a_killed_master_is_replaced_and_rejoins_as_a_replica(cluster):
-    await write(await talk_with(cluster.master), count=5)
+    await write(await connect_with_heartbeats(cluster.master), count=5)
     killed = cluster.kill()
     assert cluster.master is None
     with pytest.raises(InvalidArgument, match="there is no master at the moment"):
@@ -36,7 +36,7 @@ async def test_a_killed_master_is_replaced_and_rejoins_as_a_replica(cluster):
             await cluster.connect(killed.host, port)
     viewer = cluster.replicas[0]
     # It still redirects to the dead master.
-    assert (await redirect_target(await talk_with(viewer))).external_tcp_port == killed.port
+    assert (await redirect_target(await connect_with_heartbeats(viewer))).external_tcp_port == killed.port
     with trio.move_on_after(0.1) as scope:
         await cluster.wait_for_master()
     assert scope.cancelled_caught
@@ -47,7 +47,7 @@ async def test_a_killed_master_is_replaced_and_rejoins_as_a_replica(cluster):
     alive = {port: epoch for port, epoch, up in await gossip(viewer, "externalTcpPort", "epochNumber", "isAlive") if up}
     assert alive == {node.port: 1 for node in cluster.nodes if node is not killed}
     assert await count_events(master) == 5
-    assert (await write(await talk_with(master))).last_event_number == 5
+    assert (await write(await connect_with_heartbeats(master))).last_event_number == 5
     cluster.start(killed)
     await settle()
     assert [await count_events(node) for node in cluster.nodes] == [6, 6, 6]
@@ -57,7 +57,7 @@ async def test_a_new_master_forgets_recent_event_ids(cluster):
     """This is why the client searches the stream before it repeats an append with ANY."""
     events = new_events(1)
     for _ in range(2):
-        raw = await talk_with(cluster.master)
+        raw = await connect_with_heartbeats(cluster.master)
         for _ in range(2):
             await raw.ask(Command.WRITE_EVENTS, append("people", events))
         killed = cluster.kill()
@@ -69,7 +69,7 @@ async def test_a_new_master_forgets_recent_event_ids(cluster):
 
 async def test_an_unreplicated_write_is_never_visible_and_may_be_lost(cluster):
     master = cluster.master
-    writer, reader = await talk_with(master), await talk_with(master)
+    writer, reader = await connect_with_heartbeats(master), await connect_with_heartbeats(master)
     await reader.ask(Command.SUBSCRIBE_TO_STREAM, subscribe("people"))
     for node in cluster.replicas:
         cluster.isolate(node)
@@ -77,7 +77,7 @@ async def test_an_unreplicated_write_is_never_visible_and_may_be_lost(cluster):
     await reader.send(Command.READ_STREAM_EVENTS_FORWARD, read_stream("people"))
     with trio.move_on_after(FAILOVER / 2):
         assert await reader.receive() is None
-    assert await is_alive(await talk_with(master))
+    assert await is_alive(await connect_with_heartbeats(master))
     cluster.kill(master)
     for node in cluster.nodes:
         cluster.rejoin(node)
@@ -91,7 +91,7 @@ async def test_an_unreplicated_write_is_never_visible_and_may_be_lost(cluster):
 
 async def test_an_unreplicated_write_survives_if_its_master_returns_in_time(cluster):
     master = cluster.master
-    raw = await talk_with(master)
+    raw = await connect_with_heartbeats(master)
     await raw.send(Command.WRITE_EVENTS, append("people", new_events(1)))
     await trio.sleep(0.0005)
     assert await raw.receive_for(0) == []
@@ -105,11 +105,11 @@ async def test_an_unreplicated_write_survives_if_its_master_returns_in_time(clus
 
 
 async def test_subscriptions_to_replicas_outlive_the_master(cluster):
-    raws = [await talk_with(node) for node in cluster.replicas]
+    raws = [await connect_with_heartbeats(node) for node in cluster.replicas]
     for raw in raws:
         await raw.ask(Command.SUBSCRIBE_TO_STREAM, subscribe("people"))
     cluster.kill()
-    await write(await talk_with(await cluster.wait_for_master()))
+    await write(await connect_with_heartbeats(await cluster.wait_for_master()))
     await settle()
     for raw in raws:
         pushed = await raw.receive()
@@ -123,7 +123,7 @@ async def test_without_a_majority_there_is_no_master(cluster):
     assert cluster.master is master
     await trio.sleep(FAILOVER + 0.01)
     assert cluster.master is None
-    raw = await talk_with(master)
+    raw = await connect_with_heartbeats(master)
     reply = await raw.ask(Command.WRITE_EVENTS, append("people", new_events(1)))
     assert (reply.command, reply.message.reason) == (Command.NOT_HANDLED, NotHandled.NotHandledReason.NotReady)
     assert await count_events(master) == 0
@@ -133,12 +133,12 @@ async def test_without_a_majority_there_is_no_master(cluster):
     assert document(await get(replicas[0], "/info"))["state"] == "unknown"
     await cluster.wait_for_master()
     assert trio.current_time() == pytest.approx(60 + 2 * FAILOVER, abs=0.05)
-    assert (await write(await talk_with(cluster.master))).result == Result.Success
+    assert (await write(await connect_with_heartbeats(cluster.master))).result == Result.Success
 
 
 async def test_an_isolated_master_acknowledges_nothing(cluster):
     old = cluster.master
-    raw, idle = await talk_with(old), await talk_with(old)
+    raw, idle = await connect_with_heartbeats(old), await connect_with_heartbeats(old)
     await write(raw)
     cluster.isolate(old)
     await raw.send(Command.WRITE_EVENTS, append("people", new_events(1)))
@@ -151,7 +151,7 @@ async def test_an_isolated_master_acknowledges_nothing(cluster):
     assert await states(old) == ["(Slave)", "(Slave)", "Unknown"]
     assert await states(new) == ["(Master)", "Master", "Slave"]
     assert await count_events(old) == 1
-    assert (await write(await talk_with(new))).last_event_number == 1
+    assert (await write(await connect_with_heartbeats(new))).last_event_number == 1
     cluster.rejoin(old)
     await settle()
     assert await states(old) == ["Master", "Slave", "Slave"]
@@ -160,7 +160,7 @@ async def test_an_isolated_master_acknowledges_nothing(cluster):
 
 async def test_a_master_that_was_paused_too_long_follows_its_successor(cluster):
     old = cluster.master
-    raw = await talk_with(old)
+    raw = await connect_with_heartbeats(old)
     await raw.send(Command.WRITE_EVENTS, append("people", new_events(1)))
     await trio.sleep(0.0005)
     with old.faults.pause():
@@ -175,7 +175,7 @@ async def test_a_master_that_was_paused_too_long_follows_its_successor(cluster):
 
 async def test_a_master_that_comes_back_in_time_is_still_the_master(cluster):
     master = cluster.master
-    raw = await talk_with(master)
+    raw = await connect_with_heartbeats(master)
     for begin, end in (
         (lambda: cluster.isolate(master), lambda: cluster.rejoin(master)),
         (master.faults.pause, master.faults.resume),
@@ -190,7 +190,7 @@ async def test_a_master_that_comes_back_in_time_is_still_the_master(cluster):
 
 
 async def test_a_replica_that_restarts_catches_up(cluster):
-    raw, replica = await talk_with(cluster.master), cluster.replicas[0]
+    raw, replica = await connect_with_heartbeats(cluster.master), cluster.replicas[0]
     replica.faults.restart(down=0.5)
     await write(raw, count=3)
     assert await count_events(cluster.replicas[0]) == 3
@@ -203,13 +203,13 @@ async def test_a_replica_that_restarts_catches_up(cluster):
 async def test_a_cluster_of_five_survives_two_failures_but_not_three(autojump_clock):
     async with small_cluster(5) as cluster:
         for expected in range(2):
-            assert (await write(await talk_with(cluster.master))).last_event_number == expected
+            assert (await write(await connect_with_heartbeats(cluster.master))).last_event_number == expected
             cluster.kill()
             await cluster.wait_for_master()
-        assert (await write(await talk_with(cluster.master))).last_event_number == 2
+        assert (await write(await connect_with_heartbeats(cluster.master))).last_event_number == 2
         # A master that only one other follows has no majority of five.
         cluster.kill(cluster.replicas[0])
-        raw = await talk_with(cluster.master)
+        raw = await connect_with_heartbeats(cluster.master)
         await raw.send(Command.WRITE_EVENTS, append("people", new_events(1)))
         assert await raw.receive_for(FAILOVER - 0.1) == []
         assert await count_events(cluster.replicas[0]) == 3
@@ -217,7 +217,7 @@ async def test_a_cluster_of_five_survives_two_failures_but_not_three(autojump_cl
 
 async def test_a_cluster_of_one_node_is_its_own_majority(autojump_clock):
     async with small_cluster(1) as cluster:
-        assert (await write(await talk_with(cluster.master))).result == Result.Success
+        assert (await write(await connect_with_heartbeats(cluster.master))).result == Result.Success
         killed = cluster.kill()
         cluster.start(killed)
         assert await cluster.wait_for_master() is killed
@@ -244,12 +244,12 @@ async def try_to_consume(raw):
 
 async def test_groups_move_with_the_master(cluster):
     old = cluster.master
-    raw = await talk_with(old)
+    raw = await connect_with_heartbeats(old)
     created = await raw.ask(Command.CREATE_PERSISTENT_SUBSCRIPTION, CREATE)
     assert created.message.result == 0
     await write(raw, count=3)
     assert await consume(raw) == [0, 1, 2]
-    (refused,) = await try_to_consume(await talk_with(cluster.replicas[0]))
+    (refused,) = await try_to_consume(await connect_with_heartbeats(cluster.replicas[0]))
     assert refused.command == Command.NOT_HANDLED
     cluster.isolate(old)
     new = await cluster.wait_for_master()
@@ -257,13 +257,13 @@ async def test_groups_move_with_the_master(cluster):
     # The old master drops its consumers, and the new one delivers the unacked events again.
     dropped = await raw.receive()
     assert dropped.command == Command.SUBSCRIPTION_DROPPED
-    assert await consume(await talk_with(new)) == [0, 1, 2]
+    assert await consume(await connect_with_heartbeats(new)) == [0, 1, 2]
     (refused,) = await try_to_consume(raw)
     assert refused.command == Command.NOT_HANDLED
 
 
 async def test_groups_write_nothing_on_replicas(cluster):
-    raw = await talk_with(cluster.master)
+    raw = await connect_with_heartbeats(cluster.master)
     await raw.ask(Command.CREATE_PERSISTENT_SUBSCRIPTION, CREATE)
     await write(raw, count=3)
     await consume(raw)
@@ -273,4 +273,4 @@ async def test_groups_write_nothing_on_replicas(cluster):
         cluster.start(killed)
         await trio.sleep(5)
         assert len({node.store.log.end for node in cluster.nodes}) == 1
-    assert await consume(await talk_with(cluster.master)) == [0, 1, 2]
+    assert await consume(await connect_with_heartbeats(cluster.master)) == [0, 1, 2]

@@ -8,7 +8,7 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from tests.embedded.cluster.clustering import settle, small_cluster, talk_with
+from tests.embedded.cluster.clustering import connect_with_heartbeats, settle, small_cluster
 from tests.embedded.raw_client import append, new_events, read_stream
 from tests.simulation.determinism import run_deterministically
 from trio_extreme.embedded.storage.records import LogPosition
@@ -35,7 +35,7 @@ class Clients:
             node = self._random.choice(self._cluster.nodes)
             with trio.move_on_after(self._random.uniform(0.01, 6)), suppress(trio.BrokenResourceError):
                 try:
-                    raw = await talk_with(node)
+                    raw = await connect_with_heartbeats(node)
                 except ConnectionRefusedError:
                     await trio.sleep(0.05)
                     continue
@@ -111,7 +111,8 @@ def simulate(seed, size, seconds):
 def test_nothing_that_was_acknowledged_or_seen_is_ever_lost(seed, size):
     run = simulate(seed, size, SECONDS)
     clients = run.clients
-    assert len(run.history) > SECONDS / 3
+    # About 30 faults are expected, and among 200 runs one has only half as many.
+    assert len(run.history) > SECONDS / 5
     assert len(clients.acknowledged) > SECONDS / 3
     assert len(run.ends) == 1
     (log, *others) = run.logs

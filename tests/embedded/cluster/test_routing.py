@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.embedded.cluster.clustering import talk_with
+from tests.embedded.cluster.clustering import connect_with_heartbeats
 from tests.embedded.groups.competing import ACK, CONNECT, ack, connect
 from tests.embedded.raw_client import ADMIN, append, commit, new_events, read_stream, subscribe
 from trio_extreme.embedded.cluster.gossip import Endpoints
@@ -25,7 +25,7 @@ def for_master(message):
 async def test_a_replica_serves_forwards_or_refuses_by_its_state(cluster, state):
     follows = state in (State.PRE_REPLICA, State.REPLICA)
     refusal = Reason.NotMaster if follows else Reason.NotReady
-    raw = await talk_with(cluster.replicas[0])
+    raw = await connect_with_heartbeats(cluster.replicas[0])
     for command, message, expected in (
         (READ, read_stream("people"), [READ + 1]),
         (SUBSCRIBE, subscribe("people"), [SUBSCRIBE + 1]),
@@ -44,7 +44,7 @@ async def test_a_replica_serves_forwards_or_refuses_by_its_state(cluster, state)
 
 async def test_a_forwarded_commit_that_the_master_refuses_is_not_reported_as_a_success(cluster):
     cluster.master.faults.not_ready()
-    reply = await (await talk_with(cluster.replicas[0])).ask(COMMIT, commit(1))
+    reply = await (await connect_with_heartbeats(cluster.replicas[0])).ask(COMMIT, commit(1))
     assert (reply.command, reply.message.reason) == (Command.NOT_HANDLED, Reason.NotReady)
 
 
