@@ -18,6 +18,7 @@ class Programs:
 
     def __init__(self, random):
         self._random = random
+        self.may_scavenge = True
         self._streams = [f"stream-{number}" for number in range(12)]
 
     async def run(self, conn):
@@ -48,7 +49,8 @@ class Programs:
         elif what < 0.95:
             await conn.delete_stream(stream, expected=ANY)
         elif what < 0.97:
-            await conn.scavenge()
+            if self.may_scavenge:
+                await conn.scavenge()
         elif what < 0.98:
             await conn.delete_stream(stream, expected=ANY, hard=True)
             self._streams[self._streams.index(stream)] = f"{stream}-again"
@@ -76,14 +78,19 @@ async def test_nothing_is_lost_doubled_or_reordered(version, kills, seed):
     random = Random(seed)
     async with open_node(port=None) as source, open_node(version=version, port=None) as target:
         async with open_connection(source.settings, connect=source.connect) as conn, trio.open_nursery() as nursery:
-            for _ in range(3):
-                nursery.start_soon(Programs(random).run, conn)
+            programs = [Programs(random) for _ in range(3)]
+            for program in programs:
+                nursery.start_soon(program.run, conn)
             while kills > 0:
                 for node in (source, target):
                     # Without latency, a mock clock only ever interrupts a copy that is idle.
                     node.faults.delay(random.choice((0.003, 0.01, 0.04)))
+                count = random.choice((1, 1, 2))
+                for program in programs:
+                    # Killing one of two copies during a scavenge is a known limit: docs/moving.md.
+                    program.may_scavenge = count == 1
                 async with trio.open_nursery() as copies:
-                    for _ in range(random.choice((1, 1, 2))):
+                    for _ in range(count):
                         copies.start_soon(copy, source, target)
                     await trio.sleep(random.uniform(0.2, 3))
                     while random.random() < 0.5:
