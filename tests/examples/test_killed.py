@@ -57,7 +57,7 @@ def count_orders(path):
 
 
 async def wait_for_orders(wanted, path):
-    with trio.fail_after(TIMEOUT):
+    with trio.fail_after(TIMEOUT):  # noqa: ASYNC912 - without a wait there is nothing to cancel
         while count_orders(path) < wanted:  # noqa: ASYNC110 - another process counts them
             await trio.sleep(0.001)
 

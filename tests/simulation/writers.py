@@ -122,7 +122,7 @@ class TransactionWriter(Repeating):
             self._guess = result.last
         except WrongExpectedVersion:
             # No server reports the current version for a transaction.
-            last = await self.client.last_number(self.stream)
+            last = await self.client.last_number(self.stream)  # noqa: ASYNC120 - the caller ignores the error
             self._guess = NO_STREAM if last is None else last
             raise
 

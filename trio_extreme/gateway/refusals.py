@@ -87,9 +87,8 @@ def drop(exception: str = "") -> Message:
 
 def _refusal(kind: Any, failure: CallFailed) -> Message | None:
     """Return the usual answer with a result that says why, or None if it has no such result."""
-    results = kind.DESCRIPTOR.fields_by_name["result"].enum_type.values_by_name if kind is not None else {}
     name = _RESULTS.get(failure.exception, "Error")
-    if name not in results:
+    if kind is None or name not in kind.DESCRIPTOR.fields_by_name["result"].enum_type.values_by_name:
         return None
     answer = kind(result=name)
     if name == "Error":

@@ -181,10 +181,10 @@ class Reader(ListIterator[E]):
 
     async def _next_page(self) -> Sequence[E]:
         page = await self._pager.fetch(self._next, self._requests.deadline(), self._left)
+        events: Sequence[E] = page.events
         self._next, self._done = page.next, page.is_end
         if isinstance(page, StreamPage):
             self._last_number = page.last_number
-        events: Sequence[E] = page.events
         return events
 
 

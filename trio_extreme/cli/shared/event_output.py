@@ -94,7 +94,7 @@ def _parse_template(template: str) -> Callable[[Event], bytes]:
         if token[0] in "%\\" and token not in _FIELDS and token not in _ESCAPES:
             msg = f"{token!r} is unknown; use {' '.join(_FIELDS)} %% and the escapes \\n \\t \\r \\0 \\\\."
             raise click.BadParameter(msg, param_hint="--format")
-        parts.append(_FIELDS.get(token) or _ESCAPES.get(token, token).encode("utf-8", "surrogateescape"))
+        parts.append(_FIELDS.get(token) or (_ESCAPES.get(token) or token).encode("utf-8", "surrogateescape"))
     return lambda event: b"".join(part if isinstance(part, bytes) else part(event) for part in parts)
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
-from typing import Any
+from typing import Any, cast
 
 from google.protobuf.message import Message
 
@@ -298,5 +298,5 @@ class Groups:
 
 def _complete(request: Request, result: str, reason: str = "") -> None:
     """Answer a request to create, update or delete a group. `result` is a name from the reply's enum."""
-    make_reply: Callable[..., Message] = MESSAGES[COMPLETED[request.command]]
+    make_reply = cast("Callable[..., Message]", MESSAGES[COMPLETED[request.command]])
     request.complete(make_reply(result=result, reason=reason))

@@ -72,9 +72,9 @@ class GroupStreams:
         groups: list[Any] = []
         try:
             for entry in json.loads(last.event.data)["entries"]:
-                groups.append(Settings(**{field: entry[key] for field, key in _KEYS.items() if key in entry}))
-                if "filter" in entry:
-                    groups[-1] = LogSettings(groups[-1], ParseDict(entry["filter"], schema.Filter()))
+                group = Settings(**{field: entry[key] for field, key in _KEYS.items() if key in entry})
+                is_on_log = "filter" in entry
+                groups.append(LogSettings(group, ParseDict(entry["filter"], schema.Filter())) if is_on_log else group)
         except (ValueError, LookupError, TypeError, RecursionError, ParseError):
             # A client wrote it. A server that starts with this logs it, and has no groups.
             return []
