@@ -231,3 +231,10 @@ async def test_accounts_are_kept_in_a_file(tmp_path, autojump_clock):
 )
 def test_an_invalid_body_is_refused(server, body):
     assert server.request("POST", "/users/", body) == (500, None)
+
+
+def test_an_initial_user_is_always_stored_with_a_random_salt(server):
+    server.command("ops", "disable")
+    created, updated = (json.loads(record.event.data)["salt"] for record in server.store.records("$user-ops"))
+    assert updated == created
+    assert any(b64decode(updated))

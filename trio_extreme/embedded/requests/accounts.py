@@ -179,7 +179,7 @@ class StoredAccounts:
             is_refreshed = self._store.version.refreshes_groups or "groups" not in changes
             self._keep_valid(account.login, _NOTICED_AFTER if is_refreshed else inf)
             self._announce_change(account.login)
-        self._ensure_stored(account)
+        account = self._ensure_stored(account)
         self._append(USER + account.login, UPDATED, replace(account, **changes).to_json())
 
     def set_password(self, account: Stored, password: str) -> None:
@@ -193,12 +193,14 @@ class StoredAccounts:
         self._hub.soft_delete(USER + account.login)
         self._announce_change(account.login)
 
-    def _ensure_stored(self, account: Stored) -> None:
-        """Write one of the initial users to the log, unless it is there already."""
+    def _ensure_stored(self, account: Stored) -> Stored:
+        """Write one of the initial users to the log, unless it is there already. Return it as it is stored."""
         if self._store.last_number(USER + account.login) < 0:
             salt = self._store.new_id()
             password = self._initial[account.login].password
-            self._add(replace(account, salt=salt, hash=_digest(password, salt)))
+            account = replace(account, salt=salt, hash=_digest(password, salt))
+            self._add(account)
+        return account
 
     def _add(self, account: Stored) -> None:
         self._append(META + USER + account.login, METADATA_TYPE, _RIGHTS)
