@@ -30,7 +30,7 @@ class Stored(NamedTuple):
 class Oracle:
     """Reads the stored events directly from the node.
 
-    For a node with a file, `sure` events are on the disk. A crash may lose the others, which nobody was told about.
+    For a node with a file, `durable` events are on the disk. A crash may lose the others, which nobody was told about.
     """
 
     def __init__(self, store: Store) -> None:

@@ -12,7 +12,7 @@ must recover in time, and by checks against the node's events. All of it runs in
 | `workloads`, `writers`, `transactions`, `readers` | workloads that end |
 | `consumers`, `subscribers`, `filters`, `group_consumers` | subscriptions, their filters, and consumers of a group |
 | `group_checker`, `oracle`, `checker` | the node's groups and events, and the checks |
-| `trace`, `day` | the log of a run, and the report of a failed seed |
+| `trace`, `day` | the log of a run; running a day of any kind, and its report |
 | `clusters`, `listening`, `disk` | days of a cluster, of listeners, and of a node with a file |
 | `planting`, `bugs_*`, `seeds`, `pinning`, `situations` | planted bugs, and the seeds that find them |
 
