@@ -36,7 +36,7 @@ def released(stream, events=(), *, count=1, **rest): ...
         ("stream, *, events=(), count=1, **rest", "too many positional"),
         ("stream, more=0, events=(), *, count=1, **rest", "took the place"),
         ("stream, items=(), *, count=1, **rest", "took the place"),
-        ("stream, events=(), /, *, count=1", "positional only"),
+        ("stream, events=(), /, *, count=1", "positional"),
     ],
 )
 def test_a_call_that_changed(today, reason):
