@@ -9,7 +9,7 @@ from tests.support.answers import Drop, appeared, dropped, pushed
 from tests.support.helpers import assert_nothing_left
 from tests.support.lost import asked
 from tests.support.peer import Peer, encode
-from trio_extreme import AccessDenied, DropReason, FrameTooLarge, ProtocolError, SubscriptionDropped
+from trio_extreme import AccessDenied, DropReason, FrameTooLarge, OperationTimedOut, ProtocolError, SubscriptionDropped
 from trio_extreme.wire.commands import Command
 
 
@@ -196,3 +196,14 @@ async def test_cancelling_before_the_confirmation_unsubscribes(autojump_clock):
         peer.send(Command.SUBSCRIPTION_CONFIRMATION, request.correlation)
         await check_alive(conn, peer)
         assert_nothing_left(conn)
+
+
+@pytest.mark.parametrize("group", [None, "team"])
+async def test_a_timeout_before_the_confirmation_unsubscribes(group, autojump_clock):
+    """Otherwise a slow server keeps a consumer that never acks, and parks its events."""
+    async with open_scripted(SETTINGS.replace(operation_timeout=0.5)) as (conn, peer):
+        with pytest.raises(OperationTimedOut):
+            await (conn.subscribe_persistent("s", group) if group else conn.subscribe_live("s")).__aenter__()
+        await wait_all_tasks_blocked()
+        request, last = asked(peer)
+        assert (last.command, last.correlation) == (Command.UNSUBSCRIBE_FROM_STREAM, request.correlation)

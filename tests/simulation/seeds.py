@@ -11,6 +11,7 @@ DAYS, DAYS_WITH_A_FILE = 8, 3
 
 FAILED = {
     301307: "an append was reported as refused while its first attempt was still queued in the server",
+    4319: "a consumer that timed out before its confirmation stayed in its group, and its events were parked",
     33: "a waiting live subscription was queued twice, so every event would have been pushed twice",
     43: "an append with NO_STREAM was written twice, because it was sent again after a soft delete",
     114: "a live subscription was never reopened if it waited in the limiter when its session ended",

@@ -318,6 +318,8 @@ class RequestManager:
             # Its caller has not run yet.
             return
         if now >= request.deadline:
+            # First, while its state still shows whether the server may hold a subscription for it.
+            self._current.forget(request)
             request.fail(self.out_of_time())
         elif request.state is SENT:
             operation, session = request.operation, self._current.session
