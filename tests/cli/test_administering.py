@@ -16,6 +16,7 @@ def wait_for_login(server, login, password, *, code=0):
     deadline = time.monotonic() + TIMEOUT
     while run("ping", f"{quote(login)}:{quote(password)}@{server.address}").code != code:
         assert time.monotonic() < deadline
+        # The cache expires in real time, in the server's thread, without a signal.
         time.sleep(0.05)
 
 

@@ -347,6 +347,7 @@ def test_a_slow_reader_does_not_cost_the_connection(server):
     """Standard output is full for longer than the server waits for a heartbeat."""
     server.append("people", *[NewEvent("born", b"x" * 1000) for _ in range(1000)])
     with InThread("read people --raw --url", f"{server.url}?page_size=100") as command:
+        # Real pipes and sockets rule out a mock clock. The server gives up after 3 s.
         time.sleep(4)
         result = command.finish()
     assert (result.code, len(result.lines)) == (0, 1000)

@@ -1,6 +1,7 @@
 """Run a simulated day of any kind, and report its outcome."""
 
 import traceback
+from abc import ABC, abstractmethod
 from collections import Counter
 from collections.abc import Iterator
 from random import Random
@@ -26,7 +27,7 @@ def command(seed: int, kind: str, bug: str) -> str:
     return f"python -m tests.simulation --seed {seed}{options}"
 
 
-class Day:
+class Day(ABC):
     """One run, which depends only on its seed. `kind` is the command-line option for such days."""
 
     #: Simulated seconds after which it counts as hanging.
@@ -41,8 +42,9 @@ class Day:
         #: Tests use these to check that enough happened.
         self.counts: Counter[str] = Counter()
 
+    @abstractmethod
     async def play(self) -> None:
-        raise NotImplementedError
+        """Run the workloads and faults, and record problems in the trace."""
 
     def random_source(self, name: str, *, of: str = "") -> Random:
         return random_source(self.seed, name, of=of)

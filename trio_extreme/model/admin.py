@@ -15,7 +15,7 @@ class UserDetails:
     #: The user's groups. Members of `$admins` may do everything. Each user is also in a group of their own name, which
     #: is not listed.
     groups: Sequence[str]
-    #: Whether the user is prevented from logging in.
+    #: True if the user cannot log in.
     disabled: bool
 
 
@@ -30,7 +30,7 @@ class ProjectionDetails:
     reason: str
     #: "Continuous", "OneTime" or "Transient".
     mode: str
-    #: How far it has read, in the server's own notation.
+    #: Its position, in the server's own notation.
     position: str
     #: Percentage of the work that is done; -1 if unknown.
     progress: float

@@ -59,7 +59,7 @@ class Operation(ABC, Generic[T]):
     resend = Resend.AGAIN
     #: The stream in which to look for this operation's events if no answer came; None if looking proves nothing.
     lookup_stream: str | None = None
-    #: Whether the server should answer within `attempt_timeout`. Some requests take longer by nature.
+    #: True if the server should answer within `attempt_timeout`. Some requests take longer by nature.
     prompt = True
     #: A possible reason for a missing answer, which is added to the error.
     if_ignored = ""

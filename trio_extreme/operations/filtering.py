@@ -187,7 +187,7 @@ class CheckFilterSupport(Operation[ServerTraits]):
     )
 
     def read(self, payload: bytes) -> ServerTraits:
-        """Return what the answer shows, whatever its result."""
+        """Return the server's traits, even if the read failed."""
         done = parse(schema.FilteredReadAllEventsCompleted, payload)
         return ServerTraits(filters=True, skips_events=done.HasField("prepare_position"))
 

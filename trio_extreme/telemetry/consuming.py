@@ -41,6 +41,7 @@ class _Traced(Subscription[E]):
         self._open_spans: dict[trio.lowlevel.Task, tuple[Span, Token[Context]]] = {}
 
     async def __anext__(self) -> E:
+        # This is a mixin: `super()` is a concrete subscription, not the abstract base that mypy sees.
         return await self._receive_in_span(super().__anext__)  # type: ignore[safe-super]
 
     def batches(self) -> Batches[E]:

@@ -153,6 +153,7 @@ class Input:
         """Return the next object in the text that was read, or None if it has none that is complete."""
         text = self._text
         while True:
+            # The pattern matches the empty text too, so there is always a match.
             start = self._skip_to(_BETWEEN.match(text, self._offset).end())  # type: ignore[union-attr]
             if text[start : start + 1] != ("]" if self._array_line else "["):
                 break

@@ -101,6 +101,7 @@ class GrpcServer:
             except (RequestReset, StorageError):
                 raise
             except Exception:
+                # A bug in one handler must not end the node and its other calls.
                 logger.exception("the embedded node failed to answer %s", path)
                 return handler_failed()
             return None
