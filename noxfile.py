@@ -14,6 +14,8 @@ nox.options.default_venv_backend = "virtualenv"
 PROJECT = nox.project.load_toml("pyproject.toml")
 PYTHONS = nox.project.python_versions(PROJECT)
 LOWEST_PYTHON = PYTHONS[0]
+# A long test is not taken for one that hangs.
+PATIENT = ["-o", "faulthandler_timeout=1800"]
 
 # flake8-async knows Trio better than ruff's ASYNC rules do. ASYNC114 and ASYNC128 are left out: they misfire where a
 # task_status is handed on.
@@ -40,13 +42,27 @@ def lowest(session: nox.Session) -> None:
 def lowest_requirements() -> list[str]:
     project = PROJECT["project"]
     extras = project["optional-dependencies"]
-    ranges = project["dependencies"] + extras["cli"] + extras["grpc"] + extras["otel"] + extras["test"]
+    ranges = project["dependencies"] + [each for name in extras.keys() - {"docs"} for each in extras[name]]
     return [requirement.replace(">=", "==") for requirement in ranges if ">=" in requirement]
 
 
 @nox.session(python=LOWEST_PYTHON)
+def postgres(session: nox.Session) -> None:
+    """The tests that start a real PostgreSQL, also the long ones. Its programs must be installed."""
+    session.install("-e", ".[test]")
+    session.run("pytest", "-m", "postgres", *PATIENT, *session.posargs)
+
+
+@nox.session(python=LOWEST_PYTHON)
+def proxies(session: nox.Session) -> None:
+    """The tests that start a real nginx or haproxy, also the long ones. Both must be installed."""
+    session.install("-e", ".[test]")
+    session.run("pytest", "-m", "proxies", *PATIENT, *session.posargs)
+
+
+@nox.session(python=LOWEST_PYTHON)
 def lint(session: nox.Session) -> None:
-    session.install("-e", ".[test]", "ruff", "flake8-async")
+    session.install("-e", ".[test,check]")
     session.run("ruff", "check", ".")
     session.run("ruff", "format", "--check", ".")
     folders = "trio_extreme", "tests", "benchmarks", "examples"
@@ -64,7 +80,7 @@ def check_async(session: nox.Session, rules: list[int], files: list[str]) -> Non
 
 @nox.session(python=LOWEST_PYTHON)
 def types(session: nox.Session) -> None:
-    session.install("-e", ".[test]", "mypy", "pyright", "types-protobuf")
+    session.install("-e", ".[test,check]", "pyright")
     session.run("mypy", "trio_extreme", "_trio_extreme_pytest.py", "tests/typing")
     session.run("pyright")
 
