@@ -1,7 +1,7 @@
 """The methods and messages of Event Store's gRPC services: `METHODS["Streams/Read"]`, `streams.ReadReq`.
 
 They live in a descriptor pool of their own, so that another client's generated messages cannot collide with them.
-They are typed as Any, because stubs for 170 classes would be longer than the code that uses them.
+They are typed as Any, because stubs for 200 classes would be longer than the code that uses them.
 """
 
 from __future__ import annotations
@@ -55,6 +55,10 @@ _CLASSES: dict[str, Any] = {
 }
 streams = _CLASSES["streams.proto"]
 shared = _CLASSES["shared.proto"]
+streams_v2 = _CLASSES["streams_v2.proto"]
+error_details = _CLASSES["error_details.proto"]
+server_errors = _CLASSES["server_errors.proto"]
+stream_errors = _CLASSES["stream_errors.proto"]
 METHODS = {
     f"{service.name}/{method.name}": Method(
         f"/{service.full_name}/{method.name}", _make_class(method.input_type), _make_class(method.output_type)
