@@ -243,14 +243,14 @@ class Groups:
             self.remove(request.client, request.correlation)
         return is_there
 
-    def forget(self, client: Client) -> None:
+    def forget(self, client: Client, *, lost: bool = True) -> None:
         """Remove all consumers of a client that is gone, together, so that none gets the events of another."""
         gone: dict[Group, list[Consumer]] = {}
         for correlation in self._correlations(client):
             group, consumer = self._consumers.pop((client, correlation))
             gone.setdefault(group, []).append(consumer)
         for group, consumers in gone.items():
-            group.leave(*consumers, lost=True)
+            group.leave(*consumers, lost=lost)
 
     def drop_all(self, client: Client) -> None:
         """Tell a client that its subscriptions end, as a server does when it stops."""

@@ -106,7 +106,8 @@ async def consume(core: Core, call: Call) -> None:
                 else:
                     raise _error(_DROPS.get(message.reason, "Dropped"), stream, name)
     finally:
-        core.service.forget(caller)
+        # For a server, the end of a call is an unsubscribe, even if the connection broke. It never parks an event.
+        core.service.groups.forget(caller, lost=False)
 
 
 async def _receive_acks(call: Call, caller: Caller, subscription: str) -> None:
