@@ -1,6 +1,7 @@
 """The public interface as a flat table, and what a later one may not take away.
 
-`python -m tests.interface.record` writes released.json. Do that when a version is released, never to silence a failure.
+`python -m tests.interface.record NAME` writes released/NAME.json. Do that when a version is released, and never change
+a record to silence a failure.
 
 A function is recorded as the parameters of a lambda (`...` is a default without a short literal), a command as a
 function whose arguments are positional, and everything else by its name alone: attributes, members of enums, base
@@ -15,6 +16,7 @@ import importlib
 import inspect
 import json
 import math
+import sys
 from enum import Enum
 from importlib.metadata import entry_points
 from keyword import iskeyword
@@ -26,8 +28,8 @@ import trio
 from trio_extreme.cli.root import commands
 from trio_extreme.embedded import open_node
 
-RELEASED = Path(__file__).with_name("released.json")
-MODULES = ["", ".embedded", ".testing", ".telemetry", ".messages", ".errors", ".checkpoints"]
+RELEASED = Path(__file__).with_name("released")
+MODULES = ["", ".embedded", ".testing", ".telemetry", ".messages", ".errors", ".checkpoints", ".copying"]
 """Every module that the documents import from."""
 NOT_CALLED = {
     *("Admin", "Batches", "CatchUpSubscription", "ChangeIterator", "Cluster", "Connection", "Event", "Events"),
@@ -213,4 +215,4 @@ def call(before, *, needed_only, by_name):
 
 
 if __name__ == "__main__":
-    RELEASED.write_text(json.dumps(interface(), indent=0, sort_keys=True) + "\n")
+    (RELEASED / f"{sys.argv[1]}.json").write_text(json.dumps(interface(), indent=0, sort_keys=True) + "\n")

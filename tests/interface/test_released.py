@@ -15,8 +15,9 @@ INTENDED = {
 """Ends of lines that `breaks` yields, each with the reason why users have to live with it."""
 
 
-def test_everything_released_can_still_be_used():
-    found = breaks(json.loads(RELEASED.read_text()), interface())
+@pytest.mark.parametrize("record", sorted(RELEASED.iterdir()), ids=lambda record: record.stem)
+def test_everything_released_can_still_be_used(record):
+    found = breaks(json.loads(record.read_text()), interface())
     assert [line for line in found if not line.endswith(tuple(INTENDED))] == []
 
 
