@@ -1,6 +1,5 @@
 """The reference pages have everything that there is."""
 
-import importlib
 import inspect
 import re
 from dataclasses import fields
@@ -22,16 +21,6 @@ def names_on(page):
 
 def read_page(name):
     return (ROOT / f"docs/{name}.md").read_text()
-
-
-def test_the_reference_has_every_public_name():
-    page = read_page("reference")
-    listed = {}
-    for module, names in re.findall(r"^```{names} ([\w.]+)\n(.+?)^```$", page, re.DOTALL | re.MULTILINE):
-        listed.setdefault(module, []).extend(names.split())
-    assert listed.keys() >= {f"trio_extreme{name}" for name in ("", ".embedded", ".testing", ".telemetry", ".messages")}
-    for module, names in listed.items():
-        assert sorted(names) == sorted(set(importlib.import_module(module).__all__) - {"__version__"})
 
 
 @pytest.mark.parametrize(

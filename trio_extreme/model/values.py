@@ -43,7 +43,9 @@ STREAM_EXISTS: Final = ExpectedVersion.STREAM_EXISTS
 class Place(Enum):
     """The beginning or the end of a stream or of the log."""
 
+    #: The beginning of a stream or of the log.
     START = "start"
+    #: The end of a stream or of the log.
     END = "end"
 
 

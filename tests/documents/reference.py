@@ -1,0 +1,289 @@
+"""Writes docs/reference.md from `__all__` and the docstrings: `python -m tests.documents.reference`."""
+
+import ast
+import dataclasses
+import re
+from importlib import import_module
+
+from tests.documents.definitions import (
+    FUNCTIONS,
+    ROOT,
+    all_members_of,
+    bases_of,
+    find,
+    lay_out,
+    members_of,
+    parameters_of,
+)
+from tests.interface.record import HIDDEN, NOT_CALLED, OF_NODES
+
+PAGE = ROOT / "docs" / "reference.md"
+PACKAGE = "trio_extreme"
+
+FIRST = [
+    *("open_connection", "Connection", "Settings", "NewEvent", "Event", "NO_STREAM", "WrongExpectedVersion"),
+    *("OutcomeUnknown", "Listener", "Handlers", "SqliteCheckpoints", "Filter"),
+]
+"""The names that most programs need."""
+
+TOPICS = {
+    "Connections": ("client.connection", "model.settings", "engine"),
+    "Events": ("model.events",),
+    "Values": ("model.values", "model.metadata", "model.filters"),
+    "Reads and writes": ("reading.readers", "client"),
+    "Subscriptions": ("reading", "model.groups"),
+    "Notices and statistics": ("model.notices",),
+    "Listeners": ("listeners",),
+    "Administration": ("client.admin", "model.admin"),
+    "Moving to another server": ("copying",),
+    "Errors": ("errors",),
+    "Other names": ("",),
+}
+"""The sections for the names at the top of the package, and the modules that define them. The longest match counts."""
+
+MODULES = {
+    "embedded": "The [embedded node](embedded.md).",
+    "testing": "[Helpers for tests](testing.md). The pytest fixtures need no import.",
+    "checkpoints": "For [checkpoint stores of your own](listeners.md).",
+    "copying": "For [moving to another server](moving.md).",
+    "telemetry": "[OpenTelemetry](observability.md#opentelemetry), with the extra `otel`.",
+}
+"""The other public modules, each with its introduction."""
+
+UNEXPORTED = {
+    "embedded": [("embedded.faults", "Faults")],
+    "testing": [("testing.threaded", "EventStoreServer")],
+}
+"""Classes that programs use without importing them."""
+
+INTERNAL = {
+    *HIDDEN,
+    *("id_bytes", "next_list", "next_list_with_notices", "next_with_notices", "Acl.members", "Filter.chooser"),
+    *("Faults.deaths", "Faults.is_away", "Faults.refuses_connections", "Faults.refuses_http", "Retry.delay"),
+    *("SqliteTransaction.end", "StreamMetadata.changed", "TracedConnection.traced", "User.has_password"),
+}
+"""Members that are for the library itself, although their names have no underscore."""
+
+HEAD = """\
+<!-- Written by `python -m tests.documents.reference` from the docstrings. Change those, not this file. -->
+
+# API reference
+
+Import a name from `trio_extreme`, unless its section names another module. Whatever is not listed here is internal.
+Any call can also raise the [errors](errors.md) that `Connection` lists.
+
+## The names that most programs need
+"""
+
+MESSAGES = """\
+## trio_extreme.messages
+
+The messages of the TCP protocol, for `Connection.execute`, which sends a request and returns the reply. Use it for what
+has no method of its own:
+
+```python
+from trio_extreme.messages import ReadEvent
+
+reply = await conn.execute(ReadEvent(event_stream_id="people", event_number=-1))
+print(reply.ReadEventResult(reply.result).name)
+```
+
+```text
+NoStream
+```
+
+Fields are keyword arguments; those that servers require are filled in. `command=Command.…` is needed where a message
+serves several commands. [proto/messages.proto](../proto/messages.proto) has the types of the fields, and [the
+protocol](protocol.md#21-commands) says which commands `execute` sends. `Command` and `OperationResult` are enums.
+"""
+
+
+def reference():
+    """Return the text of the page."""
+    top = exports_of(PACKAGE)
+    sections = {title: [each for each in top if topic_of(each) == title] for title in TOPICS}
+    sections = {title: definitions for title, definitions in sections.items() if definitions}
+    titles = [*sections, *(f"{PACKAGE}.{module}" for module in [*MODULES, "messages"])]
+    blocks = [HEAD, first_names(), "All sections: " + ", ".join(link(title, title) for title in titles) + "."]
+    described = {(each.module, each.name) for each in top}
+    for title, definitions in sections.items():
+        blocks.append(f"## {title}")
+        for definition in definitions:
+            blocks += describe(definition, described)
+    for module, introduction in MODULES.items():
+        blocks += [f"## {PACKAGE}.{module}", introduction, *describe_module(module, described)]
+    blocks += [MESSAGES, message_fields()]
+    return "\n\n".join(block.strip() for block in blocks if block) + "\n"
+
+
+def exports_of(module):
+    """Return the definitions of a module's `__all__`: the names for most programs first, then as in the sources."""
+    found = [find(module, name) for name in import_module(module).__all__ if name != "__version__"]
+
+    def order(each):
+        return FIRST.index(each.name) if each.name in FIRST else len(FIRST), each.module, each.node.lineno
+
+    return sorted(found, key=order)
+
+
+def topic_of(definition):
+    module = definition.module.removeprefix(f"{PACKAGE}.")
+    matches = [(len(start), title) for title, starts in TOPICS.items() for start in starts if module.startswith(start)]
+    return max(matches)[1]
+
+
+def link(text, heading):
+    anchor = re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-")
+    return f"[{text}](#{anchor})"
+
+
+def first_names():
+    rows = [f"| {link(f'`{name}`', name)} | {cell(summary(doc_of(find(PACKAGE, name))))} |" for name in FIRST]
+    return "\n".join(["| name | |", "|---|---|", *rows])
+
+
+def summary(doc):
+    return re.split(r"(?<=\.)\s", doc, maxsplit=1)[0]
+
+
+def describe_module(module, described):
+    definitions = exports_of(f"{PACKAGE}.{module}")
+    definitions += [find(f"{PACKAGE}.{home}", name) for home, name in UNEXPORTED.get(module, [])]
+    if repeated := [f"`{each.name}`" for each in definitions if (each.module, each.name) in described]:
+        yield f"It also exports {', '.join(repeated)}, as described above."
+    definitions = [each for each in definitions if (each.module, each.name) not in described]
+    described.update((each.module, each.name) for each in definitions)
+    for definition in definitions:
+        yield from describe(definition, described)
+
+
+def describe(definition, described):
+    """Yield the blocks of Markdown for a name. `described` has the module and name of all that have a heading."""
+    yield f"### `{definition.name}`"
+    if isinstance(definition.node, ast.ClassDef):
+        yield from describe_class(definition, described)
+        return
+    if isinstance(definition.node, FUNCTIONS):
+        yield code(signature(definition, definition.name))
+    elif "TypeAlias" in ast.unparse(getattr(definition.node, "annotation", definition.node)):
+        yield code(f"{definition.name} = {ast.unparse(definition.node.value)}")
+    yield prose(doc_of(definition))
+
+
+def doc_of(definition):
+    """Return the description of a name. One like `ANY = ExpectedVersion.ANY` has that of the member."""
+    value = getattr(definition.node, "value", None)
+    if not definition.doc and isinstance(value, ast.Attribute):
+        return members_of(find(definition.module, ast.unparse(value.value)))[value.attr].doc
+    return definition.doc
+
+
+def describe_class(kind, described):
+    if (parameters := constructor_of(kind)) is not None:
+        yield code(lay_out(kind.name, parameters))
+    yield prose(kind.doc)
+    members, bases = members_and_bases(kind, described)
+    if bases:
+        yield f"A subclass of {' and '.join(f'`{name}`' for name in bases)}."
+    members = [member for member in members.values() if is_public(kind, member)]
+    methods = [member for member in members if is_method(member)]
+    if attributes := [member for member in members if not is_method(member)]:
+        yield "\n".join(attribute_line(attribute) for attribute in attributes)
+    for method in methods:
+        name = f"{kind.name}.{method.name}"
+        is_static = method.decorators & {"classmethod", "staticmethod"}
+        yield from (f"#### `{name}`", code(signature(method, name if is_static else method.name)), prose(method.doc))
+
+
+def constructor_of(kind):
+    """Return the parameters of a class, or None if programs do not call it."""
+    members = all_members_of(kind)
+    if kind.name in NOT_CALLED or kind.module.endswith(".errors"):
+        return None
+    if "__init__" in members:
+        return parameters_of(members["__init__"])
+    value = getattr(import_module(kind.module), kind.name)
+    if not dataclasses.is_dataclass(value):
+        return None
+    positional, keywords = [], []
+    for field in dataclasses.fields(value):
+        if field.init and not field.name.startswith("_"):
+            default = default_of(members[field.name].node.value)
+            (keywords if field.kw_only else positional).append(f"{field.name}={default}" if default else field.name)
+    return [*positional, "*", *keywords] if keywords else positional
+
+
+def members_and_bases(kind, described):
+    """Return the members that no other heading covers, and the names of the bases that have one."""
+    members, names = {}, []
+    for base in bases_of(kind):
+        if (base.module, base.name) in described or find(PACKAGE, base.name) == base:
+            names.append(base.name)
+        else:
+            inherited, more = members_and_bases(base, described)
+            members, names = members | inherited, names + more
+    return members | members_of(kind), names
+
+
+def is_public(kind, member):
+    if member.name.startswith("_") or {member.name, f"{kind.name}.{member.name}"} & INTERNAL:
+        return False
+    return kind.name not in ("Node", "Cluster") or member.name in OF_NODES
+
+
+def is_method(member):
+    return isinstance(member.node, FUNCTIONS) and not member.decorators & {"property", "cached_property"}
+
+
+def attribute_line(attribute):
+    node = attribute.node
+    annotation = getattr(node, "annotation", None) or getattr(node, "returns", None)
+    text = attribute.name + (f": {ast.unparse(annotation)}" if annotation else "")
+    return f"- `{text}`" + (f". {' '.join(prose(attribute.doc).split())}" if attribute.doc else "")
+
+
+def default_of(value):
+    """Return the default of a field as it is written, also inside `field(…)`, or "" if it has none."""
+    if isinstance(value, ast.Call) and ast.unparse(value.func) == "field":
+        options = {keyword.arg: ast.unparse(keyword.value) for keyword in value.keywords}
+        return f"{options['default_factory']}()" if "default_factory" in options else options.get("default", "")
+    return ast.unparse(value) if value else ""
+
+
+def signature(function, name):
+    """Return how a function is called: after `await`, `async with` or `with`, or plainly."""
+    returns = ast.unparse(function.node.returns) if function.node.returns else ""
+    entered = re.fullmatch(r"(?:Async)?(?:Iterator|Generator)\[(.+?)(?:, None)*\]", returns)
+    if entered and function.decorators & {"asynccontextmanager", "contextmanager"}:
+        word = "async with" if "asynccontextmanager" in function.decorators else "with"
+        return lay_out(f"{word} {name}", parameters_of(function), "" if entered[1] == "None" else f" as {entered[1]}")
+    is_awaited = isinstance(function.node, ast.AsyncFunctionDef) and not entered
+    return lay_out(f"await {name}" if is_awaited else name, parameters_of(function), returns and f" -> {returns}")
+
+
+def code(text):
+    # Not "python", which marks the examples that the tests run.
+    return f"```py\n{text}\n```"
+
+
+def prose(doc):
+    """Return a docstring as Markdown, with links for the pages that it names."""
+    return re.sub(r"`?\bdocs/([\w-]+\.md)`?", r"[\1](\1)", doc)
+
+
+def cell(text):
+    return " ".join(text.split()).replace("|", "\\|")
+
+
+def message_fields():
+    messages = import_module(f"{PACKAGE}.messages")
+    rows = ["| message | fields |", "|---|---|"]
+    for name in messages.__all__:
+        if name not in ("Command", "OperationResult"):
+            fields = [f"`{field.name}`" for field in getattr(messages, name).DESCRIPTOR.fields]
+            rows.append(f"| `{name}` | {', '.join(fields)} |")
+    return "\n".join(rows)
+
+
+if __name__ == "__main__":
+    PAGE.write_text(reference())

@@ -1,0 +1,47 @@
+"""The API reference is made from the sources, and has the public names and no others."""
+
+import re
+from importlib import import_module
+
+import pytest
+
+from tests.documents.reference import MODULES, reference
+
+
+@pytest.fixture(scope="module")
+def text():
+    return reference()
+
+
+@pytest.mark.parametrize("module", ["trio_extreme", *(f"trio_extreme.{name}" for name in MODULES)])
+def test_every_public_name_has_a_heading(text, module):
+    headings = set(re.findall(r"^### `(\w+)`$", text, re.MULTILINE))
+    assert set(import_module(module).__all__) - headings <= {"__version__"}
+
+
+def test_every_message_is_named(text):
+    section = text.partition("\n## trio_extreme.messages\n")[2]
+    assert [name for name in import_module("trio_extreme.messages").__all__ if f"`{name}`" not in section] == []
+
+
+def test_no_heading_is_without_a_description(text):
+    assert re.findall(r"^#{3,4} (.+)\n\n(?:```py\n[^`]+```\n\n)?(?=#)", text, re.MULTILINE) == []
+
+
+@pytest.mark.parametrize(
+    "start",
+    [
+        "async with open_connection(\n    settings: Settings | str,\n    *,\n",
+        "await append(\n    stream: str,\n",
+        "Filter.by_stream(*prefixes: str, regex: str | None = None) -> Filter\n",
+        "Position(commit, prepare, inclusive=False)\n",
+        "NewEvent(\n    type: str,\n",
+    ],
+)
+def test_signatures_show_how_to_call(text, start):
+    assert f"```py\n{start}" in text
+
+
+@pytest.mark.parametrize("name", ["lease", "SqliteTransaction.end", "next_list", "next_with_notices", "chooser"])
+def test_internals_are_left_out(text, name):
+    assert re.findall(rf"^(?:#+|-) `(?:\w+\.)?{name}\b", text, re.MULTILINE) == []
