@@ -114,6 +114,8 @@ class Service:
         self.startup: Startup | None = None
         #: Its state once it is ready. A single node is its own master.
         self.role = State.MASTER
+        #: False in a new cluster, until a master has created them.
+        self.has_users = True
         #: In a cluster: returns True if this node should serve a request, and otherwise forwards or refuses it.
         self.admits: Callable[[Request], bool] | None = None
 
@@ -130,9 +132,11 @@ class Service:
 
     def _cancel(self, request: Request) -> None:
         self._handlers |= dict.fromkeys(_CANCELLED, reply_not_ready)
-        discarding = Client(self.store.version, lambda _: None, lambda: None)
-        self._served[request.command](request._replace(client=discarding))
+        self._served[request.command](self._without_client(request))
         request.complete(_CANCELLED[request.command])
+
+    def _without_client(self, request: Request) -> Request:
+        return request._replace(client=Client(self.store.version, lambda _: None, lambda: None))
 
     @property
     def state(self) -> State:
@@ -182,6 +186,10 @@ class Service:
         """Handle a request that another node of the cluster has forwarded."""
         client, correlation, _, command, _ = request
         self._try(client, command, correlation, lambda: self._handlers[command](request))
+
+    def perform_unanswered(self, request: Request) -> None:
+        """Handle a request whose client was told that it timed out."""
+        self.perform(self._without_client(request))
 
     def _try(self, client: Client, command: int, correlation: bytes, do: Callable[[], None]) -> None:
         try:
@@ -239,7 +247,7 @@ class Service:
                 raise NeverAnswered
             if now < self.startup.refusing:
                 return None
-        return authenticate(self.accounts, credentials, self.tokens)
+        return authenticate(self.accounts, credentials, self.tokens) if self.has_users else None
 
     def _dispatch(
         self, client: Client, command: int, correlation: bytes, identity: Identity | None, payload: bytes

@@ -5,9 +5,9 @@
         ...                              # a second later, there is a new one
         cluster.start(killed)
 
-There is no election. If the master is missing for long enough, one of the nodes with the longest log is appointed.
-Clients cannot tell the difference. As in a real cluster (docs/embedded.md), a write is acknowledged when a majority of
-all nodes has it, and without a majority there is no master. So no acknowledged write is lost, whichever node dies.
+Nodes do not vote. If the master resigns or is missing for long enough, one of the nodes with the longest log is
+appointed. As in a real cluster (docs/embedded.md), a write is acknowledged when a majority of all nodes has it, and
+without a majority there is no master. So no acknowledged write is lost, whichever node dies.
 
 All times are Trio's, and all randomness comes from one source. With a mock clock and a seed, every run is the same.
 """
@@ -26,9 +26,10 @@ from uuid import UUID
 import trio
 
 from trio_extreme.embedded.cluster.gossip import Epoch, Member
+from trio_extreme.embedded.cluster.handover import Handover
 from trio_extreme.embedded.cluster.log_copy import LogCopy
 from trio_extreme.embedded.cluster.peer import Peer
-from trio_extreme.embedded.cluster.routing import LATENCY, Router
+from trio_extreme.embedded.cluster.routing import LATENCY, Router, reply_timeout
 from trio_extreme.embedded.cluster.states import State
 from trio_extreme.embedded.node import Node, Options, running
 from trio_extreme.embedded.requests.acl import User, with_default_users
@@ -46,7 +47,7 @@ _HIGHEST_PORT = 65_535
 class Cluster:
     """A running cluster. `open_cluster` creates it."""
 
-    def __init__(self, peers: Sequence[Peer], random: Random, failover_time: float) -> None:
+    def __init__(self, peers: Sequence[Peer], random: Random, failover_time: float, *, elected: bool = True) -> None:
         self._peers = peers
         self._random = random
         self._failover_time = failover_time
@@ -55,6 +56,7 @@ class Cluster:
         self._epochs = 0
         self._is_replicating = False
         self._master: Peer | None = None
+        self._handover: Handover | None = None
         self._changed = trio.lowlevel.ParkingLot()
         # The nodes that are missing, as the others last saw them.
         self._last_seen: dict[Peer, Member] = {}
@@ -67,12 +69,17 @@ class Cluster:
             peer.node.members = partial(self._members, peer)
             peer.node.faults.watch = partial(self._update, peer)
             peer.copy.on_write = self._replicate_soon
-        master = random.choice(peers)
         # The number of batches that a majority has.
-        self._confirmed = len(master.copy.journal)
-        master.lead(self._next_epoch(0), self._confirmed)
-        self._install(master)
-        self._replicate()
+        self._confirmed = len(peers[0].copy.journal)
+        if elected:
+            master = random.choice(peers)
+            master.lead(self._next_epoch(0), self._confirmed)
+            self._install(master)
+            self._replicate()
+        else:
+            for peer in peers:
+                peer.service.role, peer.service.has_users = State.DISCOVERING, False
+            self._set_timeouts()
 
     def __repr__(self) -> str:
         return f"<Cluster of {len(self._peers)}, master: {self.master!r}>"
@@ -119,6 +126,34 @@ class Cluster:
             raise InvalidArgument("node: there is no master at the moment; name the node to kill")
         self._find(node).node.faults.kill()
         return node
+
+    def resign(self, *, successor: Node | None = None, keep: bool | None = None, late: float = 0.0) -> Node:
+        """Let the master resign, and return it. Its connections stay open, and the election takes `failover_time`.
+
+        Writes that reach it in the first tenth of that time are under way, and time out. Later ones are refused as not
+        ready. Reads that require the master are served without these writes, first by it and then by its successor,
+        which is by default another node. The successor commits all of them with `keep=True`, none with False, and by
+        default a random number of the oldest ones. It does so `late` seconds after the election, or before its first
+        write if that comes sooner, and does not remember their event ids.
+
+        Raises `InvalidArgument` if there is no master.
+        """
+        master = self._master
+        if master is None:
+            raise InvalidArgument("there is no master that could resign; await `cluster.wait_for_master()` first")
+        if not 0 <= late < float("inf"):
+            raise InvalidArgument(f"late: must be a finite time of 0 seconds or more, not {late!r}")
+        self._handover = handover = Handover(master, None if successor is None else self._find(successor), keep, late)
+        logger.info("cluster: %r resigns", master)
+        master.commit_inherited()
+        self._replicate()
+        self._resign(master)
+        master.service.role, master.under_way = State.RESIGNING, handover.writes
+        self._set_timeouts()
+        steps = {0.1: self._time_out_writes, 0.4: self._forget_master, 0.5: self._nominate, 1.0: self._end_nomination}
+        for share, step in steps.items():
+            self._scheduler.after(share * self._failover_time, partial(step, handover))
+        return master.node
 
     def start(self, node: Node) -> None:
         """Start a killed node again."""
@@ -211,13 +246,50 @@ class Cluster:
     def _present(self) -> Sequence[Peer]:
         return [peer for peer in self._peers if peer.is_present]
 
+    # The steps of an election after the master has resigned
+
+    def _time_out_writes(self, handover: Handover) -> None:
+        resigning = handover.resigning
+        # A node that has died meanwhile answers nothing.
+        if resigning.under_way is not None:
+            resigning.under_way = None
+            for request in handover.writes:
+                reply_timeout(request, "CommitTimeout", "Request canceled by server")
+
+    def _forget_master(self, handover: Handover) -> None:
+        for peer in (handover.resigning, *self._present()):
+            if peer.service.role is not State.DISCOVERING:
+                peer.service.role = State.UNKNOWN
+
+    def _nominate(self, handover: Handover) -> None:
+        present = self._present()
+        if len(present) >= self._quorum:
+            handover.successor = successor = self._choose()
+            for peer in present:
+                peer.master = successor
+                peer.service.role = State.PRE_MASTER if peer is successor else State.PRE_REPLICA
+
+    def _end_nomination(self, handover: Handover) -> None:
+        """Let a successor give up if it has not become the master, because it lost its majority."""
+        if handover.successor is not None and handover.successor.service.role is State.PRE_MASTER:
+            handover.successor.service.role = State.UNKNOWN
+
     # The master
 
-    def _appoint(self) -> None:
-        """Choose the next master: one of the nodes with the longest log."""
-        present = self._present()
+    def _choose(self) -> Peer:
+        """Return the next master: one of the nodes with the longest log."""
+        present, handover = self._present(), self._handover
         most = max(peer.copy.progress for peer in present)
-        chosen = self._random.choice([peer for peer in present if peer.copy.progress == most])
+        candidates = [peer for peer in present if peer.copy.progress == most]
+        if handover is not None:
+            if handover.successor in candidates:
+                return handover.successor
+            candidates = [peer for peer in candidates if peer is not handover.resigning] or candidates
+        return self._random.choice(candidates)
+
+    def _appoint(self) -> None:
+        chosen = self._choose()
+        handover, self._handover = self._handover, None
         chosen.lead(self._next_epoch(chosen.copy.journal[-1].batch.end), self._confirmed)
         chosen.service.store.begin_epoch()
         if chosen.node.store.version.demotes_dead_leaders:
@@ -226,6 +298,12 @@ class Cluster:
                     self._last_seen[peer] = member._replace(state=State.UNKNOWN)
         self._install(chosen)
         self._set_timeouts()
+        if handover is not None:
+            chosen.inherited = handover.surviving_writes(self._random)
+            if handover.late:
+                self._scheduler.after(handover.late, chosen.commit_inherited)
+            else:
+                chosen.commit_inherited()
 
     def _next_epoch(self, position: int) -> Epoch:
         epoch = Epoch(position, self._epochs, UUID(bytes=self._random.randbytes(16), version=4))
@@ -300,6 +378,7 @@ async def open_cluster(
     http_tls: SSLContext | None = None,
     insecure: bool = False,
     failover_time: float = FAILOVER_TIME,
+    elected: bool = True,
     now: Callable[[], float] = time.time,
     random: Random | None = None,
 ) -> AsyncIterator[Cluster]:
@@ -310,8 +389,9 @@ async def open_cluster(
     with a mock clock.
 
     If the master is killed, isolated or paused, another one is appointed after `failover_time` seconds, as long as a
-    majority of all nodes is left. The logs are in memory, and a killed node keeps its own. The other arguments are
-    those of `open_node`, and the end of the block does the same as there.
+    majority of all nodes is left. With `elected=False`, the first master takes as long, and until then every password
+    is refused, because a new cluster has no users. The logs are in memory, and a killed node keeps its own. The other
+    arguments are those of `open_node`, and the end of the block does the same as there.
 
     Raises `OSError` if a port cannot be used, and `InvalidArgument` for an invalid argument.
     """
@@ -331,4 +411,4 @@ async def open_cluster(
     Log(genesis)
     peers = [Peer(options, index, genesis, Random(random.getrandbits(64))) for index in range(size)]  # noqa: S311 - as above
     async with running(*(peer.node for peer in peers)):
-        yield Cluster(peers, random, failover_time)
+        yield Cluster(peers, random, failover_time, elected=elected)

@@ -10,6 +10,7 @@ from trio_extreme.embedded.cluster.log_copy import LogCopy
 from trio_extreme.embedded.cluster.majority import MajorityCommitter
 from trio_extreme.embedded.cluster.states import State
 from trio_extreme.embedded.node import Node, Options
+from trio_extreme.embedded.requests.clients import Request
 
 
 class Peer:
@@ -37,6 +38,10 @@ class Peer:
         self.deaths = 0
         #: The other nodes as it last saw them, if it was cut off.
         self.last_members: Sequence[Member] = ()
+        #: While it begins to resign: the writes that it has taken and will not commit.
+        self.under_way: list[Request] | None = None
+        #: Writes that were under way at its predecessor, and that it has yet to commit.
+        self.inherited: Sequence[Request] = ()
 
     def __repr__(self) -> str:
         return f"<Peer {self.node.port}, {self.service.role.name}{'' if self.is_present else ', not present'}>"
@@ -57,8 +62,16 @@ class Peer:
         self.committer.lead(confirmed)
         self._show(len(self.copy.journal))
         self.master, self.node.epoch, self.copy.epoch = self, epoch, epoch.number
-        self.service.role = State.MASTER
+        self.service.role, self.service.has_users = State.MASTER, True
         self.service.restart(crashed=False)
+
+    def commit_inherited(self) -> None:
+        """Carry out the writes of its predecessor, without answering them or remembering their event ids."""
+        writes, self.inherited = self.inherited, ()
+        for request in writes:
+            self.service.perform_unanswered(request)
+        if writes:
+            self.service.store.restart(crashed=False)
 
     def follow(self, master: Peer) -> None:
         """Follow this master, and remove the batches that it never had."""
@@ -69,6 +82,7 @@ class Peer:
     def catch_up(self, master: Peer) -> None:
         """Copy the new batches of the master."""
         self.copy.journal += master.copy.journal[len(self.copy.journal) :]
+        self.service.has_users = True
         if self.follows:
             self.service.role = State.REPLICA
 
@@ -86,6 +100,7 @@ class Peer:
     def resign(self) -> None:
         """Stop being the master. The batches that no majority has are lost, and then servers restart."""
         self.committer.resign()
+        self.inherited = ()
         self.service.role = State.UNKNOWN
         self.service.groups.unload()
         self._truncate(self.committer.durable)
@@ -100,6 +115,6 @@ class Peer:
         if self.leads:
             self.committer.resign()
             self.copy.hide(self.committer.durable)
-        self.master = None
+        self.master, self.under_way, self.inherited = None, None, ()
         self.service.role = State.DISCOVERING
         self.service.groups.unload()

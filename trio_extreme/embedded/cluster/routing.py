@@ -7,11 +7,13 @@ from functools import partial
 
 from trio_extreme.embedded.cluster.gossip import Endpoints
 from trio_extreme.embedded.cluster.peer import Peer
+from trio_extreme.embedded.cluster.states import State
 from trio_extreme.embedded.network.scheduler import Scheduler
 from trio_extreme.embedded.requests.clients import COMPLETED, Client, Request
 from trio_extreme.embedded.requests.writing import INVALID
 from trio_extreme.embedded.service import ABOUT_GROUPS, ACKS, reply_not_ready
 from trio_extreme.embedded.versions import ServerVersion
+from trio_extreme.model.values import ANY, STREAM_EXISTS
 from trio_extreme.net import http
 from trio_extreme.wire import schema
 from trio_extreme.wire.commands import MESSAGES, Command
@@ -31,6 +33,8 @@ _WRITES: dict[Command, dict[str, int]] = {
     Command.TRANSACTION_COMMIT: {**_NO_NUMBERS, "prepare_position": 0, "commit_position": 0},
 }
 """The requests that replicas forward, with the fields of the reply if that times out."""
+_ALMOST_MASTER = (State.RESIGNING, State.PRE_MASTER)
+"""In these states a node serves the reads that require the master, although its log may still grow."""
 
 
 class Router:
@@ -44,10 +48,19 @@ class Router:
     def admits(self, request: Request) -> bool:
         """Return whether to serve a request here. If not, it was refused, forwarded or ignored, as servers do."""
         peer = self._peer
+        is_write, is_about_group = request.command in _WRITES, request.command in ABOUT_GROUPS
         if peer.leads:
+            if is_write:
+                peer.commit_inherited()
             return True
-        requires_master = getattr(request.message, "require_master", False) or request.command in ABOUT_GROUPS
-        if not requires_master and request.command not in _WRITES:
+        if is_write and peer.under_way is not None:
+            # A repeat changes nothing here, but the next master would not recognise it.
+            if self._is_repeat(request):
+                return True
+            peer.under_way.append(request)
+            return False
+        requires_master = getattr(request.message, "require_master", False) or is_about_group
+        if not (is_write or is_about_group) and (not requires_master or peer.service.role in _ALMOST_MASTER):
             return request.command not in ACKS
         if not peer.follows:
             reply_not_ready(request)
@@ -59,6 +72,14 @@ class Router:
             self._forward(request)
         return False
 
+    def _is_repeat(self, request: Request) -> bool:
+        """Return whether this is an append without a number whose first event the node remembers."""
+        message = request.message
+        if not isinstance(message, schema.WriteEvents) or message.expected_version not in (ANY, STREAM_EXISTS):
+            return False
+        recent = self._peer.service.store._recent  # noqa: SLF001 - hidden only from users
+        return any(recent.has(event.event_id, message.event_stream_id) for event in message.events[:1])
+
     def _forward(self, request: Request) -> None:
         """Send a write to the master and pass its reply on. After a timeout, it may or may not have happened."""
         peer, deaths, is_answered = self._peer, self._peer.deaths, False
@@ -69,10 +90,7 @@ class Router:
                 return
             is_answered = True
             if frame is None:
-                fields: dict[str, object] = {"result": "ForwardTimeout", "message": "Forwarding timeout"}
-                if request.command in (Command.TRANSACTION_WRITE, Command.TRANSACTION_COMMIT):
-                    fields["transaction_id"] = request.message.transaction_id
-                request.complete(MESSAGES[COMPLETED[request.command]](**fields, **_WRITES[request.command]))
+                reply_timeout(request, "ForwardTimeout", "Forwarding timeout")
                 return
             ((command, _, _, payload),) = FrameBuffer().feed(frame)
             if command == Command.TRANSACTION_COMMIT_COMPLETED:
@@ -85,7 +103,9 @@ class Router:
 
         def reach_master() -> None:
             master = self._find_master()
-            if master is None or not peer.is_present:
+            if master is None and peer.master is not None and peer.master.service.role in _ALMOST_MASTER:
+                master = peer.master
+            if master is None or not (peer.is_present and master.is_present):
                 return
 
             def send_back(frame: bytes) -> None:
@@ -94,7 +114,9 @@ class Router:
             # The master encodes its reply for the client.
             relay = Client(master.node.store.version, send_back, lambda: None)
             relay.protocol_version = request.client.protocol_version
-            master.service.perform(request._replace(client=relay))
+            relayed = request._replace(client=relay)
+            if master.service.admits is not None and master.service.admits(relayed):
+                master.service.perform(relayed)
 
         self._after(_FORWARD_TIMEOUT, partial(answer, None))
         self._after(LATENCY, reach_master)
@@ -112,6 +134,14 @@ class Router:
         # Replicas do not pass the encoding on.
         headers = tuple((name, value.removesuffix("; charset=utf-8")) for name, value in answer.headers)
         return http.Response(answer.status, headers, answer.body)
+
+
+def reply_timeout(request: Request, result: str, text: str) -> None:
+    """Tell a client that its write may or may not happen."""
+    fields: dict[str, object] = {"result": result, "message": text}
+    if request.command in (Command.TRANSACTION_WRITE, Command.TRANSACTION_COMMIT):
+        fields["transaction_id"] = request.message.transaction_id
+    request.complete(MESSAGES[COMPLETED[request.command]](**fields, **_WRITES[request.command]))
 
 
 def name_master(master: Endpoints, version: ServerVersion) -> schema.NotHandled:

@@ -20,7 +20,11 @@ class State(Enum):
     PRE_REPLICA = ("PreReplica", "PreReplica")
     #: It copies the master's log.
     REPLICA = ("Slave", "Follower")
+    #: It was elected, but accepts no writes yet.
+    PRE_MASTER = ("PreMaster", "PreLeader")
     MASTER = ("Master", "Leader")
+    #: It was the master, and still serves the reads that require one.
+    RESIGNING = ("Unknown", "ResigningLeader")
 
     def name_at(self, version: ServerVersion) -> str:
         """Return the name that this server uses."""

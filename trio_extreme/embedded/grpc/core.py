@@ -60,7 +60,7 @@ class Core:
             # A server that starts is slow to answer, and has not created its users yet.
             await trio.sleep_until(startup.silent)
             identity = None
-        if identity is None:
+        if identity is None or not self.service.has_users:
             raise CallFailed(Status.UNAUTHENTICATED, "Unauthenticated")
         return identity
 

@@ -6,6 +6,7 @@ from functools import partial
 from typing import Any
 
 import trio
+from google.protobuf.empty_pb2 import Empty
 
 from trio_extreme.embedded.grpc.caller import Caller
 from trio_extreme.embedded.grpc.calls import Call
@@ -128,14 +129,17 @@ async def _receive_reply(core: Core, caller: Caller | None, options: Any) -> Any
         raise access_denied()
     if reply.result == _Result.StreamDeleted:
         raise stream_deleted(options.stream_identifier.stream_name.decode())
-    if reply.result == _Result.CommitTimeout:
+    if reply.result in (_Result.PrepareTimeout, _Result.CommitTimeout, _Result.ForwardTimeout):
         raise CallFailed(Status.ABORTED, f"Operation timed out: {reply.message}")
     return reply
 
 
 def _batch_failure(failure: CallFailed, options: Any) -> dict[str, Any]:
-    """Return the error of a batch. Raise it if it concerns the whole call: the node is not the leader, or not ready."""
+    """Return the error of a batch. Raise it if it concerns the whole call: the node is not the leader."""
     match failure.status:
+        case Status.UNAVAILABLE:
+            # Servers leave the code of this error at 0.
+            return _batch_error(Status.OK, Empty(), failure.details)
         case Status.ABORTED:
             return _batch_error(Status.DEADLINE_EXCEEDED, shared.Timeout())
         case Status.UNKNOWN:
@@ -160,9 +164,9 @@ def _batch_conflict(options: Any, actual: int) -> dict[str, Any]:
     return _batch_error(Status.FAILED_PRECONDITION, shared.WrongExpectedVersion(**fields))
 
 
-def _batch_error(code: int, details: Any) -> dict[str, Any]:
+def _batch_error(code: int, details: Any, text: str = "") -> dict[str, Any]:
     packed = {"type_url": f"type.googleapis.com/{details.DESCRIPTOR.full_name}", "value": details.SerializeToString()}
-    return {"error": {"code": code, "message": details.DESCRIPTOR.name, "details": packed}}
+    return {"error": {"code": code, "message": text or details.DESCRIPTOR.name, "details": packed}}
 
 
 def _decode_expected(call: Call, options: Any) -> int:
