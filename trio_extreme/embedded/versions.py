@@ -128,6 +128,15 @@ class ServerVersion:
     hides_missing_services: Annotated[bool, "grpc_errors"] = False
     compresses_answers: Annotated[bool, "grpc_http2"] = False
     product: Annotated[str, "grpc_users"] = "Event Store"
+    #: The status of a failed read has the reason, by which clients choose their exception.
+    explains_failed_reads: Annotated[bool, "grpc_read_all_between"] = False
+    #: It has protocol v2, which appends to several streams at once.
+    appends_to_several: Annotated[bool, "grpc_v2_records"] = False
+    #: The limit for one event of such an append, in bytes.
+    max_event: Annotated[int, "grpc_v2_large"] = 16 * _MIB
+    #: A filter with the prefix `$idx-` reads a secondary index.
+    has_indexes: Annotated[bool, "grpc_index_read"] = False
+    checkpoint_type: Annotated[str, "grpc_persistent_all_checkpoint"] = "SubscriptionCheckpoint"
 
     # Writing: sections 3.1 to 3.3
 
@@ -209,6 +218,8 @@ class ServerVersion:
     #: The standard projections, in the order of their ids. `$v` in a link starts with the id, and ends with the format.
     projections: Annotated[tuple[str, ...], "category_projection"]
     projection_format: Annotated[int, "category_projection"] = 3
+    #: Handlers get the time of an event, definitions name their engine, and pages show the cache but no `msgTypeId`.
+    has_new_projections: Annotated[bool, "grpc_projection_event"] = False
     #: `$by_category` links to every metadata event, not only to soft deletes.
     categorizes_metadata: Annotated[bool, SOURCES] = True
 
@@ -402,6 +413,11 @@ _V26 = replace(
     hides_missing_services=False,
     compresses_answers=True,
     product="KurrentDB",
+    explains_failed_reads=True,
+    appends_to_several=True,
+    has_indexes=True,
+    has_new_projections=True,
+    checkpoint_type="$SubscriptionCheckpoint",
 )
 
 VERSIONS = {version.short: version for version in (_V3, _V4, _V5, _V20, _V22, _V23)}

@@ -18,6 +18,8 @@ LINK_TYPE = "$>"
 METADATA_TYPE = "$metadata"
 JSON = 1
 """The content type of JSON. Everything else is binary."""
+UNREADABLE = -1
+"""The content type of metadata that a server stores, but cannot turn into JSON. Every read of that event fails."""
 
 TICKS_OF_1970 = 621_355_968_000_000_000
 _RECORD_OVERHEAD = 82

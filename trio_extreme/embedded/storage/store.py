@@ -7,7 +7,7 @@ Rule 2: nothing here knows who the client is. `acl` checks rights before.
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from random import Random
 from typing import NamedTuple
@@ -32,6 +32,7 @@ from trio_extreme.embedded.storage.records import (
     DELETED_TYPE,
     JSON,
     METADATA_TYPE,
+    UNREADABLE,
     WIDE_TOMBSTONE,
     Record,
     make_event,
@@ -45,6 +46,8 @@ from trio_extreme.model.values import ANY, NO_STREAM, STREAM_EXISTS
 from trio_extreme.wire import schema
 
 SETTINGS_STREAM = "$settings"
+SOFT_DELETED, TOMBSTONED = -5, -6
+"""States that an append to several streams can expect and report, besides those of other appends."""
 _CACHE_SIZE = 4 * 1024 * 1024
 """Roughly how many bytes the cached metadata of streams may take."""
 
@@ -69,6 +72,23 @@ class Refused:
 
     result: schema.OperationResult
     current: int = -1
+
+
+class WrittenToSeveral(NamedTuple):
+    """An append to several streams that is in the log. If it was there before, `position` is None."""
+
+    #: The last event number of each stream that has events of this append.
+    last: Mapping[str, int]
+    position: int | None
+    records: Sequence[Record] = ()
+
+
+class Violation(NamedTuple):
+    """A stream that is not in the expected state, or that already has the events while other streams do not."""
+
+    stream: str
+    expected: int
+    actual: int
 
 
 class OwnEvent(NamedTuple):
@@ -181,6 +201,69 @@ class Store:
             batch.mark(self._empty_size(stream))
         return self._finish_append(batch, stream, current + 1, len(events))
 
+    def append_to_several(
+        self, expected: Mapping[str, int], events: Sequence[tuple[str, schema.NewEvent]]
+    ) -> WrittenToSeveral | list[Violation]:
+        """Write events to their streams, all or none. `expected` has each of these streams, and may have others.
+
+        If every stream has its events already, the append is a retry, and succeeds whatever the other streams are like.
+        """
+        ids: dict[str, list[bytes]] = {}
+        for stream, event in events:
+            ids.setdefault(stream, []).append(event.event_id)
+        outcomes = {stream: self._check_written(stream, expected[stream], ids[stream]) for stream in ids}
+        repeated = {stream: outcome.last for stream, outcome in outcomes.items() if isinstance(outcome, Written)}
+        if len(repeated) == len(ids):
+            return WrittenToSeveral(repeated, None)
+        violations = []
+        for stream, state in expected.items():
+            holds = outcomes[stream] is None if stream in ids else self._is_in_state(stream, state)
+            if not holds:
+                violations.append(Violation(stream, state, self._actual_state(stream, state)))
+        return violations or self._write_to_several(events)
+
+    def _write_to_several(self, events: Sequence[tuple[str, schema.NewEvent]]) -> WrittenToSeveral:
+        batch = Batch(self.storage)
+        for stream, new in events:
+            last = batch.streams[stream][-1].number if stream in batch.streams else self.last_number(stream)
+            event = make_event(stream, last + 1, new, self.now())
+            if new.metadata_content_type == UNREADABLE:
+                event.metadata_content_type = UNREADABLE
+            batch.write(make_record(batch.end, self._size(event), event))
+        position = batch.last
+        numbers = {stream: (records[0].number, records[-1].number) for stream, records in batch.streams.items()}
+        for stream, (first, _) in numbers.items():
+            self._revive(batch, stream, first)
+        self._add(batch)
+        return WrittenToSeveral({stream: last for stream, (_, last) in numbers.items()}, position, batch.records)
+
+    def _check_written(self, stream: str, expected: int, ids: list[bytes]) -> Written | Refused | None:
+        """Like `_check`, for one of the streams that an append to several writes to."""
+        current = self.last_number(stream)
+        if expected not in (SOFT_DELETED, TOMBSTONED):
+            return self._check(stream, current, expected, ids)
+        if expected == SOFT_DELETED and (outcome := self._check(stream, current, ANY, ids)):
+            return outcome
+        if expected == SOFT_DELETED and self.is_soft_deleted(stream):
+            return None
+        return Refused(schema.OperationResult.WrongExpectedVersion, current)
+
+    def _is_in_state(self, stream: str, expected: int) -> bool:
+        """Check a stream that is not written to. Deleted streams count as missing too."""
+        current = self.last_number(stream)
+        if current == WIDE_TOMBSTONE:
+            return expected in (NO_STREAM, TOMBSTONED)
+        if self.is_soft_deleted(stream):
+            return expected in (NO_STREAM, SOFT_DELETED, current)
+        return self._has_existed(stream) if expected == STREAM_EXISTS else expected == current
+
+    def _actual_state(self, stream: str, expected: int) -> int:
+        """Return the state that a violation reports. Servers mention a soft delete only if the stream had to exist."""
+        current = self.last_number(stream)
+        if current == WIDE_TOMBSTONE:
+            return TOMBSTONED
+        return SOFT_DELETED if expected == STREAM_EXISTS and self.is_soft_deleted(stream) else current
+
     def delete(self, stream: str, expected: int, *, hard: bool) -> Written | Refused:
         """Delete a stream: soft with a metadata event, or with `hard` for ever, with a tombstone.
 
@@ -260,14 +343,18 @@ class Store:
     def _finish_append(self, batch: Batch, stream: str, first: int, count: int) -> Written:
         """Add the batch, with the metadata that makes a soft-deleted stream visible again."""
         position = batch.last
+        self._revive(batch, stream, first)
+        self._add(batch)
+        return Written(first, first + count - 1, position, batch.records)
+
+    def _revive(self, batch: Batch, stream: str, first: int) -> None:
+        """Recreate a soft-deleted stream if the batch has its events from `first` on, or its metadata."""
         if self.is_soft_deleted(stream):
             self._recreate(batch, stream, first)
         owner = stream.removeprefix(META)
         if owner != stream and self.is_soft_deleted(owner):
             # New metadata recreates the stream, but its old events stay hidden.
             self._recreate(batch, owner, self.last_number(owner) + 1)
-        self._add(batch)
-        return Written(first, first + count - 1, position, batch.records)
 
     def begin_epoch(self) -> int:
         """Write the record with which a new master starts, and return its position."""
