@@ -103,7 +103,7 @@ class HttpConnections:
         if self._web.page is not None and request.target.startswith("/web/"):
             return await self._web.page(request)
         try:
-            response = self._web.answer(request)
+            response = await self._web.wait_for_answer(request)
         except StorageError as error:
             self._committer.fail(error)
             return Response(500)  # noqa: ASYNC910 - sending it is a checkpoint

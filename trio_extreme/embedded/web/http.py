@@ -9,10 +9,12 @@ import json
 import logging
 import re
 from base64 import b64decode
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from typing import Any, NamedTuple, TypeAlias
 from urllib.parse import parse_qsl, unquote, urlsplit
+
+import trio
 
 from trio_extreme.embedded.requests.acl import EVERYONE, Identity, has_role
 from trio_extreme.embedded.requests.clients import NeverAnswered
@@ -43,7 +45,9 @@ class PageRequest(NamedTuple):
     content_type: str
 
 
-Page: TypeAlias = Callable[[PageRequest], Response]
+Later: TypeAlias = Callable[[], Awaitable[Response]]
+"""The rest of a page that has to wait for something."""
+Page: TypeAlias = Callable[[PageRequest], Response | Later]
 
 
 class _Route(NamedTuple):
@@ -104,20 +108,31 @@ class Web:
         return any(route.reads_log for route, _ in self._find(request))
 
     def answer(self, request: Request) -> Response:
-        """Return the answer to a request, 500 for a bug of this package.
+        """Return the answer to a request for a page that does not wait, 500 for a bug of this package.
 
         Raises `StorageError` if the file cannot be read, and `NeverAnswered`.
         """
         try:
-            return self._answer(request)
+            response = self._answer(request)
+            assert isinstance(response, Response)
         except (StorageError, NeverAnswered):
             raise
-        except Exception as error:
-            logger.exception("the embedded node failed to answer %s %s", request.method, request.target)
-            text = f"the embedded node failed: {type(error).__name__}; the logger {logger.name} has the traceback"
-            return plain(500, text)
+        except Exception as error:  # noqa: BLE001 - `_report_bug` logs it
+            return _report_bug(request, error)
+        return response
 
-    def _answer(self, request: Request) -> Response:
+    async def wait_for_answer(self, request: Request) -> Response:
+        """Like `answer`, for any page."""
+        await trio.lowlevel.checkpoint()
+        try:
+            response = self._answer(request)
+            return response if isinstance(response, Response) else await response()
+        except (StorageError, NeverAnswered):
+            raise
+        except Exception as error:  # noqa: BLE001 - `_report_bug` logs it
+            return _report_bug(request, error)
+
+    def _answer(self, request: Request) -> Response | Later:
         found = self._find(request)
         header = request.header("authorization")
         if header is not None and self.rules.ignores_colons and header.lower().startswith("basic "):
@@ -155,7 +170,9 @@ class Web:
             parts = [unquote(part) for part in path.split("/")]
         return [(route, named) for route in self._routes if (named := route.match(parts)) is not None]
 
-    def _visit(self, route: _Route, parts: Mapping[str, str], request: Request, identity: Identity | None) -> Response:
+    def _visit(
+        self, route: _Route, parts: Mapping[str, str], request: Request, identity: Identity | None
+    ) -> Response | Later:
         if request.method == "POST" and request.header("content-length") is None and self.rules.needs_length:
             return Response(411, (("content-type", "text/html; charset=utf-8"),), b"<h1>Length Required</h1>")
         if not may_see(identity, route.roles):
@@ -206,6 +223,11 @@ class Web:
             elif scheme.lower() == "bearer" and self._service.store.version.takes_tokens:
                 credentials = Credentials(token=value.strip())
         return None if credentials is None else self._service.identify(credentials)
+
+
+def _report_bug(request: Request, error: Exception) -> Response:
+    logger.error("the embedded node failed to answer %s %s", request.method, request.target, exc_info=error)
+    return plain(500, f"the embedded node failed: {type(error).__name__}; the logger {logger.name} has the traceback")
 
 
 def may_see(identity: Identity | None, roles: frozenset[str]) -> bool:
