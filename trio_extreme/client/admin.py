@@ -2,44 +2,24 @@
 
 from __future__ import annotations
 
-import json
-from base64 import b64encode
-from collections.abc import AsyncIterator, Iterable, Iterator
-from contextlib import asynccontextmanager, contextmanager
+from collections.abc import AsyncIterator, Iterable
+from contextlib import asynccontextmanager
 from typing import Any
 from urllib.parse import urlencode
 
-import trio
-
+from trio_extreme.client.administration.sending import Sender
+from trio_extreme.client.administration.web import WebCall
 from trio_extreme.client.connection import check_opening
-from trio_extreme.engine.connecting import open_stream
-from trio_extreme.errors import (
-    AccessDenied,
-    ConnectFailed,
-    ConnectionClosed,
-    ConnectionLost,
-    InvalidArgument,
-    NotAuthenticated,
-    OperationTimedOut,
-    OutcomeUnknown,
-    ProjectionsNotRunning,
-    ReadOnly,
-    TrioExtremeError,
-    Unsupported,
-    UserExists,
-)
+from trio_extreme.errors import ProjectionsNotRunning, Unsupported, UserExists
 from trio_extreme.model.admin import ProjectionDetails, UserDetails
 from trio_extreme.model.groups import GroupDetails, GroupSummary
-from trio_extreme.model.settings import Settings, web_tls_of
-from trio_extreme.model.values import MAX_NUMBER, Credentials, check_credentials, check_integer, utf8_size
-from trio_extreme.net.http import Headers, Redirected, Request, Response, exchange
+from trio_extreme.model.settings import Settings
+from trio_extreme.model.values import MAX_NUMBER, Credentials, check_integer, utf8_size
 from trio_extreme.net.transport import Connect, connect_tcp
 from trio_extreme.operations import admin
 from trio_extreme.operations.admin import AdminRequest, about_group, about_projection, about_user
 
-_UNAUTHORIZED, _FORBIDDEN, _NOT_FOUND = 401, 403, 404
-_MAX_BODY = 8 * 1024 * 1024
-_ENDED = "the block of open_admin() has ended"
+_NOT_FOUND = 404
 
 
 @asynccontextmanager
@@ -47,6 +27,7 @@ async def open_admin(settings: Settings | str, *, connect: Connect | None = None
     """Manage users, projections and groups over HTTP, inside `async with`.
 
     `settings` may also be a URL, as for `Settings.from_url`. The server is the one at `http_host` and `http_port`.
+    With the address of a cluster, it is the first node that is ready, and a call goes on to the next if that is safe.
     Entering the block sends nothing. When it ends, calls that other tasks are still making raise `ConnectionClosed`.
     Any number of tasks may share an `Admin`.
 
@@ -60,7 +41,7 @@ async def open_admin(settings: Settings | str, *, connect: Connect | None = None
     try:
         yield admin
     finally:
-        admin._close()  # noqa: SLF001 - the other half of Admin
+        admin._sender.close()  # noqa: SLF001 - the other half of Admin
 
 
 class Admin:
@@ -76,21 +57,15 @@ class Admin:
       been made by then, it is `OutcomeUnknown` instead.
     - `ProtocolError` for an answer that is not HTTP, lacks what it should have, or is larger than 8 MiB.
 
-    No error shows a password or a token, even if the server repeats it. Nothing is sent twice. Cancelling a call closes
-    its connection; a change may have been made all the same.
+    No error shows a password or a token, even if the server repeats it. No change is sent twice. Cancelling a call
+    closes its connection; a change may have been made all the same.
     """
 
     def __init__(self, settings: Settings, connect: Connect) -> None:
-        host, port = settings.web_endpoint
-        tls = web_tls_of(settings)
-        # With `grpc`, the TLS handshake would negotiate HTTP/2.
-        self._settings = settings.replace(host=host, port=port, nodes=(), cluster_dns="", tls=tls, grpc=False)
-        self._connect = connect
-        self._calls: set[trio.CancelScope] = set()
-        self._is_closed = False
+        self._sender = Sender(settings, connect)
 
     def __repr__(self) -> str:
-        return f"<Admin of {self._settings.address}>"
+        return f"<Admin of {self._sender.address}>"
 
     # --- users
 
@@ -232,7 +207,8 @@ class Admin:
             check_integer("stop_at", stop_at, 0, MAX_NUMBER - 1, wanted="the number of a parked event, from 0 up")
             page += f"?stopAt={stop_at}"
         request = about_group("replaying the parked events of", stream, group, "POST", page)
-        with self._call(request, credentials) as call:
+
+        async def replay(call: WebCall) -> None:
             info = await call.exchange("GET", "/info")
             version = admin.read_version(info.status, info.body)
             if version and version < (20, 10) and stop_at is not None:
@@ -246,97 +222,9 @@ class Admin:
                     return
             await call.send()
 
+        await self._sender.send(request, credentials, replay)
+
     # --- sending
 
     async def _send(self, request: AdminRequest, credentials: Credentials | None) -> Any:
-        with self._call(request, credentials) as call:
-            return await call.send()
-
-    @contextmanager
-    def _call(self, request: AdminRequest, credentials: Credentials | None) -> Iterator[_Call]:
-        """Run one call, which fails after `operation_timeout` or when the block of `open_admin` ends."""
-        settings = self._settings
-        if self._is_closed:
-            raise ConnectionClosed(_ENDED)
-        if request.changes and settings.read_only:
-            raise ReadOnly(f"{request.action}: the settings say read_only=True")
-        call = _Call(settings, self._connect, request, credentials or settings.credentials)
-        with trio.move_on_after(settings.operation_timeout) as scope:
-            self._calls.add(scope)
-            try:
-                yield call
-            finally:
-                self._calls.remove(scope)
-        if scope.cancelled_caught:
-            msg = f"no answer from {settings.address} within {settings.operation_timeout:g} s (operation_timeout)"
-            raise call.failure(ConnectionClosed(_ENDED) if self._is_closed else OperationTimedOut(msg)) from None
-
-    def _close(self) -> None:
-        self._is_closed = True
-        for scope in self._calls:
-            scope.cancel()
-
-
-class _Call:
-    """The HTTP exchanges for one request of one user; `user` is None for anonymous."""
-
-    def __init__(self, settings: Settings, connect: Connect, request: AdminRequest, user: Credentials | None) -> None:
-        self._settings = settings
-        self._connect = connect
-        self._request = request
-        self._user = user
-        #: True while a change is sent and not answered.
-        self._may_have_changed = False
-        #: Texts that no error may show.
-        self._secrets: tuple[str, ...] = ()
-        self._headers: Headers = (("accept", "application/json"),)
-        if user is not None:
-            check_credentials(user)
-            if ":" in user.login:
-                raise InvalidArgument(f"username: {user.login!r} contains a colon, which HTTP cannot express")
-            secret = user.token or b64encode(f"{user.login}:{user.password}".encode()).decode()
-            self._secrets = (secret, user.password)
-            self._headers += (("authorization", f"{'Bearer' if user.token else 'Basic'} {secret}"),)
-
-    async def send(self) -> Any:
-        """Send the request, and return the JSON of the answer."""
-        request = self._request
-        body = b"" if request.body is None else json.dumps(request.body).encode()
-        response = await self.exchange(request.method, request.target, body)
-        self._may_have_changed = False
-        if response.status not in (_UNAUTHORIZED, _FORBIDDEN):
-            return request.read(response.status, response.body, self._secrets)
-        if self._user is None:
-            raise AccessDenied(f"{request.action}: anonymous users may not do this; give a username and a password")
-        who = f"user {self._user.login!r}" if self._user.login else "the user of this token"
-        # Servers answer 401 both to a wrong password and to a user who lacks the right. Every user may ping.
-        if (await self.exchange("GET", "/ping")).status == _UNAUTHORIZED:
-            msg = f"{request.action}: the server does not accept {who}: check the password, and whether it is disabled"
-            raise NotAuthenticated(msg)
-        raise AccessDenied(f"{request.action}: {who} may not do this")
-
-    async def exchange(self, method: str, target: str, body: bytes = b"") -> Response:
-        """Send an HTTP request over a new connection, and return the response."""
-        content_type = (("content-type", "application/json"),) if body else ()
-        http = Request(method, target, (*self._headers, *content_type), body)
-        address = self._settings.address
-        try:
-            stream = await open_stream(self._settings, self._connect)
-        except ConnectionLost as error:
-            msg = f"{self._request.action}: could not connect to the web interface at {address}: {error}"
-            raise ConnectFailed(msg, [error]) from error
-        try:
-            self._may_have_changed = method != "GET"
-            return await exchange(stream, address, http, max_body=_MAX_BODY)
-        except Redirected as error:
-            raise self._request.redirected(error.location) from None
-        except ConnectionLost as error:
-            raise self.failure(error) from error
-        finally:
-            await trio.aclose_forcefully(stream)
-
-    def failure(self, error: TrioExtremeError) -> TrioExtremeError:
-        """Return the exception for a request that `error` left unanswered."""
-        if self._may_have_changed:
-            return OutcomeUnknown(f"{self._request.action}: {error}; it may or may not have been done")
-        return type(error)(f"{self._request.action}: {error}")
+        return await self._sender.send(request, credentials, WebCall.send)

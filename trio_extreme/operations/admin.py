@@ -39,7 +39,8 @@ _SHOWN = 200
 """How many characters of a server's text an error shows."""
 _MAX_DIGITS = 19
 _SUCCESS = range(200, 300)
-_TIMED_OUT = 408
+_TIMED_OUT, _FAILED = 408, 500
+_READY = ("master", "leader", "slave", "follower", "clone", "readonlyreplica")
 _ERRORS: dict[int, type[TrioExtremeError]] = {400: BadRequest, 415: BadRequest, 503: NotReady}
 
 
@@ -213,6 +214,13 @@ def read_version(status: int, body: bytes) -> tuple[int, int] | None:
     version = member(_parse_json("asking for the server's version", body), "esVersion", str, "")
     match = re.match(r"([0-9]{1,9})\.([0-9]{1,9})", version)
     return match and (int(match[1]), int(match[2]))
+
+
+def is_ready(status: int, body: bytes) -> bool:
+    """Return whether a node's page `/info` says that it serves requests. A node that hides the page may do so."""
+    if status not in _SUCCESS:
+        return status < _FAILED
+    return member(_parse_json("asking for the node's state", body), "state", str, "").lower() in _READY
 
 
 def read_summary(document: Any) -> GroupSummary:
