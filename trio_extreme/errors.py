@@ -356,3 +356,21 @@ class ProjectionNotFound(ServerError):
     def __init__(self, name: str) -> None:
         super().__init__(f"there is no projection {name!r}; a server that runs none has none (--run-projections)")
         self.name = name
+
+
+class ProjectionExists(ServerError):
+    """The server already has a projection of this name, perhaps with another query."""
+
+    def __init__(self, name: str) -> None:
+        super().__init__(f"there is a projection {name!r} already; ensure_projection() creates or updates one")
+        self.name = name
+
+
+class ProjectionFaulted(ServerError):
+    """The server cannot compile the query of a projection, or the query has failed. `reason` is the server's text."""
+
+    def __init__(self, name: str, reason: str) -> None:
+        shown = " ".join("".join(one if one.isprintable() else " " for one in reason).split())
+        super().__init__(f"projection {name!r} is faulted: {shown[:1000]}; correct its query, and update it")
+        self.name = name
+        self.reason = reason
