@@ -1,10 +1,18 @@
-"""The parts of a gRPC call that both sides know: the prefix of each message, and the status at the end."""
+"""The parts of a gRPC call: the prefix of each message, the status at the end, and the ways to fail."""
 
 from enum import IntEnum
 from struct import Struct
 
+from google.protobuf.message import Message
+
 PREFIX = Struct(">BI")
 """Precedes each message: a flag for compression, and the length."""
+
+
+def prefixed(message: Message) -> bytes:
+    """Return a message as it travels in a call."""
+    body = message.SerializeToString()
+    return PREFIX.pack(0, len(body)) + body
 
 
 class Status(IntEnum):
@@ -39,3 +47,32 @@ class CallFailed(Exception):
         self.trailers = {name.replace("_", "-"): value for name, value in trailers.items()}
         #: The server's name for the error, such as `stream-deleted`, if it has one.
         self.exception = trailers.get("exception", "")
+        #: The HTTP status of an answer that had no gRPC status. `status` is then derived from it.
+        self.http_status: int | None = None
+        #: The peer's `server` header, such as `nginx/1.22.1`, if it sent one.
+        self.server = trailers.get("server", "")
+
+
+class CallNotProcessed(Exception):
+    """The peer has surely not acted on this call, so it can be made again."""
+
+
+class CallCut(Exception):
+    """The call ended without a status. The peer may or may not have acted on it."""
+
+
+class MessageTooLarge(CallCut):
+    """The call was given up because the peer announced a message above the limit."""
+
+    def __init__(self, size: int, limit: int) -> None:
+        super().__init__(f"the peer announced a message of {size:,} bytes, and the limit is {limit:,}")
+        self.size = size
+        self.limit = limit
+
+
+class ChannelLost(Exception):
+    """A connection to the peer broke, or one that was needed could not be opened."""
+
+
+class NoHttp2(ChannelLost):
+    """The peer does not speak HTTP/2 on this port."""

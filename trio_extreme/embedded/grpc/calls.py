@@ -38,6 +38,8 @@ class Call:
         self.identity: Identity | None = None
         #: Closes the client's connection abruptly.
         self.cut_connection = cut_connection
+        #: The limit for one message of the client, in bytes.
+        self.max_message = MAX_MESSAGE
         self._compresses = compresses and "gzip" in self.headers.get("grpc-accept-encoding", "")
         self._request = request
         self._buffer = bytearray()
@@ -49,7 +51,7 @@ class Call:
         if head is None:
             return None
         is_compressed, size = PREFIX.unpack(head)
-        if size > MAX_MESSAGE:
+        if size > self.max_message:
             raise CallFailed(Status.RESOURCE_EXHAUSTED, "Received message exceeds the maximum configured message size.")
         body = await self._take(size)
         if body is None:
