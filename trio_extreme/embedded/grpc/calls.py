@@ -96,7 +96,13 @@ class Call:
         else:
             details = quote(failure.details, safe=" !\"#$&'()*+,-./:;<=>?@[\\]^_`{|}~")
             trailers = {**failure.trailers, "grpc-status": str(failure.status), "grpc-message": details}
-        if not self._has_answered:
+        if not all(value.isascii() and value.isprintable() for value in trailers.values()):
+            # A server's handler fails when it puts such a name of a stream or group into a trailer.
+            if self._has_answered:
+                self._request.reset(ErrorCodes.INTERNAL_ERROR)
+                return
+            trailers = {":status": "500", "content-length": "0"}
+        elif not self._has_answered:
             trailers = {**_HEADERS, "content-length": "0", **trailers}
         await self._request.send_headers(trailers, end=True)
         if not self._request.ended:

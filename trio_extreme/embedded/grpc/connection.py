@@ -4,19 +4,22 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from functools import partial
 
 import trio
+from h2.errors import ErrorCodes
 
 from trio_extreme.embedded.network.fault_injection import FaultInjector
 from trio_extreme.embedded.requests.clients import Client
 from trio_extreme.embedded.versions import ServerVersion
+from trio_extreme.grpc import frames
 from trio_extreme.grpc.http2 import Http2Connection, Http2Request, RequestReset
 from trio_extreme.wire.framing import Frame
 
 _KEEP_ALIVE = 10.0
 """Seconds between pings to a client with open calls, and seconds that it has to answer."""
-_GOAWAY = bytes.fromhex("0000080700000000007fffffff00000000")
-"""The frame that forbids new calls, and lets open ones continue."""
+_LINGER = 1.0
+"""Seconds that a client has to close its connection after a GOAWAY and the last call."""
 
 
 class GrpcConnection(Http2Connection):
@@ -39,6 +42,7 @@ class GrpcConnection(Http2Connection):
         self.hanging_up = False
         #: The number of chunks that a fault is delaying.
         self.delayed_frames = 0
+        self._is_going_away = False
         self._answer = answer
         self._injector = injector
         self._calls: trio.Nursery
@@ -56,18 +60,25 @@ class GrpcConnection(Http2Connection):
             while True:
                 await trio.sleep(_KEEP_ALIVE)
                 if self._requests and not self._injector.stopped:
+                    heard_at = self.heard_at
                     with trio.move_on_after(_KEEP_ALIVE + self._injector.delay) as scope:
                         await self.ping()
-                    if scope.cancelled_caught and not (self._injector.stopped or self.hanging_up):
+                    # On a slow link the answer waits behind an upload, whose bytes count too.
+                    is_silent = scope.cancelled_caught and self.heard_at == heard_at
+                    if is_silent and not (self._injector.stopped or self.hanging_up):
                         self.cut()
 
     def _start_call(self, request: Http2Request) -> None:
-        if not self.hanging_up:
+        if self._is_going_away:
+            self.remove(request)
+        elif not self.hanging_up:
             self._calls.start_soon(self._answer, request, self)
 
     def flush(self) -> None:
         """Queue the frames that `h2` has produced, or pass them to an active fault."""
-        data = self.h2.data_to_send()
+        self._pass_on(self.h2.data_to_send())
+
+    def _pass_on(self, data: bytes) -> None:
         if data and self._injector.busy:
             self._injector.pass_on(self, data)
         elif data and not self.hanging_up:
@@ -99,4 +110,29 @@ class GrpcConnection(Http2Connection):
 
     def ask_to_leave(self) -> None:
         """Tell the client that the node is about to stop, as servers do on SIGTERM."""
-        self.queue(_GOAWAY)
+        self.queue(_goaway(frames.MAX_31_BITS))
+
+    def go_away(self) -> None:
+        """Finish the calls that have arrived, ignore later ones, and then close, as a proxy does when it reloads."""
+        if not self._is_going_away:
+            self._is_going_away = True
+            self._pass_on(_goaway(self.h2.highest_inbound_stream_id))
+            self._calls.start_soon(self._close_after_last_call)
+
+    async def _close_after_last_call(self) -> None:
+        while self._requests:
+            await self._request_ended.park()
+        await trio.sleep(_LINGER)
+        self.hang_up()
+
+    def open_calls(self) -> list[tuple[str, Callable[[], None]]]:
+        """Return the method of each open call, such as "Streams/Read", and a function that resets the call."""
+        return [
+            (request.headers.get(":path", "").rpartition(".")[2], partial(request.reset, ErrorCodes.INTERNAL_ERROR))
+            for request in self._requests.values()
+        ]
+
+
+def _goaway(last_stream_id: int) -> bytes:
+    """Return the frame that forbids new calls, and lets open ones continue. After its own, `h2` would not."""
+    return frames.frame(frames.GOAWAY, 0, 0, frames.GOAWAY_FIELDS.pack(last_stream_id, ErrorCodes.NO_ERROR))
