@@ -4,8 +4,8 @@ import pytest
 import trio
 import trio.testing
 
-from tests.engine.scripting import finish
-from tests.support.lost import settle
+from tests.engine.scripting import SOON, finish
+from tests.support.lost import lose, open_over, settle
 from tests.support.peer import Call
 from trio_extreme.engine.changes import KEPT, Changes
 from trio_extreme.errors import ConnectionClosed, ConnectionLost
@@ -96,3 +96,13 @@ async def test_each_step_is_a_checkpoint():
         await anext(watching)
     with trio.testing.assert_checkpoints(), pytest.raises(StopAsyncIteration):
         await anext(watching)
+
+
+async def test_is_connected_follows_the_session(peer, second):
+    async with open_over(peer, second, settings=SOON) as conn:
+        assert conn.is_connected
+        await lose(peer)
+        assert not conn.is_connected
+        await conn.ping()
+        assert conn.is_connected
+    assert not conn.is_connected

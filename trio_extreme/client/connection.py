@@ -183,6 +183,14 @@ class Connection:
         await self._engine.requests.call(Ping(), credentials)
         return trio.current_time() - started
 
+    @property
+    def is_connected(self) -> bool:
+        """True if a server has accepted the connection and it has not been lost since.
+
+        A server that dies without closing the connection is noticed after `heartbeat_interval` and `heartbeat_timeout`.
+        """
+        return self._engine.current.alive is not None and self._engine.requests.ended is None
+
     def statistics(self) -> Statistics:
         """Return the current counts of bytes, frames, pending requests, reconnects and buffered events."""
         return self._engine.statistics
@@ -782,9 +790,9 @@ class Connection:
         most `in_flight` events that you have not reported yet.
 
         With `auto_ack=True` only one task may iterate. An event is acked when the loop asks for the next one, or when
-        the block ends normally or by `break`. If the block raises, its events are neither acked nor nacked, so the
-        group delivers them again at once, to any consumer. `on_error=NakAction.PARK`, or another action, naks them
-        instead, except if the block was cancelled.
+        the block ends normally or by `break`, but not if the work on it was cancelled. If the block raises, the event
+        of the task that failed is nacked with `on_error`, by default RETRY. The events of other tasks, and those of a
+        cancelled block, go back to the group without a nak.
 
         The subscription survives reconnects. Iterating raises `GroupNotFound` if the group is deleted,
         `TooManyConsumers` if other consumers have taken its place meanwhile, and `StreamDeleted`. The end of the block

@@ -72,6 +72,8 @@ class RequestManager:
         self.ended: TrioExtremeError | None = None
         #: The time of day, in seconds since 1970.
         self.now = now
+        #: For work that outlives a caller's cancelled wait. It is open at least until `ended` is set.
+        self.nursery: trio.Nursery | None = None
         self._current = current
         self._requests: dict[PendingRequest[Any], None] = {}
         self._serial = 0
