@@ -54,7 +54,7 @@ def test_events_are_the_same_however_they_are_saved(cli, tmp_path, text):
     [
         (LINES.encode("cp1252"), 0, "line 1 of the input is not UTF-8"),
         (PRETTY[:-1].encode(), 2, "the input is cut off: the JSON array that begins in line 1 has no end"),
-        (PRETTY[:-9].encode(), 1, "line 11 of the input: not JSON"),
+        (PRETTY[:-9].encode(), 1, "line 15 of the input: not JSON"),
         (LINES.encode() + b'{"type": "x\n{}', 2, "line 3 of the input: not JSON"),
         (LINES.encode() + b"[[]]", 2, "line 3 of the input: not a JSON object"),
         (b'["born"]', 0, "line 1 of the input: not a JSON object"),

@@ -11,6 +11,7 @@ from tests.interface.record import RELEASED, breaks, describe, describe_command,
 
 INTENDED = {
     "the default of first_attempts changed": "opening_timeout limits opening unless first_attempts is set",
+    "the default of keep_order changed": "the order of the log is one of the orders that were possible before",
 }
 """Ends of lines that `breaks` yields, each with the reason why users have to live with it."""
 

@@ -3,19 +3,28 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
 
 import click
 
 from trio_extreme.cli.shared.errors import CommandFailed
 from trio_extreme.cli.shared.event_json import is_json, parse_event
+from trio_extreme.cli.shared.explaining import explain
 from trio_extreme.cli.shared.input import open_input
 from trio_extreme.cli.shared.options import batch_option, expected_option, json_option, stream_argument
 from trio_extreme.cli.shared.output import counted, notice, write_result
 from trio_extreme.cli.shared.target import Target, connect
 from trio_extreme.cli.shared.url_option import url_option
+from trio_extreme.client.connection import Connection
+from trio_extreme.errors import TrioExtremeError
 from trio_extreme.model.events import NewEvent
 from trio_extreme.model.values import ANY, STREAM_EXISTS
+
+_BATCH_BYTES = 1_000_000
+"""The size of an append, unless one event is larger. Servers before 25.1 accept 1 MiB over gRPC, and so does nginx."""
+_EVENT_OVERHEAD = 128
+"""Bytes for the id and the framing of an event."""
 
 _EXAMPLE = '{"type": "PersonCreated", "data": {"name": "Pera"}}'
 _HINT = "the input from line {line} on, after correcting it"
@@ -27,7 +36,8 @@ _EPILOG = f"""\
 Keys of an input object, all but type optional: type; id, a UUID with which the same
 event is written only once; data, which is any JSON, or data_text, or data_base64;
 metadata, metadata_text, metadata_base64. Other keys that `read` prints are ignored,
-so its output can be appended.
+so its output can be appended. eventType and eventId, as in the servers' HTTP
+interface, work too.
 
 Keys of an output line, one for each batch: stream, events (how many), first and
 last (their numbers), position (of the last in the log, or null if the batch was
@@ -40,6 +50,49 @@ def _parse_data(text: str) -> str:
         return text
     msg = f"DATA must be JSON, not {text!r}. A text needs double quotes, and the shell single quotes around it all."
     raise click.UsageError(msg)
+
+
+def _limit_bytes(events: Sequence[NewEvent]) -> Iterator[list[NewEvent]]:
+    """Yield the events in lists that a server accepts in one append."""
+    batch: list[NewEvent] = []
+    total = 0
+    for event in events:
+        size = len(event.data) + len(event.metadata) + 2 * len(event.type) + _EVENT_OVERHEAD
+        if batch and total + size > _BATCH_BYTES:
+            yield batch
+            batch, total = [], 0
+        batch.append(event)
+        total += size
+    yield batch
+
+
+@dataclass
+class _Appender:
+    """Appends to one stream, and prints a result for each append."""
+
+    conn: Connection
+    stream: str
+    expected: int
+    appended: int = 0
+
+    async def append(self, events: Sequence[NewEvent]) -> None:
+        for batch in _limit_bytes(events):
+            result = await self.conn.append(self.stream, batch, expected=self.expected)
+            self.appended += len(batch)
+            if self.expected not in (ANY, STREAM_EXISTS):
+                self.expected = result.last
+            position = None if result.position is None else str(result.position)
+            keys = {"stream": self.stream, "events": len(batch), "first": result.first, "last": result.last}
+            try:
+                await write_result(keys | {"position": position})
+            except BrokenPipeError:
+                raise CommandFailed("standard output was closed", "the same command with >/dev/null") from None
+
+    def how_to_continue(self) -> str:
+        """Return what must change before the command is repeated, after some events were appended."""
+        first = "event" if self.appended == 1 else f"{self.appended:,} events"
+        expected = "" if self.expected in (ANY, STREAM_EXISTS) else f", and use --expected {self.expected}"
+        return f"leave out the first {first} of the input, which would be appended twice{expected}"
 
 
 @click.command(short_help="Append events.", epilog=_EPILOG)
@@ -63,39 +116,33 @@ async def append(
 ) -> None:
     """Append one event with this TYPE and JSON DATA to a stream, or events from standard input.
 
-    Standard input has JSON objects, usually one per line. A batch is written completely or not at all. A wrong object
-    ends the command; the events before it are appended.
+    Standard input has JSON objects, usually one per line. A batch has at most 1 MB or one event, and is written
+    completely or not at all. A wrong object ends the command; the events before it are appended.
     """
-    appended = 0
 
-    async def send(events: Sequence[NewEvent]) -> None:
-        nonlocal appended, expected
-        result = await conn.append(stream, events, expected=expected)
-        appended += len(events)
-        if expected not in (ANY, STREAM_EXISTS):
-            expected = result.last
-        position = None if result.position is None else str(result.position)
-        keys = {"stream": stream, "events": len(events), "first": result.first, "last": result.last}
-        try:
-            await write_result(keys | {"position": position})
-        except BrokenPipeError:
-            msg = "standard output was closed"
-            raise CommandFailed(msg, "the same command with >/dev/null, for the rest of the events") from None
+    def parse(text: str) -> NewEvent:
+        return parse_event(text, default_type).event
 
     if event_type is not None:
         # No type begins like this: it is an object as on standard input.
         is_object = data is None and event_type.startswith("{")
         given = NewEvent(event_type, (data or "").encode(), is_json=bool(data))
-        event = parse_event(event_type, default_type).event if is_object else given
+        event = parse(event_type) if is_object else given
         async with connect(target) as conn:
-            await send([event])
+            await _Appender(conn, stream, expected).append([event])
         notice(f"1 event appended to {stream}")
         return
     with open_input() as source:
         if sys.stdin.isatty():
             notice(f"one JSON object per line, like {_EXAMPLE}; Ctrl-D ends")
         async with connect(target) as conn:
+            appender = _Appender(conn, stream, expected)
             try:
-                await source.parse_in_batches(batch, lambda text: parse_event(text, default_type).event, send, _HINT)
+                await source.parse_in_batches(batch, parse, appender.append, _HINT)
+            except (CommandFailed, TrioExtremeError) as error:
+                if not appender.appended:
+                    raise
+                code, sentence, hint = explain(error, target)
+                raise CommandFailed(sentence, f"{hint}; {appender.how_to_continue()}", code) from error
             finally:
-                notice(f"{counted(appended, 'event')} appended to {stream}")
+                notice(f"{counted(appender.appended, 'event')} appended to {stream}")

@@ -7,7 +7,7 @@ from typing import Any
 import click
 
 from trio_extreme.cli.shared.event_output import FORMAT_KEYS, JSON_KEYS, EventPrinter, print_options
-from trio_extreme.cli.shared.filter_options import filter_options, make_filter, regex_explained
+from trio_extreme.cli.shared.filter_options import exclude_system_option, filter_options, make_filter, regex_explained
 from trio_extreme.cli.shared.from_option import check_direction, check_start, find_start, from_option
 from trio_extreme.cli.shared.options import stream_or_log_argument
 from trio_extreme.cli.shared.target import Target, connect
@@ -21,6 +21,7 @@ from trio_extreme.model.values import ALL
 @click.option("--count", type=click.IntRange(min=1), help="Print at most this many events.")
 @click.option("--backwards", is_flag=True, help="Read towards the start.")
 @filter_options
+@exclude_system_option
 @print_options
 @url_option
 async def read(
@@ -31,6 +32,7 @@ async def read(
     backwards: bool,
     filter_streams: str | None,
     filter_types: str | None,
+    exclude_system: bool,
     **printing: Any,
 ) -> None:
     """Print the events of a stream, or of '$all', the log of all streams, and end.
@@ -40,7 +42,7 @@ async def read(
     """
     check_start(stream, start)
     check_direction(start, backwards=backwards)
-    chosen = make_filter(stream, filter_streams, filter_types)
+    chosen = make_filter(stream, filter_streams, filter_types, exclude_system=exclude_system)
     printer = EventPrinter(**printing)
     with regex_explained(chosen):
         async with connect(target) as conn:

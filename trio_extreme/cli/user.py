@@ -7,8 +7,9 @@ from dataclasses import asdict
 
 import click
 
+from trio_extreme.cli.shared.decoding import Decoder
 from trio_extreme.cli.shared.errors import CommandFailed
-from trio_extreme.cli.shared.input import Decoder, confirm
+from trio_extreme.cli.shared.input import confirm
 from trio_extreme.cli.shared.options import json_option, yes_option
 from trio_extreme.cli.shared.output import can_ask, clean, report_change, write_result
 from trio_extreme.cli.shared.target import Target, connect_web

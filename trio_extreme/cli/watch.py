@@ -9,7 +9,7 @@ import click
 import trio
 
 from trio_extreme.cli.shared.event_output import FORMAT_KEYS, JSON_KEYS, EventPrinter, print_options
-from trio_extreme.cli.shared.filter_options import filter_options, make_filter, regex_explained
+from trio_extreme.cli.shared.filter_options import exclude_system_option, filter_options, make_filter, regex_explained
 from trio_extreme.cli.shared.from_option import check_start, describe_start, find_start, from_option
 from trio_extreme.cli.shared.group_options import parse_group
 from trio_extreme.cli.shared.options import flag_of, stream_or_log_argument
@@ -44,6 +44,7 @@ _NOTICES: dict[type, str] = {
 )
 @click.option("--in-flight", type=click.IntRange(1), default=10, help="How many events the group sends before an ack.")
 @filter_options
+@exclude_system_option
 @print_options
 @url_option
 async def watch(
@@ -56,6 +57,7 @@ async def watch(
     in_flight: int,
     filter_streams: str | None,
     filter_types: str | None,
+    exclude_system: bool,
     **printing: Any,
 ) -> None:
     """Print what is appended to a stream, or to '$all', until Ctrl-C. With --from, print stored events first.
@@ -67,7 +69,7 @@ async def watch(
     once.
     """
     if group is not None:
-        for name in ("start", "exit_at_end", "types", "filter_streams", "filter_types"):
+        for name in ("start", "exit_at_end", "types", "filter_streams", "filter_types", "exclude_system"):
             if is_given(name):
                 flag = "--from" if name == "start" else flag_of(name)
                 msg = f"{flag} does not work with --group: the group has its own position and sends all events."
@@ -80,7 +82,7 @@ async def watch(
     if exit_at_end and start is END:
         msg = "--exit-at-end needs --from start, an event number, or -100: there is nothing stored after the end."
         raise click.UsageError(msg)
-    chosen = make_filter(stream, filter_streams, filter_types)
+    chosen = make_filter(stream, filter_streams, filter_types, exclude_system=exclude_system)
     printer = EventPrinter(**printing)
     with regex_explained(chosen):
         async with connect(target, shows_log=True) as conn:

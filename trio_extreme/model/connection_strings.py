@@ -17,7 +17,8 @@ from trio_extreme.model.nodes import MODE_OF_ROLE
 from trio_extreme.model.urls import Parser, parse_url, read_flag, read_milliseconds, read_seeds
 
 FIRST_KEY = re.compile(r"\s*[A-Za-z][A-Za-z ]*=")
-_PAIR = re.compile(r"""\s*([A-Za-z ]+?)\s*=\s*("(?:[^"]|"")*"|'(?:[^']|'')*'|[^;]*?)\s*(?:;|$)""")
+# Possessive, so that a run of spaces is not divided in every possible way between neighbours.
+_PAIR = re.compile(r"""\s*+([A-Za-z ]++)\s*+=\s*+("(?:[^"]|"")*"|'(?:[^']|'')*'|[^;]*+)\s*+(?:;|$)""")
 _NO_LIMIT = ("-1", "2147483647")
 
 _NO_TIMEOUT = 1e9
@@ -40,7 +41,7 @@ def parse_connection_string(text: str) -> dict[str, Any]:
         if match is None:
             msg = "url: a connection string must be key=value;key=value; write a value that contains ; in quotes"
             raise InvalidArgument(msg)
-        key, value = match.groups()
+        key, value = map(str.rstrip, match.groups())
         if value[:1] in ("'", '"') and len(value) > 1:
             value = value[1:-1].replace(value[0] * 2, value[0])
         given[key.replace(" ", "").lower()] = key, value

@@ -11,12 +11,18 @@ from uuid import UUID
 
 from trio_extreme.errors import InvalidArgument
 from trio_extreme.model.events import Event, NewEvent, RecordedEvent
+from trio_extreme.model.json_errors import line_of
 
 # Keys that are printed but cannot be chosen: the server assigns them.
 _IGNORED = {"stream", "number", "created", "position", "link", "retry_count"}
 _IGNORED |= {"parked", "listener", "error", "reason", "added"}
 _KNOWN = {"type", "id", "is_json", "data", "data_text", "data_base64"}
 _KNOWN |= {"metadata", "metadata_text", "metadata_base64"}
+_HTTP_KEYS = {"eventid": "id", "eventtype": "type", "data": "data", "metadata": "metadata"}
+"""Our keys for those of the servers' HTTP interface, which ignores their case."""
+
+SCANNER = json.JSONDecoder(parse_int=len, parse_float=len, object_pairs_hook=len)
+"""Finds the end of a value, and keeps little of it in memory."""
 
 
 def dump(value: object) -> bytes:
@@ -119,8 +125,8 @@ def parse_event(text: str, default_type: str | None = None) -> ParsedEvent:
     JSON data and metadata keep their spelling, to the last digit and space.
     """
     members, texts = read_object(text)
-    if unknown := members.keys() - _KNOWN - _IGNORED:
-        raise InvalidArgument(f"unknown key {min(unknown)!r}; the known keys are {', '.join(sorted(_KNOWN))}")
+    if members.keys() - _KNOWN - _IGNORED:
+        members, texts = _from_http_format(members, texts)
     data, is_json_data = _bytes_of("data", members, texts)
     metadata, _ = _bytes_of("metadata", members, texts)
     type_ = members.get("type", default_type)
@@ -137,6 +143,32 @@ def parse_event(text: str, default_type: str | None = None) -> ParsedEvent:
     return ParsedEvent(NewEvent(type_, data, metadata, id=event_id, is_json=marked), members)
 
 
+def _from_http_format(members: dict[str, Any], texts: dict[str, str]) -> tuple[dict[str, Any], dict[str, str]]:
+    """Return an event in the format of the servers' HTTP interface with our keys. Raises `InvalidArgument`."""
+    if {"title", "author"} <= members.keys():
+        raise InvalidArgument(
+            "it is an Atom feed or one of its entries, which cannot be appended; `trio-extreme export` prints a stream "
+            "in a format that can"
+        )
+    is_http = any(key.lower() in ("eventid", "eventtype") for key in members)
+    ours: dict[str, Any] = {}
+    spellings: dict[str, str] = {}
+    for key, value in members.items():
+        name = _HTTP_KEYS.get(key.lower(), key) if is_http else key
+        if name not in _KNOWN | _IGNORED:
+            raise InvalidArgument(f"unknown key {key!r}; the known keys are {', '.join(sorted(_KNOWN))}")
+        if name in ours:
+            raise InvalidArgument(f"it has {key} and another key with the same meaning; use one of them")
+        ours[name], spellings[name] = value, texts[key]
+    for name in ("data", "metadata"):
+        # Servers store a string without its quotes, and as JSON if it holds an object or an array.
+        if isinstance(value := ours.get(name), str):
+            ours[f"{name}_text"] = ours.pop(name)
+            if name == "data":
+                ours.setdefault("is_json", value.lstrip().startswith(("{", "[")) and is_json(value))
+    return ours, spellings
+
+
 # Event numbers have fewer digits, and Python refuses to convert numbers with thousands of them.
 _DECODER = json.JSONDecoder(parse_constant=_refuse_constant, parse_int=lambda digits: int(digits[:40]))
 _BEFORE_KEY = re.compile(r"[\s{,]*(?=\")")
@@ -149,8 +181,11 @@ def read_object(text: str) -> tuple[dict[str, Any], dict[str, str]]:
         members = _DECODER.decode(text)
     except (ValueError, RecursionError) as error:
         msg = f"not JSON: {error}"
-        if isinstance(error, json.JSONDecodeError):
-            msg = f"not JSON: {error.msg} at {text[error.pos : error.pos + 20]!r}"
+        if text.startswith("<"):
+            msg = "not JSON, but XML, such as an Atom feed; `trio-extreme export` prints a stream as JSON"
+        elif isinstance(error, json.JSONDecodeError):
+            line = f" in line {line_of(error)}" if "\n" in text.strip() else ""
+            msg = f"not JSON: {error.msg.removesuffix(' at')}{line} at {text[error.pos : error.pos + 20]!r}"
         raise InvalidArgument(msg) from None
     if not isinstance(members, dict):
         raise InvalidArgument("not a JSON object with braces")
@@ -160,7 +195,7 @@ def read_object(text: str) -> tuple[dict[str, Any], dict[str, str]]:
         name, colon = _DECODER.raw_decode(text, key.end())
         value = _BEFORE_VALUE.match(text, colon)
         assert value is not None
-        _, at = _DECODER.raw_decode(text, value.end())
+        _, at = SCANNER.raw_decode(text, value.end())
         found[name] = text[value.end() : at]
     return members, found
 

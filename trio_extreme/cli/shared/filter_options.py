@@ -1,4 +1,4 @@
-"""`--filter-streams` and `--filter-types`: which events of `$all` the server sends."""
+"""`--filter-streams`, `--filter-types` and `--exclude-system`: which events of `$all` the server sends."""
 
 from __future__ import annotations
 
@@ -15,16 +15,27 @@ from trio_extreme.model.values import ALL
 
 _METAVAR = "PREFIX,...|/REGEX/"
 _HELP = "In $all, let the server choose by {}: by their beginnings, or by a regular expression."
+_USER_STREAMS = Filter.by_stream(regex=r"^[^\$]")
+"""By stream, as `export` chooses. The types of some events in system streams have no $, such as PersistentConfig1."""
 
 filter_options = combine(
     click.option("--filter-streams", metavar=_METAVAR, help=_HELP.format("stream names")),
     click.option("--filter-types", metavar=_METAVAR, help=_HELP.format("event types")),
 )
+exclude_system_option = click.option(
+    "--exclude-system", is_flag=True, help="In $all, leave out streams whose names begin with $."
+)
 
 
-def make_filter(stream: str, filter_streams: str | None, filter_types: str | None) -> Filter | None:
+def make_filter(
+    stream: str, filter_streams: str | None, filter_types: str | None, *, exclude_system: bool = False
+) -> Filter | None:
     """Return the filter that the options describe, if any. Raises `click.UsageError` for what no server can do."""
     text = filter_types if filter_streams is None else filter_streams
+    if exclude_system:
+        if stream != ALL or text is not None:
+            raise click.UsageError("--exclude-system is for '$all', without another filter; --types works with it.")
+        return _USER_STREAMS
     if text is None:
         return None
     if stream != ALL:

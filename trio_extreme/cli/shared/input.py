@@ -1,6 +1,7 @@
 """Reading JSON and other text from files and standard input, however it was saved.
 
 1. The encoding is UTF-8, UTF-16 or UTF-32, with or without a byte-order mark. Anything else is refused, never guessed.
+   The file may be gzipped.
 2. Events are JSON objects, one after another or in arrays. Each can span several lines.
 3. Events are returned as soon as they are complete, so a slow writer is not held back. Only one longer than `CHUNK`
    can wait for more input.
@@ -8,8 +9,6 @@
 
 from __future__ import annotations
 
-import codecs
-import io
 import json
 import os
 import re
@@ -23,28 +22,34 @@ from typing import NamedTuple, TypeVar
 import click
 import trio
 
+from trio_extreme.cli.shared.decoding import Decoder, Unpacker, is_gzip
 from trio_extreme.cli.shared.errors import FAILED, CommandFailed
+from trio_extreme.cli.shared.event_json import SCANNER
 from trio_extreme.cli.shared.output import clean, notice
 from trio_extreme.errors import InvalidArgument
+from trio_extreme.model.events import MAX_EVENT_SIZE
+from trio_extreme.model.json_errors import line_of
 
 T = TypeVar("T")
 STDIN = 0
 CHUNK = 256 * 1024
 MAX_SIZE = 64 * 1024 * 1024
 """Characters of a line or an event. No server accepts an event that needs more."""
+_LARGEST_STEP = 4 * 1024 * 1024
+"""Characters that are read between two checks of an event's size."""
 
-
-_SCANNER = json.JSONDecoder(parse_int=str, parse_float=str)
 _BETWEEN = re.compile(r"[\s,\ufeff]*")
-# A line end can only stand between tokens, where a space means the same.
-_LINE_END = re.compile(r"\s*\n\s*")
+# A line end can only stand between tokens, where a space means the same. Without the look behind, a run of spaces
+# would be searched again from each of them.
+_LINE_END = re.compile(r"(?<!\s)\s*\n\s*")
 
 
 class Item(NamedTuple):
-    """The text of a JSON object, and the line in which it begins, counted from 1."""
+    """The text of a JSON object, the line in which it begins, and the line to name if it is wrong."""
 
     line: int
     text: str
+    wrong_line: int
 
 
 async def confirm(question: str) -> None:
@@ -82,6 +87,8 @@ class Input:
         self.size = status.st_size if stat.S_ISREG((status := os.fstat(descriptor)).st_mode) else None
         self.bytes_read = 0
         self._descriptor = descriptor
+        self._unpacker: Unpacker | None = None
+        self._unpacked_bytes = 0
         self._decoder: Decoder | None = None
         self._has_ended = False
         # The text that was read, the offset of its unparsed rest, and the line of that offset.
@@ -96,7 +103,7 @@ class Input:
         pieces = []
         while not self._has_ended:
             pieces.append(await self._read())
-            if self.bytes_read > most:
+            if self._unpacked_bytes > most:
                 msg = f"{self._name} has more than {most:,} bytes, which no server accepts"
                 raise CommandFailed(msg, "the same command with less input")
         return "".join(pieces)
@@ -106,15 +113,16 @@ class Input:
     ) -> None:
         """Parse all JSON objects, and pass them to `handle` in batches of at most this size.
 
-        A wrong object raises `CommandFailed`, after those before it were handled. `hint` can mention its `{line}`.
+        A wrong object raises `CommandFailed`, after those before it were handled. `hint` can mention the `{line}`
+        in which it begins.
         """
         while items := await self._take(size):
             batch, failure = [], None
-            for line, text in items:
+            for line, text, wrong_line in items:
                 try:
                     batch.append(parse(text))
                 except InvalidArgument as error:
-                    failure = CommandFailed(f"line {line} of the input: {error}", hint.format(line=line))
+                    failure = CommandFailed(f"line {wrong_line} of the input: {error}", hint.format(line=line))
                     break
             if batch:
                 await handle(batch)
@@ -135,19 +143,25 @@ class Input:
             elif items or self._has_ended:
                 break
             else:
-                self._text, self._offset = self._text[self._offset :], 0
-                if len(self._text) > MAX_SIZE:
-                    msg = f"line {self._line} of {self._name} begins an event of more than {MAX_SIZE:,} characters"
-                    raise CommandFailed(msg, "the same command with one JSON object per line")
-                # Double a long text, so that its event is not parsed again and again.
-                pieces = [self._text, await self._read()]
-                while not self._has_ended and CHUNK < sum(map(len, pieces)) < 2 * len(self._text):
-                    pieces.append(await self._read())
-                self._text = "".join(pieces)
+                await self._read_more()
         if not items and self._array_line:
             msg = f"{self._name} is cut off: the JSON array that begins in line {self._array_line} has no end"
             raise CommandFailed(msg, "the same command with the whole text")
         return items
+
+    async def _read_more(self) -> None:
+        """Extend the text, whose unparsed rest is the beginning of one event at most."""
+        rest, self._offset = self._text[self._offset :], 0
+        if len(rest) > MAX_SIZE or _least_size(rest) > MAX_EVENT_SIZE:
+            size = f"{MAX_SIZE:,} characters" if len(rest) > MAX_SIZE else f"{MAX_EVENT_SIZE:,} bytes"
+            msg = f"line {self._line} of {self._name} begins an event of more than {size}, which no server accepts"
+            raise CommandFailed(msg, "the same command with smaller events, one JSON object per line")
+        # Double a long text, so that its event is not parsed again and again.
+        wanted = len(rest) + min(len(rest), _LARGEST_STEP)
+        pieces = [rest, await self._read()]
+        while not self._has_ended and CHUNK < sum(map(len, pieces)) < wanted:
+            pieces.append(await self._read())
+        self._text = "".join(pieces)
 
     def _next_item(self) -> Item | None:
         """Return the next object in the text that was read, or None if it has none that is complete."""
@@ -161,15 +175,18 @@ class Input:
             self._offset += 1
         if start == len(text):
             return None
+        wrong_line = self._line
         try:
-            _, end = _SCANNER.raw_decode(text, start)
+            _, end = SCANNER.raw_decode(text, start)
         except (json.JSONDecodeError, RecursionError) as error:
             # An error in the last line can mean that the rest has not been read yet.
             end = text.find("\n", getattr(error, "pos", start))
             if end < 0 and not self._has_ended:
                 return None
             end = len(text) if end < 0 else end
-        item = Item(self._line, _LINE_END.sub(" ", text[start:end]))
+            if isinstance(error, json.JSONDecodeError):
+                wrong_line += line_of(error, start) - 1
+        item = Item(self._line, _LINE_END.sub(" ", text[start:end]), wrong_line)
         self._skip_to(end)
         return item
 
@@ -179,29 +196,37 @@ class Input:
         return end
 
     async def _read(self) -> str:
-        chunk = await trio.to_thread.run_sync(os.read, self._descriptor, CHUNK, abandon_on_cancel=True)
-        self.bytes_read += len(chunk)
+        chunk = await self._read_unpacked()
+        self._unpacked_bytes += len(chunk)
         self._has_ended = not chunk
         self._decoder = self._decoder or Decoder(self._name, chunk)
         return self._decoder.decode(chunk, final=self._has_ended)
 
+    async def _read_unpacked(self) -> bytes:
+        if self._unpacker is None:
+            is_first = not self.bytes_read
+            chunk = await self._read_bytes()
+            if not (is_first and is_gzip(self._name, chunk)):
+                return chunk
+            self._unpacker = Unpacker(self._name)
+            self._unpacker.feed(chunk)
+        await trio.lowlevel.checkpoint()
+        while not (chunk := self._unpacker.take(CHUNK)):
+            if not (packed := await self._read_bytes()):
+                self._unpacker.check_end()
+                break
+            self._unpacker.feed(packed)
+        return chunk
 
-class Decoder:
-    """Decodes a text whose encoding follows from its first bytes. All line ends become line feeds."""
+    async def _read_bytes(self) -> bytes:
+        chunk = await trio.to_thread.run_sync(os.read, self._descriptor, CHUNK, abandon_on_cancel=True)
+        self.bytes_read += len(chunk)
+        return chunk
 
-    def __init__(self, name: str, start: bytes) -> None:
-        self._name = name
-        decoder = codecs.getincrementaldecoder(json.detect_encoding(start))()
-        self._decoder = io.IncrementalNewlineDecoder(decoder, translate=True)
-        self._line = 1
 
-    def decode(self, chunk: bytes, *, final: bool = True) -> str:
-        """Return the text of the next bytes. Raises `CommandFailed` if they are in another encoding."""
-        try:
-            text: str = self._decoder.decode(chunk, final=final)
-        except UnicodeDecodeError as error:
-            line = self._line + error.object.count(b"\n", 0, error.start)
-            msg = f"line {line} of {self._name} is not {error.encoding.upper()}: {error.reason}"
-            raise CommandFailed(msg, "the same command after saving it as UTF-8") from None
-        self._line += text.count("\n")
-        return text
+def _least_size(text: str) -> int:
+    """Return how many bytes an event has at least if this is a part of its JSON, without parsing it.
+
+    White space may be layout, an escape of six characters may be one byte, and the rest may be base64.
+    """
+    return (len(text) - sum(map(text.count, " \t\n")) - 5 * text.count("\\")) * 3 // 4
