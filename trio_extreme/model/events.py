@@ -12,11 +12,14 @@ import os
 from collections.abc import Callable, Iterator, Sequence
 from datetime import UTC, datetime, timedelta
 from operator import eq
-from typing import Any, Final, Protocol, Self, TypeVar, overload
+from typing import Any, Final, Protocol, Self, TypeVar, cast, overload
 from uuid import UUID
 
 from trio_extreme.errors import InvalidArgument, ProtocolError, refuse
+from trio_extreme.model.bodies import converter, to_json_value
 from trio_extreme.model.values import Position, utf8_size
+
+T = TypeVar("T")
 
 MAX_EVENT_SIZE = 16 * 1024 * 1024 - 10_000
 """The servers' limit for data, metadata and two bytes for each character of the type (docs/protocol.md, 3.1)."""
@@ -96,6 +99,15 @@ class NewEvent:
         """
         extra = b"" if metadata is None else _to_json("metadata", metadata, default)
         return cls(type, _to_json("data", data, default), extra, id=id, is_json=True)
+
+    @classmethod
+    def of(cls, body: object, metadata: object = None, *, type: str | None = None, id: UUID | None = None) -> NewEvent:
+        """Return an event whose data is a dataclass or pydantic model as JSON. It needs the extra `pydantic`.
+
+        The event's type is the name of the class unless you give `type`. Raises `InvalidArgument` for any other object,
+        and for a field whose value does not have the declared type.
+        """
+        return cls.json(body.__class__.__name__ if type is None else type, to_json_value(body), metadata, id=id)
 
     @classmethod
     def link(cls, event: RecordedEvent, *, id: UUID | None = None) -> NewEvent:
@@ -223,6 +235,13 @@ class RecordedEvent:
             msg = f"the data of event {self.number} of stream {self.stream!r} is nested too deeply"
             raise ValueError(msg) from None
 
+    def parse(self, cls: Callable[..., T]) -> T:
+        """Return the data as an instance of a dataclass or pydantic model. It needs the extra `pydantic`.
+
+        Raises `ValueError` (pydantic's `ValidationError`) if the data does not fit. The event's type is not checked.
+        """
+        return cast("T", converter("cls", cls).validate_json(self.data))
+
     def __eq__(self, other: object) -> bool:
         if not isinstance(other, RecordedEvent):
             return NotImplemented
@@ -246,7 +265,8 @@ class Event(RecordedEvent):
     `resolved` is False.
     """
 
-    __slots__ = ("_resolved",)
+    # `body` is set only in a `TypedEvent`.
+    __slots__ = ("_resolved", "body")
 
     def __init__(self, resolved: Resolved) -> None:
         record = resolved.event
