@@ -63,10 +63,6 @@ async def test_a_plain_function_may_return_an_awaitable(conn, seen):
     assert seen.checkpoints == [0, 0, 0]
 
 
-def plain_function(event):
-    raise KeyError(event)
-
-
 def generator(event):
     yield event
 
@@ -75,9 +71,7 @@ async def async_generator(event):  # noqa: ASYNC900 - an invalid handler
     yield event
 
 
-@pytest.mark.parametrize(
-    "handler", [plain_function, partial(plain_function, 1), generator, async_generator, None, "handle"]
-)
+@pytest.mark.parametrize("handler", [generator, partial(generator, 1), async_generator, None, "handle"])
 async def test_a_handler_that_cannot_be_awaited_is_refused(conn, handler):
     calls = [
         partial(listen, conn, handler),

@@ -12,7 +12,7 @@ import trio
 from trio_extreme.client.connection import Connection
 from trio_extreme.errors import ConnectionLost, DropReason, NotMaster, NotReady, OperationTimedOut, SubscriptionDropped
 from trio_extreme.listeners.delivery import RETRY_DELAY, logger
-from trio_extreme.listeners.handlers import STOP, check_handler
+from trio_extreme.listeners.handlers import STOP, check_awaitable, check_handler
 from trio_extreme.model.notices import Notice, Reconnected
 from trio_extreme.model.values import ALL, Credentials
 from trio_extreme.operations import validation
@@ -104,11 +104,15 @@ class FanoutListener:
                 logger.warning("the listener to %r was interrupted: events may be missing", self._stream)
                 await self._report_gap()
             elif not isinstance(item, Notice):
-                if await self._handle(item) is STOP:
+                handling = self._handle(item)
+                check_awaitable(handling, self._handle)
+                if await handling is STOP:
                     return True
                 self._handled += 1
 
     async def _report_gap(self) -> None:
         await trio.lowlevel.checkpoint()
         if self._gap is not None:
-            await self._gap()
+            reporting = self._gap()
+            check_awaitable(reporting, self._gap, "gap")
+            await reporting

@@ -2,22 +2,21 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
-from dis import get_instructions
 from enum import Enum
-from inspect import isasyncgenfunction, iscoroutinefunction, isfunction, isgeneratorfunction, ismethod, signature
-from itertools import pairwise
+from inspect import isasyncgenfunction, isawaitable, isgeneratorfunction, signature
 from typing import Any, Final, TypeAlias, TypeVar, cast
 
 from trio_extreme.errors import InvalidArgument, refuse
-from trio_extreme.listeners.sqlite_checkpoints import SqliteTransaction
+from trio_extreme.listeners.typed import with_body
+from trio_extreme.model.bodies import converter
 from trio_extreme.model.events import Event
 from trio_extreme.model.values import check_integer
 from trio_extreme.operations import validation
 
-Handler: TypeAlias = Callable[[Any], Awaitable[object]] | Callable[[Any, SqliteTransaction], Awaitable[object]]
-"""`handle(event)`, or `handle(event, db)` with `SqliteCheckpoints`. With `batch=` it gets a list of events."""
+Handler: TypeAlias = Callable[[Any], Awaitable[object]] | Callable[[Any, Any], Awaitable[object]]
+"""`handle(event)`, or `handle(event, db)` with a transactional store. With `batch=` it gets a list of events."""
 
 H = TypeVar("H", bound=Callable[..., Awaitable[object]])
 
@@ -32,31 +31,39 @@ STOP: Final = Sign.STOP
 """A handler returns this to end its listener. Its event, or list of events, counts as not handled."""
 
 
+class UnusableHandler(InvalidArgument):
+    """A handler would fail for every event. It ends a listener whatever `on_error` says."""
+
+
 class Handlers:
     """A handler that calls a function for each event type: `@handlers.on("PersonCreated")`.
 
-    Events of other types count as handled, unless there is an `@handlers.otherwise`.
+    With a dataclass or pydantic model, `@handlers.on(PersonCreated)`, the function gets a `TypedEvent`. Events of other
+    types count as handled, unless there is an `@handlers.otherwise`.
     """
 
     def __init__(self) -> None:
-        self._by_type: dict[str, Callable[..., Awaitable[object]]] = {}
-        self._otherwise: Callable[..., Awaitable[object]] = _ignore
+        # For each event type its function, and the class of its body if it is typed.
+        self._by_type: dict[str, tuple[Callable[..., Awaitable[object]], type | None]] = {}
+        self._otherwise: tuple[Callable[..., Awaitable[object]], None] = _ignore, None
 
     def __repr__(self) -> str:
         return f"<Handlers of {', '.join(self._by_type) or 'nothing'}>"
 
-    def on(self, *types: str) -> Callable[[H], H]:
-        """Return a decorator that registers a function for these event types. Each type has one handler."""
-        for type_ in types:
-            if type_ in self._by_type:
-                raise InvalidArgument(f"type {type_!r} has a handler already; call one handler from the other")
-        if not types:
-            msg = 'name at least one event type: @handlers.on("PersonCreated"), or use @handlers.otherwise for the rest'
-            raise InvalidArgument(msg)
+    def on(self, *types: str | type, type: str | None = None) -> Callable[[H], H]:
+        """Return a decorator that registers a function for these event types. Each type has one handler.
+
+        A class stands for the event type of its name, or for `type` if you give that. It needs the extra `pydantic`.
+        If an event's data does not fit the class, that counts as an error of the handler.
+        """
+        classes = _classes_by_type(types, type)
+        for name in classes:
+            if name in self._by_type:
+                raise InvalidArgument(f"type {name!r} has a handler already; call one handler from the other")
 
         def register(handler: H) -> H:
             check_handler(handler, "handler")
-            self._by_type.update(dict.fromkeys(types, handler))
+            self._by_type.update({name: (handler, cls) for name, cls in classes.items()})
             return handler
 
         return register
@@ -64,43 +71,81 @@ class Handlers:
     def otherwise(self, handler: H) -> H:
         """Register a function for events of all other types. It is a decorator."""
         check_handler(handler, "handler")
-        self._otherwise = handler
+        self._otherwise = handler, None
         return handler
 
     def __call__(self, event: Event, *more: Any) -> Awaitable[object]:
         """Handle one event."""
-        return self._by_type.get(event.type, self._otherwise)(event, *more)
+        handler, cls = self._by_type.get(event.type, self._otherwise)
+        try:
+            result = handler(event if cls is None else with_body(event, cls), *more)
+        except TypeError:
+            # It may have been registered after the listener checked its handlers.
+            check_parameters(handler, "event", *["db"] * len(more))
+            raise
+        check_awaitable(result, handler, "handler")
+        return result
+
+
+def _classes_by_type(types: Sequence[object], name: str | None) -> dict[str, type | None]:
+    """Check the arguments of `Handlers.on`, and return each event type with its class, if it has one."""
+    if not types:
+        msg = 'name at least one event type: @handlers.on("PersonCreated"), or use @handlers.otherwise for the rest'
+        raise InvalidArgument(msg)
+    if name is not None:
+        if not isinstance(name, str) or not name:
+            refuse("type", "a non-empty string", name)
+        if len(types) > 1 or not isinstance(types[0], type):
+            raise InvalidArgument(f"type={name!r} names the events of one class: @handlers.on(Placed, type={name!r})")
+    classes: dict[str, type | None] = {}
+    for given in types:
+        if isinstance(given, str):
+            classes.setdefault(given, None)
+        elif isinstance(given, type):
+            converter("types", given)
+            if classes.get(given.__name__) not in (None, given):
+                raise InvalidArgument(
+                    f"types: two classes are named {given.__name__}; register each with its own type="
+                )
+            classes[name or given.__name__] = given
+        else:
+            msg = f'types must be names or classes, in brackets as in @handlers.on("PersonCreated"), not {given!r}'
+            raise InvalidArgument(msg)
+    return classes
 
 
 def check_parameters(handler: Callable[..., object], *names: str) -> None:
-    """Raise `InvalidArgument` unless a handler accepts one positional argument for each name."""
+    """Raise `UnusableHandler` unless a handler, or each in `Handlers`, takes one positional argument per name."""
+    # A subclass with a `__call__` of its own may pass other arguments.
+    if isinstance(handler, Handlers) and type(handler).__call__ is Handlers.__call__:
+        for function, _ in (*handler._by_type.values(), handler._otherwise):  # noqa: SLF001 - no part of the interface
+            check_parameters(function, *names)
     try:
         signature(handler, follow_wrapped=False).bind(*names)
     except TypeError as error:
-        msg = f"handle must take ({', '.join(names)}) with this checkpoint store; {handler!r} does not: {error}"
-        raise InvalidArgument(msg) from None
+        msg = f"handle must take ({', '.join(names)}) in this listener; {handler!r} does not: {error}"
+        raise UnusableHandler(msg) from None
     except ValueError:
         # Some built-in callables have no signature.
         return
 
 
-def check_handler(handler: Callable[..., object], argument: str = "handle") -> None:
-    """Raise `InvalidArgument` for a handler that cannot be awaited.
+def check_handler(handler: object, argument: str = "handle") -> None:
+    """Raise `InvalidArgument` for a handler that can never be awaited.
 
-    A plain function may return an awaitable, as a lambda that calls a coroutine function does. It is refused if each of
-    its `return` statements returns a constant, or if it has none.
+    A plain function passes, because it may return an awaitable. `check_awaitable` finds out when it was called.
     """
-    function = getattr(handler, "func", handler)
-    problem = None if callable(handler) else "is not callable"
-    if isgeneratorfunction(function) or isasyncgenfunction(function):
-        problem = "is a generator function"
-    elif (isfunction(function) or ismethod(function)) and not iscoroutinefunction(function):
-        instructions = [instruction.opname for instruction in get_instructions(function)]
-        returned = {before for before, opname in pairwise(instructions) if opname == "RETURN_VALUE"}
-        if returned <= {"LOAD_CONST"}:
-            problem = "is a plain function: write async def"
-    if problem is not None:
-        raise InvalidArgument(f"{argument} must be a coroutine function; {handler!r} {problem}")
+    if not callable(handler):
+        raise InvalidArgument(f"{argument} must be a coroutine function; {handler!r} is not callable")
+    if isgeneratorfunction(handler) or isasyncgenfunction(handler):
+        raise InvalidArgument(f"{argument} must be a coroutine function; {handler!r} is a generator function")
+
+
+def check_awaitable(result: object, handler: object, argument: str = "handle") -> None:
+    """Raise `UnusableHandler` unless the result of calling a handler can be awaited."""
+    if not isawaitable(result):
+        msg = f"{argument} must be a coroutine function; {handler!r} returned {type(result).__name__}: write async def"
+        raise UnusableHandler(msg) from None
 
 
 async def _ignore(*_: object) -> None:  # noqa: ASYNC910 - the listener lets other tasks run
@@ -122,13 +167,14 @@ class Park:
     """Append a link to the event to `stream` and continue with the next.
 
     The link's metadata is JSON with the fields `listener`, `error` (its type) and `reason` (its text, which may quote
-    the event's data).
+    the event's data). Only a `GroupListener` accepts `Park()` without a stream: the group parks the event.
     """
 
-    stream: str
+    stream: str | None = None
 
     def __post_init__(self) -> None:
-        validation.check_stream(self.stream)
+        if self.stream is not None:
+            validation.check_stream(self.stream)
 
 
 @dataclass(frozen=True, slots=True)

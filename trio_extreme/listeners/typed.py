@@ -1,0 +1,39 @@
+"""The events that `Handlers` gives to a function that was registered for a class."""
+
+from __future__ import annotations
+
+from copy import copy
+from functools import cache
+from typing import Any, Generic, TypeVar
+
+from trio_extreme.model.events import Event
+
+T = TypeVar("T")
+
+
+class TypedEvent(Event, Generic[T]):
+    """An event with its data as an object: `async def placed(event: TypedEvent[OrderPlaced])`.
+
+    It is also an instance of the class that the event had, so that of a group can be acked.
+    """
+
+    __slots__ = ()
+
+    #: The data, as an instance of the class that the handler was registered for.
+    body: T
+
+
+def with_body(event: Event, cls: type[T]) -> TypedEvent[T]:
+    """Return a copy of an event that has a `body`. Raises `ValueError` if the data does not fit the class."""
+    # A copy, because other handlers may get the same event with another class.
+    typed: Any = copy(event)
+    if not isinstance(event, TypedEvent):
+        typed.__class__ = _typed_class(typed.__class__)
+    typed.body = event.parse(cls)
+    return typed  # type: ignore[no-any-return]
+
+
+@cache
+def _typed_class(event_class: type) -> type:
+    bases = (TypedEvent,) if event_class is Event else (event_class, TypedEvent)
+    return type(event_class.__name__, bases, {"__slots__": ()})
