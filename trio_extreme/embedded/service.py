@@ -1,6 +1,7 @@
 """Authenticates each frame and passes it to its handler, without I/O (docs/protocol.md, 1.2 and 1.3).
 
-Requests are answered at once and in order. Clients must not rely on that: real servers answer out of order.
+Requests are answered at once and in order, except the changes in `Client.unchecked`. Clients must not rely on that:
+real servers answer out of order.
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ from trio_extreme.embedded.cluster.states import State
 from trio_extreme.embedded.groups.requests import Groups
 from trio_extreme.embedded.projections.projections import Projections
 from trio_extreme.embedded.requests.accounts import StoredAccounts
-from trio_extreme.embedded.requests.acl import NO_TOKENS, Identity, User, authenticate
+from trio_extreme.embedded.requests.acl import ADMINS, NO_TOKENS, Identity, User, authenticate
 from trio_extreme.embedded.requests.clients import COMPLETED, Client, NeverAnswered, Refusal, Request, require
 from trio_extreme.embedded.requests.reading import Reads
 from trio_extreme.embedded.requests.scavenging import Scavenging
@@ -33,7 +34,8 @@ logger = logging.getLogger("trio_extreme.embedded")
 _TRUSTED_WRITE = 0x02
 _KNOWN_VERSIONS = (0, 1)
 _TRANSACTIONS = (Command.TRANSACTION_START, Command.TRANSACTION_WRITE, Command.TRANSACTION_COMMIT)
-_WRITES = (Command.WRITE_EVENTS, Command.DELETE_STREAM, *_TRANSACTIONS)
+CHANGES = (Command.WRITE_EVENTS, Command.DELETE_STREAM)
+_WRITES = (*CHANGES, *_TRANSACTIONS)
 _UNANSWERED = {COMPLETED[command] for command in _WRITES} | {Command.NOT_HANDLED}
 """Nodes send these to each other when they forward requests. From a client they are ignored."""
 _NAMES: dict[int, str] = {command: command.name.title().replace("_", "") for command in Command}
@@ -114,6 +116,8 @@ class Service:
         self.startup: Startup | None = None
         #: Its state once it is ready. A single node is its own master.
         self.role = State.MASTER
+        #: True if it keeps the order of everybody's changes, like a server that checks no rights.
+        self.is_insecure = False
         #: False in a new cluster, until a master has created them.
         self.has_users = True
         #: In a cluster: returns True if this node should serve a request, and otherwise forwards or refuses it.
@@ -186,6 +190,10 @@ class Service:
         """Handle a request that another node of the cluster has forwarded."""
         client, correlation, _, command, _ = request
         self._try(client, command, correlation, lambda: self._handlers[command](request))
+
+    def receive_checked(self, request: Request) -> None:
+        """Handle a request from `Client.unchecked`."""
+        self._try(request.client, request.command, request.correlation, lambda: self._serve(request))
 
     def perform_unanswered(self, request: Request) -> None:
         """Handle a request whose client was told that it timed out."""
@@ -268,8 +276,19 @@ class Service:
                     return
                 if now < self.startup.groupless and command in ABOUT_GROUPS:
                     return
-            if self.admits is None or not self._is_ready or self.admits(request):
-                self._handlers[command](request)
+            if command in CHANGES and client.unchecked is not None and self._looks_up_rights(identity):
+                client.unchecked.append(request)
+            else:
+                self._serve(request)
+
+    def _looks_up_rights(self, identity: Identity | None) -> bool:
+        """Return whether servers look up this user's rights for each request on its own, which loses their order."""
+        is_admin = identity is not None and ADMINS in identity.roles
+        return self.store.version.checks_access_first and not (is_admin or self.is_insecure)
+
+    def _serve(self, request: Request) -> None:
+        if self.admits is None or not self._is_ready or self.admits(request):
+            self._handlers[request.command](request)
 
     def _authenticate(self, client: Client, correlation: bytes, credentials: Credentials | None) -> None:
         if credentials is None:

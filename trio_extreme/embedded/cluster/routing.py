@@ -112,7 +112,7 @@ class Router:
                 master.committer.call_when_durable(lambda: self._after(LATENCY, partial(answer, frame)))
 
             # The master encodes its reply for the client.
-            relay = Client(master.node.store.version, send_back, lambda: None)
+            relay = Client(master.node.store.version, send_back, lambda: None, is_call=request.client.is_call)
             relay.protocol_version = request.client.protocol_version
             relayed = request._replace(client=relay)
             if master.service.admits is not None and master.service.admits(relayed):

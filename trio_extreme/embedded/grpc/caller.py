@@ -26,10 +26,8 @@ _CORRELATION = UUID(int=1).bytes
 class Caller(Client):
     """Makes the requests of one call, and keeps the answers and events until they are taken."""
 
-    is_call = True
-
     def __init__(self, core: Core, call: Call) -> None:
-        super().__init__(core.store.version, self._take_frame, call.cut_connection)
+        super().__init__(core.store.version, self._take_frame, call.cut_connection, is_call=True)
         self.protocol_version = 1
         self.name = call.headers.get("connection-name", "<unknown>")
         # The attributes of `FaultyConnection`.
@@ -45,7 +43,7 @@ class Caller(Client):
 
     def ask(self, command: Command, message: Any) -> None:
         """Let the node carry out a request, or the one that leads its cluster."""
-        if "require_master" in message.DESCRIPTOR.fields_by_name:
+        if hasattr(message, "DESCRIPTOR") and "require_master" in message.DESCRIPTOR.fields_by_name:
             message.require_master = self._requires_leader
         if request := self._admit(command, message):
             self._core.service.perform(request)

@@ -19,6 +19,9 @@ from trio_extreme.embedded.web.node_pages import NodeInfo
 from trio_extreme.grpc.calls import CallFailed, Status
 from trio_extreme.model.values import Credentials
 
+_HEAD_STARTS = (1, 1, 4, 16)
+"""Turns of the scheduler for which a change waits. Seconds would stop a test whose mock clock does not advance."""
+
 
 @dataclass
 class Core:
@@ -63,6 +66,11 @@ class Core:
         if identity is None or not self.service.has_users:
             raise CallFailed(Status.UNAUTHENTICATED, "Unauthenticated")
         return identity
+
+    async def let_others_overtake(self) -> None:
+        """Wait for a random moment before a change, because servers keep no order between calls."""
+        for _ in range(self.random.choice(_HEAD_STARTS)):
+            await self.injector.wait_unpaused()
 
     def restart_groups(self) -> None:
         """Reload all groups from storage, and drop their consumers."""

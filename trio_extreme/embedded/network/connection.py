@@ -4,6 +4,7 @@ Rule 1: only the writer sends, so a slow client blocks nothing but its own write
 Rule 2: queueing never waits. A client that does not read is disconnected at the send limit. Real servers send while
 they queue, so the writer gets a turn before the limit applies.
 Rule 3: frames that follow a write are held back until that write is on disk. Heartbeats are not.
+Rule 4: changes that arrive together are carried out in a random order, unless their user is an admin.
 """
 
 from __future__ import annotations
@@ -16,8 +17,8 @@ from random import Random
 import trio
 
 from trio_extreme.embedded.network.fault_injection import FaultInjector
-from trio_extreme.embedded.requests.clients import Client
-from trio_extreme.embedded.service import Service
+from trio_extreme.embedded.requests.clients import Client, Request
+from trio_extreme.embedded.service import CHANGES, Service
 from trio_extreme.embedded.storage.committer import Committer
 from trio_extreme.embedded.storage.storage import StorageError
 from trio_extreme.embedded.web.node_pages import Traffic
@@ -59,7 +60,8 @@ class Connection:
     def __init__(
         self, service: Service, stream: trio.abc.Stream, random: Random, injector: FaultInjector, committer: Committer
     ) -> None:
-        self.client = Client(service.store.version, self._send, self.hang_up)
+        self._unchecked: list[Request] = []
+        self.client = Client(service.store.version, self._send, self.hang_up, unchecked=self._unchecked)
         #: The request that is being answered.
         self.asked: Frame | None = None
         #: True once requests are ignored.
@@ -153,16 +155,31 @@ class Connection:
             self.cut()
 
     async def _answer(self, frames: Sequence[Frame]) -> None:  # noqa: ASYNC910 - the reader waits for the socket next
+        unchecked = self._unchecked
         for index, frame in enumerate(frames, 1):
+            if unchecked and frame[0] not in CHANGES:
+                self._finish_checks()
             if self.hanging_up:
                 return  # noqa: ASYNC910 - as above
             self.asked = frame
             self._service.receive(self.client, frame)
             self.asked = None
+            if unchecked and (index == len(frames) or index % _YIELD_AFTER == 0):
+                self._finish_checks()
             if self._unsent + self._held_size > _PIECE or self._committer.is_overloaded:
                 await self._apply_back_pressure()
             elif index % _YIELD_AFTER == 0:
                 await self._injector.wait_unpaused()
+
+    def _finish_checks(self) -> None:
+        """Carry out the changes that have waited for the check of their rights."""
+        unchecked = self._unchecked
+        self._random.shuffle(unchecked)
+        while unchecked and not self.hanging_up:
+            request = unchecked.pop()
+            self.asked = (request.command, 0, request.correlation, b"")
+            self._service.receive_checked(request)
+        self.asked = None
 
     async def _apply_back_pressure(self) -> None:  # noqa: ASYNC910 - only waits if frames are queued
         """Wait for the disk, to bound memory, and then yield to the writer while it makes progress.

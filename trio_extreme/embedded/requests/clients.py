@@ -35,6 +35,10 @@ class Client:
     identity: Identity | None = None
     #: By the correlation id of the subscribe request.
     subscriptions: dict[bytes, Any] = field(default_factory=dict)
+    #: True for a gRPC call.
+    is_call: bool = False
+    #: For a TCP connection: the changes that wait for the check of their rights, and may overtake each other.
+    unchecked: list[Request] | None = None
 
     def __repr__(self) -> str:
         return f"<Client {self.name!r}, version {self.protocol_version}>"

@@ -11,6 +11,7 @@ from typing import TypeAlias
 
 from trio_extreme.embedded.requests.acl import is_allowed
 from trio_extreme.embedded.requests.clients import Refusal, Request, require
+from trio_extreme.embedded.requests.several import AppendToSeveral
 from trio_extreme.embedded.requests.subscriptions import Hub
 from trio_extreme.embedded.storage.metadata import META, Right
 from trio_extreme.embedded.storage.records import WIDE_TOMBSTONE, Record
@@ -43,6 +44,9 @@ class Writes:
         self._hub = hub
 
     def append(self, request: Request) -> None:
+        if isinstance(request.message, AppendToSeveral):
+            request.message.carry_out(request, self._store, self._hub)
+            return
         message: schema.WriteEvents = request.message
         stream, expected = message.event_stream_id, message.expected_version
         _check_stream(stream)
@@ -66,7 +70,8 @@ class Writes:
         message: schema.DeleteStream = request.message
         stream, expected = message.event_stream_id, message.expected_version
         require(stream != "", "the stream's name is empty")
-        require(expected >= ANY, f"expected version {expected}")
+        is_valid = expected >= ANY or (expected == STREAM_EXISTS and request.client.is_call)
+        require(is_valid, f"expected version {expected}")
         allowed = is_allowed(self._store, request.identity, Right.DELETE, stream)
         outcome = self._store.delete(stream, expected, hard=message.hard_delete) if allowed else _DENIED
         position = _NOWHERE if isinstance(outcome, Refused) else outcome.position
