@@ -26,6 +26,7 @@ from trio_extreme.embedded.network.scheduler import Scheduler
 from trio_extreme.embedded.service import Service, Startup
 from trio_extreme.embedded.web.connections import HttpConnections
 from trio_extreme.errors import InvalidArgument
+from trio_extreme.grpc.messages import METHODS
 from trio_extreme.wire.commands import Command, command_name
 from trio_extreme.wire.framing import Frame
 
@@ -179,6 +180,30 @@ class Faults:
             connection.hang_up()
 
         self._injector.treat_next(self._all if each else [None], cut)
+
+    def go_away(self) -> None:
+        """Send a graceful GOAWAY on every gRPC connection, like a proxy that reloads.
+
+        Calls that have arrived go on, later ones are ignored, and each connection closes after its last call. New
+        connections are accepted.
+        """
+        self._record("go_away", f"{len(self._http.grpc)} over gRPC")
+        for connection in self._http.grpc:
+            connection.go_away()
+
+    def reset_call(self, method: str | None = None) -> None:
+        """Reset one open gRPC call, like a proxy whose timeout has passed. Its connection and the other calls go on.
+
+        The call is chosen at random, from those of `method` (such as "Streams/Read") if that is given. If there is
+        none, nothing happens.
+        """
+        _check(method is None or method in METHODS, f"method: must be like 'Streams/BatchAppend', not {method!r}")
+        calls = [call for each in self._http.grpc for call in each.open_calls() if method in (None, call[0])]
+        self._record("reset_call", f"one of {len(calls)} calls")
+        if calls:
+            name, reset = self._random.choice(calls)
+            self._record("reset_call", f"hit: {name}")
+            reset()
 
     def refuse(self, seconds: float | None = None) -> Lasting:
         """Refuse new connections, and keep the open ones.
