@@ -8,15 +8,30 @@ from __future__ import annotations
 
 import re
 import ssl
+import warnings
+from math import inf
 from typing import Any
 from urllib.parse import parse_qsl, unquote
 
-from trio_extreme.errors import InvalidArgument
-from trio_extreme.model.urls import Parser, check_user, convert, read_flag, read_milliseconds, read_seeds, suggest
+from trio_extreme.errors import InvalidArgument, refuse
+from trio_extreme.model.urls import (
+    Parser,
+    StatedSeconds,
+    check_user,
+    convert,
+    read_flag,
+    read_milliseconds,
+    read_seeds,
+    suggest,
+)
 
-_URL = re.compile(r"(esdb|kurrent|kurrentdb)(\+discover)?://(?:([^/?#]*)@)?([^/?#@]*)/?(?:\?([^#]*))?", re.IGNORECASE)
-GRPC_SCHEME = re.compile(r"(esdb|kurrent|kurrentdb)(\+discover)?:", re.IGNORECASE)
+_SCHEME = r"(esdb|kdb|kurrent|kurrentdb)(\+discover)?:"
+_URL = re.compile(_SCHEME + r"//(?:([^/?#]*)@)?([^/?#@]*)/?(?:\?([^#]*))?", re.IGNORECASE)
+GRPC_SCHEME = re.compile(_SCHEME, re.IGNORECASE)
 _MODES = {"leader": "write", "follower": "read", "readonlyreplica": "read", "random": "any"}
+_FEW_MILLISECONDS = 300
+_MANY_SECONDS = 100
+"""Times beyond these two were probably written for a client that counts in the other unit."""
 
 
 # The setting for each option, its parser, and what its value must be.
@@ -30,7 +45,7 @@ _OPTIONS: dict[str, tuple[str, Parser, str]] = {
     "nodePreference": ("mode", lambda text: _MODES[text.lower()], "leader, follower, readOnlyReplica or random"),
     "maxDiscoverAttempts": ("first_attempts", int, "a whole number"),
     "discoveryInterval": ("reconnect_delay", read_milliseconds, "milliseconds"),
-    "gossipTimeout": ("gossip_timeout", float, "seconds"),
+    "gossipTimeout": ("gossip_timeout", StatedSeconds, "seconds"),
     "defaultDeadline": ("operation_timeout", read_milliseconds, "milliseconds"),
     "keepAliveInterval": ("heartbeat_interval", read_milliseconds, "milliseconds"),
     "keepAliveTimeout": ("heartbeat_timeout", read_milliseconds, "milliseconds"),
@@ -58,7 +73,8 @@ def parse_grpc_url(url: str) -> dict[str, Any]:
         # With -1 the official clients turn heartbeats off. Ours stay on, because reconnecting depends on them.
         if not (name.startswith("keepAlive") and text == "-1"):
             setting, parse, wanted = _OPTIONS[name]
-            found[setting] = convert(f"url: {name}", text, parse, wanted)
+            found[setting] = convert(f"url: {key}", text, parse, wanted)
+            _check_time(name, key, found[setting])
     found |= {"grpc": True, "tls": _make_tls(found)}
     if user is not None:
         check_user(user)
@@ -71,6 +87,23 @@ def parse_grpc_url(url: str) -> dict[str, Any]:
     if discovers:
         return found | {"cluster_dns": host, "gossip_port": port}
     return found | {"host": host, "port": port, "http_port": port}
+
+
+def _check_time(name: str, written: str, value: Any) -> None:
+    """Refuse an impossible time, and warn about an unlikely one, under the name that the address has for it."""
+    if name == "gossipTimeout":
+        if not 0 < value < inf:
+            refuse(f"url: {written}", "a number of seconds above 0", float(value))
+        if value > _MANY_SECONDS:
+            advice = f"it is in seconds; if you meant milliseconds, write {written}={value / 1000:g}"
+            warnings.warn(f"{written}={value:g}: {advice}", stacklevel=5)
+    elif name in ("defaultDeadline", "keepAliveInterval", "keepAliveTimeout"):
+        number = round(value * 1000)
+        if number < 1:
+            refuse(f"url: {written}", "a number of milliseconds from 1 up", number)
+        if number <= _FEW_MILLISECONDS:
+            advice = f"it is in milliseconds; if you meant seconds, write {written}={number * 1000}"
+            warnings.warn(f"{written}={number}: {advice}", stacklevel=5)
 
 
 def _make_tls(found: dict[str, Any]) -> bool | ssl.SSLContext | None:

@@ -121,8 +121,12 @@ def read_flag(text: str) -> bool:
     return {"true": True, "false": False}[text.lower()]
 
 
+class StatedSeconds(float):
+    """A time from an option with a unit of its own. `Settings` does not suspect it of being milliseconds."""
+
+
 def read_milliseconds(text: str) -> float:
-    return int(text) / 1000
+    return StatedSeconds(int(text) / 1000)
 
 
 def check_user(user: str) -> None:
