@@ -145,3 +145,40 @@ def test_a_page_that_stays_open_keeps_only_the_newest_rows(page, server):
         append(server, "people", *[NewEvent("Born") for _ in range(48)])
         expect(page.locator("summary").first).to_contain_text(f"#{last}")
     expect(page.locator("summary")).to_have_count(500)
+
+
+def test_the_page_names_its_server(page, server):
+    open_view(page, server, "streams")
+    address = f"127.0.0.1:{server['port']}"
+    expect(page.get_by_role("navigation")).to_contain_text(address)
+    expect(page).to_have_title(f"{address} · Event Store")
+
+
+def test_an_event_has_labels_and_links_only_to_its_neighbours(page, server):
+    append(server, "people", NewEvent("Born"), NewEvent.json("Moved", {}, metadata={"by": "anna"}))
+    open_view(page, server, "event?name=people&number=0")
+    expect(page.locator(".steps a")).to_have_text(["later →"])
+    page.get_by_role("link", name="later").click()
+    expect(page.locator(".steps a")).to_have_text(["← earlier"])
+    expect(page.locator("h3")).to_have_text(["Data", "Metadata"])
+
+
+@pytest.mark.parametrize("width", [375, 1280])
+def test_long_names_do_not_widen_the_page(page, server, width):
+    name = "x" * 300
+    append(server, name, NewEvent.json(name, {}, metadata={"$correlationId": "c-1"}))
+    page.set_viewport_size({"width": width, "height": 720})
+    for view in ("streams", "log", f"stream?name={name}", f"event?name={name}&number=0", "chart"):
+        open_view(page, server, view)
+        expect(page.locator("main .type").first).to_contain_text(name)
+        assert page.evaluate("document.documentElement.scrollWidth") <= width, view
+
+
+def test_a_search_that_begins_at_number_0_shows_its_event(page, server):
+    def add_next(route):
+        route.fulfill(json=route.fetch().json() | {"next": "0"})
+
+    append(server, "people", NewEvent("Born"))
+    page.route(re.compile(r"view/stream\?name=people&before=$"), add_next)
+    open_view(page, server, "stream?name=people")
+    expect(page.locator("summary")).to_have_count(1)

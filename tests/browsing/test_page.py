@@ -71,13 +71,40 @@ async def test_streams_are_listed_once_and_newest_first(conn, page, autojump_clo
 
 async def test_a_long_search_returns_partial_results(conn, page, autojump_clock, monkeypatch):
     monkeypatch.setattr("trio_extreme.browsing.views._SEARCH_TIME", -1)
-    await conn.append("people", [NewEvent("Born") for _ in range(3)])
+    monkeypatch.setattr("trio_extreme.browsing.views._PAGE_SIZE", 1)
+    await conn.append("people", [NewEvent("Born") for _ in range(9)])
     answer, found, steps = {"next": ""}, 0, 0
     while answer["next"] is not None:
         steps += 1
         answer = await view(page, f"log?type=Born&before={answer['next']}")
         found += len(answer["events"])
-    assert (found, steps > 3) == (3, True)
+    assert (found, steps > 3) == (9, True)
+
+
+@pytest.mark.parametrize("name", ["stream", "log"])
+@pytest.mark.parametrize("count", [1, 40])
+@pytest.mark.usefixtures("autojump_clock")
+async def test_all_events_of_a_slow_answer_are_used(node, conn, page, name, count):
+    await conn.append("people", [NewEvent("Born") for _ in range(count)])
+    node.faults.delay(0.45)
+    answer = await view(page, f"{name}?name=people")
+    assert numbers(answer) == list(reversed(range(count)))
+    assert name == "log" or answer["next"] is None
+
+
+async def test_an_event_names_only_neighbours_that_can_be_read(conn, page, autojump_clock):
+    async def neighbours(number):
+        event = await view(page, f"event?name=people&number={number}")
+        return event["earlier"], event["later"]
+
+    await conn.append("people", [NewEvent("Born") for _ in range(3)])
+    assert [await neighbours(number) for number in range(3)] == [(None, "1"), ("0", "2"), ("1", None)]
+    await conn.update_metadata("people", truncate_before=1)
+    assert await neighbours(1) == (None, "2")
+
+
+async def test_the_server_is_named(node, page, autojump_clock):
+    assert await view(page, "server") == {"address": node.settings.address}
 
 
 async def test_an_event_is_shown_with_its_link_and_to_the_last_digit(conn, page, autojump_clock):

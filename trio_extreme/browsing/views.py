@@ -3,7 +3,7 @@
 Every view reads backwards from the end of a stream or of the log. `before` and `until` are checkpoints of events that
 the page has: the view reads only events older than `before` and newer than `until`. An answer's `next` is the `before`
 of the next request, or None at the end. A search returns a partial result after `_SEARCH_TIME`, so that the page can
-show its progress and no request takes long.
+show its progress and no request takes long. It first uses all events that have arrived.
 """
 
 from __future__ import annotations
@@ -17,10 +17,12 @@ import trio
 
 from trio_extreme.client.admin import Admin
 from trio_extreme.client.connection import Connection
-from trio_extreme.errors import AccessDenied, StreamDeleted, StreamNotFound
+from trio_extreme.errors import AccessDenied, ConnectionClosed, StreamDeleted, StreamNotFound
 from trio_extreme.model.events import Event, RecordedEvent
 from trio_extreme.model.groups import GroupDetails
+from trio_extreme.model.notices import Connected
 from trio_extreme.model.values import ALL, END, MAX_NUMBER, Position
+from trio_extreme.reading.readers import LogReader, StreamReader
 
 _SEARCH_TIME = 0.4
 """Seconds after which a search reports what it has found."""
@@ -39,6 +41,14 @@ class Views:
 
     _connection: Connection
     _admin: Admin
+
+    async def server(self, _: Mapping[str, str]) -> dict[str, Any]:
+        """Return the address of the server, as soon as it is connected."""
+        async for change in self._connection.changes():
+            if isinstance(change, Connected):
+                host = f"[{change.host}]" if ":" in change.host else change.host
+                return {"address": f"{host}:{change.port}"}
+        raise ConnectionClosed("the connection to the server has ended")
 
     async def streams(self, query: Mapping[str, str]) -> dict[str, Any]:
         """Return the streams that were written last, with their last event. `name` is a part of their names."""
@@ -99,27 +109,35 @@ class Views:
             return {"events": [], "next": None}
         start = END if before == MAX_NUMBER else before - 1
         reader = self._connection.read_stream(query["name"], start=start, backwards=True, page_size=_PAGE_SIZE)
-        deadline = trio.current_time() + _SEARCH_TIME
         found: list[dict[str, Any]] = []
-        first = last = None
+
+        def visit(event: Event) -> bool:
+            if kind in event.type:
+                found.append(_describe(event))
+            return len(found) < _ROWS
+
         try:
-            async for event in reader:
-                if event.checkpoint <= until:
-                    break
-                last = event.checkpoint
-                first = last if first is None else first
-                if kind in event.type:
-                    found.append(_describe(event))
-                if len(found) == _ROWS or trio.current_time() > deadline:
-                    return _progress(first, last, last) | {"events": found}
+            first, last = await _walk(reader, until, visit)
         except StreamNotFound:
             return {"events": [], "next": None, "missing": True}
-        return _progress(first, None, 0) | {"events": found}
+        # No event is older than number 0.
+        return _progress(first, last or None, last or 0) | {"events": found}
 
     async def event(self, query: Mapping[str, str]) -> dict[str, Any]:
-        """Return all of the event `number` of the stream `name`, and the link if it is one."""
-        event = await self._connection.read_event(query["name"], int(query["number"]))
-        return _describe(event, None)
+        """Return all of the event `number` of the stream `name`, the link if it is one, and its neighbours' numbers."""
+        stream, number = query["name"], int(query["number"])
+        event = await self._connection.read_event(stream, number)
+        earlier = await self._find_number(stream, number - 1, backwards=True)
+        later = await self._find_number(stream, number + 1, backwards=False)
+        return _describe(event, None) | {"earlier": earlier, "later": later}
+
+    async def _find_number(self, stream: str, start: int, *, backwards: bool) -> str | None:
+        """Return the number of the first event that can be read from `start` on, or None if there is none."""
+        if start < 0:
+            return None
+        reader = self._connection.read_stream(stream, start=start, backwards=backwards, count=1, resolve_links=False)
+        numbers = [str(event.number) async for event in reader]
+        return numbers[0] if numbers else None
 
     async def groups(self, _: Mapping[str, str]) -> dict[str, Any]:
         """Return all groups, with their backlog."""
@@ -157,16 +175,29 @@ class Views:
         before = Position.parse(query["before"]) if query.get("before") else END
         until = Position.parse(query["until"]) if query.get("until") else None
         reader = self._connection.read_all(start=before, backwards=True, page_size=_PAGE_SIZE)
-        deadline = trio.current_time() + _SEARCH_TIME
-        first = last = None
-        async for event in reader:
-            if until is not None and event.position <= until:
-                break
-            last = event.position
-            first = first or last
-            if not visit(event) or trio.current_time() > deadline:
-                return _progress(first, last, last.commit)
-        return _progress(first, None, 0)
+        first, last = await _walk(reader, until, visit)
+        return _progress(first, last, 0 if last is None else last.commit)
+
+
+async def _walk(reader: StreamReader | LogReader, until: Any, visit: Callable[[Event], bool]) -> tuple[Any, Any]:
+    """Call `visit` with the events newer than the checkpoint `until`, until it returns False or the time is over.
+
+    Return the checkpoints of the first and the last of them. The last is None if no event is left.
+    """
+    deadline = trio.current_time() + _SEARCH_TIME
+    first = None
+    async for page in reader.pages():
+        # A reader's first page may hold only a few events, to learn their size.
+        is_first_page = first is None
+        for event in page:
+            if until is not None and event.checkpoint <= until:
+                return first, None
+            first = event.checkpoint if first is None else first
+            if not visit(event):
+                return first, event.checkpoint
+        if not is_first_page and trio.current_time() > deadline:
+            return first, page[-1].checkpoint
+    return first, None
 
 
 def _is_system(event: Event) -> bool:

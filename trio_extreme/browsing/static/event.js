@@ -1,6 +1,6 @@
 // Everything about one event, and the others of its correlation.
 import { parse, showContent } from "./events.js";
-import { firstNumber } from "./feed.js";
+import { shareSearched } from "./feed.js";
 import { address, colour, load, make, time } from "./tools.js";
 
 const STEP = 28;
@@ -26,8 +26,8 @@ export async function showEvent(main, query, signal) {
   main.append(
     make("h1", { class: "type", "--colour": colour(event.type) }, event.type),
     make("p", { class: "steps" },
-      number > 0n ? make("a", { href: address("event", { name, number: number - 1n }) }, "← earlier") : null,
-      make("a", { href: address("event", { name, number: number + 1n }) }, "later →")),
+      event.earlier && make("a", { href: address("event", { name, number: event.earlier }) }, "← earlier"),
+      event.later && make("a", { href: address("event", { name, number: event.later }) }, "later →")),
     make("dl", {}, ...Object.entries(facts).flatMap(([label, value]) => [make("dt", {}, label), make("dd", {}, value)])),
     showContent(event));
   const correlation = parse(event.metadata)?.$correlationId;
@@ -53,7 +53,7 @@ async function showCorrelated(main, event, correlation, signal) {
     }
     first ??= answer.first;
     next = answer.next;
-    progress.value = next ? 1 - answer.left / firstNumber(first) : 1;
+    progress.value = shareSearched(first, answer);
     place.replaceChildren(draw([...found.values()], event.id));
   }
   progress.remove();

@@ -53,8 +53,10 @@ function describe(event, withStream) {
 export function showContent(event) {
   const rest = event.size > event.data.length && event.size > 65536;
   return make("div", { class: "content" },
+    make("h3", {}, "Data"),
     make("pre", { class: "data" }, layOut(event.data) || "no data"),
     rest ? make("p", {}, `This is the beginning of ${event.size.toLocaleString()} bytes; the event's own page has all.`) : null,
+    event.metadata ? make("h3", {}, "Metadata") : null,
     event.metadata ? make("pre", { class: "metadata" }, layOut(event.metadata)) : null);
 }
 

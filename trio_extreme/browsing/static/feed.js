@@ -52,7 +52,7 @@ export async function follow(main, list, view, query, signal, read) {
       if (answer === null || before !== next) break;
       first ||= answer.first ?? "";
       next = answer.next;
-      progress.value = next ? 1 - answer.left / firstNumber(first) : 1;
+      progress.value = shareSearched(first, answer);
       found += add(read(answer), false);
     } while (next && found < ENOUGH);
     progress.hidden = true;
@@ -75,7 +75,8 @@ export async function follow(main, list, view, query, signal, read) {
   });
 }
 
-/** Return the number in a place, which is an event number or a position. */
-export function firstNumber(place) {
-  return Number(/\d+/.exec(place));
+/** Return how much of a search is done, from 0 to 1. It began at `first`, an event number or a position. */
+export function shareSearched(first, answer) {
+  const all = Number(/\d+/.exec(first));
+  return answer.next && all > 0 ? 1 - answer.left / all : 1;
 }

@@ -4,6 +4,7 @@ import { showEvent } from "./event.js";
 import { showLog, showStream } from "./events.js";
 import { showGroups } from "./groups.js";
 import { showStreams } from "./streams.js";
+import { load } from "./tools.js";
 
 const VIEWS = {
   streams: showStreams, log: showLog, stream: showStream, event: showEvent, groups: showGroups, chart: showChart,
@@ -23,6 +24,16 @@ function show() {
   VIEWS[view](main, new URLSearchParams(query), leaving.signal);
 }
 
+async function nameServer() {
+  const answer = await load("server", {}, new AbortController().signal);
+  if (answer === null) {
+    setTimeout(nameServer, 1000);
+    return;
+  }
+  document.querySelector("#server").textContent = answer.address;
+  document.title = `${answer.address} · Event Store`;
+}
+
 addEventListener("hashchange", show);
 addEventListener("keydown", (event) => {
   const search = document.querySelector("input");
@@ -32,3 +43,4 @@ addEventListener("keydown", (event) => {
   }
 });
 show();
+nameServer();

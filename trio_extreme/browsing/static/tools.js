@@ -1,5 +1,8 @@
 // What all views use. Text from the server only ever becomes a text node.
 
+// Without a limit, the spaces would grow with the square of the depth.
+const DEEPEST_INDENT = 40;
+
 /** Make an element: attributes, listeners under "onclick" and the like, and children. */
 export function make(tag, attributes = {}, ...children) {
   const isPicture = ["svg", "path", "circle", "rect", "title"].includes(tag);
@@ -69,8 +72,8 @@ export function layOut(text) {
     return text;
   }
   let depth = 0;
-  const line = () => `\n${"  ".repeat(depth)}`;
-  return text.replace(/"(?:\\.|[^"\\])*"|[{[]\s*[}\]]|\s+|[{}[\],:]/g, (token) => {
+  const line = () => `\n${"  ".repeat(Math.min(depth, DEEPEST_INDENT))}`;
+  return text.replace(/"[^"\\]*(?:\\.[^"\\]*)*"|[{[]\s*[}\]]|\s+|[{}[\],:]/g, (token) => {
     if (token[0] === '"') return token;
     if (/^\s/.test(token)) return "";
     if (token.length > 1) return token[0] + token.at(-1);
