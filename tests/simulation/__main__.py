@@ -19,6 +19,7 @@ from itertools import count, islice, takewhile
 from tests.simulation.bugs import BUGS, WITH_A_FILE, planted
 from tests.simulation.clusters import simulate_cluster
 from tests.simulation.day import Day, command
+from tests.simulation.elections import simulate_elections
 from tests.simulation.listening import simulate_listeners
 from tests.simulation.pinning import pin
 from tests.simulation.simulation import simulate
@@ -44,26 +45,29 @@ def main(arguments: list[str] | None = None) -> int:
 
 def run_day(seed: int, kind: str, bug: str) -> Day:
     with planted(bug):
-        if other := {"cluster": simulate_cluster, "listen": simulate_listeners}.get(kind):
+        if other := {"cluster": simulate_cluster, "elect": simulate_elections, "listen": simulate_listeners}.get(kind):
             return other(seed)
         return simulate(seed, persists=kind == "persist", grpc=kind == "grpc")
 
 
-def find_problems(seed: int, kind: str, bug: str) -> tuple[int, list[str]]:
-    return seed, run_day(seed, kind, bug).problems
+def find_problems(seed: int, kind: str, bug: str) -> tuple[int, list[str], Counter[str]]:
+    day = run_day(seed, kind, bug)
+    return seed, day.problems, day.counts
 
 
 def run_days(seeds: Iterator[int], kind: str, bug: str, jobs: int) -> bool:
     """Print each failed seed at once, and a summary at the end. Return whether any failed."""
     began, done, failures, running = time.monotonic(), 0, Counter[str](), set()
+    happened = Counter[str]()
     with ProcessPoolExecutor(jobs) as pool:
         # Seeds are taken only as the processes need them, so that a time limit can end them.
         while running := running | {
             pool.submit(find_problems, seed, kind, bug) for seed in islice(seeds, 2 * jobs - len(running))
         }:
             finished, running = wait(running, return_when=FIRST_COMPLETED)
-            for seed, problems in (future.result() for future in finished):
+            for seed, problems, counts in (future.result() for future in finished):
                 done += 1
+                happened += counts
                 if problems:
                     print(f"{command(seed, kind, bug)}\n    {problems[0]}", flush=True)
                     failures[re.sub(r"\d", "#", problems[0].strip().splitlines()[-1])[:160]] += 1
@@ -71,6 +75,8 @@ def run_days(seeds: Iterator[int], kind: str, bug: str, jobs: int) -> bool:
                     print(f"{done} seeds, {failures.total()} failed", end="\r", file=sys.stderr, flush=True)
     for problem, times in failures.most_common():
         print(f"{times:6} × {problem}")
+    if happened:
+        print(", ".join(f"{name}: {times}" for name, times in sorted(happened.items())))
     seconds = time.monotonic() - began
     print(f"{done} seeds in {seconds:.0f} s ({done / seconds:.1f} a second), {failures.total()} failed")
     return bool(failures)
@@ -91,6 +97,7 @@ def _parser() -> argparse.ArgumentParser:
         ("persist", "days on which the node keeps its log in a file"),
         ("grpc", "days of a server that speaks only gRPC"),
         ("cluster", "days of a cluster"),
+        ("elect", "short days of elections, over both protocols"),
         ("listen", "days of listeners"),
     ):
         kinds.add_argument(f"--{kind}", dest="kind", action="store_const", const=kind, default="", help=words)

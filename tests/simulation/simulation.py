@@ -14,6 +14,7 @@ must recover in time, and by checks against the node's events. All of it runs in
 | `group_checker`, `oracle`, `checker` | the node's groups and events, and the checks |
 | `trace`, `day` | the log of a run; running a day of any kind, and its report |
 | `clusters`, `listening`, `disk` | days of a cluster, of listeners, and of a node with a file |
+| `elections`, `election_ledger` | short days on which several writers share a stream while the master changes |
 | `planting`, `bugs_*`, `seeds`, `pinning`, `situations` | planted bugs, and the seeds that find them |
 
 If a seed fails, `python -m tests.simulation --seed N` shows the frames around the problem, and `--trace` the whole day.

@@ -1,0 +1,202 @@
+"""Days of elections: several writers share a stream while the master resigns, stops or dies, over TCP and gRPC.
+
+Client A has writers that pause, overlap their calls or expect numbers. The writer of client B never pauses, so a
+recovery that needs a quiet stream starves. These days are short, so that thousands of them can run.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from functools import partial
+from random import Random
+from unittest.mock import patch
+
+import trio
+
+from tests.sessions.streams import Wrapped
+from tests.simulation.day import Day, wall_clock
+from tests.simulation.election_ledger import Append, ElectionLedger
+from tests.support.helpers import assert_nothing_left
+from trio_extreme import (
+    NO_STREAM,
+    Connection,
+    OutcomeUnknown,
+    Settings,
+    WriteResult,
+    WrongExpectedVersion,
+    open_connection,
+)
+from trio_extreme.embedded import Cluster, User, open_cluster
+from trio_extreme.engine.engine import Engine
+
+ELECTIONS = ("resign", "resign and stay", "resign and die", "kill", "stop", "isolate", "pause")
+_WEIGHTS = (4, 2, 3, 1, 1, 1, 1)
+_UNDER_WAY = 0.1
+"""The share of the failover time in which a master that resigns still takes writes."""
+_SHARED = "shared"
+
+
+def simulate_elections(seed: int) -> Day:
+    """Run the day of this seed: an even one over TCP, an odd one over gRPC.
+
+    It counts each kind of election, the appends that they interrupt, and how many of those have an unknown outcome.
+    """
+    return _ElectionDay(seed).run()
+
+
+class _Distant(Wrapped):
+    """A connection on which requests take some time to reach the node."""
+
+    def __init__(self, inner: trio.abc.Stream, seconds: float) -> None:
+        super().__init__(inner)
+        self._seconds = seconds
+
+    async def send_all(self, data: bytes | bytearray | memoryview) -> None:
+        await trio.sleep(self._seconds)
+        await self.inner.send_all(data)
+
+
+class _ElectionDay(Day):
+    def __init__(self, seed: int) -> None:
+        super().__init__(seed, "elect")
+        random = self.random_source("plan")
+        self._is_grpc = seed % 2 == 1
+        self._version = "26.1" if self._is_grpc else random.choice(("4.1.1", "23.10", "23.10"))
+        self._user = random.choice(("admin", "jane"))
+        self._failover_time = random.choice((0.3, 0.5, 1.0))
+        self._is_new = random.random() < 0.1
+        self._elections = random.choices(ELECTIONS, _WEIGHTS, k=random.choice((1, 1, 1, 2)))
+        self._latencies = {"A": random.uniform(0.005, 0.04), "B": random.uniform(0.02, 0.04)}
+        self._ledger = ElectionLedger(self.trace)
+        self._is_over = False
+        self._cluster: Cluster
+
+    async def play(self) -> None:
+        self.trace.note("plan", f"{self._version} as {self._user}, failover in {self._failover_time} s")
+        async with (
+            open_cluster(
+                port=None,
+                version=self._version,
+                users={"jane": User("changeit")},
+                failover_time=self._failover_time,
+                elected=not self._is_new,
+                random=self.random_source("cluster"),
+                now=wall_clock,
+            ) as self._cluster,
+            self._connected("A") as first,
+            self._connected("B") as second,
+        ):
+            for node in self._cluster.nodes:
+                node.faults.delay(0.01)
+            await self._write(first, second)
+            for conn in (first, second):
+                assert_nothing_left(conn)
+            master = await self._cluster.wait_for_master()
+            # Writes that are committed late must show.
+            await trio.sleep(1)
+            is_ordered = self._is_grpc or self._user == "admin"
+            for problem in self._ledger.problems(master.store, ordered=("A", "B") if is_ordered else ("B",)):
+                self.trace.problem(problem)
+        self.counts["acknowledged"] = sum(isinstance(append.outcome, WriteResult) for append in self._ledger.appends)
+
+    @asynccontextmanager
+    async def _connected(self, client: str) -> AsyncIterator[Connection]:
+        async def connect(host: str, port: int) -> trio.abc.Stream:
+            return _Distant(await self._cluster.connect(host, port), self._latencies[client])
+
+        nodes = [node.settings.web_endpoint for node in self._cluster.nodes]
+        settings = Settings(nodes=nodes, grpc=self._is_grpc, username=self._user, password="changeit")
+        seeded = partial(Engine, rng=self.random_source("client", of=client), now=wall_clock)
+        with patch("trio_extreme.client.connection.Engine", seeded):
+            async with open_connection(settings, connect=connect) as conn:
+                yield conn
+
+    async def _write(self, first: Connection, second: Connection) -> None:
+        """Run the writers during the elections, and the one that never pauses until the others have finished."""
+        finished = trio.Event()
+        async with trio.open_nursery() as background:
+            background.start_soon(self._write_without_pause, second, finished)
+            async with trio.open_nursery() as nursery:
+                for writer in (self._write_with_pauses, self._write_in_bursts, self._write_alone, self._compete):
+                    nursery.start_soon(writer, first, self.random_source(writer.__name__))
+                random = self.random_source("elections")
+                starts = [await self._elect(kind, random) for kind in self._elections]
+                self._is_over = True
+            finished.set()
+        for append in self._ledger.appends:
+            is_unknown = isinstance(append.outcome, OutcomeUnknown)
+            self.counts["unknown"] += is_unknown
+            self.counts["interrupted"] += is_unknown or any(self._interrupts(start, append) for start in starts)
+
+    def _interrupts(self, start: float, append: Append) -> bool:
+        """Return whether an append was under way when an election began, and had to wait for its end."""
+        return append.began < start + _UNDER_WAY * self._failover_time and append.ended > start + self._failover_time
+
+    # --- elections
+
+    async def _elect(self, kind: str, random: Random) -> float:
+        """Replace the master, wait until the old one is back, and return when this began."""
+        cluster, failover_time = self._cluster, self._failover_time
+        old = await cluster.wait_for_master()
+        await trio.sleep(random.uniform(0.05, 0.3))
+        start, away = trio.current_time(), failover_time + random.uniform(0.11, 0.4)
+        self.counts[kind] += 1
+        self.trace.note("election", f"{kind}: {old.http_port}")
+        if kind.startswith("resign"):
+            cluster.resign(successor=old if kind == "resign and stay" else None, late=random.choice((0, 0.9)))
+        if kind == "resign and die":
+            await trio.sleep(random.uniform(0, _UNDER_WAY * failover_time))
+        if kind in ("resign and die", "kill"):
+            old.faults.kill(away)
+        elif kind == "stop":
+            old.faults.restart(away, graceful=True)
+            await trio.sleep(away)
+        elif kind == "pause":
+            old.faults.pause(away)
+        elif kind == "isolate":
+            cluster.isolate(old)
+            await trio.sleep(away)
+            cluster.rejoin(old)
+        await cluster.wait_for_master()
+        return start
+
+    # --- writers
+
+    async def _write_without_pause(self, conn: Connection, finished: trio.Event) -> None:
+        while not finished.is_set():
+            await self._ledger.append("B", conn, _SHARED)
+
+    async def _write_with_pauses(self, conn: Connection, random: Random) -> None:
+        while not self._is_over:
+            await self._ledger.append("A", conn, _SHARED, size=random.choice((1, 1, 3)))
+            await trio.sleep(random.uniform(0, 0.15))
+
+    async def _write_in_bursts(self, conn: Connection, random: Random) -> None:
+        """Start appends one after another without waiting for their answers."""
+        async with trio.open_nursery() as nursery:
+            while not self._is_over:
+                for _ in range(random.randint(1, 3)):
+                    nursery.start_soon(partial(self._ledger.append, "A", conn, _SHARED))
+                    await trio.sleep(random.uniform(0.001, 0.02))
+                await trio.sleep(random.uniform(0.05, 0.5))
+
+    async def _write_alone(self, conn: Connection, random: Random) -> None:
+        """Write short streams of its own, each append with the number of the one before."""
+        streams = 0
+        while not self._is_over:
+            streams += 1
+            for expected in (NO_STREAM, 0):
+                append = await self._ledger.append("A", conn, f"own-{streams}", expected=expected)
+                if isinstance(append.outcome, WrongExpectedVersion):
+                    self.trace.problem(f"{append} was refused, although nobody else writes there")
+                if not isinstance(append.outcome, WriteResult):
+                    break
+                await trio.sleep(random.uniform(0, 0.15))
+
+    async def _compete(self, conn: Connection, random: Random) -> None:
+        """Append to the shared stream with a guess of its number, which is sometimes right."""
+        while not self._is_over:
+            expected = self._ledger.last_numbers.get(_SHARED, NO_STREAM) + random.randint(0, 2)
+            await self._ledger.append("A", conn, _SHARED, expected=expected)
+            await trio.sleep(random.uniform(0, 0.3))
