@@ -25,7 +25,7 @@ from tests.embedded.raw_client import (
 )
 from trio_extreme.embedded import User, open_node, run_inline
 from trio_extreme.embedded.projections.links import category_of
-from trio_extreme.embedded.projections.projections import DELAY, STEP, Projections
+from trio_extreme.embedded.projections.standard import DELAY, STEP, StandardProjections
 from trio_extreme.embedded.storage.reading import StreamResult
 from trio_extreme.embedded.storage.records import LogPosition, make_event, make_record
 from trio_extreme.embedded.storage.storage import Batch
@@ -47,7 +47,7 @@ class ProjectingServer(Server):
     def reopen(self):
         """Reload the projections from the store, like a new process."""
         self.timers = timers = deque()
-        self.projections = Projections(self.store, self.service.hub, lambda _, call: timers.append(call))
+        self.projections = StandardProjections(self.store, self.service.hub, lambda _, call: timers.append(call))
         self.projections.wake()
 
     def run(self, most=10_000):

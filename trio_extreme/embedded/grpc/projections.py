@@ -1,46 +1,115 @@
-"""The service Projections, for the standard ones: the embedded node runs no others."""
+"""The service Projections."""
 
 from __future__ import annotations
 
-from collections.abc import Callable
+import json
+from collections.abc import Iterator
+from contextlib import contextmanager
 from functools import partial
+from typing import Any
+from uuid import UUID
+
+import trio
+from google.protobuf.json_format import ParseDict
 
 from trio_extreme.embedded.grpc.calls import Call
 from trio_extreme.embedded.grpc.core import Core, Handlers
-from trio_extreme.embedded.projections.projections import Projections
-from trio_extreme.embedded.projections.state import ProjectionState
+from trio_extreme.embedded.grpc.errors import handler_failed
+from trio_extreme.embedded.projections.own.definition import Definition, Mode
+from trio_extreme.embedded.projections.projections import CommandRefused, Projections, Refusal
 from trio_extreme.embedded.requests.acl import ADMINS, EVERYONE, OPERATORS
-from trio_extreme.embedded.web.projection_pages import figures_of
+from trio_extreme.embedded.requests.clients import NeverAnswered
 from trio_extreme.grpc.calls import CallFailed, Status
+
+_MODES = {"continuous": Mode.CONTINUOUS, "one_time": Mode.ONE_TIME, "transient": Mode.TRANSIENT}
 
 
 class ProjectionService:
-    """The methods of the service, without those that need a program of the user's."""
+    """The methods of the service."""
 
     def __init__(self, projections: Projections) -> None:
         self._projections = projections
         self.handlers: Handlers = {
+            "Projections/Update": self.update,
+            "Projections/Delete": self.delete,
             "Projections/Statistics": self.send_statistics,
-            "Projections/Enable": partial(self._command, projections.enable),
-            "Projections/Disable": partial(self._command, projections.disable),
-            "Projections/Reset": partial(self._command, projections.reset),
+            "Projections/Enable": self.enable,
+            "Projections/Disable": self.disable,
+            "Projections/Reset": self.reset,
             "Projections/State": partial(self._send_state, "State"),
             "Projections/Result": partial(self._send_state, "Result"),
             "Projections/RestartSubsystem": self.restart,
         }
 
-    async def send_statistics(self, core: Core, call: Call) -> None:
-        """Send the figures of one projection, or of all of a kind. The standard ones are all continuous."""
+    async def create(self, core: Core, call: Call) -> None:
+        """Create a projection. The node names one-time projections."""
         options = (await call.receive_only(EVERYONE)).options
-        mode = options.WhichOneof("mode")
-        if mode == "name":
-            states = [self._find(core, options.name, "Statistics")]
-        else:
-            states = [] if mode in ("transient", "one_time") else [*self._projections.states]
-        known = call.method.response.Details.DESCRIPTOR.fields_by_name
-        for state in states:
-            figures = figures_of(self._projections, core.store, state)
-            await call.send(details={name: value for name, value in figures.items() if name in known})
+        kind, continuous = options.WhichOneof("mode"), options.continuous
+        if kind is None or (continuous.track_emitted_streams and not continuous.emit_enabled):
+            raise handler_failed()
+        name = str(UUID(bytes=core.store.new_id(), version=4)) if kind == "one_time" else getattr(options, kind).name
+        assert call.identity is not None
+        emits, tracks = continuous.emit_enabled, continuous.track_emitted_streams
+        definition = Definition(options.query, call.identity, _MODES[kind], emits=emits, tracks_emitted=tracks)
+        with _as_status(core, name):
+            await self._projections.create(name, definition)
+        await _confirm(core, call)
+
+    async def update(self, core: Core, call: Call) -> None:
+        """Replace the query of a projection. As on servers, `no_emit_options` turns emitting off."""
+        options = (await call.receive_only(EVERYONE)).options
+        if options.WhichOneof("emit_option") is None:
+            raise handler_failed()
+        with _as_status(core, options.name):
+            await self._projections.update(options.name, call.identity, options.query, emits=options.emit_enabled)
+        await _confirm(core, call)
+
+    async def delete(self, core: Core, call: Call) -> None:
+        """Delete a projection."""
+        options = (await call.receive_only(ADMINS, OPERATORS)).options
+        with _as_status(core, options.name):
+            self._projections.delete(
+                options.name,
+                call.identity,
+                emitted=options.delete_emitted_streams,
+                state=options.delete_state_stream,
+                checkpoint=options.delete_checkpoint_stream,
+            )
+        await _confirm(core, call)
+
+    async def enable(self, core: Core, call: Call) -> None:
+        """Start a projection."""
+        options = (await call.receive_only(EVERYONE)).options
+        with _as_status(core, options.name):
+            self._projections.enable(options.name, call.identity)
+        await _confirm(core, call)
+
+    async def disable(self, core: Core, call: Call) -> None:
+        """Stop a projection. Without a checkpoint, that aborts it."""
+        options = (await call.receive_only(EVERYONE)).options
+        with _as_status(core, options.name):
+            self._projections.disable(options.name, call.identity, with_checkpoint=options.write_checkpoint)
+        await _confirm(core, call)
+
+    async def reset(self, core: Core, call: Call) -> None:
+        """Let a projection start from the beginning."""
+        options = (await call.receive_only(EVERYONE)).options
+        with _as_status(core, options.name):
+            self._projections.reset(options.name, call.identity)
+        await _confirm(core, call)
+
+    async def send_statistics(self, core: Core, call: Call) -> None:
+        """Send the figures of one projection, or of all of a mode."""
+        options = (await call.receive_only(EVERYONE)).options
+        kind = options.WhichOneof("mode")
+        names = (
+            [options.name] if kind == "name" else self._projections.names([_MODES[kind]] if kind in _MODES else [*Mode])
+        )
+        with _as_status(core, options.name, "Statistics"):
+            all_figures = [self._projections.figures(name) for name in names]
+        await core.committer.wait_durable()
+        for figures in all_figures:
+            await call.send(details=figures)
 
     async def restart(self, _core: Core, call: Call) -> None:
         """Restart all projections from their checkpoints."""
@@ -48,24 +117,46 @@ class ProjectionService:
         self._projections.restart()
         await call.send()
 
-    async def _command(self, act: Callable[[ProjectionState], None], core: Core, call: Call) -> None:
-        options = (await call.receive_only(ADMINS, OPERATORS)).options
-        act(self._find(core, options.name, "Updated"))
-        await core.committer.wait_durable()
-        await call.send()
-
     async def _send_state(self, method: str, core: Core, call: Call) -> None:
-        """Send the state of a projection: the standard ones have none."""
+        """Send the state or the result of a partition. If there is none, that is an empty object."""
         options = (await call.receive_only(EVERYONE)).options
-        self._find(core, options.name, f"Projection{method}")
-        response = call.method.response()
-        getattr(response, method.lower()).struct_value.SetInParent()
-        await call.send_encoded([response.SerializeToString()])
+        try:
+            with _as_status(core, options.name, f"Projection{method}"):
+                state, result = self._projections.read(options.name, options.partition)
+            value = _as_json(state if method == "State" else result)
+        except NeverAnswered:
+            await trio.sleep_forever()
+        else:
+            response = call.method.response()
+            ParseDict(value, getattr(response, method.lower()))
+            await core.committer.wait_durable()
+            await call.send_encoded([response.SerializeToString()])
 
-    def _find(self, core: Core, name: str, expected: str) -> ProjectionState:
-        state = self._projections.state(name)
-        if state is None:
-            if core.store.version.names_missing_projections:
-                raise CallFailed(Status.NOT_FOUND, f"Projection '{name}' not found")
-            raise CallFailed(Status.UNKNOWN, f"Envelope callback expected {expected}, received NotFound instead")
-        return state
+
+def _as_json(value: object) -> Any:
+    """Return what servers make of a state. They take a text for JSON, and never answer if it is none."""
+    if not isinstance(value, str):
+        return {} if value is None else value
+    try:
+        return json.loads(value or "{}")
+    except ValueError:
+        raise NeverAnswered from None
+
+
+async def _confirm(core: Core, call: Call) -> None:
+    await core.committer.wait_durable()
+    await call.send()
+
+
+@contextmanager
+def _as_status(core: Core, name: str, expected: str = "Updated") -> Iterator[None]:
+    """Turn a refusal into the status that servers send. Most have none of their own."""
+    try:
+        yield
+    except CommandRefused as error:
+        if error.refusal is Refusal.NO_ENGINE:
+            raise CallFailed(Status.FAILED_PRECONDITION, str(error)) from None
+        if error.refusal is Refusal.NOT_FOUND and core.store.version.names_missing_projections:
+            raise CallFailed(Status.NOT_FOUND, f"Projection '{name}' not found") from None
+        text = f"Envelope callback expected {expected}, received {error.refusal} instead"
+        raise CallFailed(Status.UNKNOWN, text) from None

@@ -1,1 +1,1 @@
-"""The standard projections, which write links to events into streams of their own."""
+"""The standard projections, and those that users write in JavaScript. The node knows only `projections`."""

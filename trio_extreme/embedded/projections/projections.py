@@ -1,214 +1,294 @@
-"""The standard projections, which write links to events into streams such as `$ce-…` (docs/protocol.md, 3.13).
-
-Rule 1: each event is processed once, in the order of the log, a moment after it was written.
-Rule 2: all links for a few events are written in one batch. So the last link in the log tells how far the projections
-have come, even after a crash, and nothing else has to be stored. The exception is a projection that was disabled or
-reset: until it has caught up with the others, its links come with an event that holds its own position (see `state`).
-Rule 3: events of system streams are ignored, and so are the links.
-"""
+"""All projections of a node, standard ones and those of users, as the rest of the node sees them."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Sequence
-from itertools import chain
+from collections.abc import Awaitable, Callable, Collection, Sequence
+from enum import StrEnum
+from typing import Any
 
-from trio_extreme.embedded.projections.links import MAKE_LINK, PREFIXES, REFERENCE_TYPE, STREAMS, find_source
-from trio_extreme.embedded.projections.state import (
-    FIRST_EPOCH,
-    STREAM,
-    TYPE,
-    ProjectionState,
-    read_epoch,
-    read_position,
-    read_state,
+import trio
+
+from trio_extreme.embedded.projections.links import MAKE_LINK
+from trio_extreme.embedded.projections.own.definition import (
+    CREATED,
+    DELETED,
+    REGISTRY,
+    Definition,
+    Fault,
+    Mode,
+    read_definition,
+    read_registry,
 )
+from trio_extreme.embedded.projections.own.engine import MISSING, Engine, find_engine
+from trio_extreme.embedded.projections.own.progress import stream_of
+from trio_extreme.embedded.projections.own.projection import Host, Projection, Status
+from trio_extreme.embedded.projections.own.runner import Runner, compile_query
+from trio_extreme.embedded.projections.standard import DELAY, StandardProjections
+from trio_extreme.embedded.projections.state import STREAM, ProjectionState
+from trio_extreme.embedded.requests.acl import ADMINS, OPERATORS, Identity, has_role
+from trio_extreme.embedded.requests.clients import NeverAnswered
 from trio_extreme.embedded.requests.subscriptions import Hub
-from trio_extreme.embedded.storage.log import position_after, position_before
-from trio_extreme.embedded.storage.metadata import META, dump, with_truncate_before
-from trio_extreme.embedded.storage.records import LINK_TYPE, METADATA_TYPE, WIDE_TOMBSTONE, LogPosition, Record
-from trio_extreme.embedded.storage.store import OwnEvent, Store
+from trio_extreme.embedded.storage.records import WIDE_TOMBSTONE
+from trio_extreme.embedded.storage.storage import MemoryStorage
+from trio_extreme.embedded.storage.store import OwnEvent, Store, Written
+from trio_extreme.errors import ProjectionFaulted
+from trio_extreme.model.values import ANY
+from trio_extreme.net.nursery import open_plain_nursery
 
-DELAY = 0.002
-"""Seconds between an append and its links, as on real servers."""
-STEP = 100
-"""Events that are processed before the node does something else."""
+_USUAL_FIGURES = {
+    "coreProcessingTime": 0,
+    "writesInProgress": 0,
+    "readsInProgress": 0,
+    "partitionsCached": 0,
+    "eventsProcessedAfterRestart": 0,
+    "checkpointStatus": None,
+    "bufferedEvents": 0,
+    "writePendingEventsBeforeCheckpoint": 0,
+    "writePendingEventsAfterCheckpoint": 0,
+}
 
-_RIGHTS = b'{"$acl":{"$r":"$all","$mr":"$all"}}'
-"""The metadata of every stream of links: anybody may read it, although it is a system stream."""
+
+class Refusal(StrEnum):
+    """Why a command was not carried out. Servers show the first four names to gRPC clients."""
+
+    NOT_FOUND = "NotFound"
+    CONFLICT = "Conflict"
+    NOT_AUTHORIZED = "NotAuthorized"
+    FAILED = "OperationFailed"
+    NO_ENGINE = "NoEngine"
+
+
+class CommandRefused(Exception):
+    """A command was not carried out. The text is that of the web interface."""
+
+    def __init__(self, refusal: Refusal, text: str) -> None:
+        super().__init__(text)
+        self.refusal = refusal
 
 
 class Projections:
-    """All standard projections of a node. `after` schedules a call. Nothing is written while `is_overloaded`."""
+    """The projections of a node. All commands raise `CommandRefused`.
+
+    `after` schedules a call. Nothing is written while `is_overloaded`, or while `wait_unpaused` waits.
+    """
 
     def __init__(
         self,
         store: Store,
         hub: Hub,
         after: Callable[[float, Callable[[], None]], None],
-        is_overloaded: Callable[[], bool] = lambda: False,
+        is_overloaded: Callable[[], bool],
+        wait_unpaused: Callable[[], Awaitable[None]] = trio.lowlevel.checkpoint,
     ) -> None:
         self._store = store
         self._hub = hub
-        self._after = after
         self._is_overloaded = is_overloaded
-        self._is_due = False
+        self._wait_unpaused = wait_unpaused
+        #: The roles that may change projections.
+        self.managers = frozenset((ADMINS, OPERATORS) if store.version.ops_manage_projections else (ADMINS,))
+        self._waiting = trio.lowlevel.ParkingLot()
+        self.standard = StandardProjections(store, hub, after, is_overloaded)
+        self.standard.on_idle = self._on_idle
+        self._host = Host(store, Engine(), self._write)
+        self._own: dict[str, Projection] = {}
+        self._runner = Runner(self._host.engine, self._own, self._wait_writable, self._on_idle)
         self._load()
-        hub.on_publish.append(self.wake)
+        hub.on_publish.append(self._runner.wake)
 
-    def _load(self) -> None:
-        # The common position, at which all up-to-date projections continue. `_search_position` sets it.
-        self._next = LogPosition(0, 0)
-        self._search = self._search_position()
-        names = self._store.version.projections
-        self._states = {name: read_state(self._store, name, number) for number, name in enumerate(names, 1)}
+    # Running
 
-    def restart(self) -> None:
-        """Reload the stored state after a restart. A crash may have lost the last links."""
-        self._load()
-        self.wake()
+    async def run(self) -> None:
+        """Run the projections until cancelled. Raises `StorageError`."""
+        async with open_plain_nursery() as nursery:
+            nursery.start_soon(self._host.engine.run)
+            await self._runner.run()
 
     def wake(self) -> None:
         """Process new events soon."""
-        if not self._is_due:
-            self._is_due = True
-            self._after(DELAY, self._work)
+        self.standard.wake()
+        self._runner.wake()
 
-    def _work(self) -> None:
-        self._is_due = False
-        if self._is_overloaded() or next(self._search, False):
-            self.wake()
-            return
-        storage = self._store.storage
-        for state in self.states:
-            if state.is_enabled and state.position is not None:
-                # One projection at a time catches up. At the common position, it is up to date.
-                records = storage.forward(state.position, STEP)
-                missed = [record for record in records if (record.commit, record.position) < self._next]
-                links = list(self._make_links(missed, [state]))
-                state.position = position_after(missed[-1]) if missed else None
-                if links or state.position is None:
-                    self._write([*links, state.to_event(self._next)])
-                self.wake()
-                break
-        if records := storage.forward(self._next, STEP):
-            self._next = position_after(records[-1])
-            self._write(self._make_links(records, [state for state in self.states if state.is_up_to_date]))
-            self.wake()
+    def restart(self) -> None:
+        """Reload everything from the log. Transient projections are gone."""
+        self.standard.restart()
+        self._load()
 
-    def _search_position(self) -> Iterator[bool]:
-        """Find the common position, after the event of the last link. Yields True between its short steps."""
-        storage = self._store.storage
-        last: Record | None = None
-        streams = chain((STREAMS,), *(storage.streams(prefix) for prefix in (*PREFIXES, STREAM)))
-        for count, stream in enumerate(streams, 1):
-            record = storage.last_event(stream)
-            if record is not None and (last is None or record.commit_end > last.commit_end):
-                last = record
-            if count % STEP == 0:
-                yield True
-        if last is None:
-            return
-        # A client may have written to these streams too. In that case, look further back.
-        position = LogPosition(last.commit_end, last.commit_end)
-        while records := storage.backward(position, STEP):
-            for record in records:
-                if found := self._position_after(record):
-                    self._next = found
-                    return
-            position = position_before(records[-1])
-            yield True
+    def _load(self) -> None:
+        for projection in self._own.values():
+            projection.release()
+        self._own.clear()
+        for name, number in read_registry(self._store).items():
+            definition = read_definition(self._store, name)
+            if definition is not None and self.standard.state(name) is None:
+                self._own[name] = Projection(self._host, name, self._id(number), definition)
+        self._runner.wake()
 
-    def _position_after(self, record: Record) -> LogPosition | None:
-        """Return the common position when this event was written. None if no projection wrote it."""
-        if record.type == TYPE and record.stream.removeprefix(STREAM) in self._states:
-            position = read_position(record.event.metadata)
-            return position if position and position.commit <= record.position else None
-        is_link = record.stream == STREAMS or record.stream.startswith(PREFIXES)
-        if not is_link or record.type not in (LINK_TYPE, REFERENCE_TYPE):
-            return None
-        position = read_position(record.event.metadata)
-        if position is None or position >= (record.commit, record.position):
-            return None
-        found = self._store.storage.forward(position, 1)
-        if not found or (found[0].commit, found[0].position) != position:
-            return None
-        return position_after(found[0])
+    def _id(self, number: int) -> int:
+        """Return the id of the projection that this event of the registry has created."""
+        return len(self._store.version.projections) + 1 + number
 
-    def _write(self, events: Iterable[OwnEvent]) -> None:
-        if written := self._store.emit(list(events)):
+    async def wait_idle(self) -> None:
+        """Wait until no projection has anything to do. Raises `ProjectionFaulted` if one is faulted then."""
+        await trio.lowlevel.checkpoint()
+        while not (self.standard.is_idle and self._runner.is_idle):
+            await self._waiting.park()
+        for projection in self._own.values():
+            if projection.is_faulted and projection.definition.is_enabled:
+                raise ProjectionFaulted(projection.name, projection.reason)
+
+    def _on_idle(self) -> None:
+        self._waiting.unpark_all()
+
+    async def _wait_writable(self) -> None:
+        await self._wait_unpaused()
+        while self._is_overloaded():
+            await trio.sleep(DELAY)
+            await self._wait_unpaused()
+
+    def _write(self, events: Sequence[OwnEvent]) -> None:
+        if written := self._store.emit(events):
             self._hub.publish(written)
 
-    def _make_links(self, records: Sequence[Record], states: Sequence[ProjectionState]) -> Iterator[OwnEvent]:
-        begun: set[str] = set()
-        for record in records:
-            source = find_source(self._store, record)
-            if source is None:
-                continue
-            causes = source.causes
-            for state in states:
-                state.processed += 1
-                link = MAKE_LINK[state.name](source, self._store)
-                if link is None:
-                    continue
-                if link.stream not in begun:
-                    yield from self._stream_metadata(link.stream, state)
-                begun.add(link.stream)
-                tag = {"$v": state.signature, "$c": record.commit, "$p": record.position}
-                yield OwnEvent(link.stream, link.type, link.data.encode(), dump({**tag, **link.extra, **causes}))
+    # Looking
 
-    def _stream_metadata(self, stream: str, state: ProjectionState) -> Iterator[OwnEvent]:
-        """Yield the metadata that comes before the first link of a stream. After a reset, it hides the old links."""
-        number = self._store.last_number(stream)
-        if number < 0:
-            yield OwnEvent(META + stream, METADATA_TYPE, _RIGHTS, is_json=True)
-        elif state.epoch != FIRST_EPOCH and number != WIDE_TOMBSTONE:
-            last = self._store.storage.last_event(stream)
-            if last is not None and read_epoch(last.event.metadata) < state.epoch:
-                metadata = self._store.storage.last_event(META + stream)
-                data = with_truncate_before(_RIGHTS if metadata is None else metadata.event.data, number + 1)
-                yield OwnEvent(META + stream, METADATA_TYPE, data or _RIGHTS, is_json=True)
+    def find(self, name: str) -> Projection | ProjectionState:
+        """Return a projection of a user, or the state of a standard one."""
+        found = self._own.get(name) or self.standard.state(name)
+        if found is None:
+            raise CommandRefused(Refusal.NOT_FOUND, "Not Found")
+        return found
 
-    @property
-    def states(self) -> Sequence[ProjectionState]:
-        return list(self._states.values())
+    def names(self, modes: Collection[Mode]) -> list[str]:
+        """Return the names of the projections with one of these modes."""
+        standard = [name for name in MAKE_LINK if self.standard.state(name) and Mode.CONTINUOUS in modes]
+        return standard + [name for name, projection in self._own.items() if projection.definition.mode in modes]
 
-    def state(self, name: str) -> ProjectionState | None:
-        return self._states.get(name)
+    def figures(self, name: str) -> dict[str, Any]:
+        """Return the status and statistics of a projection."""
+        found = self.find(name)
+        if isinstance(found, ProjectionState):
+            return self.standard.figures_of(found)
+        return {"name": name, "effectiveName": name, **_USUAL_FIGURES, **found.figures()}
 
-    def position_of(self, state: ProjectionState) -> LogPosition:
-        """Return the position of the next event that a projection processes."""
-        return state.position or self._common_position()
+    def read(self, name: str, partition: str) -> tuple[Any, Any]:
+        """Return the state and the result of a partition. Raises `NeverAnswered` if the query has never compiled."""
+        found = self.find(name)
+        if isinstance(found, ProjectionState):
+            return None, None
+        if found.plan is None and found.run is None and found.is_faulted:
+            raise NeverAnswered
+        if not isinstance(self._store.storage, MemoryStorage):
+            # Like everything that leaves a node with a file, a state has to survive a kill.
+            found.save()
+        return found.read(partition)
 
-    def _common_position(self) -> LogPosition:
-        for _ in self._search:
-            pass
-        return self._next
+    # Commands
 
-    def enable(self, state: ProjectionState) -> None:
-        """Let a projection continue at its position."""
-        if not state.is_enabled:
-            state.is_enabled = True
-            state.written += 1
-            state.version = state.written
-            self._store_state(state)
+    async def create(self, name: str, definition: Definition) -> None:
+        """Create a projection. If its query cannot be compiled, it is faulted."""
+        if definition.mode is not Mode.TRANSIENT:
+            self._authorize(definition.run_as)
+        self._check_name(name)
+        _check_engine()
+        compiled = await compile_query(self._host.engine, definition.query)
+        await self._wait_unpaused()
+        self._check_name(name)
+        number = self._id(self._store.last_number(REGISTRY) + 1)
+        self._own[name] = projection = Projection(self._host, name, number, definition)
+        projection.plan = None if isinstance(compiled, Fault) else compiled
+        projection.change(OwnEvent(REGISTRY, CREATED, name.encode()))
+        projection.start(compiled)
+        self._runner.wake()
 
-    def disable(self, state: ProjectionState) -> None:
-        """Stop a projection. It keeps its position."""
-        state.written += 1
-        if state.is_enabled:
-            state.position, state.is_enabled = self.position_of(state), False
-            state.checkpoint = state.position
-            self._store_state(state)
+    def _check_name(self, name: str) -> None:
+        if name in self._own or self.standard.state(name):
+            raise CommandRefused(Refusal.CONFLICT, f"Duplicate projection names : {name}")
+        if not name or STREAM + name == REGISTRY:
+            raise CommandRefused(Refusal.FAILED, "Projection name is required")
+        if WIDE_TOMBSTONE in (self._store.last_number(STREAM + name), self._store.last_number(REGISTRY)):
+            raise CommandRefused(Refusal.FAILED, "The stream of the projection's definition is deleted.")
 
-    def reset(self, state: ProjectionState) -> None:
-        """Let a projection start again from the beginning. Its old links are hidden when it writes new ones."""
-        state.position = LogPosition(0, 0)
-        state.written += 1
-        state.version = state.epoch = state.written
-        state.checkpoint = None
-        state.processed = 0
-        self._store_state(state)
+    async def update(self, name: str, user: Identity | None, query: str, *, emits: bool | None) -> None:
+        """Replace a query, and with `emits` the right to emit. If it cannot be compiled, the projection is faulted."""
+        self._find_own(name, user)
+        _check_engine()
+        compiled = await compile_query(self._host.engine, query)
+        await self._wait_unpaused()
+        self._find_own(name, user).update(query, compiled, emits=emits)
+        self._runner.wake()
 
-    def _store_state(self, state: ProjectionState) -> None:
-        self._write([state.to_event(self._common_position())])
-        self.wake()
+    def enable(self, name: str, user: Identity | None) -> None:
+        """Let a projection continue."""
+        found = self._find_for(name, user)
+        if isinstance(found, ProjectionState):
+            self.standard.enable(found)
+        else:
+            found.enable()
+            self._runner.wake()
+
+    def disable(self, name: str, user: Identity | None, *, with_checkpoint: bool = True) -> None:
+        """Stop a projection."""
+        found = self._find_for(name, user)
+        if isinstance(found, ProjectionState):
+            self.standard.disable(found)
+        else:
+            found.disable(with_checkpoint=with_checkpoint)
+
+    def reset(self, name: str, user: Identity | None) -> None:
+        """Let a projection start from the beginning."""
+        found = self._find_for(name, user)
+        if isinstance(found, ProjectionState):
+            self.standard.reset(found)
+        else:
+            found.reset()
+            self._runner.wake()
+
+    def delete(self, name: str, user: Identity | None, *, emitted: bool, state: bool, checkpoint: bool) -> None:
+        """Delete a stopped or faulted projection, and the kinds of its streams that are named."""
+        projection = self._find_own(name, user)
+        if projection.is_active or projection.status is Status.ABORTED:
+            raise CommandRefused(Refusal.FAILED, "Cannot delete a projection that hasn't been stopped or faulted.")
+        streams = []
+        if emitted:
+            tracked = stream_of(name, "emittedstreams")
+            least = self._store.metadata(tracked).truncate_before or 0
+            records = self._store.storage.events(tracked, least, WIDE_TOMBSTONE)
+            streams += [*(record.event.data.decode(errors="replace") for record in records), tracked]
+        if state:
+            streams.append(stream_of(name, "result"))
+        if checkpoint:
+            streams.append(stream_of(name, "checkpoint"))
+        if projection.definition.mode is not Mode.TRANSIENT:
+            self._delete_streams(streams)
+        projection.change(OwnEvent(REGISTRY, DELETED, name.encode()), is_enabled=False, is_deleted=True)
+        projection.release()
+        del self._own[name]
+
+    def _delete_streams(self, streams: Sequence[str]) -> None:
+        for stream in dict.fromkeys(streams):
+            if self._store.last_number(stream) >= 0:
+                outcome = self._store.delete(stream, ANY, hard=False)
+                if isinstance(outcome, Written):
+                    self._hub.publish(outcome.records)
+
+    def _authorize(self, user: Identity | None) -> None:
+        if not has_role(user, self.managers):
+            raise CommandRefused(Refusal.NOT_AUTHORIZED, "Not authorized")
+
+    def _find_for(self, name: str, user: Identity | None) -> Projection | ProjectionState:
+        """Return a projection that this user may change: anybody may change a transient one of their own."""
+        own = self._own.get(name)
+        if own is None or own.definition.mode is not Mode.TRANSIENT or own.definition.run_as != user:
+            self._authorize(user)
+        return self.find(name)
+
+    def _find_own(self, name: str, user: Identity | None) -> Projection:
+        found = self._find_for(name, user)
+        if isinstance(found, ProjectionState):
+            raise CommandRefused(Refusal.FAILED, "The standard projections cannot be updated or deleted.")
+        return found
+
+
+def _check_engine() -> None:
+    if find_engine() is None:
+        raise CommandRefused(Refusal.NO_ENGINE, MISSING)

@@ -1,0 +1,269 @@
+// The functions that a query can call, and the loop that passes events to its handlers.
+//
+// This file is evaluated before the query, in the same context. Its value is the function through which worker.py
+// gives orders. An order leaves its results in `results`, so that they survive when the engine interrupts it.
+(() => {
+  "use strict";
+
+  // The query may replace globals.
+  const { parse, stringify } = JSON;
+  const { defineProperty, entries, fromEntries } = Object;
+  const { now } = Date;
+
+  // An order returns early after this many milliseconds or characters, so the limits apply to single events.
+  const SLICE_TIME = 50;
+  const SLICE_SIZE = 1 << 20;
+
+  const plan = {
+    all: false,
+    streams: [],
+    category: null,
+    types: [],
+    any: false,
+    folds: false,
+    by_stream: false,
+    by_function: false,
+    outputs: false,
+    transforms: false,
+    includes_links: false,
+    result_stream: null,
+  };
+  const handlers = new Map();
+  const transforms = [];
+  let init = () => ({});
+  let findPartition = null;
+  let emitted = null;
+  let results = [];
+
+  function unsupported(name) {
+    throw new Error(`${name} is not supported by the embedded node`);
+  }
+
+  function text(where, value) {
+    if (typeof value !== "string" || !value.trim()) throw new TypeError(`${where} must be a string that is not empty`);
+    return value.toWellFormed();
+  }
+
+  function ofType(type, where, value) {
+    if (typeof value !== type || value === null) throw new TypeError(`${where} must be of type ${type}`);
+    return value;
+  }
+
+  // --- Defining a projection
+
+  const METHODS = {
+    when(given) {
+      for (const [name, handler] of entries(ofType("object", "the argument of when", given))) {
+        if (["$created", "$deleted", "$initShared"].includes(name)) unsupported(name);
+        if (typeof handler !== "function") continue;
+        if (name === "$init") init = handler;
+        else handlers.set(name, handler);
+      }
+      plan.folds = true;
+      plan.any = handlers.has("$any");
+      plan.types = [...handlers.keys()].filter((name) => name !== "$any");
+      return chain("when", "transformBy", "filterBy", "outputState");
+    },
+    foreachStream() {
+      plan.by_stream = true;
+      return chain("foreachStream", "when");
+    },
+    partitionBy(find) {
+      findPartition = ofType("function", "the argument of partitionBy", find);
+      plan.by_function = true;
+      return chain("partitionBy", "when");
+    },
+    outputState() {
+      plan.outputs = true;
+      return chain("outputState", "transformBy", "filterBy");
+    },
+    transformBy(transform) {
+      return addTransform("transformBy", ofType("function", "the argument of transformBy", transform));
+    },
+    filterBy(passes) {
+      ofType("function", "the argument of filterBy", passes);
+      return addTransform("filterBy", (state) => (passes(state) === true ? state : null));
+    },
+  };
+
+  function addTransform(name, transform) {
+    transforms.push(transform);
+    plan.outputs = plan.transforms = true;
+    return chain(name, "transformBy", "filterBy", "outputState");
+  }
+
+  // Returns an object with the methods that may follow. The engine's own error would not name a missing one.
+  function chain(after, ...names) {
+    return new Proxy(fromEntries(names.map((name) => [name, METHODS[name]])), {
+      get(methods, name) {
+        if (name in methods || typeof name === "symbol") return methods[name];
+        if (name in METHODS) throw new TypeError(`${name} cannot follow ${after}`);
+        return unsupported(name);
+      },
+    });
+  }
+
+  const OPTIONS = {
+    $includelinks: (value) => (plan.includes_links = ofType("boolean", "$includeLinks", value)),
+    resultstreamname: (value) => (plan.result_stream = text("resultStreamName", value)),
+    // The events of several streams always come in the order of the log.
+    reorderevents: (value) => ofType("boolean", "reorderEvents", value),
+    processinglag: (value) => ofType("number", "processingLag", value),
+    bistate: (value) => ofType("boolean", "biState", value) && unsupported("biState"),
+  };
+
+  function addStreams(where, names) {
+    plan.streams = [...new Set([...plan.streams, ...names.map((name) => text(`a name in ${where}`, name))])];
+  }
+
+  function output(where, stream, type, data, metadata) {
+    if (emitted === null) throw new Error(`${where} can only be called by a handler`);
+    const extra = metadata === undefined ? {} : ofType("object", `the metadata of ${where}`, metadata);
+    emitted.push([text(`the stream of ${where}`, stream), type, data, stringify({ ...extra })]);
+  }
+
+  Object.assign(globalThis, {
+    fromAll() {
+      plan.all = true;
+      return chain("fromAll", "when", "partitionBy", "outputState", "foreachStream");
+    },
+    fromStream(name) {
+      addStreams("fromStream", [name]);
+      return chain("fromStream", "when", "partitionBy", "outputState");
+    },
+    fromStreams(...names) {
+      addStreams("fromStreams", names.flat());
+      return chain("fromStreams", "when", "partitionBy", "outputState");
+    },
+    fromCategory(...given) {
+      const names = given.flat().map((name) => text("a name in fromCategory", name));
+      addStreams("fromCategory", names.map((name) => `$ce-${name}`));
+      if (given.length === 1 && typeof given[0] === "string") plan.category = names[0];
+      return chain("fromCategory", "when", "partitionBy", "outputState", "foreachStream");
+    },
+    options(given) {
+      for (const [name, value] of entries(ofType("object", "the argument of options", given))) {
+        if (!Object.hasOwn(OPTIONS, name.toLowerCase())) throw new Error(`Unrecognized option: ${name}`);
+        OPTIONS[name.toLowerCase()](value);
+      }
+    },
+    emit(stream, type, body, metadata) {
+      const data = stringify(ofType("object", "the body of emit", body));
+      output("emit", stream, text("the type of emit", type), data, metadata);
+    },
+    linkTo(stream, event, metadata) {
+      const { sequenceNumber, streamId } = ofType("object", "the event of linkTo", event);
+      const number = ofType("number", "the sequenceNumber of linkTo's event", sequenceNumber);
+      output("linkTo", stream, "$>", `${number}@${text("the streamId of linkTo's event", streamId)}`, metadata);
+    },
+  });
+  for (const name of ["fromCategories", "on_event", "on_any", "linkStreamTo", "copyTo", "log"]) {
+    globalThis[name] = () => unsupported(name);
+  }
+
+  // --- Handling events
+
+  function keep(event, name, value) {
+    defineProperty(event, name, { value, enumerable: true });
+    return value;
+  }
+
+  // An event as handlers get it. JSON is parsed on first use, so invalid JSON only fails handlers that read it.
+  class Envelope {
+    constructor(row, partition) {
+      this.streamId = row[0];
+      this.sequenceNumber = row[1];
+      this.eventType = row[2];
+      this.eventId = row[3];
+      this.isJson = row[4];
+      this.bodyRaw = row[5];
+      this.metadataRaw = row[6];
+      this.linkMetadataRaw = row[7];
+      if (row[8] !== null) this.created = new Date(row[8]).toISOString();
+      this.partition = partition;
+      this.category = plan.category;
+    }
+    get body() {
+      return this.isJson ? keep(this, "data", keep(this, "body", parse(this.bodyRaw))) : undefined;
+    }
+    get data() {
+      return this.body;
+    }
+    get metadata() {
+      return keep(this, "metadata", parse(this.metadataRaw));
+    }
+    get linkMetadata() {
+      return keep(this, "linkMetadata", parse(this.linkMetadataRaw));
+    }
+  }
+
+  function toJson(value) {
+    return stringify(value) ?? "null";
+  }
+
+  function handle(state, event) {
+    // Servers skip the handler for JSON without data.
+    if (event.isJson && !event.bodyRaw?.trim()) return state;
+    const handler = handlers.get(event.eventType) ?? handlers.get("$any");
+    const next = handler ? handler(state, event) : event.bodyRaw;
+    return next === undefined ? state : next;
+  }
+
+  function transform(state) {
+    return transforms.reduce((value, next) => (value === null || value === undefined ? null : next(value)), state);
+  }
+
+  // Calls `work`, which returns the size of its result, for one row after another until the slice is full.
+  function forSlice(rows, work) {
+    const end = now() + SLICE_TIME;
+    let size = 0;
+    for (let index = 0; index < rows.length && size < SLICE_SIZE && (index === 0 || now() < end); index++) {
+      size += work(rows[index], index);
+    }
+  }
+
+  const ORDERS = {
+    describe() {
+      results.push(plan);
+    },
+
+    // One result for each row: its partition, or null if the event is to be skipped.
+    partition({ rows }) {
+      forSlice(rows, (row) => {
+        const found = findPartition(new Envelope(row, ""));
+        const name = ["string", "number"].includes(typeof found) ? String(found).toWellFormed() : null;
+        results.push(name);
+        return name?.length ?? 0;
+      });
+    },
+
+    // One result for each row: the JSON of [state, result], the JSON of the result if it is to be written, and the
+    // emitted events. The state passes through JSON after every event, so slices and restarts cannot change it.
+    handle({ rows, partitions, states }) {
+      const known = new Map();
+      for (const [partition, pair] of states) known.set(partition, parse(pair).map(toJson));
+      forSlice(rows, (row, index) => {
+        const partition = partitions[index];
+        if (partition === null) {
+          results.push(null);
+          return 0;
+        }
+        const [before, resultBefore = "null"] = known.get(partition) ?? [];
+        const events = (emitted = []);
+        const state = toJson(handle(before === undefined ? init() : parse(before), new Envelope(row, partition)));
+        emitted = null;
+        const result = plan.transforms ? toJson(transform(parse(state))) : state;
+        known.set(partition, [state, result]);
+        results.push([`[${state},${result}]`, plan.outputs && result !== resultBefore ? result : null, events]);
+        return events.reduce((size, event) => size + event[2].length + event[3].length, state.length + result.length);
+      });
+    },
+  };
+
+  return (order, argument) => {
+    if (order === "report") return stringify(results.splice(0));
+    results = [];
+    ORDERS[order](parse(argument));
+    return null;
+  };
+})();

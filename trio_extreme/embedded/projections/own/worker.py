@@ -1,0 +1,66 @@
+"""The program that runs queries, each in a context of the JavaScript engine. `engine` starts it, and nobody imports it.
+
+A context has the language and `runtime.js`, and nothing that leads outside. Each request is two lines on stdin: its
+head, and the argument of its order. Each answer is two lines on stdout: the error or null, and the results.
+"""
+
+from __future__ import annotations
+
+import faulthandler
+import json
+import sys
+from pathlib import Path
+from typing import Any
+
+
+class Program:
+    """One query in its context."""
+
+    def __init__(self, context: Any, runtime: str, seconds: float, memory: int) -> None:
+        self._context = context
+        self._order = context.eval(runtime)
+        self._memory = memory
+        self._is_compiled = False
+        context.set_time_limit(seconds)
+
+    def obey(self, query: str, order: str, argument: str) -> tuple[str | None, str]:
+        """Carry out an order. Return its error, and the JSON of its results up to the error."""
+        error = None
+        self._context.set_memory_limit(self._memory)
+        try:
+            if not self._is_compiled:
+                self._context.eval(query)
+                self._is_compiled = True
+            self._order(order, argument)
+        except Exception as failure:  # noqa: BLE001 - the engine also raises errors of Python, for invalid Unicode
+            error = str(failure)
+        # The query may still hold all the memory that it may have.
+        self._context.set_memory_limit(2 * self._memory)
+        return error, self._order("report", "")
+
+
+def serve(folder: str, seconds: float, memory: int, patience: float) -> None:
+    """Answer requests until stdin ends. `folder` holds the engine's package."""
+    sys.path.append(folder)
+    engine = __import__("quickjs")
+    runtime = Path(__file__).with_name("runtime.js").read_text("utf-8")
+    programs: dict[int, Program] = {}
+    while head := sys.stdin.buffer.readline():
+        number, query, order = json.loads(head)
+        argument = sys.stdin.buffer.readline().decode()
+        # The engine cannot interrupt all of its own functions. This ends the process even if the node is gone.
+        faulthandler.dump_traceback_later(patience, exit=True)
+        if order == "forget":
+            programs.pop(number, None)
+            error, results = None, "[]"
+        else:
+            if number not in programs:
+                programs[number] = Program(engine.Context(), runtime, seconds, memory)
+            error, results = programs[number].obey(query, order, argument)
+        faulthandler.cancel_dump_traceback_later()
+        sys.stdout.buffer.write(f"{json.dumps(error)}\n{results}\n".encode())
+        sys.stdout.buffer.flush()
+
+
+if __name__ == "__main__":
+    serve(*json.loads(sys.argv[1]))
