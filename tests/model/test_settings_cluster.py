@@ -53,7 +53,7 @@ def test_modes():
 @pytest.mark.parametrize(
     ("changes", "words"),
     [
-        ({"mode": "rite"}, "^mode must be 'write', 'read' or 'any', not 'rite'"),
+        ({"mode": "rite"}, "^mode must be 'write', 'read', 'replica' or 'any', not 'rite'"),
         ({"mode": None}, "^mode must be .* not None"),
         ({"nodes": 5}, "^nodes must be a list such as"),
         ({"nodes": ["h:x"]}, "^nodes: give the address .* not 'h:x'"),

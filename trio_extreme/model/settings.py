@@ -24,7 +24,7 @@ from trio_extreme.model.nodes import (
     read_nodes,
     read_port,
 )
-from trio_extreme.model.urls import Parser, parse_url, parse_variables, read_flag, read_seeds
+from trio_extreme.model.urls import Parser, StatedSeconds, parse_url, parse_variables, read_flag, read_seeds
 from trio_extreme.model.values import MAX_READ, Credentials, check_integer, check_seconds, utf8_size
 
 MAX_FRAME = 64 * 1024 * 1024
@@ -33,7 +33,7 @@ NARROW_VERSION, WIDE_VERSION = 3, 4
 """The values of `protocol_version`. The numbers are the clients' own: on the wire, only IdentifyClient differs."""
 _MIB = 1024 * 1024
 
-Mode: TypeAlias = Literal["write", "read", "any"]
+Mode: TypeAlias = Literal["write", "read", "replica", "any"]
 """Which node of a cluster to connect to."""
 
 
@@ -62,7 +62,7 @@ class Settings:
     #: The HTTP port of the nodes behind `cluster_dns`.
     gossip_port: int = GOSSIP_PORT
     #: The preferred node of a cluster: "write" is the master (leader), which is followed when it changes; "read" is a
-    #: slave (follower); "any" is any node.
+    #: slave (follower); "replica" is a read-only replica; "any" is any node.
     mode: Mode = "write"
     #: Maps the address that a node reports to the address at which you reach it, for port forwarding and containers: a
     #: mapping, or a function of host and port.
@@ -148,7 +148,8 @@ class Settings:
                 refuse(name, "True or False", getattr(self, name))
         for name in _fields_of("float"):
             least = 0 if name in ("reconnect_delay", "max_reconnect_delay", "close_timeout") else 0.001
-            check_seconds(name, getattr(self, name), least, usual=3600 if name in _LONG_TIMES else 100)
+            value, usual = getattr(self, name), 3600 if name in _LONG_TIMES else 100
+            check_seconds(name, value, least, usual=inf if isinstance(value, StatedSeconds) else usual)
         for name in _fields_of("int"):
             if name not in _PORTS:
                 check_integer(name, getattr(self, name), *_LIMITS.get(name, (1, inf)))
@@ -182,7 +183,7 @@ class Settings:
         found["nodes"] = read_nodes(self.nodes)
         found["mode"] = _MODES.get(self.mode.lower()) if isinstance(self.mode, str) else None
         if found["mode"] is None:
-            refuse("mode", "'write', 'read' or 'any'", self.mode)
+            refuse("mode", "'write', 'read', 'replica' or 'any'", self.mode)
         for name, value in found.items():
             object.__setattr__(self, name, value)
         if self.nodes and self.cluster_dns:
@@ -285,7 +286,7 @@ def _fields_of(annotation: str) -> list[str]:
     return [field.name for field in fields(Settings) if field.type == annotation]
 
 
-_MODES = MODE_OF_ROLE | {"write": "write", "read": "read", "any": "any"}
+_MODES = MODE_OF_ROLE | {"write": "write", "read": "read", "replica": "replica", "any": "any"}
 _HOSTS = ("host", "http_host", "cluster_dns", "tls_server_name")
 _PORTS = ("port", "http_port", "gossip_port")
 _LIMITS: dict[str, tuple[int, float]] = {

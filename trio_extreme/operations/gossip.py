@@ -32,7 +32,8 @@ _WRITE = {
     "ReadOnlyReplica": 7,
 }
 _READ = _WRITE | {"Follower": 1, "Slave": 1, "ReadOnlyReplica": 2, "Leader": 3, "Master": 3}
-RANKS = {"write": _WRITE, "read": _READ, "any": dict.fromkeys(_WRITE, 1)}
+_REPLICA = _READ | {"ReadOnlyReplica": 0}
+RANKS = {"write": _WRITE, "read": _READ, "replica": _REPLICA, "any": dict.fromkeys(_WRITE, 1)}
 """The preference for each state, by mode. The lowest number is best."""
 
 _UNKNOWN = 8
