@@ -1,7 +1,25 @@
-"""Checkpoint stores, under the import path that the documents teach."""
+"""What you need to write a checkpoint store, under the import path that the documents teach."""
 
 from __future__ import annotations
 
-from trio_extreme.listeners.checkpoints import Checkpoints, MemoryCheckpoints, RunSync, run_blocking, run_inline
+from trio_extreme.listeners.checkpoints import (
+    CheckpointMoved,
+    Checkpoints,
+    DatabaseUnavailable,
+    MemoryCheckpoints,
+    RunSync,
+    run_blocking,
+    run_inline,
+)
+from trio_extreme.listeners.transactional_checkpoints import TransactionalCheckpoints
 
-__all__ = ["Checkpoints", "MemoryCheckpoints", "RunSync", "run_blocking", "run_inline"]
+__all__ = [
+    "CheckpointMoved",
+    "Checkpoints",
+    "DatabaseUnavailable",
+    "MemoryCheckpoints",
+    "RunSync",
+    "TransactionalCheckpoints",
+    "run_blocking",
+    "run_inline",
+]

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import logging
 from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Hashable, Iterator, Sequence
@@ -10,16 +9,16 @@ from contextlib import asynccontextmanager, contextmanager
 from dataclasses import dataclass
 from math import inf
 from typing import Any
-from uuid import uuid5
 
 import trio
 
 from trio_extreme.errors import CheckpointError, InvalidArgument, NotReady, OperationTimedOut, OutcomeUnknown
-from trio_extreme.listeners.handlers import STOP, OnError, Park, Retry, Stop
+from trio_extreme.listeners.handlers import STOP, OnError, Park, Retry, Stop, UnusableHandler, check_awaitable
+from trio_extreme.listeners.parking import may_come_from_parking, parked_link
 from trio_extreme.listeners.progress import Progress
-from trio_extreme.model.events import LINK_TYPE, Event, NewEvent
-from trio_extreme.model.values import Position, check_integer
-from trio_extreme.net.nursery import open_plain_nursery
+from trio_extreme.model.events import Event, NewEvent
+from trio_extreme.model.values import ALL, Position, check_integer
+from trio_extreme.net.nursery import open_first_error_nursery
 from trio_extreme.reading.readers import ITEMS_PER_TURN, TURN
 
 logger = logging.getLogger("trio_extreme.listeners")
@@ -27,13 +26,12 @@ logger = logging.getLogger("trio_extreme.listeners")
 RETRY_DELAY = 1.0
 """Seconds until a server that did not answer is asked again."""
 
-MAX_REASON = 1000
-"""How many characters of an error's text are kept in the metadata of a parked event."""
-
 MAX_CONCURRENCY = 10_000
 
 QUEUED_PER_WORKER = 4
 """How many events may wait for each task that handles events."""
+
+_NOT_CALLED = object()
 
 
 class Brake:
@@ -79,29 +77,49 @@ class HandlerRunner:
     progress: Progress
     append: Callable[[str, NewEvent], Awaitable[object]]
     last_error: Exception | None = None
+    errors: int = 0
 
     async def handle(self, given: Any) -> bool:  # noqa: ASYNC910 - the delivery lets other tasks run
         """Call the handler. Return False if the event counts as not handled: then no later one may be handled."""
         retries = 0
         while True:
+            result: Any = _NOT_CALLED
             try:
-                outcome = await self.call(given)
-            except CheckpointError:
-                # The store failed, not the handler.
+                # Not `call_handler`, which would be one more call for each event.
+                result = self.call(given)
+                outcome = await result
+            except (CheckpointError, UnusableHandler):
+                # The event is not at fault.
                 raise
             except Exception as error:  # noqa: BLE001 - it is raised again unless `on_error` says otherwise
+                if result is not _NOT_CALLED:
+                    check_awaitable(result, self.call)
                 self.last_error = error
+                self.errors += 1
                 if not isinstance(self.on_error, Retry) or retries >= self.on_error.times:
                     return await self._give_up(given, error)
             else:
                 if outcome is STOP:
                     self.brake.stop()
                 return outcome is not STOP  # noqa: ASYNC910 - as above
-            with self.brake.waiting():
-                await trio.sleep(self.on_error.delay(retries))
+            await self._wait(self.on_error.delay(retries))
             if self.brake.pulled:
                 return False
             retries += 1
+
+    def log_further_error(self, error: Exception) -> None:
+        """Log an error that came while another one was ending the listener."""
+        logger.error("listener %r also failed with %s", self.progress.name, type(error).__name__)
+
+    async def _wait(self, seconds: float) -> None:
+        """Wait, unless the brake is pulled, and store the checkpoint if its deadline passes meanwhile."""
+        end = trio.current_time() + seconds
+        if self.progress.deadline < end:
+            with self.brake.waiting():
+                await trio.sleep_until(self.progress.deadline)
+            await self.progress.store()
+        with self.brake.waiting():
+            await trio.sleep_until(end)
 
     async def _give_up(self, given: Any, error: Exception) -> bool:
         """Apply `on_error` after the last retry."""
@@ -122,7 +140,8 @@ class HandlerRunner:
                     await self.progress.store()
             return True  # noqa: ASYNC910 - the list is not empty
         event = given[0] if isinstance(given, list) else given
-        if isinstance(policy, Park):
+        if isinstance(policy, Park) and not (self.progress.stream == ALL and may_come_from_parking(event)):
+            assert policy.stream is not None
             return await self._park(policy.stream, event, error)
         await trio.lowlevel.checkpoint()
         self._log("skipped", event, error)
@@ -130,17 +149,14 @@ class HandlerRunner:
 
     async def _park(self, stream: str, event: Event, error: Exception) -> bool:
         """Append a link to the event. Return False if the brake is pulled while the server cannot be reached."""
-        listener, target = self.progress.name, f"{event.number}@{event.stream}"
-        metadata = {"listener": listener, "error": type(error).__name__, "reason": str(error)[:MAX_REASON]}
-        # Each attempt has the same id, so the server writes the link once. Events of two streams may share their id.
-        id_ = uuid5(event.id, f"parked {listener} {target}")
-        link = NewEvent(LINK_TYPE, target.encode(), json.dumps(metadata).encode(), id=id_)
+        # A link cannot be rolled back, and the handler may have failed because another replica has taken over.
+        await self.progress.confirm()
+        link = parked_link(self.progress.name, event, error)
         while True:
             try:
                 await self.append(stream, link)
             except (NotReady, OperationTimedOut, OutcomeUnknown):
-                with self.brake.waiting():
-                    await trio.sleep(RETRY_DELAY)
+                await self._wait(RETRY_DELAY)
             else:
                 self._log(f"parked in {stream!r}", event, error)
                 return True
@@ -247,7 +263,8 @@ class ConcurrentDelivery(Delivery):
         self._queues: dict[Hashable, deque[_InFlight]] = {}
         self._ready: deque[Hashable] = deque()
         self._busy = 0
-        async with open_plain_nursery() as self.workers:
+        async with open_first_error_nursery(self._runner.log_further_error) as self.workers:
+            self.workers.start_soon(self._progress.store_on_time)
             for _ in range(self._concurrency):
                 self.workers.start_soon(self._work)
             yield

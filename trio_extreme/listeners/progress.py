@@ -1,63 +1,34 @@
-"""A listener's progress: its checkpoint, when to store it, and its status."""
+"""A listener's progress: its checkpoint, when to store it, and the tasks that wait for it."""
 
 from __future__ import annotations
 
-from collections import deque
-from dataclasses import dataclass
-from enum import Enum
+import logging
 from math import inf
 
 import trio
 
 from trio_extreme.errors import DropReason, SubscriptionDropped
-from trio_extreme.listeners.checkpoints import BEFORE_FIRST, Checkpoints, from_text, to_text
+from trio_extreme.listeners.checkpoints import BEFORE_FIRST, Checkpoints, filter_mark, from_text, split_mark, to_text
+from trio_extreme.listeners.status import ListenerState, ListenerStatus  # noqa: F401 - the package imports them from here
+from trio_extreme.model.filters import Filter
 from trio_extreme.model.values import Position
 
-_RATE_SECONDS = 10.0
-_RATE_STEP = 1.0
-
-
-class ListenerState(Enum):
-    """The state of a listener."""
-
-    #: It does not run: it has not been started, or it has ended.
-    STOPPED = "stopped"
-    #: It runs, and handles nothing until `resume` is called.
-    PAUSED = "paused"
-    #: It waits until a patch is done.
-    PATCHING = "patching"
-    #: It handles events that were stored before.
-    CATCHING_UP = "catching up"
-    #: It has handled everything that was stored, and handles new events as they are written.
-    LIVE = "live"
-
-
-@dataclass(frozen=True, slots=True)
-class ListenerStatus:
-    """The state of a listener at one moment.
-
-    `place` is the checkpoint of the last event that was handled, or None. `end` is the checkpoint of the last event
-    there is, and `lag_events` the number of events between the two. They are None before the first event arrives. A
-    listener to the log knows them only while it is LIVE, and `end` only if nothing is left to handle, because positions
-    are no event numbers. `lag_seconds` is the age of the last event received, 0 if no more are waiting, and None before
-    the first one. `handled` counts since the listener was created, `per_second` over the last ten seconds. `last_error`
-    is the last exception that the handler raised.
-    """
-
-    state: ListenerState
-    place: int | Position | None
-    end: int | Position | None
-    lag_events: int | None
-    lag_seconds: float | None
-    last_error: Exception | None
-    handled: int
-    per_second: float
+logger = logging.getLogger("trio_extreme.listeners")
 
 
 class Progress:
     """A listener's checkpoint, which is stored every `events` events, or `seconds` after the first unstored one."""
 
-    def __init__(self, checkpoints: Checkpoints, name: str, stream: str, events: int, seconds: float) -> None:
+    def __init__(
+        self,
+        checkpoints: Checkpoints,
+        name: str,
+        stream: str,
+        events: float,
+        seconds: float,
+        *,
+        filter: Filter | None = None,
+    ) -> None:
         self.name = name
         self.stream = stream
         #: Everything up to here counts as handled. None if nothing was ever stored.
@@ -66,11 +37,18 @@ class Progress:
         self.ended = False
         #: The number of events that were handled since the listener was created.
         self.handled = 0
+        #: How often the checkpoint has changed without an event being handled here.
+        self.jumps = 0
         #: The time by which the checkpoint has to be stored.
         self.deadline = inf
         #: The scope in which the listener waits for events. It gets the deadline, whichever task sets that.
         self.waiting = trio.CancelScope()
+        self._timer = trio.CancelScope()
         self._checkpoints = checkpoints
+        self._filter = filter
+        self._mark = filter_mark(filter)
+        self._stored_text: str | None = None
+        self._resets = 0
         self._max_unstored = events
         self._seconds = seconds
         self._unstored = 0
@@ -78,22 +56,38 @@ class Progress:
         self._storing = False
         self._store_turns = trio.lowlevel.ParkingLot()
         self._waiters: dict[trio.Event, int | Position] = {}
+        self._awaited = trio.lowlevel.ParkingLot()
 
     @property
     def last_handled(self) -> int | Position | None:
         """The checkpoint of the last event that was handled, or None."""
         return None if self.checkpoint == BEFORE_FIRST else self.checkpoint
 
-    async def load(self) -> None:
+    async def load(self, default: int | Position | None) -> None:
+        """Continue from the stored checkpoint, or from `default` if there is none."""
         self._unstored = 0
         self._set_deadline(inf)
+        resets = self._resets
         text = await self._checkpoints.load(self.name)
-        where = f"checkpoint {self.name!r} of {self._checkpoints}"
-        self.stored = None if text is None else from_text(text, self.stream, where)
-        self.start_after(self.stored)
+        # After a reset in another task, the text may be out of date.
+        if resets == self._resets:
+            self._set_stored(text, default)
+
+    def warn_of_other_filter(self) -> None:
+        # A text without a mark is of a listener that saw every event, or is in format 1.
+        if split_mark(self._stored_text or "")[1] not in ("", self._mark):
+            logger.warning(
+                "checkpoint %r of %s was stored with another filter than %s: earlier events that only the new one lets "
+                "through will not be handled. To get them, rebuild the listener or give it a name= of its own",
+                self.name,
+                self._checkpoints,
+                self._filter,
+            )
 
     def start_after(self, checkpoint: int | Position | None) -> None:
         """Count everything up to here as handled, though not by this run."""
+        if checkpoint != self.checkpoint:
+            self.jumps += 1
         self.checkpoint = checkpoint
         self._wake()
 
@@ -117,7 +111,7 @@ class Progress:
         try:
             checkpoint, unstored, started_at = self.checkpoint, self._unstored, trio.current_time()
             if checkpoint is not None and checkpoint != self.stored:
-                await self._checkpoints.store(self.name, to_text(checkpoint, self.stream))
+                await self._checkpoints.store(self.name, to_text(checkpoint, self.stream) + self._mark)
                 self.stored = checkpoint
             else:
                 await trio.lowlevel.checkpoint()
@@ -132,11 +126,30 @@ class Progress:
             else:
                 self._storing = False
 
+    async def store_on_time(self) -> None:
+        """Store the checkpoint at each deadline, for ever."""
+        while True:
+            with trio.CancelScope(deadline=self.deadline) as self._timer:
+                await trio.sleep_forever()
+            await self.store()
+
+    async def confirm(self) -> None:
+        """Raise `CheckpointError` if the store can tell that this listener is no longer the one to go on."""
+        await trio.lowlevel.checkpoint_if_cancelled()
+
+    async def until_awaited(self) -> None:
+        """Wait until a task waits in `reached`."""
+        if self._waiters:
+            await trio.lowlevel.checkpoint()
+        else:
+            await self._awaited.park()
+
     async def reached(self, checkpoint: int | Position) -> None:
         """Wait until everything up to here is handled. Raises `SubscriptionDropped` if the listener ends before."""
         if self._is_before(checkpoint) and not self.ended:
             waiter = trio.Event()
             self._waiters[waiter] = checkpoint
+            self._awaited.unpark_all()
             try:
                 await waiter.wait()
             finally:
@@ -152,9 +165,20 @@ class Progress:
         self.ended = True
         self._wake()
 
+    def _to_text(self, checkpoint: int | Position) -> str:
+        return to_text(checkpoint, self.stream) + self._mark
+
+    def _from_text(self, text: str | None) -> int | Position | None:
+        where = f"checkpoint {self.name!r} of {self._checkpoints}"
+        return None if text is None else from_text(text, self.stream, where)
+
+    def _set_stored(self, text: str | None, default: int | Position | None) -> None:
+        self.stored, self._stored_text = self._from_text(text), text
+        self.start_after(default if self.stored is None else self.stored)
+
     def _set_deadline(self, deadline: float) -> None:
         if deadline != self.deadline:
-            self.deadline = self.waiting.deadline = deadline
+            self.deadline = self.waiting.deadline = self._timer.deadline = deadline
 
     def _wake(self) -> None:
         for waiter, checkpoint in self._waiters.items():
@@ -164,27 +188,3 @@ class Progress:
     def _is_before(self, checkpoint: int | Position) -> bool:
         # Both are event numbers, or both are positions. Appending nothing to a new stream returns BEFORE_FIRST.
         return checkpoint != BEFORE_FIRST and (self.checkpoint is None or self.checkpoint < checkpoint)
-
-
-class Rate:
-    """The number of events that were handled per second lately."""
-
-    def __init__(self) -> None:
-        self._samples: deque[tuple[float, int]] = deque()
-
-    def sample(self, handled: int) -> None:
-        """Note how many events have been handled in total."""
-        now = trio.current_time()
-        if self._samples and now - self._samples[-1][0] < _RATE_STEP:
-            return
-        self._samples.append((now, handled))
-        while now - self._samples[0][0] > _RATE_SECONDS:
-            self._samples.popleft()
-
-    def per_second(self, handled: int) -> float:
-        """Return the mean over the last ten seconds, given how many events have been handled in total."""
-        now = trio.current_time()
-        for since, before in self._samples:
-            if 0 < now - since <= _RATE_SECONDS:
-                return (handled - before) / (now - since)
-        return 0.0

@@ -5,22 +5,34 @@ from __future__ import annotations
 import os
 import sqlite3
 from collections.abc import AsyncIterator, Awaitable, Callable, Hashable, Iterable, Mapping, Sequence
-from contextlib import asynccontextmanager, closing, nullcontext
+from contextlib import asynccontextmanager, closing, suppress
+from hashlib import sha256
 from pathlib import Path
 from typing import Any, TypeVar, TypeVarTuple
 
 import trio
 
 from trio_extreme.errors import CheckpointError, InvalidArgument
-from trio_extreme.listeners.checkpoints import Checkpoints, RunSync, run_blocking
+from trio_extreme.listeners.checkpoints import RunSync, run_blocking
+from trio_extreme.listeners.file_lock import FileLock
+from trio_extreme.listeners.sql_checkpoints import (
+    CLEANUP_TIME,
+    OWN_TRANSACTION,
+    TABLE,
+    Move,
+    Session,
+    SqlCheckpoints,
+    SqlTransaction,
+)
+from trio_extreme.listeners.transactional_checkpoints import RollBack
 
 T = TypeVar("T")
 Ts = TypeVarTuple("Ts")
 
-_TABLE = "CREATE TABLE IF NOT EXISTS trio_extreme_checkpoints (name TEXT PRIMARY KEY, checkpoint TEXT NOT NULL)"
 _LOAD = "SELECT checkpoint FROM trio_extreme_checkpoints WHERE name = ?"
 _INSERT = "INSERT OR IGNORE INTO trio_extreme_checkpoints (checkpoint, name) VALUES (?, ?)"
 _UPDATE = "UPDATE trio_extreme_checkpoints SET checkpoint = ? WHERE name = ? AND checkpoint = ?"
+_REPLACE = "INSERT OR REPLACE INTO trio_extreme_checkpoints (checkpoint, name) VALUES (?, ?)"
 
 # The comments make these texts unique. Python caches prepared statements by their text, and SQLite asks `_authorize`
 # only while it prepares one: a handler's own COMMIT would get through if it had the text of ours.
@@ -31,11 +43,18 @@ _ROLLBACK = "ROLLBACK /* of the listener */"
 _RETRY_DELAY = 0.02
 _LOCK_TIMEOUT = 60.0
 """Seconds for which another writer may keep the database locked."""
-_CLEANUP_TIME = 5.0
-"""Seconds for a rollback, and for closing the file. Both normally take milliseconds."""
+
+_FAILURES_OF_FILE = {
+    sqlite3.SQLITE_CANTOPEN,
+    sqlite3.SQLITE_CORRUPT,
+    sqlite3.SQLITE_FULL,
+    sqlite3.SQLITE_IOERR,
+    sqlite3.SQLITE_NOTADB,
+    sqlite3.SQLITE_READONLY,
+}
 
 
-class SqliteTransaction:
+class SqliteTransaction(SqlTransaction):
     """A handler's access to the database: `handle(event, db)`. It is open until the handler returns.
 
     Statements run one after another in a thread and raise the errors of `sqlite3`. Their changes are committed together
@@ -43,38 +62,28 @@ class SqliteTransaction:
     use savepoints. Cancelling a call waits for the statement that is running.
     """
 
-    __slots__ = ("_database",)
-
-    def __init__(self, database: _Database) -> None:
-        self._database: _Database | None = database
-
-    def __repr__(self) -> str:
-        return f"<SqliteTransaction, {'over' if self._database is None else 'open'}>"
+    __slots__ = ()
 
     async def execute(self, sql: str, parameters: Sequence[Any] | Mapping[str, Any] = ()) -> int:
         """Run a statement. Return how many rows it changed, or -1 for a statement that changes no rows."""
-        return await self._run(lambda cursor: cursor.execute(sql, parameters).rowcount)
+        return await self.run(_with_cursor, lambda cursor: cursor.execute(sql, parameters).rowcount)
 
     async def executemany(self, sql: str, rows: Iterable[Sequence[Any] | Mapping[str, Any]]) -> int:
         """Run a statement for each of these rows. Return how many rows it changed in total."""
         rows = list(rows)
-        return await self._run(lambda cursor: cursor.executemany(sql, rows).rowcount)
+        return await self.run(_with_cursor, lambda cursor: cursor.executemany(sql, rows).rowcount)
 
     async def fetchall(self, sql: str, parameters: Sequence[Any] | Mapping[str, Any] = ()) -> list[tuple[Any, ...]]:
         """Run a query and return its rows. It sees what the transaction has changed so far."""
-        return await self._run(lambda cursor: cursor.execute(sql, parameters).fetchall())
-
-    async def _run(self, statement: Callable[[sqlite3.Cursor], T]) -> T:
-        if self._database is None:
-            raise RuntimeError("this transaction is over: its handler has returned")
-        return await self._database.run(self._database.execute, statement)
-
-    def end(self) -> None:
-        """Refuse all further statements: the handler has returned."""
-        self._database = None
+        return await self.run(_with_cursor, lambda cursor: cursor.execute(sql, parameters).fetchall())
 
 
-class SqliteCheckpoints(Checkpoints):
+def _with_cursor(connection: sqlite3.Connection, statement: Callable[[sqlite3.Cursor], T]) -> T:
+    with closing(connection.cursor()) as cursor:
+        return statement(cursor)
+
+
+class SqliteCheckpoints(SqlCheckpoints[SqliteTransaction]):
     """A store in an SQLite file, for handlers that write to the same file: `handle(event, db)`.
 
     The listener begins a transaction, awaits the handler, stores the checkpoint, and commits. An exception or a
@@ -85,17 +94,20 @@ class SqliteCheckpoints(Checkpoints):
     transactions together with their checkpoints; their events are then handled again. Several listeners can share the
     file, each with its own name and connection; while a handler is in a transaction, the others wait. `CheckpointError`
     is raised for a file that is damaged or no database, and for a checkpoint that another process has changed.
+    A listener with `standby=True` locks an empty file next to the database.
     """
+
+    _transaction_class = SqliteTransaction
 
     def __init__(self, path: str | os.PathLike[str], *, setup: str = "", run_sync: RunSync = run_blocking) -> None:
         if os.fspath(path) in ("", ":memory:"):
             raise InvalidArgument(
                 f"path must name a file, not {os.fspath(path)!r}, which is lost when closed; or use MemoryCheckpoints()"
             )
+        super().__init__()
         self._path = Path(path).absolute()
         self._setup = setup
         self._run_sync = run_sync
-        self._databases: dict[str, _Database] = {}
 
     def __repr__(self) -> str:
         return f"<SqliteCheckpoints {self._path}>"
@@ -104,25 +116,11 @@ class SqliteCheckpoints(Checkpoints):
     def _identity(self) -> Hashable:
         return self._path.resolve()
 
-    @asynccontextmanager
-    async def hold(self, name: str) -> AsyncIterator[None]:
-        """Reserve the name, and connect to the database. Raises `CheckpointError` if either is impossible."""
-        async with super().hold(name), self._open(name) as database:
-            self._databases[name] = database
-            try:
-                yield
-            finally:
-                del self._databases[name]
-
-    async def load(self, name: str) -> str | None:
-        """Return the text stored last under this name, or None. Raises `CheckpointError` if the file is damaged."""
-        held = self._databases.get(name)
-        async with self._open(name) if held is None else nullcontext(held) as database:
-            return await database.run_own(database.load)
-
-    async def store(self, name: str, checkpoint: str) -> None:
-        """Store this in a transaction of its own. If this is cancelled, the old or the new checkpoint remains."""
-        await self.transact(name, checkpoint, _nothing)
+    async def replace(self, db: SqliteTransaction, name: str, checkpoint: str) -> str | None:
+        """Write a checkpoint in this transaction, and return the one that was stored before, or None."""
+        rows = await db.fetchall(_LOAD, [name])
+        await db.execute(_REPLACE, [checkpoint, name])
+        return rows[0][0] if rows else None
 
     async def transact(
         self, name: str, checkpoint: str | None, work: Callable[[SqliteTransaction], Awaitable[bool]]
@@ -131,80 +129,80 @@ class SqliteCheckpoints(Checkpoints):
 
         The transaction is rolled back if `work` returns False, raises, or is cancelled.
         """
-        if name not in self._databases:
-            msg = f"only the holder of checkpoint {name!r} can store it: use async with checkpoints.hold({name!r})"
-            raise RuntimeError(msg)
-        database = self._databases[name]
-        transaction = SqliteTransaction(database)
-        try:
-            done = await work(transaction)
-            if done:
-                await database.run_own(database.commit, checkpoint)
-        finally:
-            transaction.end()
-            if database.begun:
-                with trio.move_on_after(_CLEANUP_TIME, shield=True):
-                    await database.run_own(database.roll_back)
+        session = self._holder(name)
+        move = None if checkpoint is None else Move(session.known, checkpoint)
+        done = False
+        with suppress(RollBack):
+            async with session.transaction(SqliteTransaction(session), move) as db:
+                done = await work(db)
+                if not done:
+                    raise RollBack
         return done
 
     @asynccontextmanager
-    async def _open(self, name: str) -> AsyncIterator[_Database]:
-        database = _Database(self._path, name, self._run_sync)
-        await database.run_own(database.open, self._setup)
+    async def _open(self, name: str) -> AsyncIterator[Session]:
+        session = _SqliteSession(name, self, self._path, self._run_sync)
+        await session.open(self._setup)
         try:
-            yield database
+            yield session
         finally:
-            with trio.move_on_after(_CLEANUP_TIME, shield=True):
-                await self._run_sync(database.close)
+            with trio.move_on_after(CLEANUP_TIME, shield=True):
+                await session.close()
 
 
-async def _nothing(_: SqliteTransaction) -> bool:
-    await trio.lowlevel.checkpoint()
-    return True
+class _SqliteSession(Session):
+    driver_error = sqlite3.Error
 
-
-class _Database:
-    """One listener's connection. Its plain methods block: call them through `run` or `run_own`."""
-
-    def __init__(self, path: Path, name: str, run_sync: RunSync) -> None:
-        #: A transaction begins with its first statement.
-        self.begun = False
+    def __init__(self, name: str, store: SqliteCheckpoints, path: Path, run_sync: RunSync) -> None:
+        super().__init__(name, store)
         self._path = path
-        self._name = name
         self._run_sync = run_sync
-        # A handler can have several tasks that use the transaction.
-        self._lock = trio.Lock()
-        # The checkpoint that we saw last. If the file has another one, a second listener runs with the same name.
-        self._known: str | None = None
         self._in_handler = False
+        self._lock = FileLock(Path(f"{path.resolve()}.{sha256(name.encode()).hexdigest()[:16]}.lock"))
 
-    async def run(self, method: Callable[[*Ts], T], *args: *Ts) -> T:
+    async def open(self, setup: str) -> None:
+        await self._run_own(self._connect, setup)
+
+    async def close(self) -> None:
+        try:
+            await self._run_own(self._db.close)
+        finally:
+            self._lock.release()
+
+    async def try_lock(self) -> bool:
+        return await self._run_own(self._lock.try_acquire)
+
+    async def _run(self, method: Callable[[*Ts], T], *args: *Ts) -> T:
         """Call a method in a thread. Retry while another connection's lock keeps the transaction from beginning."""
         deadline = trio.current_time() + _LOCK_TIMEOUT
-        async with self._lock:
+        async with self._turn:
             while True:
                 try:
                     return await self._run_sync(method, *args)
                 except sqlite3.Error as error:
-                    if self.begun or _code(error) != sqlite3.SQLITE_BUSY:
+                    if self._begun or _code(error) != sqlite3.SQLITE_BUSY or trio.current_time() >= deadline:
                         raise
-                    if trio.current_time() >= deadline:
-                        raise _failure(self._path, error) from error
                 # Waiting here, and not in SQLite, keeps no thread busy.
                 await trio.sleep(_RETRY_DELAY)
 
-    async def run_own(self, method: Callable[[*Ts], T], *args: *Ts) -> T:
-        """Like `run`, for statements that are not the handler's: their errors become `CheckpointError`."""
-        try:
-            return await self.run(method, *args)
-        except sqlite3.Error as error:
-            raise _failure(self._path, error) from error
+    def _is_failure_of_database(self, error: Exception) -> bool:
+        return _code(error) in _FAILURES_OF_FILE
 
-    def open(self, setup: str) -> None:
+    def _explain(self, error: Exception) -> CheckpointError:
+        path = self._path
+        if _code(error) in (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB):
+            msg = f"{path} is damaged, or no SQLite database ({error}): restore a backup, or name another file"
+        elif not path.parent.is_dir():
+            msg = f"{path} cannot be used, because its folder does not exist: create {path.parent}"
+        else:
+            msg = f"{path} cannot be used ({error}): check its disk, its permissions, and who else writes to it"
+        return CheckpointError(msg)
+
+    def _connect(self, setup: str) -> None:
         self._db = db = sqlite3.connect(self._path, timeout=0, isolation_level=None, check_same_thread=False)
         try:
             # After a power failure the log contains only whole transactions, so there is no need to wait for the disk.
-            db.executescript(f"PRAGMA journal_mode = WAL; PRAGMA synchronous = NORMAL; {_TABLE}")
+            db.executescript(f"PRAGMA journal_mode = WAL; PRAGMA synchronous = NORMAL; {TABLE}")
             try:
                 db.executescript(setup)
             except sqlite3.OperationalError as error:
@@ -214,79 +212,51 @@ class _Database:
             # `setup` may have changed it.
             db.execute("PRAGMA busy_timeout = 0")
             db.set_authorizer(self._authorize)
-            self.load()
+            self._load()
         except BaseException:
             db.close()
             raise
 
-    def close(self) -> None:
-        self._db.close()
+    def _select(self) -> str | None:
+        row = self._db.execute(_LOAD, [self.name]).fetchone()
+        return None if row is None else row[0]
 
-    def load(self) -> str | None:
-        row = self._db.execute(_LOAD, [self._name]).fetchone()
-        self._known = None if row is None else row[0]
-        return self._known
+    def _update(self, move: Move) -> bool:
+        sql, old = (_INSERT, []) if move.old is None else (_UPDATE, [move.old])
+        return self._db.execute(sql, [move.new, self.name, *old]).rowcount == 1
 
-    def execute(self, statement: Callable[[sqlite3.Cursor], T]) -> T:
-        """Run a statement of the handler inside the transaction."""
-        self._begin()
+    def _call(self, function: Callable[[Any], T]) -> T:
+        self._check_transaction()
         self._in_handler = True
         try:
-            with closing(self._db.cursor()) as cursor:
-                return statement(cursor)
+            return function(self._db)
         except sqlite3.DatabaseError as error:
             if _code(error) == sqlite3.SQLITE_AUTH:
-                msg = "sql: the listener begins and ends the transaction: return to commit it, raise to roll it back"
-                raise InvalidArgument(msg) from error
+                raise InvalidArgument(OWN_TRANSACTION) from error
             raise
         finally:
             self._in_handler = False
 
-    def commit(self, checkpoint: str | None) -> None:
-        """Commit the transaction, with this checkpoint unless it is None."""
-        if checkpoint is None and not self.begun:
-            return
-        self._begin()
-        if checkpoint is not None:
-            sql, known = (_INSERT, []) if self._known is None else (_UPDATE, [self._known])
-            if self._db.execute(sql, [checkpoint, self._name, *known]).rowcount != 1:
-                raise CheckpointError(
-                    f"checkpoint {self._name!r} in {self._path} was changed by another listener with the same name, "
-                    "perhaps in another process; stop one of them, or give each a name= of its own if their handlers "
-                    "differ"
-                )
-        self._db.execute(_COMMIT)
-        self.begun = False
-        if checkpoint is not None:
-            self._known = checkpoint
+    def _begin(self) -> None:
+        self._db.execute(_BEGIN)
 
-    def roll_back(self) -> None:
-        self.begun = False
+    def _commit(self) -> None:
+        self._check_transaction()
+        self._db.execute(_COMMIT)
+
+    def _roll_back(self) -> None:
         if self._db.in_transaction:
             self._db.execute(_ROLLBACK)
 
-    def _begin(self) -> None:
-        if not self.begun:
-            self._db.execute(_BEGIN)
-            self.begun = True
-        elif not self._db.in_transaction:
-            # `INSERT OR ROLLBACK` does that, and so does a full disk.
+    def _check_transaction(self) -> None:
+        if not self._db.in_transaction:
+            # `INSERT OR ROLLBACK` does that.
             raise sqlite3.OperationalError(f"{self._path}: a statement of the handler rolled its transaction back")
 
     def _authorize(self, action: int, *_: object) -> int:
         return sqlite3.SQLITE_DENY if self._in_handler and action == sqlite3.SQLITE_TRANSACTION else sqlite3.SQLITE_OK
 
 
-def _code(error: sqlite3.Error) -> int:
+def _code(error: Exception) -> int:
     """Return SQLite's primary result code, or 0 for an error that Python raised."""
     return getattr(error, "sqlite_errorcode", 0) & 0xFF
-
-
-def _failure(path: Path, error: sqlite3.Error) -> CheckpointError:
-    if _code(error) in (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB):
-        msg = f"{path} is damaged, or no SQLite database ({error}): restore a backup, or name another file"
-    elif not path.parent.is_dir():
-        msg = f"{path} cannot be used, because its folder does not exist: create {path.parent}"
-    else:
-        msg = f"{path} cannot be used ({error}): check its disk, its permissions, and who else writes to it"
-    return CheckpointError(msg)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from typing import NoReturn
 
@@ -21,6 +21,20 @@ async def open_plain_nursery() -> AsyncIterator[trio.Nursery]:
             yield nursery
     except BaseExceptionGroup as group:
         _raise_single(group)
+
+
+@asynccontextmanager
+async def open_first_error_nursery(report: Callable[[Exception], None]) -> AsyncIterator[trio.Nursery]:
+    """Open a nursery that raises only the first of its errors, without an `ExceptionGroup`, and reports the others."""
+    try:
+        async with trio.open_nursery() as nursery:
+            yield nursery
+    except BaseExceptionGroup as group:
+        errors = [error for error in group.exceptions if isinstance(error, Exception)]
+        for error in errors[1:]:
+            report(error)
+        interruptions = [error for error in group.exceptions if not isinstance(error, Exception)]
+        _raise_single(group.derive([*errors[:1], *interruptions]))
 
 
 def _raise_single(group: BaseExceptionGroup[BaseException]) -> NoReturn:

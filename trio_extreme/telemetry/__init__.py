@@ -1,4 +1,4 @@
-"""OpenTelemetry traces: `conn = instrument(conn)`. Needs the extra `otel`. docs/observability.md lists the spans."""
+"""OpenTelemetry traces and metrics. Needs the extra `otel`. docs/observability.md lists the spans and metrics."""
 
 try:
     import opentelemetry.trace as _  # noqa: F401 - checked here for all modules of this package
@@ -7,5 +7,6 @@ except ImportError as error:
     raise ImportError(msg) from error
 
 from trio_extreme.telemetry.connection import TracedConnection, instrument
+from trio_extreme.telemetry.metrics import observe
 
-__all__ = ["TracedConnection", "instrument"]
+__all__ = ["TracedConnection", "instrument", "observe"]

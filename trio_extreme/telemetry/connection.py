@@ -11,6 +11,7 @@ from uuid import uuid4
 from opentelemetry.trace import SpanKind, TracerProvider
 
 from trio_extreme.client.connection import Connection
+from trio_extreme.listeners.handlers import check_awaitable
 from trio_extreme.model.events import Event, NewEvent
 from trio_extreme.model.metadata import SETTINGS
 from trio_extreme.model.values import ALL, ANY, Credentials, WriteResult
@@ -54,7 +55,9 @@ class TracedConnection(Connection):
         @wraps(handle)
         async def traced(given: Event | Sequence[Event], *args: Any, **options: Any) -> Any:
             with within(self.spans.start_handling(given, subscription_id)):
-                return await handle(given, *args, **options)
+                result = handle(given, *args, **options)
+                check_awaitable(result, handle)
+                return await result
 
         return cast("F", traced)
 

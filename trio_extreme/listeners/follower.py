@@ -1,0 +1,247 @@
+"""The task of a listener.
+
+Three loops, one inside the other, each of which starts again from the stored checkpoint:
+
+1. hold the name, or wait for it; again after the database was lost
+2. load the checkpoint; again after a rebuild or another replica has moved it
+3. subscribe and deliver events; again after a pause
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from contextlib import asynccontextmanager
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Any
+
+import trio
+
+from trio_extreme.listeners.calling import call_handler
+from trio_extreme.listeners.checkpoints import CheckpointMoved, Checkpoints, DatabaseUnavailable
+from trio_extreme.listeners.control import Control
+from trio_extreme.listeners.delivery import Delivery, HandlerRunner
+from trio_extreme.listeners.lag import Lag
+from trio_extreme.listeners.progress import Progress
+from trio_extreme.listeners.source import Source
+from trio_extreme.listeners.status import ListenerState, Rate
+from trio_extreme.listeners.transactions import TransactionalProgress
+from trio_extreme.model.notices import CaughtUp, Checkpoint, FellBehind, Notice, Reconnected
+from trio_extreme.model.values import END
+from trio_extreme.net.nursery import open_first_error_nursery
+
+logger = logging.getLogger("trio_extreme.listeners")
+
+_CLEANUP_TIME = 5.0
+"""Seconds for storing the last checkpoint when a listener ends."""
+
+_DATABASE_DELAY = 0.5
+"""Seconds between two attempts to reach a database."""
+
+_STANDBY_DELAY, _AWAITED_DELAY = 0.2, 0.05
+"""Seconds between two looks of a waiting replica at the lock and the checkpoint, and the same during `reached`."""
+
+_RIVAL_DELAY = 1.0
+"""Seconds for which a replica leaves the events to another that has committed first."""
+
+
+@dataclass(eq=False)
+class Follower:
+    """Runs a listener."""
+
+    source: Source
+    checkpoints: Checkpoints
+    progress: Progress
+    runner: HandlerRunner
+    delivery: Delivery
+    control: Control
+    standby: bool
+    caught_up: Callable[[], Awaitable[object]] | None
+    state: ListenerState = ListenerState.STOPPED
+    rate: Rate = field(default_factory=Rate)
+    _task_status: trio.TaskStatus[None] | None = None
+
+    def __post_init__(self) -> None:
+        self.lag = Lag(self.source, self.progress)
+
+    async def run(self, task_status: trio.TaskStatus[None]) -> None:
+        self._task_status = task_status
+        self.control.brake.stopped = self.progress.ended = False
+        self.control.set_busy()
+        try:
+            async with self._in_background(self.lag.watch):
+                await self._hold_and_work()
+        finally:
+            self.state = ListenerState.STOPPED
+            self.progress.end()
+            self.control.set_idle()
+
+    # --- the name
+
+    async def _hold_and_work(self) -> None:
+        stands_by = self.standby
+        while True:
+            try:
+                async with self._hold_when_free() if stands_by else self.checkpoints.hold(self.progress.name):
+                    # After a loss, the database may still keep the lock of our own old connection.
+                    stands_by = self.standby or isinstance(self.progress, TransactionalProgress)
+                    await self._work()
+            except DatabaseUnavailable as error:
+                if self.state is not ListenerState.OFFLINE:
+                    logger.warning("listener %r waits for its database: %s", self.progress.name, error)
+                self.state = ListenerState.OFFLINE
+                self.runner.last_error = error
+                self.control.set_idle()
+            else:
+                return
+            await trio.sleep(_DATABASE_DELAY)
+
+    @asynccontextmanager
+    async def _hold_when_free(self) -> AsyncIterator[None]:
+        async with self.checkpoints.stand_by(self.progress.name) as try_hold:
+            while not await try_hold():
+                await self.progress.load(self.source.before_start)
+                self._wait_for_other_replica()
+                with trio.move_on_after(_STANDBY_DELAY):
+                    await self.progress.until_awaited()
+                await trio.sleep(_AWAITED_DELAY)
+            if self.state in (ListenerState.WAITING, ListenerState.OFFLINE):
+                logger.info("listener %r continues from the stored checkpoint", self.progress.name)
+            yield
+
+    def _wait_for_other_replica(self) -> None:
+        if self.state is not ListenerState.WAITING:
+            logger.info("listener %r waits while another replica works", self.progress.name)
+        self.state = ListenerState.WAITING
+        self.control.set_idle()
+        self._report_started()
+
+    # --- the checkpoint
+
+    async def _work(self) -> None:
+        progress = self.progress
+        if not isinstance(progress, TransactionalProgress):
+            await self._find_start()
+            await self._run_until_stopped()
+            return
+        while True:
+            try:
+                await self._find_start()
+                async with self._in_background(partial(progress.watch, standby=self.standby)):
+                    await self._run_until_stopped()
+            except CheckpointMoved:
+                before = progress.stored
+                await progress.load(self.source.before_start)
+                if not progress.is_rivals(before, progress.stored) or progress.stored == self.source.rebuilt:
+                    logger.info("listener %r continues from a checkpoint that was reset", progress.name)
+                    continue
+                if not self.standby:
+                    raise
+            else:
+                return
+            self._wait_for_other_replica()
+            await trio.sleep(_RIVAL_DELAY)
+
+    async def _find_start(self) -> None:
+        """Load the checkpoint, or set the one that `start` asks for."""
+        await self.progress.load(self.source.before_start)
+        self.progress.warn_of_other_filter()
+        if self.progress.checkpoint is None and self.source.start is END:
+            # Stored at once: the next process would find another end.
+            self.progress.start_after(await self.source.find_end())
+            await self.progress.store()
+
+    async def _store_last_checkpoint(self) -> None:
+        # Raising would hide the exception that ends the listener.
+        with trio.move_on_after(_CLEANUP_TIME, shield=True) as scope:  # noqa: ASYNC912 - storing is a cancel point
+            try:
+                await self.progress.store()
+            except CheckpointMoved:
+                # Another replica has stored its own, or a cancelled commit of ours went through.
+                pass
+            except Exception:
+                logger.exception("listener %r could not store its last checkpoint", self.progress.name)
+        if scope.cancelled_caught:
+            msg = "listener %r could not store its last checkpoint within %g seconds"
+            logger.error(msg, self.progress.name, _CLEANUP_TIME)
+
+    # --- the events
+
+    async def _run_until_stopped(self) -> None:
+        """Handle events, and wait in between while the listener is paused, patched or rebuilt."""
+        control = self.control
+        has_database = True
+        try:
+            while not control.brake.stopped:
+                await self.progress.store()
+                control.is_working = True
+                control.set_idle()
+                while control.is_paused or control.intervention is not None:
+                    self.state = ListenerState.PAUSED if control.intervention is None else ListenerState.PATCHING
+                    self._report_started()
+                    await control.until_changed()
+                control.set_busy()
+                await self._follow()
+            await self.progress.store()
+        except DatabaseUnavailable:
+            has_database = False
+            raise
+        finally:
+            if has_database:
+                await self._store_last_checkpoint()  # noqa: ASYNC102 - it is shielded
+            await control.stop_working()  # noqa: ASYNC102 - it is shielded
+
+    async def _follow(self) -> None:
+        """Handle events until the brake is pulled."""
+        brake, progress, lag = self.control.brake, self.progress, self.lag
+        self.state = ListenerState.CATCHING_UP
+        async with self.delivery.opened(), self.source.subscribe(after=progress.checkpoint) as events:
+            lag.follow(events)
+            try:
+                while not brake.pulled:
+                    items: Sequence[Any] = ()
+                    lag.is_receiving = True
+                    with brake.waiting(progress.deadline) as progress.waiting:
+                        items = await events.next_list_with_notices()
+                    lag.stop_receiving()
+                    if items:
+                        self._report_started()
+                        await self._receive(items)
+                    elif not brake.pulled:
+                        # The checkpoint's deadline has passed.
+                        await progress.store()
+                await self.delivery.finish()
+            finally:
+                lag.follow(None)
+
+    async def _receive(self, items: Sequence[Any]) -> None:
+        """Deliver some events, or act on a notice."""
+        notice = items[0]
+        if not isinstance(notice, Notice):
+            self.lag.receive(items)
+            await self.delivery.deliver(items)
+            self.rate.sample(self.progress.handled)
+            return
+        if isinstance(notice, Checkpoint):
+            await self.delivery.skip_to(notice.position)
+        elif isinstance(notice, FellBehind | Reconnected):
+            self.state = ListenerState.CATCHING_UP
+        elif isinstance(notice, CaughtUp):
+            await self.delivery.finish()
+            self.state = ListenerState.LIVE
+            if self.caught_up is not None and not self.control.brake.pulled:
+                await call_handler(self.caught_up, argument="caught_up")
+        await trio.lowlevel.checkpoint_if_cancelled()
+
+    def _report_started(self) -> None:
+        if self._task_status is not None:
+            self._task_status.started()
+            self._task_status = None
+
+    @asynccontextmanager
+    async def _in_background(self, watch: Callable[[], Awaitable[None]]) -> AsyncIterator[None]:
+        async with open_first_error_nursery(self.runner.log_further_error) as nursery:
+            nursery.start_soon(watch)
+            yield
+            nursery.cancel_scope.cancel()

@@ -1,0 +1,201 @@
+"""A listener's source, a stream or the log, and all that the listener asks the server about it."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from typing import Any, Literal, NamedTuple
+
+import trio
+
+from trio_extreme.client.connection import Connection
+from trio_extreme.errors import ConnectionLost, InvalidArgument, NotReady, OperationTimedOut, StreamNotFound, refuse
+from trio_extreme.listeners.checkpoints import BEFORE_FIRST
+from trio_extreme.listeners.delivery import RETRY_DELAY
+from trio_extreme.listeners.handlers import STOP
+from trio_extreme.model.events import Event
+from trio_extreme.model.filters import Filter
+from trio_extreme.model.notices import CaughtUp, Notice, StreamMissing
+from trio_extreme.model.values import ALL, START, Credentials, LogPlace, Position, StreamPlace, WriteResult
+from trio_extreme.reading.catch_up import CatchUpSubscription
+
+_OFFLINE = (ConnectionLost, NotReady, OperationTimedOut)
+
+_LOG_START = Position(0, 0, inclusive=True)
+
+_COUNTED_AT_ONCE = 4000
+"""How many events of the log one call of `look_ahead` reads at most."""
+
+
+class Ahead(NamedTuple):
+    """The events after a checkpoint: the first one, their number, and the checkpoint up to which they were counted."""
+
+    first: Event | None
+    events: int
+    end: Any
+
+
+class Source:
+    """The events of one listener. Raises `InvalidArgument` for options that its subscription would refuse."""
+
+    def __init__(
+        self,
+        conn: Connection,
+        stream: str,
+        *,
+        filter: Filter | None,
+        start: StreamPlace | LogPlace,
+        on_ahead: Literal["wait", "raise"],
+        resolve_links: bool | None,
+        require_master: bool,
+        page_size: int | None,
+        credentials: Credentials | None,
+    ) -> None:
+        self.conn = conn
+        self.stream = stream
+        self.start = start
+        #: The checkpoint before the first event of the stream or the log.
+        self.beginning: Any = _LOG_START if stream == ALL else BEFORE_FIRST
+        self._filter = filter
+        self._credentials = credentials
+        self._options: dict[str, Any] = {
+            "on_ahead": on_ahead,
+            "resolve_links": stream != ALL if resolve_links is None else resolve_links,
+            "require_master": require_master,
+            "page_size": page_size,
+            "credentials": credentials,
+        }
+        self.subscribe(start=start)
+
+    @property
+    def before_start(self) -> int | Position | None:
+        """The checkpoint just before `start`, or None if that is START or END."""
+        if isinstance(self.start, Position):
+            return Position(self.start.commit, self.start.prepare, inclusive=True)
+        return self.start - 1 if isinstance(self.start, int) else None
+
+    @property
+    def rebuilt(self) -> int | Position:
+        """The checkpoint that a rebuild stores."""
+        before_start = self.before_start
+        return self.beginning if before_start is None else before_start
+
+    def subscribe(self, *, after: Any = None, start: Any = START) -> CatchUpSubscription[Any]:
+        if after == BEFORE_FIRST:
+            after = None
+        # The connection checks that a stream gets event numbers, and the log positions.
+        if self.stream == ALL:
+            return self.conn.subscribe_all(after=after, start=start, filter=self._filter, **self._options)
+        if self._filter is not None:
+            msg = f"filter= chooses events of the log, and {self.stream!r} is a stream: pass ALL as the stream"
+            raise InvalidArgument(msg)
+        return self.conn.subscribe(self.stream, after=after, start=start, **self._options)
+
+    async def replay(
+        self, handle: Callable[[Event], Awaitable[object]], first: int | Position, last: int | Position
+    ) -> None:
+        """Handle these events again, as far as they still exist."""
+        async with self.subscribe(start=START if first == 0 else first) as events:
+            async for item in events.with_notices():
+                if isinstance(item, CaughtUp | StreamMissing):
+                    break
+                if isinstance(item, Notice):
+                    continue
+                if item.checkpoint > last or await handle(item) is STOP or item.checkpoint == last:
+                    break
+
+    async def find_end(self) -> int | Position:
+        """Return the checkpoint of the last event. Wait for a server that is offline."""
+        while True:
+            try:
+                if self.stream == ALL:
+                    return await self.conn.head(credentials=self._credentials)
+                last = await self.conn.last_number(self.stream, credentials=self._credentials)
+            except _OFFLINE:
+                await trio.sleep(RETRY_DELAY)
+            else:
+                return BEFORE_FIRST if last is None else last
+
+    async def checkpoint_of(self, written: WriteResult | int | Position) -> int | Position:
+        """Return the checkpoint at which a listener has handled what was written."""
+        await trio.lowlevel.checkpoint()
+        checkpoint = written
+        if isinstance(written, WriteResult):
+            if self.stream != ALL:
+                if self.stream.startswith(("$ce-", "$et-", "$bc-")):
+                    raise InvalidArgument(
+                        f"written: {self.stream!r} consists of links with numbers of their own: pass the checkpoint "
+                        "of a link, not the result of an append"
+                    )
+                return written.last
+            if written.position is None:
+                # An append that was repeated has no position, but it lies before the end of the master's log.
+                return await self.conn.head(require_master=True, credentials=self._credentials)
+            checkpoint = written.position
+        if isinstance(checkpoint, Position) != (self.stream == ALL) or not isinstance(checkpoint, int | Position):
+            refuse("written", f"a WriteResult or a checkpoint of {self.stream!r}", written)
+        return checkpoint
+
+    async def has_none_between(self, handled: int | Position | None, checkpoint: int | Position) -> bool:
+        """Return whether the server has no event after `handled` and up to the checkpoint. False if it is offline."""
+        after: Any = self.beginning if handled is None else handled
+        try:
+            if isinstance(checkpoint, Position):
+                return await self._none_left_in_log(after, checkpoint)
+            return await self._none_left_in_stream(after, checkpoint)
+        except _OFFLINE:
+            return False  # noqa: ASYNC910 - the failed call was a checkpoint
+
+    async def look_ahead(self, after: int | Position) -> Ahead:
+        """Count the events after a checkpoint: all of a stream, and the next few thousand of the log."""
+        if isinstance(after, Position):
+            return await self._look_ahead_in_log(after)
+        try:
+            first, last = await self._next_in_stream(after)
+        except StreamNotFound:
+            return Ahead(None, 0, after)  # noqa: ASYNC910 - the failed call was a checkpoint
+        return Ahead(None, 0, after) if first is None else Ahead(first, last - first.number + 1, last)
+
+    async def _look_ahead_in_log(self, after: Position) -> Ahead:
+        head = await self.conn.head(credentials=self._credentials)
+        first, events, read, end = None, 0, 0, after
+        async for event in self.conn.read_all(
+            start=after, count=_COUNTED_AT_ONCE, filter=self._filter, credentials=self._credentials
+        ):
+            read += 1
+            if event.position > after:
+                first, events, end = first or event, events + 1, event.position
+        # Events that the filter leaves out need not be searched again.
+        return Ahead(first, events, end if read == _COUNTED_AT_ONCE else max(end, head))
+
+    async def _next_in_stream(self, after: int) -> tuple[Event | None, int]:
+        """Return the first event after this number, if there is one, and the number of the last event."""
+        reader = self.conn.read_stream(
+            self.stream, start=after + 1, count=1, resolve_links=False, credentials=self._credentials
+        )
+        events = [event async for event in reader]
+        return events[0] if events else None, reader.last_number
+
+    async def _none_left_in_stream(self, handled: int, number: int) -> bool:
+        try:
+            first, last = await self._next_in_stream(handled)
+        except StreamNotFound as error:
+            # It was deleted, or this is a replica that does not have it yet.
+            return error.last_number is not None and error.last_number >= number  # noqa: ASYNC910 - the failed call was a checkpoint
+        return last >= number and (first is None or first.number > number)
+
+    async def _none_left_in_log(self, handled: Position, position: Position) -> bool:
+        if position.inclusive:
+            exists = await self.conn.head(credentials=self._credentials) >= position
+        else:
+            before = Position(position.commit, position.prepare, inclusive=True)
+            exists = await self._next_position(before, None) is not None
+        # A replica that has the position has everything before it too.
+        event = await self._next_position(handled, self._filter) if exists else None
+        return exists and (event is None or event > position)
+
+    async def _next_position(self, after: Position, filter: Filter | None) -> Position | None:
+        """Return the position of the first event after this one, or None if there is none yet."""
+        async for event in self.conn.read_all(start=after, filter=filter, credentials=self._credentials):
+            if event.position > after:
+                return event.position
+        return None

@@ -1,0 +1,285 @@
+"""What the stores in SQLite and PostgreSQL share: a connection for each listener, and transactions that begin late.
+
+A call of a thread costs more than a short statement. So a transaction begins, and moves its checkpoint, in the call
+that runs the handler's first statement, and a handler without statements needs one call in all.
+"""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext, suppress
+from typing import Any, NamedTuple, TypeVar, TypeVarTuple
+
+import trio
+
+from trio_extreme.errors import CheckpointError
+from trio_extreme.listeners.checkpoints import CheckpointMoved
+from trio_extreme.listeners.transactional_checkpoints import TransactionalCheckpoints
+
+T = TypeVar("T")
+Ts = TypeVarTuple("Ts")
+
+TABLE = "CREATE TABLE IF NOT EXISTS trio_extreme_checkpoints (name TEXT PRIMARY KEY, checkpoint TEXT NOT NULL)"
+
+OWN_TRANSACTION = "sql: the listener begins and ends the transaction: return to commit it, raise to roll it back"
+
+CLEANUP_TIME = 5.0
+"""Seconds for a rollback, and for closing a connection. Both normally take milliseconds."""
+
+
+class Move(NamedTuple):
+    """The checkpoint before and after a transaction."""
+
+    old: str | None
+    new: str
+
+
+class SqlTransaction:
+    """A handler's access to the database. It is open until the handler returns."""
+
+    __slots__ = ("_session",)
+
+    def __init__(self, session: Session) -> None:
+        self._session: Session | None = session
+
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__}, {'over' if self._session is None else 'open'}>"
+
+    async def run(self, function: Callable[[Any, *Ts], T], *args: *Ts) -> T:
+        """Call `function(connection, *args)` in a thread, with the driver's own connection, and return its result.
+
+        The function runs inside the transaction. It must neither end it nor keep the connection.
+        """
+        if self._session is None:
+            raise RuntimeError("this transaction is over: its handler has returned")
+        return await self._session.run_for_handler(lambda connection: function(connection, *args))
+
+    def end(self) -> None:
+        """Refuse all further statements: the handler has returned."""
+        self._session = None
+
+
+Db = TypeVar("Db", bound=SqlTransaction)
+
+
+class Session(ABC):
+    """A connection for one name. Its plain methods block, and run in a thread, one at a time."""
+
+    driver_error: type[Exception]
+
+    def __init__(self, name: str, store: object) -> None:
+        self.name = name
+        #: The checkpoint that this connection loaded or committed last.
+        self.known: str | None = None
+        self._store = store
+        # A handler can have several tasks that use the transaction.
+        self._turn = trio.Lock()
+        self._in_block = False
+        self._begun = False
+        self._move: Move | None = None
+        # An error of the store that a statement of the handler raised. It counts even if the handler catches it.
+        self._failure: CheckpointError | None = None
+
+    async def load(self) -> str | None:
+        return await self._run_own(self._load)
+
+    @asynccontextmanager
+    async def transaction(self, db: Db, move: Move | None) -> AsyncIterator[Db]:
+        if self._in_block or self._begun:
+            raise trio.BusyResourceError(f"checkpoint {self.name!r} of {self._store} is in a transaction already")
+        self._in_block, self._move, self._failure = True, move, None
+        try:
+            yield db
+            db.end()
+            if self._failure is None:
+                await self._run_own(self._finish)
+        except Exception:
+            # If the rollback finds the database lost, that may be why the handler failed.
+            await self._abort(db)
+            if self._failure is None:
+                raise
+        finally:
+            if self._begun:
+                with suppress(CheckpointError):
+                    await self._abort(db)
+            db.end()
+            self._in_block = False
+        if self._failure is not None:
+            raise self._failure
+
+    async def run_for_handler(self, function: Callable[[Any], T]) -> T:
+        """Call a function with the connection, inside the transaction."""
+        try:
+            return await self._run(self._begin_and_call, function)
+        except CheckpointError as error:
+            self._failure = self._failure or error
+            raise
+        except self.driver_error as error:
+            if self._begun and not self._is_failure_of_database(error):
+                raise
+            self._failure = self._failure or self._explain(error)
+            raise self._failure from error
+
+    async def _run_own(self, method: Callable[[*Ts], T], *args: *Ts) -> T:
+        """Run statements that are not the handler's: their errors become `CheckpointError`."""
+        try:
+            return await self._run(method, *args)
+        except self.driver_error as error:
+            raise self._explain(error) from error
+
+    async def _abort(self, db: SqlTransaction) -> None:
+        db.end()
+        if self._begun:
+            with trio.move_on_after(CLEANUP_TIME, shield=True):
+                await self._run_own(self._undo)
+
+    def _load(self) -> str | None:
+        if self._begun and self._move is not None:
+            # A query would find the new checkpoint, which is not committed yet.
+            return self._move.old
+        self.known = self._select()
+        return self.known
+
+    def _begin_and_call(self, function: Callable[[Any], T]) -> T:
+        self._begin_once()
+        return self._call(function)
+
+    def _begin_once(self) -> None:
+        if self._begun:
+            return
+        self._begin()
+        try:
+            if self._move is not None and not self._update(self._move):
+                raise CheckpointMoved.of(self.name, self._store)  # noqa: TRY301 - it needs the rollback too
+        except BaseException:
+            with suppress(self.driver_error):
+                self._roll_back()
+            raise
+        self._begun = True
+
+    def _finish(self) -> None:
+        if self._begun or self._move is not None:
+            self._begin_once()
+            self._commit()
+            self._begun = False
+        if self._move is not None:
+            self.known = self._move.new
+
+    def _undo(self) -> None:
+        self._begun = False
+        self._roll_back()
+
+    @abstractmethod
+    async def try_lock(self) -> bool:
+        """Take the lock that keeps replicas waiting, if it is free. It is released when the connection is closed."""
+
+    @abstractmethod
+    async def _run(self, method: Callable[[*Ts], T], *args: *Ts) -> T:
+        """Call a method in a thread, when it is this task's turn."""
+
+    @abstractmethod
+    def _is_failure_of_database(self, error: Exception) -> bool:
+        """Return whether an error in a handler's statement says nothing about the statement or its event."""
+
+    @abstractmethod
+    def _explain(self, error: Exception) -> CheckpointError:
+        """Return the error to raise for one of the driver's."""
+
+    @abstractmethod
+    def _select(self) -> str | None:
+        """Return the stored checkpoint."""
+
+    @abstractmethod
+    def _update(self, move: Move) -> bool:
+        """Write the new checkpoint if the old one is stored. Return whether it was."""
+
+    @abstractmethod
+    def _call(self, function: Callable[[Any], T]) -> T:
+        """Call a handler's function with the connection."""
+
+    @abstractmethod
+    def _begin(self) -> None: ...
+
+    @abstractmethod
+    def _commit(self) -> None: ...
+
+    @abstractmethod
+    def _roll_back(self) -> None: ...
+
+
+class SqlCheckpoints(TransactionalCheckpoints[Db]):
+    """A store that opens a connection for each listener, and commits only through the one that holds the name."""
+
+    _transaction_class: type[Db]
+
+    def __init__(self) -> None:
+        self._holders: dict[str, Session] = {}
+        self._standbys: list[Session] = []
+
+    @asynccontextmanager
+    async def hold(self, name: str) -> AsyncIterator[None]:
+        """Reserve the name, and connect to the database. Raises `CheckpointError` if either is impossible."""
+        async with super().hold(name), self._open(name) as session:
+            await self._reserve(session)
+            self._holders[name] = session
+            try:
+                yield
+            finally:
+                del self._holders[name]
+
+    @asynccontextmanager
+    async def stand_by(self, name: str) -> AsyncIterator[Callable[[], Awaitable[bool]]]:
+        """Connect to the database, and yield a function that tries to take the name's lock."""
+
+        async def try_lock() -> bool:
+            if locked := await session.try_lock():
+                self._holders[name] = session
+            return locked
+
+        async with self._open(name) as session, self._stand_by(name, try_lock) as try_hold:
+            self._standbys.append(session)
+            try:
+                yield try_hold
+            finally:
+                self._standbys.remove(session)
+                if self._holders.get(name) is session:
+                    del self._holders[name]
+
+    async def load(self, name: str) -> str | None:
+        """Return the text that was committed last under this name, or None."""
+        opened = self._holders.get(name) or next((each for each in self._standbys if each.name == name), None)
+        async with self._open(name) if opened is None else nullcontext(opened) as session:
+            return await session.load()
+
+    async def store(self, name: str, checkpoint: str) -> None:
+        """Store this in a transaction of its own. If this is cancelled, the old or the new checkpoint remains."""
+        async with self.transaction(name, self._holder(name).known, checkpoint):
+            pass
+
+    @asynccontextmanager
+    async def begin(self, name: str) -> AsyncIterator[Db]:
+        """Open a transaction on a connection of its own, whoever holds the name."""
+        async with self._open(name) as session, session.transaction(self._transaction_class(session), None) as db:
+            yield db
+
+    def transaction(self, name: str, old: str | None, new: str) -> AbstractAsyncContextManager[Db]:
+        """Open a transaction that moves the checkpoint from `old` to `new`. Only the holder of the name can.
+
+        If the stored checkpoint is not `old`, the first statement or the end of the block raises `CheckpointMoved`.
+        """
+        session = self._holder(name)
+        return session.transaction(self._transaction_class(session), Move(old, new))
+
+    def _holder(self, name: str) -> Session:
+        if name not in self._holders:
+            msg = f"only the holder of checkpoint {name!r} can store it: use async with checkpoints.hold({name!r})"
+            raise RuntimeError(msg)
+        return self._holders[name]
+
+    async def _reserve(self, session: Session) -> None:
+        """Keep other processes away from the name of a listener without `standby`, if this store does that."""
+
+    @abstractmethod
+    def _open(self, name: str) -> AbstractAsyncContextManager[Session]:
+        """Return a context manager that connects, creates the tables, and loads the checkpoint."""

@@ -1,0 +1,128 @@
+"""The progress of a listener whose store commits the handler's changes together with the checkpoint."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from math import inf
+from typing import Any
+
+import trio
+
+from trio_extreme.errors import CheckpointError
+from trio_extreme.listeners.calling import call_handler
+from trio_extreme.listeners.checkpoints import CheckpointMoved, DatabaseUnavailable
+from trio_extreme.listeners.handlers import STOP
+from trio_extreme.listeners.progress import Progress
+from trio_extreme.listeners.transactional_checkpoints import RollBack, TransactionalCheckpoints
+from trio_extreme.model.filters import Filter
+from trio_extreme.model.values import Position
+
+_WATCH_INTERVAL = 1.0
+
+_Handle = Callable[..., Awaitable[object]]
+
+
+class TransactionalProgress(Progress):
+    """A checkpoint that moves only from the value that this listener saw last, in the handler's transaction."""
+
+    def __init__(self, store: TransactionalCheckpoints[Any], name: str, stream: str, filter: Filter | None) -> None:
+        super().__init__(store, name, stream, 1, inf, filter=filter)
+        self._store = store
+        # The checkpoint of a commit that got no answer. It may take effect even after the next `load`.
+        self._in_doubt: int | Position | None = None
+        self._transactions = 0
+        self._in_transaction = False
+
+    async def handle(self, handle: _Handle, given: Any) -> object:
+        """Call a handler in a transaction that moves the checkpoint past its event, or its list of events."""
+        checkpoint = (given[-1] if isinstance(given, list) else given).checkpoint
+        return await self._transact(checkpoint, handle, given)
+
+    async def handle_again(self, handle: _Handle, given: Any) -> object:
+        """Call a handler in a transaction that leaves the checkpoint where it is."""
+        assert self.stored is not None
+        return await self._transact(self.stored, handle, given)
+
+    async def store(self) -> None:
+        if self.checkpoint is not None and self.checkpoint != self.stored:
+            await self._transact(self.checkpoint, _nothing, None)
+        else:
+            await trio.lowlevel.checkpoint_if_cancelled()
+
+    async def confirm(self) -> None:
+        if await self._store.load(self.name) != self._stored_text:
+            raise CheckpointMoved.of(self.name, self._store)
+
+    async def reset(self, checkpoint: int | Position, clear: _Handle) -> None:
+        """Call `clear(db)` and store this checkpoint in one transaction, whatever was stored."""
+        text = self._to_text(checkpoint)
+        async with self._store.begin(self.name) as db:
+            # First, so that a replica's transaction either has ended or has to wait.
+            await self._store.replace(db, self.name, text)
+            await call_handler(clear, db, argument="clear")
+        self._resets += 1
+        self._set_stored(text, checkpoint)
+
+    def is_rivals(self, before: int | Position | None, stored: int | Position | None) -> bool:
+        """Return whether a checkpoint that replaced `before` is the work of another listener, and not of a rebuild."""
+        if stored is None or stored == self._in_doubt:
+            return False
+        return before is None or before < stored
+
+    async def watch(self, *, standby: bool) -> None:
+        """Raise `CheckpointMoved` after a rebuild, and the store's error if it fails, while no transaction would.
+
+        With `standby`, the work of another listener counts too.
+        """
+        while True:
+            transactions, resets = self._transactions, self._resets
+            await trio.sleep(_WATCH_INTERVAL)
+            if self._in_transaction or transactions != self._transactions:
+                continue
+            text = await self._store.load(self.name)
+            if (transactions, resets) != (self._transactions, self._resets) or text == self._stored_text:
+                continue
+            if standby or not self.is_rivals(self.stored, self._from_text(text)):
+                raise CheckpointMoved.of(self.name, self._store)
+
+    async def _transact(self, checkpoint: int | Position, handle: _Handle, given: Any) -> object:
+        text = self._to_text(checkpoint)
+        outcome: object = None
+        handlers_error = None
+        self._transactions += 1
+        self._in_transaction = True
+        try:
+            async with self._store.transaction(self.name, self._stored_text, text) as db:
+                try:
+                    outcome = await call_handler(handle, given, db)
+                except Exception as error:
+                    handlers_error = error
+                    raise
+                if outcome is STOP:
+                    raise RollBack  # noqa: TRY301 - it has to pass through the store's context manager
+        except RollBack:
+            return STOP
+        except DatabaseUnavailable:
+            self._in_doubt = checkpoint
+            raise
+        except Exception as error:
+            if error is handlers_error or isinstance(error, CheckpointError):
+                raise
+            # Two replicas that both insert the first checkpoint make one of them fail.
+            with suppress(DatabaseUnavailable):
+                await self.confirm()
+            # `on_error` applies to any other class.
+            msg = f"checkpoint {self.name!r} of {self._store}: the transaction failed with {type(error).__name__}"
+            raise CheckpointError(msg) from error
+        finally:
+            self._in_transaction = False
+        if handlers_error is not None:
+            msg = f"{self._store} swallowed the handler's error: its begin() must roll back and let the error through"
+            raise CheckpointError(msg) from handlers_error
+        self.stored, self._stored_text = checkpoint, text
+        return outcome
+
+
+async def _nothing(*_: object) -> None:  # noqa: ASYNC910 - its transaction waits
+    """Handle nothing, in a transaction that only moves the checkpoint."""
