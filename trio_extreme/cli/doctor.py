@@ -56,7 +56,7 @@ async def doctor(target: Target) -> None:
         ("name", True, steps.look_up),
         ("tcp", True, steps.connect),
         ("tls", settings.tls, steps.start_tls),
-        ("frames", True, partial(steps.ping, anonymous=True)),
+        ("frames", True, steps.call if settings.grpc else partial(steps.ping, anonymous=True)),
         ("credentials", settings.credentials, steps.ping),
         ("state", not settings.is_cluster, steps.read_state),
     ]
@@ -119,20 +119,22 @@ class _Steps:
         await trio.aclose_forcefully(stream)
         return f"the certificate is trusted, and issued for {self.node.name!r}"
 
+    async def call(self) -> str:
+        # Imported late, because it needs an optional dependency.
+        from trio_extreme.cli.grpc_check import check_grpc  # noqa: PLC0415
+
+        settings = self._settings
+        connect = partial(open_stream, settings, connect_tcp, self.node)
+        return await check_grpc(connect, str(self.node), secure=bool(settings.tls), seconds=settings.attempt_timeout)
+
     async def ping(self, *, anonymous: bool = False) -> str:
         host, port, name = self.node
         changes: dict[str, Any] = {"nodes": (), "cluster_dns": "", "first_attempts": 1}
         changes |= {"host": host, "port": port, "tls_server_name": name}
         if anonymous:
             changes |= {"username": "", "password": "", "token": ""}
-        try:
-            async with open_connection(self._settings.replace(**changes)) as conn:
-                seconds = await conn.ping()
-        except ConnectFailed as error:
-            if not (anonymous and self._settings.grpc):
-                raise
-            msg = f"{error.attempts[-1]}; servers speak gRPC since 20.6, and older ones need eventstore://"
-            raise ConnectionLost(msg) from error
+        async with open_connection(self._settings.replace(**changes)) as conn:
+            seconds = await conn.ping()
         if anonymous:
             return f"the server speaks the protocol, and answers in {seconds * 1000:.2f} ms"
         return f"{self._settings.username or 'the token'} is accepted"

@@ -65,6 +65,8 @@ class ClientCall:
         self.is_retiring = False
         #: The bytes of all messages that were made, and the bytes that have arrived, also of an unfinished message.
         self.bytes_sent = self.bytes_received = 0
+        #: The answer's headers, and later its trailers too.
+        self.headers: dict[str, str] = {}
 
         # For the carrier.
         self.carrier = carrier
@@ -77,7 +79,6 @@ class ClientCall:
 
         self._makers: deque[Callable[[], bytes]] = deque()
         self._is_ending = False
-        self._headers: dict[str, str] | None = None
         self._messages: list[bytes] = []
         self._max_message = max_message
         # The bytes after the last whole message, and the value of `bytes_received` at which there may be another.
@@ -175,12 +176,12 @@ class ClientCall:
     def add_headers(self, headers: dict[str, str]) -> None:
         """Take the answer's headers or its trailers."""
         status = headers.get(":status", "")
-        if self._headers is not None:
-            self._headers |= headers
+        if self.headers:
+            self.headers |= headers
         elif status == "200" and headers.get("content-type", "").startswith("application/grpc"):
-            self._headers = headers
+            self.headers = headers
         elif "grpc-status" in headers:
-            self._headers = headers
+            self.headers = headers
             self._finish_with_status()
         elif not status.startswith("1"):
             # The body is a page for browsers.
@@ -247,7 +248,7 @@ class ClientCall:
         return None
 
     def _finish_with_status(self) -> None:
-        headers = self._headers or {}
+        headers = self.headers
         status = _parse_status(headers.get("grpc-status", ""))
         if status is None:
             self.finish(CallCut("the peer ended the call without a gRPC status"))

@@ -12,7 +12,6 @@ import struct
 from collections.abc import Callable
 from typing import ClassVar, Protocol
 
-import hpack
 import trio
 
 from trio_extreme.grpc import frames
@@ -21,6 +20,11 @@ from trio_extreme.grpc.client_call import ClientCall
 from trio_extreme.grpc.frames import HEAD, MAX_31_BITS, MAX_PAYLOAD, NUMBER, BrokenRule, ErrorCode, frame
 from trio_extreme.net.nursery import open_plain_nursery
 from trio_extreme.net.transport import READ_SIZE
+
+try:
+    import hpack
+except ImportError as error:
+    raise ImportError("gRPC needs the package h2: pip install h2") from error
 
 BATCH_SIZE = 65_536
 """Bytes that are joined into one send. As many are followed by a ping, whose answer shows that an upload arrives."""

@@ -120,6 +120,12 @@ def _handshake_failure(cause: BaseException | None, name: str) -> CertificateRef
             "the server does not speak TLS on this port: connect without TLS (tls=None, or ?tls=false in a URL), "
             "or to its secure port"
         )
+    # Python does not know the name of this alert with every OpenSSL, but has its text.
+    if isinstance(cause, ssl.SSLError) and "no application protocol" in str(cause):
+        return ConnectionLost(
+            "the peer does not offer the protocol in the TLS handshake (ALPN): gRPC needs h2, and the web interface "
+            "http/1.1. If it is a proxy, turn that on for this port"
+        )
     why = cause.reason if isinstance(cause, ssl.SSLError) and cause.reason else "it closed the connection"
     return ConnectionLost(
         f"the TLS handshake failed ({why}): is this a port with TLS, and does it speak TLS 1.2 or later?"
