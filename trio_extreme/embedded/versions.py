@@ -14,6 +14,7 @@ from enum import Enum
 from functools import cached_property
 from typing import Annotated
 
+from trio_extreme.embedded.former_names import FormerNames
 from trio_extreme.errors import InvalidArgument
 from trio_extreme.wire.commands import Command
 
@@ -38,6 +39,8 @@ class GroupChecks(Enum):
     NONE = "created, but delivers nothing"
     SILENT = "never answered"
     REFUSED = "refused with a reason, as is a start below -1"
+    #: Its name in the first release.
+    TOLD = REFUSED
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -66,12 +69,20 @@ class WebRules:
     times_out: bool = True
     #: Fields without a value are null, instead of left out.
     writes_nulls: bool = False
+    #: `/health/live` answers the health checks of containers.
+    has_health_check: bool = False
+    #: That page checks credentials, answers with the status in `liveCode`, and gives 404 for a POST.
+    has_new_health_check: bool = False
+    #: Messages show their internal number as `msgTypeId`.
+    shows_message_numbers: bool = True
+    #: `/info` has `dbVersion`, and an empty list instead of null.
+    shows_db_version: bool = False
     #: The internal numbers and labels of the messages that pages show.
     messages: Mapping[str, tuple[int, str]]
 
 
 @dataclass(frozen=True, kw_only=True)
-class ServerVersion:
+class ServerVersion(FormerNames):
     """The behaviour of one server release. Section numbers refer to docs/protocol.md."""
 
     name: str
@@ -328,6 +339,7 @@ _V20 = replace(
         splits_decoded_paths=False,
         bad_body=200,
         times_out=False,
+        has_health_check=True,
         messages=_messages(229, 105, 55, 288, 294),
     ),
     summary="filters; bearer tokens; no access check on link targets",
@@ -404,6 +416,7 @@ _V26 = replace(
     _V23,
     name="26.1.0",
     short="26.1",
+    web=replace(_V23.web, has_new_health_check=True, shows_message_numbers=False, shows_db_version=True),
     summary="no TCP: only clients that speak gRPC",
     has_tcp=False,
     has_new_subscriptions=True,
