@@ -13,6 +13,7 @@ import trio
 
 from trio_extreme.browsing import LOCAL_HOSTS, PATH, make_page
 from trio_extreme.cli.shared.errors import CommandFailed
+from trio_extreme.cli.shared.log import library_warnings
 from trio_extreme.cli.shared.options import flag_of, json_option
 from trio_extreme.cli.shared.output import is_given, notice, quote, write_result
 from trio_extreme.cli.shared.running import run
@@ -23,7 +24,7 @@ from trio_extreme.client.connection import open_connection
 from trio_extreme.embedded import Cluster, Node, User, open_cluster, open_node
 from trio_extreme.embedded.requests.acl import with_default_users
 from trio_extreme.embedded.versions import find_version
-from trio_extreme.errors import InvalidArgument
+from trio_extreme.errors import InvalidArgument, NotAuthenticated
 from trio_extreme.model.nodes import join_address
 from trio_extreme.model.values import Credentials
 
@@ -140,8 +141,10 @@ def serve(
             security = {"tls": context is not None, "https": https}
             keys = _announce(server, options["users"], options.get("path"), **security)
             await _show_page(stack, server, **security)
-            await write_result(keys | security)
-            await trio.sleep_forever()
+            # A script has no other way to learn why the node failed to answer a request.
+            with library_warnings(shown=True):
+                await write_result(keys | security)
+                await trio.sleep_forever()
 
     return run(serve_until_cancelled)
 
@@ -207,7 +210,11 @@ async def _show_page(stack: AsyncExitStack, server: Node | Cluster, *, tls: bool
     trusting = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     trusting.check_hostname, trusting.verify_mode = False, ssl.CERT_NONE
     settings = node.settings.replace(tls=trusting if tls else None, gossip_tls=trusting if https else False)
-    conn = await stack.enter_async_context(open_connection(settings, connect=server.connect))
+    try:
+        conn = await stack.enter_async_context(open_connection(settings, connect=server.connect))
+    except NotAuthenticated:
+        notice("the file has another password for admin; to see what is in it, add --user admin:PASSWORD")
+        return
     admin = await stack.enter_async_context(open_admin(settings, connect=server.connect))
     for node in nodes:
         node.web.page = make_page(conn, admin)

@@ -120,6 +120,7 @@ class Node:
         #: When it started, in microseconds since 1970.
         self.started = self.store.now()
         self._service = service = Service(self.store, options.users, options.tokens)
+        service.is_insecure = options.insecure
         self._options = options
         # Its position in a cluster, whose nodes have consecutive ports.
         self._index = index
@@ -146,7 +147,7 @@ class Node:
         service.groups.start_clock(scheduler.after, trio.current_time, lambda: injector.stopped)
         service.scavenging.run_in_steps(scheduler.after, lambda: injector.stopped)
         service.accounts.after = scheduler.after
-        self.web = web = Web(service, "http" if options.http_tls is None else "https")
+        self.web = web = Web(service, "http" if options.http_tls is None else "https", options.host)
         NodePages(service, self, web, gossips=gossips)
         UserPages(service, web)
         GroupPages(service, web, self._peer_of)

@@ -100,13 +100,16 @@ class HttpConnections:
 
     async def _answer(self, request: Request) -> Response:
         """Answer a request. Like a frame, the answer waits for the disk and for any injected delay."""
-        if self._web.page is not None and request.target.startswith("/web/"):
-            return await self._web.page(request)
+        await trio.lowlevel.checkpoint()
+        if refusal := self._web.guard(request):
+            return refusal
         try:
+            if self._web.page is not None and request.target.startswith("/web/"):
+                return self._web.guard_page(request) or await self._web.page(request)
             response = await self._web.wait_for_answer(request)
         except StorageError as error:
             self._committer.fail(error)
-            return Response(500)  # noqa: ASYNC910 - sending it is a checkpoint
+            return Response(500)
         except NeverAnswered:
             await trio.sleep(_GIVE_UP if self._web.rules.times_out else _FOREVER)
             return self._web.empty(408)

@@ -16,10 +16,11 @@ from urllib.parse import parse_qsl, unquote, urlsplit
 
 import trio
 
-from trio_extreme.embedded.requests.acl import EVERYONE, Identity, has_role
+from trio_extreme.embedded.requests.acl import ADMINS, DEFAULT_USERS, EVERYONE, Identity, has_role
 from trio_extreme.embedded.requests.clients import NeverAnswered
 from trio_extreme.embedded.service import Service
 from trio_extreme.embedded.storage.storage import StorageError
+from trio_extreme.embedded.web.browsers import is_from_another_site
 from trio_extreme.model.values import Credentials
 from trio_extreme.net.http import Handler, Request, Response
 
@@ -28,6 +29,7 @@ logger = logging.getLogger("trio_extreme.embedded")
 JSON = "application/json"
 TEXT = "text/plain"
 XML = "text/xml"
+ANY_KIND = "*/*"
 _FORMATS = {"json": JSON, "text": TEXT, "xml": XML}
 ANYBODY: frozenset[str] = frozenset()
 """The roles of a page that needs no user."""
@@ -58,6 +60,7 @@ class _Route(NamedTuple):
     kinds: Sequence[str]
     reads_json: bool
     reads_log: bool
+    checks_login: bool
 
     def match(self, path: Sequence[str]) -> Mapping[str, str] | None:
         """Return the named parts of a path, or None if the path does not fit the pattern."""
@@ -75,7 +78,8 @@ class _Route(NamedTuple):
 class Web:
     """The pages of one node."""
 
-    def __init__(self, service: Service, scheme: str = "http") -> None:
+    def __init__(self, service: Service, scheme: str = "http", host: str = "localhost") -> None:
+        self._host = host
         self._scheme = scheme
         self._service = service
         self.rules = service.store.version.web
@@ -95,13 +99,37 @@ class Web:
         kinds: Sequence[str] = (JSON,),
         reads_json: bool = False,
         reads_log: bool = True,
+        checks_login: bool = True,
     ) -> None:
         """Add a page at a path like "/subscriptions/{stream}/{group}", for users with one of these roles.
 
         `kinds` are its content types, the default first. With `reads_json`, the request must have a JSON body. Without
-        `reads_log`, the page waits neither for the disk nor for the master.
+        `reads_log`, the page waits neither for the disk nor for the master. Without `checks_login`, it ignores
+        credentials, even wrong ones.
         """
-        self._routes.append(_Route(method, pattern.split("/"), page, roles, kinds, reads_json, reads_log))
+        route = _Route(method, pattern.split("/"), page, roles, kinds, reads_json, reads_log, checks_login)
+        self._routes.append(route)
+
+    def guard(self, request: Request) -> Response | None:
+        """Return the refusal of a request that another site may have made a browser send, or None."""
+        if is_from_another_site(request, self._host):
+            return plain(403, "In a browser, open the node by its IP address or as localhost, and from no other site.")
+        return None
+
+    def guard_page(self, request: Request) -> Response | None:
+        """Return the refusal of a request for `page`, or None.
+
+        That page shows everything, so it needs an admin's login, unless everybody knows the password of `admin`.
+        """
+        admin = self._service.accounts.get("admin")
+        if admin is not None and admin.has_password(DEFAULT_USERS["admin"].password):
+            return None
+        with suppress(NeverAnswered):
+            if has_role(self._identify(request.header("authorization") or ""), (ADMINS,)):
+                return None
+        # Browsers ask for a password only if the scheme is Basic, which is not that of later servers.
+        challenge = ("www-authenticate", 'Basic realm="Event Store", charset="UTF-8"')
+        return as_json({"error": "Log in as a user with the role $admins."}, challenge, status=401)
 
     def reads_log(self, request: Request) -> bool:
         """Return whether the answer depends on stored events."""
@@ -134,7 +162,8 @@ class Web:
 
     def _answer(self, request: Request) -> Response | Later:
         found = self._find(request)
-        header = request.header("authorization")
+        ignores_login = found and not any(route.checks_login for route, _ in found)
+        header = None if ignores_login else request.header("authorization")
         if header is not None and self.rules.ignores_colons and header.lower().startswith("basic "):
             # These servers ignore the header if the password has a colon.
             with suppress(ValueError):
@@ -183,10 +212,10 @@ class Web:
         query = dict(parse_qsl(urlsplit(request.target).query))
         if query.get("format", "json") not in _FORMATS:
             return self.empty(500)
-        accept = _FORMATS[query["format"]] if "format" in query else request.header("accept") or "*/*"
+        accept = _FORMATS[query["format"]] if "format" in query else request.header("accept") or ANY_KIND
         for accepted in accept.split(","):
             for kind in route.kinds:
-                if accepted.partition(";")[0].strip() in (kind, "*/*"):
+                if kind == ANY_KIND or accepted.partition(";")[0].strip() in (kind, ANY_KIND):
                     return route.page(PageRequest(request, parts, query, identity, kind))
         return self.empty(406)
 
@@ -207,7 +236,8 @@ class Web:
     def document(self, kind: str, members: Mapping[str, Any], number: int = 0) -> dict[str, Any]:
         """Add the internal type number that servers show in such a message."""
         found, label = self.rules.messages[kind]
-        return {**members, "msgTypeId": found + number, **({"label": label} if label else {})}
+        shown = {"msgTypeId": found + number} if self.rules.shows_message_numbers else {}
+        return {**members, **shown, **({"label": label} if label else {})}
 
     def _identify(self, header: str) -> Identity | None:
         """Return the user of an Authorization header, or None if it is wrong."""

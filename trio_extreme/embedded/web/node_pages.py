@@ -1,17 +1,30 @@
-"""The pages about the node itself: `/gossip`, `/info`, `/ping` and `/stats` (docs/protocol.md, 5)."""
+"""The pages about the node itself: `/gossip`, `/health/live`, `/info`, `/ping` and `/stats` (docs/protocol.md, 5)."""
 
 from __future__ import annotations
 
 import os
+import re
 from collections.abc import Iterable, Mapping, Sequence
 from functools import partial
 from typing import Any, NamedTuple, Protocol
 from xml.sax.saxutils import escape
 
 from trio_extreme.embedded.cluster.gossip import Endpoints, Member, encode_gossip, encode_time
+from trio_extreme.embedded.cluster.states import State
 from trio_extreme.embedded.requests.clients import NeverAnswered
 from trio_extreme.embedded.service import Service
-from trio_extreme.embedded.web.http import ANY_USER, ANYBODY, JSON, TEXT, XML, PageRequest, Web, as_json, plain
+from trio_extreme.embedded.web.http import (
+    ANY_KIND,
+    ANY_USER,
+    ANYBODY,
+    JSON,
+    TEXT,
+    XML,
+    PageRequest,
+    Web,
+    as_json,
+    plain,
+)
 from trio_extreme.net.http import Response
 
 _PING = "Ping request successfully handled"
@@ -63,6 +76,19 @@ class NodePages:
         web.add("GET", "/stats/tcp", self.connections, roles=for_statistics)
         web.add("GET", "/stats/replication", _never_answer, roles=for_statistics)
         web.add("GET", "/streams/{stream}", self.stream, roles=ANY_USER)
+        if web.rules.has_health_check:
+            is_new = web.rules.has_new_health_check
+            for method in ("GET", "HEAD"):
+                web.add(method, "/health/live", self.health, kinds=(ANY_KIND,), reads_log=False, checks_login=is_new)
+            if is_new:
+                web.add("POST", "/health/live", lambda _: web.empty(404), kinds=(ANY_KIND,), reads_log=False)
+
+    def health(self, visit: PageRequest) -> Response:
+        """Answer 204 once the node is ready, and 503 before."""
+        if self._service.state is State.INITIALIZING:
+            return self._web.empty(503)
+        wanted = visit.query.get("liveCode", "") if self._web.rules.has_new_health_check else ""
+        return self._web.empty(int(wanted) if re.fullmatch("[2-5][0-9][0-9]", wanted) else 204)
 
     def gossip(self, visit: PageRequest) -> Response:
         document = encode_gossip(self._node.members(), self._node.endpoints, self._version)
@@ -73,9 +99,12 @@ class NodePages:
         projects = self._service.projections is not None
         state = self._service.state.name_at(self._version).lower()
         document: dict[str, Any] = {"esVersion": f"{self._version.name}.0", "state": state}
+        is_new = self._web.rules.shows_db_version
+        if is_new:
+            document = {"dbVersion": document["esVersion"], **document}
         if self._version.shows_features:
-            document["features"] = {"projections": projects, "userManagement": True, "atomPub": True}
-            document["authentication"] = {"type": "internal", "properties": None}
+            document["features"] = {"projections": projects, "userManagement": True, "atomPub": False}
+            document["authentication"] = {"type": "internal", "properties": [] if is_new else None}
         else:
             document["projectionsMode"] = "System" if projects else "None"
         # Servers send JSON for every content type.

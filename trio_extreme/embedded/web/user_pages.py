@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+from collections.abc import Callable
 from functools import partial
 from typing import Any
 from urllib.parse import quote
@@ -13,7 +14,7 @@ from trio_extreme.embedded.requests.accounts import Stored, Unwritable
 from trio_extreme.embedded.requests.acl import ADMINS
 from trio_extreme.embedded.requests.clients import NeverAnswered
 from trio_extreme.embedded.service import Service
-from trio_extreme.embedded.web.http import ANY_USER, ANYBODY, Page, PageRequest, Web, as_json, may_see
+from trio_extreme.embedded.web.http import ANY_USER, ANYBODY, PageRequest, Web, as_json, may_see
 from trio_extreme.errors import InvalidArgument
 from trio_extreme.model.values import Credentials, utf8_size
 from trio_extreme.net.http import Response
@@ -121,7 +122,7 @@ class UserPages:
             self._accounts.update(account, logs_out=action == "disable", is_disabled=action == "disable")
         return self._result(login, "Success")
 
-    def _catch_errors(self, page: Page, visit: PageRequest) -> Response:
+    def _catch_errors(self, page: Callable[[PageRequest], Response], visit: PageRequest) -> Response:
         try:
             return page(visit)
         except (_BadBody, InvalidArgument):
