@@ -8,7 +8,7 @@ import trio
 from google.protobuf.json_format import MessageToDict
 
 from trio_extreme.grpc.http2 import Http2Connection, RequestReset
-from trio_extreme.grpc.messages import METHODS, Method, shared
+from trio_extreme.grpc.messages import METHODS, Method, error_details, shared
 
 # Written out, so that the recordings also check the numbers in the package.
 STATUSES = ["OK", "CANCELLED", "UNKNOWN", "INVALID_ARGUMENT", "DEADLINE_EXCEEDED", "NOT_FOUND", "ALREADY_EXISTS"]
@@ -122,6 +122,12 @@ class RunningCall:
     def code(self):
         """Return the name of the status."""
         return STATUSES[int(self.status["grpc-status"])]
+
+    @property
+    def details(self):
+        """Return the details in the binary trailer of protocol v2."""
+        trailer = base64.b64decode(self.status.get("grpc-status-details-bin", ""))
+        return as_recorded(error_details.DetailedStatus.FromString(trailer)).get("details", [])
 
     async def next_answer(self):
         """Return the next answer, or None if none comes within 3 seconds or before the end."""

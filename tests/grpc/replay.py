@@ -1,7 +1,8 @@
 """Replays recorded gRPC conversations against an embedded node, and compares the answers.
 
-recordings/ has one file for each conversation. `only` names the versions that have a line; the others are the same on
-22.10, 23.10 and 26.1. `append` and `group` lines are writes on another connection.
+recordings/ has one file for each conversation. It was recorded on 22.10, 23.10 and 26.1, unless its first line lists
+`versions`. `only` names the versions that have a line; the others are the same on all. `append` and `group` lines are
+writes on another connection.
 
 A label such as ~p1 stands for a value that the server made: on first use it is bound to the value that the node
 answers, and from then on it has to be that. ~text, ~number and ~time were different each time.
@@ -12,12 +13,14 @@ import json
 import re
 from contextlib import AsyncExitStack, suppress
 from pathlib import Path
+from urllib.parse import unquote
 
 import trio
 from google.protobuf.json_format import ParseDict
 from google.protobuf.message_factory import GetMessageClass
 
 from tests.grpc.client import frame, named, open_client, proposed
+from trio_extreme.embedded.cluster.states import State
 from trio_extreme.grpc.http2 import RequestReset
 
 FOLDER = Path(__file__).with_name("recordings")
@@ -26,8 +29,16 @@ CHANGING = ("~text", "~number", "~time", "~sometimes", "~list", "~object")
 
 
 def load(version, name):
-    lines = map(json.loads, (FOLDER / f"{name}.jsonl").read_text("utf-8").splitlines())
+    """Return the lines of a conversation, which is given by its name or by the path of its file."""
+    path = name if isinstance(name, Path) else FOLDER / f"{name}.jsonl"
+    lines = map(json.loads, path.read_text("utf-8").splitlines())
     return [line for line in lines if version in line.get("only", [version])]
+
+
+def versions_of(name):
+    """Return the versions on which a conversation was recorded."""
+    with (FOLDER / f"{name}.jsonl").open(encoding="utf-8") as file:
+        return json.loads(file.readline()).get("versions", ["22.10", "23.10", "26.1"])
 
 
 class Labels:
@@ -70,7 +81,7 @@ class Labels:
 
 def encode(line, kind, labels):
     """Return the bytes to send for a recorded request."""
-    if "wire" in line:
+    if "wire" in line and not LABEL.search(json.dumps(line[">"])):
         return bytes.fromhex(line["wire"])
     return kind(**_convert(labels.fill(line[">"]), kind.DESCRIPTOR)).SerializeToString()
 
@@ -87,8 +98,11 @@ def _convert(value, descriptor):
                 fields[key] = bytes(int(size[1]))
             else:
                 fields[key] = base64.b64decode(inner[7:]) if inner.startswith("base64:") else inner.encode()
-        elif field.type in (field.TYPE_INT64, field.TYPE_UINT64):
+        elif field.type in (field.TYPE_INT64, field.TYPE_SINT64, field.TYPE_UINT64):
             fields[key] = int(inner)
+        elif key == "properties":
+            kind = GetMessageClass(field.message_type.fields_by_name["value"].message_type)
+            fields[key] = {name: ParseDict(one, kind()) for name, one in inner.items()}
         elif (kind := field.message_type) and not kind.GetOptions().map_entry:
             fields[key] = [_convert(one, kind) for one in inner] if isinstance(inner, list) else _convert(inner, kind)
     return fields
@@ -146,6 +160,10 @@ async def replay(version, name, *nodes):  # noqa: C901, PLR0912 - one loop over 
                 await create_group(other, line)
             elif "kill" in line:
                 nodes[0].faults.kill()
+            elif "restart" in line:
+                nodes[0].faults.restart(graceful=True)
+                await trio.sleep(1)
+                clients["node1"] = await stack.enter_async_context(open_client(nodes[0]))
             elif line.get("note") == "SIGTERM":
                 nodes[0].faults.restart(down=60, graceful=True)
             if "call" not in line:
@@ -157,7 +175,7 @@ async def replay(version, name, *nodes):  # noqa: C901, PLR0912 - one loop over 
                 metadata = line.get("metadata", {})
                 if "deadline" in line:
                     metadata["grpc-timeout"] = f"{line['deadline'] * 1000:.0f}m"
-                client = clients[line.get("node", "node1")]
+                client = clients[choose_node(line, nodes)]
                 calls[number] = client.call(line["method"], login=line.get("login"), metadata=metadata)
             call = calls[number]
             data = frame(encode(line, call.method.request, labels)) if ">" in line else b""
@@ -174,9 +192,18 @@ async def replay(version, name, *nodes):  # noqa: C901, PLR0912 - one loop over 
                 call.request.reset()
             if "status" in line and line.get("by") != "client":
                 differences += compare_end(line, call, note, labels)
+            elif line.get("http_status") == 404 and call.status[":status"] != "404":
+                differences.append(f"{note}: call {number} has the HTTP status {call.status[':status']}")
             elif line.get("details") == "connection lost" and call.failure is None:
                 differences.append(f"{note}: call {number} has not lost its connection")
     return differences
+
+
+def choose_node(line, nodes):
+    """Return the name of the node that gets a call."""
+    if line.get("node") != "next leader":
+        return line.get("node", "node1")
+    return next(f"node{number}" for number, node in enumerate(nodes, 1) if node.member().state is State.MASTER)
 
 
 def is_last(lines, call):
@@ -184,7 +211,7 @@ def is_last(lines, call):
     if lines[0].get("end"):
         return True
     kind = call.method.request.DESCRIPTOR
-    if kind.name in ("AppendReq", "BatchAppendReq") or kind.full_name.endswith("persistent_subscriptions.ReadReq"):
+    if kind.full_name.endswith((".AppendReq", ".BatchAppendReq", ".AppendRequest", "persistent_subscriptions.ReadReq")):
         return False
     return not any(">" in line and line.get("call") == lines[0]["call"] for line in lines[1:])
 
@@ -197,10 +224,12 @@ def compare_end(line, call, note, labels):
         yield f"{note}: call {line['call']} has not ended ({call.failure}), recorded {line['status']}"
         return
     status = call.code
-    details = call.status.get("grpc-message", "")
+    details = unquote(call.status.get("grpc-message", ""))
     wanted = (line["status"], line.get("details", "") if status != "UNKNOWN" else details)
     if (status, details) != wanted:
         yield f"{note}: call {line['call']} ends with {(status, details)}, recorded {wanted}"
     trailers = {key: call.status.get(key, "") for key in line.get("trailers", {})}
     for text in labels.compare(line.get("trailers", {}), trailers, "trailers"):
+        yield f"{note}: call {line['call']}: {text}"
+    for text in labels.compare(line.get("status_details", []), call.details, "status_details"):
         yield f"{note}: call {line['call']}: {text}"

@@ -1,6 +1,7 @@
 """The embedded node answers as the recorded servers did. `UNMATCHED` lists all exceptions, with their reasons."""
 
 import re
+from dataclasses import replace
 from random import Random
 
 import pytest
@@ -8,22 +9,26 @@ import trio
 
 from tests.conformance.replay import open_recorded_node
 from tests.grpc.client import frame, open_client, proposed
-from tests.grpc.replay import FOLDER, Labels, encode, load, replay
+from tests.grpc.replay import FOLDER, Labels, encode, load, replay, versions_of
 from trio_extreme.embedded import open_cluster, open_node
+from trio_extreme.embedded.versions import ALL_VERSIONS
 from trio_extreme.grpc import http2
 from trio_extreme.grpc.messages import streams
 
-pytestmark = pytest.mark.parametrize("version", ["22.10", "23.10", "26.1"])
+on_all_versions = pytest.mark.parametrize("version", ["22.10", "23.10", "26.1"])
 
-SECURE = ("access", "operations", "users")
+SECURE = ("access", "operations", "users", "v2_access")
 """The servers of these conversations knew users."""
 OWN_TESTS = ("cluster", "http2", "server_features", "starting", "starting_secure", "subscribe_slow")
+OWN_TESTS += ("v2_cluster", "v2_limits")
+NAMES = sorted({path.stem for path in FOLDER.iterdir()} - {*OWN_TESTS})
 
 LEADS_FIRST = 2
 """A seed with which the first node of a cluster leads."""
 
 LOG = "a server begins its log with events of its own"
 COUNTS = "26.1 resets its counters every second, and the node never"
+RATES = r".*(items_per_second|average_per_second|since_last_measurement)"
 UNMATCHED = {
     "access": (r"call 50: .*", LOG),
     "read_all": (r"call 12: .*", LOG),
@@ -31,10 +36,16 @@ UNMATCHED = {
         r"call (16|17|22)\b.*",
         "a server needs half a second to scavenge an empty log, which the node has done before the next call",
     ),
-    "persistent_all": (r".*(items_per_second|average_per_second|since_last_measurement)", COUNTS),
+    "persistent_all": (RATES, COUNTS),
+    "persistent_all_checkpoint": (
+        rf"call 6: answer.event.event.stream_revision|{RATES}",
+        f"a server also stores a checkpoint for events that the filter left out; {COUNTS}",
+    ),
+    "persistent_all_manage": (RATES, COUNTS),
+    "persistent_all_park": (RATES, COUNTS),
     "persistent_info": (
-        r"call 9: .*|.*(observed_measurements|since_last_measurement|items_per_second|average_per_second)",
-        f"the node does not measure how long acks take; call 9 also lists other groups of that server; {COUNTS}",
+        r"call 9: .*|.*(since_last_measurement|items_per_second|average_per_second)",
+        f"call 9 also lists other groups of that server; {COUNTS}",
     ),
     "persistent_replay": (r".*count_since_last_measurement.*", COUNTS),
     "persistent_retries": (r".*count_since_last_measurement.*", COUNTS),
@@ -44,9 +55,9 @@ UNMATCHED = {
         "the other calls need projections of one's own, and the node has no JavaScript engine to run them",
     ),
     "server_features": (
-        r"\.v2\.|redaction|shutdown|resignnode|truncateparked",
+        r"redaction|shutdown|resignnode|truncateparked",
         (
-            "the node has only the first protocol, which all clients speak; it has no chunk files to redact; "
+            "the node has no chunk files to redact; "
             "faults stop it and change leaders; and no recording shows how parked events are truncated"
         ),
     ),
@@ -56,7 +67,7 @@ UNMATCHED = {
 """A pattern for the differences in each conversation, and their reason. test_services.py tests the node there."""
 
 
-@pytest.mark.parametrize("name", sorted({path.stem for path in FOLDER.iterdir()} - {*OWN_TESTS}))
+@pytest.mark.parametrize(("version", "name"), [(version, name) for name in NAMES for version in versions_of(name)])
 async def test_the_node_answers_as_the_server_did(version, name, autojump_clock):
     options = {"insecure": name not in SECURE, "projections": name == "projections"}
     async with open_recorded_node(version, replica=False, **options) as (node, _):
@@ -65,6 +76,7 @@ async def test_the_node_answers_as_the_server_did(version, name, autojump_clock)
         assert [text for text in differences if not re.search(f": {pattern}", text, re.DOTALL)] == []
 
 
+@on_all_versions
 async def test_a_cluster_answers_as_the_servers_did(version, autojump_clock):
     """To a leader and to a follower, before and after the leader is killed."""
     async with open_cluster(port=None, version=version, insecure=True, random=Random(LEADS_FIRST)) as cluster:
@@ -72,6 +84,20 @@ async def test_a_cluster_answers_as_the_servers_did(version, autojump_clock):
         assert await replay(version, "cluster", *cluster.nodes) == []
 
 
+async def test_a_cluster_appends_to_several_streams_as_the_servers_did(autojump_clock):
+    async with open_cluster(port=None, version="26.1", insecure=True, random=Random(LEADS_FIRST)) as cluster:
+        for node in cluster.nodes:
+            node.host = "127.0.0.1"
+        assert await replay("26.1", "v2_cluster", *cluster.nodes) == []
+
+
+async def test_an_append_to_several_streams_has_the_limits_of_the_server(autojump_clock, monkeypatch):
+    monkeypatch.setitem(ALL_VERSIONS, "26.1", replace(ALL_VERSIONS["26.1"], max_append=10_000, max_event=4000))
+    async with open_node(port=None, version="26.1", insecure=True) as node:
+        assert await replay("26.1", "v2_limits", node) == []
+
+
+@on_all_versions
 async def test_headers_and_trailers_are_those_of_the_server(version, client):
     """Dates, and the name of the runtime, are left out."""
     for line in load(version, "http2"):
@@ -88,6 +114,7 @@ async def test_headers_and_trailers_are_those_of_the_server(version, client):
             assert request.trailers == line["<"]["trailers"]
 
 
+@on_all_versions
 async def test_the_node_names_the_methods_that_it_has(version):
     async with open_node(port=None, version=version) as node, open_client(node) as client:
         call = await client.ask("ServerFeatures/GetSupportedMethods")
@@ -99,6 +126,7 @@ async def test_the_node_names_the_methods_that_it_has(version):
     assert [method for method in missing if not re.search(UNMATCHED["server_features"][0], str(method))] == []
 
 
+@on_all_versions
 @pytest.mark.parametrize("name", ["starting", "starting_secure"])
 async def test_faults_give_the_answers_of_a_starting_server(version, name, autojump_clock):
     """These recordings are tables: each row is an answer in one phase, and a fault puts the node into that phase."""
@@ -128,6 +156,7 @@ async def test_faults_give_the_answers_of_a_starting_server(version, name, autoj
             node.faults.clear()
 
 
+@on_all_versions
 async def test_a_slow_consumer_is_dropped_or_gets_everything(version, node, monkeypatch):
     """To save time, there are a hundred times fewer events, and the client's window is smaller too."""
     monkeypatch.setattr(http2, "WINDOW", 65_536)

@@ -58,3 +58,14 @@ async def test_the_gossip_of_each_node_lists_the_whole_cluster(autojump_clock):
             states = {one["http_end_point"]["port"]: one["state"] for one in answer["members"]}
             leader = cluster.master.http_port
             assert states == {port: "Leader" if port == leader else "Follower" for port in (2113, 2114, 2115)}
+
+
+async def test_a_follower_sends_a_change_of_a_user_to_the_leader(autojump_clock):
+    async with open_cluster(port=None, version="26.1", insecure=True) as cluster:
+        follower = cluster.replicas[0]
+        end = follower.store.log.end
+        async with open_client(follower) as client:
+            for method, options in (("Create", {"login_name": "jane"}), ("Disable", {"login_name": "ops"})):
+                call = await client.ask(f"Users/{method}", **options)
+                assert call.status["leader-endpoint-port"] == str(cluster.master.http_port)
+        assert follower.store.log.end == end

@@ -10,6 +10,7 @@ from math import ceil
 from typing import NamedTuple
 from zlib import crc32
 
+from trio_extreme.embedded.groups.timings import Timings
 from trio_extreme.embedded.projections.links import read_correlation_id
 from trio_extreme.embedded.requests.clients import Client
 from trio_extreme.embedded.storage.records import (
@@ -69,6 +70,8 @@ class Consumer:
     #: The events that it has not acked, by id.
     held: dict[bytes, Message] = field(default_factory=dict, repr=False)
     delivered: int = 0
+    #: None unless the group has extra statistics.
+    timings: Timings | None = None
 
     def push(self, message: Message) -> bool:
         """Send an event. Return False if there is no room for it."""
@@ -77,6 +80,8 @@ class Consumer:
         self.room -= 1
         self.delivered += 1
         self.held.setdefault(message.id, message)
+        if self.timings is not None:
+            self.timings.begin(message.id)
         form = self.client.form
         payload = encode_field(1, encode_indexed(message.resolved, form))
         if self.sends_retry_count and (message.retries or form.zeros):
@@ -88,6 +93,12 @@ class Consumer:
         """Make room if it has this event."""
         if self.held.pop(event_id, None) is not None:
             self.room += 1
+            if self.timings is not None:
+                self.timings.end(event_id)
+
+    def measurements(self) -> dict[str, int]:
+        """Return its extra statistics, if the group has them."""
+        return {} if self.timings is None else self.timings.summarize()
 
 
 class Pushed(Enum):

@@ -18,6 +18,7 @@ from math import inf
 from trio_extreme.embedded.groups.consumers import STRATEGIES, Consumer, Message, Pushed
 from trio_extreme.embedded.groups.queues import Backlog, Outstanding
 from trio_extreme.embedded.groups.streams import GroupStreams, Settings, parked_stream
+from trio_extreme.embedded.groups.timings import Timings
 from trio_extreme.embedded.storage.reading import StreamPage, read_forward, resolve
 from trio_extreme.embedded.storage.records import LINK_TYPE, Record, Resolved
 from trio_extreme.wire import schema
@@ -106,6 +107,8 @@ class Group:
 
     def join(self, consumer: Consumer) -> None:
         """Add a consumer. It gets events from the next `hand_out` on."""
+        if self.settings.record_statistics:
+            consumer.timings = Timings(self._clock)
         self.consumers.append(consumer)
         self._strategy.add(consumer)
 

@@ -42,6 +42,11 @@ class LogGroup(Group):
         self._numbers = self._numbers[bisect_right(self._numbers, self.last_checkpoint) :]
         return bisect_right(self._numbers, number)
 
+    def _find_checkpoint(self) -> int:
+        """Return the position of an event, because the number before a position is none."""
+        count = self._count(super()._find_checkpoint())
+        return self._numbers[count - 1] if count else self.last_checkpoint
+
     def _read_page(self, start: int, count: int) -> StreamPage:
         """Return a page of the log. `start` need not be the start of a record."""
         while records := self._store.storage.forward(LogPosition(start, start), count):

@@ -153,6 +153,11 @@ class Groups:
             reason = f"Consumer strategy {settings.named_consumer_strategy} does not exist."
         elif checks is GroupChecks.REFUSED and settings.start_from < -1:
             reason = "Invalid Start From position: event number must be greater than or equal to -1."
+        elif stream == ALL_STREAM and settings.start_from > self._store.log.last:
+            reason = (
+                "Invalid Start From position: "
+                "commit position must be less than or equal to the last commit position in the transaction file."
+            )
         elif checks is GroupChecks.REFUSED and is_batch_too_large:
             reason = "Read batch size must be less than buffer size."
         else:

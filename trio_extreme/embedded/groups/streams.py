@@ -21,7 +21,7 @@ Settings: TypeAlias = schema.CreatePersistentSubscription
 
 CONFIGURATION = "$persistentSubscriptionConfig"
 """The stream whose last event has the settings of all groups."""
-CHECKPOINT_TYPE, CONFIGURATION_TYPE = "SubscriptionCheckpoint", "PersistentConfig1"
+CONFIGURATION_TYPE = "PersistentConfig1"
 
 _KEYS = {
     "event_stream_id": "stream",
@@ -104,7 +104,7 @@ class GroupStreams:
 
     def write_checkpoint(self, key: str, number: int) -> None:
         value: int | str = str(number) if self.store.version.writes_checkpoints_as_text else number
-        self._hub.append(checkpoint_stream(key), CHECKPOINT_TYPE, json.dumps(value).encode())
+        self._hub.append(checkpoint_stream(key), self.store.version.checkpoint_type, json.dumps(value).encode())
 
     def park(self, key: str, message: Message, reason: str) -> None:
         """Write a link to the event into the parked stream. If that was hard-deleted, the event is lost."""

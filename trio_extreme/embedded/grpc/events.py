@@ -8,10 +8,18 @@ from struct import Struct
 from typing import Any
 from uuid import UUID
 
+from trio_extreme.embedded.grpc.errors import handler_failed
 from trio_extreme.embedded.requests.acl import Identity, is_allowed
 from trio_extreme.embedded.storage.metadata import Right
 from trio_extreme.embedded.storage.reading import resolve
-from trio_extreme.embedded.storage.records import LINK_TYPE, TICKS_OF_1970, Record, encode_field, encode_varint
+from trio_extreme.embedded.storage.records import (
+    LINK_TYPE,
+    TICKS_OF_1970,
+    UNREADABLE,
+    Record,
+    encode_field,
+    encode_varint,
+)
 from trio_extreme.embedded.storage.store import Store
 from trio_extreme.grpc.messages import streams
 from trio_extreme.wire.schema import EventRecord
@@ -21,7 +29,6 @@ BINARY = "application/octet-stream"
 TICKS_PER_MICROSECOND = 10
 MAX_UINT64 = 2**64 - 1
 
-_PARKED = "$persistentsubscription-"
 _RecordedEvent = streams.ReadResp.ReadEvent.RecordedEvent
 # In stored ids, the first three parts are little-endian. gRPC has text, or two big-endian numbers.
 _STORED_ID = Struct("<IHH8s")
@@ -48,6 +55,11 @@ def decode_uuid(id: Any) -> bytes:
     else:
         plain = UUID(id.string).bytes
     return _STORED_ID.pack(*_PLAIN_ID.unpack(plain))
+
+
+def decode_name(identifier: Any) -> str:
+    """Return the name in a `StreamIdentifier`. Like servers, replace bytes that are not UTF-8."""
+    return str(identifier.stream_name, errors="replace")
 
 
 @dataclass
@@ -78,10 +90,8 @@ class EventEncoder:
         position = self._position_of(pushed.link if pushed.HasField("link") else pushed.event)
         events = b""
         if pushed.HasField("event"):
-            # Servers give an event that was parked the position of the link to it.
-            is_parked = pushed.link.event_stream_id.startswith(_PARKED)
-            own_position = position if is_parked else self._position_of(pushed.event)
-            events = encode_field(1, self._encode_event(pushed.event, *own_position))
+            # In a group, servers give an event the position of the link to it.
+            events = encode_field(1, self._encode_event(pushed.event, *position))
         if pushed.HasField("link"):
             events += encode_field(2, self._encode_event(pushed.link, *position))
         return _answer(events, position[1], b"\x28" + encode_varint(retries))
@@ -92,7 +102,9 @@ class EventEncoder:
         return (0, 0) if record is None else (record.position, record.commit)
 
     def _encode_event(self, event: EventRecord, position: int, commit: int) -> bytes:
-        """Return a `RecordedEvent`."""
+        """Return a `RecordedEvent`. Raises `CallFailed` for an event that servers cannot send."""
+        if event.metadata_content_type == UNREADABLE:
+            raise handler_failed()
         own = _RecordedEvent()
         set_uuid(own.id, event.event_id, structured=self.structured)
         own.stream_revision = event.event_number

@@ -13,21 +13,31 @@ from trio_extreme.wire import schema
 _Context, _Type = schema.Filter.FilterContext, schema.Filter.FilterType
 
 
-def decode_filter(options: Any, kind: str) -> schema.Filter:
-    """Return the same filter as requests over TCP have it, or one that leaves nothing out.
+def decode_filter(wanted: Any, kind: str) -> schema.Filter:
+    """Return the filter of a read as requests over TCP have it. Raises `CallFailed` if it lacks something.
 
-    `kind` is the server's name for the options. Raises `CallFailed` for a filter that lacks something.
+    `kind` is the server's name for the options around it.
     """
-    if options.WhichOneof("filter_option") != "filter":
-        return schema.Filter()
-    wanted = options.filter
     if wanted.WhichOneof("window") is None:
         raise invalid_option(f"{kind}+Types+FilterOptions+WindowOneofCase")
-    by = wanted.WhichOneof("filter")
-    if by is None:
+    if wanted.WhichOneof("filter") is None:
         shown = json.dumps(MessageToDict(wanted, preserving_proto_field_name=True))
         shown = shown.replace("{", "{ ").replace("}", " }").replace("{  }", "{ }")
         raise invalid_option(f"{kind}+Types+FilterOptions", shown)
+    return _convert(wanted)
+
+
+def decode_group_filter(options: Any) -> schema.Filter:
+    """Return the filter in a group's `AllOptions`, or one that leaves nothing out. It needs no window."""
+    if not options.HasField("filter"):
+        return schema.Filter()
+    if options.filter.WhichOneof("filter") is None:
+        raise invalid_option("PersistentSubscriptions.CreateReq+Types+AllOptions+Types+FilterOptions+FilterOneofCase")
+    return _convert(options.filter)
+
+
+def _convert(wanted: Any) -> schema.Filter:
+    by = wanted.WhichOneof("filter")
     expression = getattr(wanted, by)
     return schema.Filter(
         context=_Context.StreamId if by == "stream_identifier" else _Context.EventType,

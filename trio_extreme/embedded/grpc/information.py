@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
+from math import inf
 from typing import Any
 
 import trio
@@ -40,7 +41,8 @@ async def send_statistics(core: Core, call: Call) -> None:
     request = await call.receive_only()
     while True:
         await call.send(stats=dict(_flatten(statistics_of(core.service, core.node))))
-        await trio.sleep(request.refresh_time_period_in_ms / 1000)
+        # For the timers of .NET, a period of 0 means only once.
+        await trio.sleep(request.refresh_time_period_in_ms / 1000 or inf)
 
 
 def _flatten(figures: Mapping[str, Any], prefix: str = "") -> Iterator[tuple[str, str]]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from trio_extreme.embedded.cluster.states import State
 from trio_extreme.embedded.grpc.calls import Call
 from trio_extreme.embedded.grpc.core import Core, Handlers
 from trio_extreme.embedded.grpc.errors import handler_failed
@@ -27,7 +28,9 @@ async def stop_scavenge(core: Core, call: Call) -> None:
 
 async def restart_groups(core: Core, call: Call) -> None:
     await call.receive_only(ADMINS, OPERATORS)
-    core.restart_groups()
+    # Followers have no groups.
+    if core.service.state is State.MASTER:
+        core.restart_groups()
     await call.send()
 
 

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
+from math import inf
 from typing import Any
 
 from trio_extreme.embedded.grpc.errors import stream_deleted
-from trio_extreme.embedded.storage.log import LogReadError
+from trio_extreme.embedded.storage.log import LogReadError, position_after
 from trio_extreme.embedded.storage.reading import StreamResult, first_visible, read_backward, read_forward
 from trio_extreme.embedded.storage.records import WIDE_TOMBSTONE, LogPosition, Record
 from trio_extreme.embedded.storage.store import Store
@@ -22,8 +23,11 @@ class StreamNotFound(Exception):
 
 def stream_pages(store: Store, stream: str, number: int, count: int, *, backward: bool) -> Iterator[Sequence[Record]]:
     """Read at most `count` events from `number` on; -1 is the last. Raises `StreamNotFound` and `CallFailed`."""
-    if not count or (number >= WIDE_TOMBSTONE and not backward):
-        raise CallFailed(Status.UNKNOWN, "Unexpected ReadStreamResult: Error")
+    if number >= WIDE_TOMBSTONE and not backward:
+        reason = "fromEventNumber should be non negative. (Parameter 'fromEventNumber')"
+        raise _read_failed(store, "ReadStreamResult", "Error", reason)
+    if not count:
+        raise _read_failed(store, "ReadStreamResult", "Error", "maxCount should be positive. (Parameter 'maxCount')")
     is_end = False
     while count and not is_end:
         page = (read_backward if backward else read_forward)(store, stream, number, min(count, PAGE))
@@ -37,20 +41,30 @@ def stream_pages(store: Store, stream: str, number: int, count: int, *, backward
 
 
 def log_pages(
-    store: Store, start: LogPosition, count: int, matches: Callable[[Record], bool], *, backward: bool
+    store: Store, start: LogPosition, count: int, matches: Callable[[Record], bool] | None, *, backward: bool
 ) -> Iterator[Sequence[Record]]:
     """Read at most `count` of the matching events from `start` on. Raises `CallFailed` if no record begins there."""
+    if not backward and start.commit > store.log.last and not store.storage.begins(start.commit):
+        # Within the last record, servers see that no other can follow, before they notice the wrong position.
+        return
     while count:
         try:
             page = (store.log.backward if backward else store.log.forward)(start, PAGE)
         except LogReadError as error:
-            raise CallFailed(Status.UNKNOWN, "Unexpected ReadAllResult: Error") from error
+            kind = "ReadAllResult" if matches is None else "FilteredReadAllResult"
+            result = "Error" if start.commit > store.log.end else "InvalidPosition"
+            raise _read_failed(store, kind, result, str(error)) from error
         if not page.records:
             return
-        records = [record for record in page.records if matches(record)][:count]
+        records = list(filter(matches, page.records))[:count]
         count -= len(records)
         start = page.next
         yield records
+
+
+def _read_failed(store: Store, kind: str, result: str, reason: str) -> CallFailed:
+    explanation = f"{result} >> {reason}" if store.version.explains_failed_reads else "Error"
+    return CallFailed(Status.UNKNOWN, f"Unexpected {kind}: {explanation}")
 
 
 class StreamFollower:
@@ -101,29 +115,53 @@ class StreamFollower:
 class LogFollower:
     """The matching events of the log from `start` on, without the one at `after`.
 
-    Raises `LogReadError` if no record begins at `start`.
+    A page has a checkpoint, as a `LogPosition`, after every `interval` events, whether they match or not.
     """
 
     def __init__(
-        self, store: Store, start: LogPosition, after: LogPosition | None, matches: Callable[[Record], bool]
+        self,
+        store: Store,
+        start: LogPosition,
+        after: LogPosition | None,
+        matches: Callable[[Record], bool] | None,
+        interval: float = inf,
     ) -> None:
-        #: The number of events since the last checkpoint, including those that did not match.
-        self.examined = 0
         self._store = store
         self._after = after or LogPosition(-1, -1)
-        self._next = start
+        self._next = min(start, LogPosition(store.log.end, 0))
         self._matches = matches
-        self._reached = after or LogPosition(store.log.last, store.log.last)
-        store.log.forward(start, 1)
+        self._interval = interval
+        # The number of events since the last checkpoint.
+        self._examined = 0
+        self._reached: tuple[int, int] | None = after or (store.log.last, store.log.last)
 
-    def new_pages(self) -> Iterator[Sequence[Record]]:
-        while (page := self._store.log.forward(self._next, PAGE)).records:
-            self._next = page.next
-            self._reached = LogPosition(page.records[-1].commit, page.records[-1].position)
-            self.examined += len(page.records)
-            after = self._after
-            yield [one for one in page.records if (one.commit, one.position) > after and self._matches(one)]
+    def new_pages(self) -> Iterator[Sequence[Record | LogPosition]]:
+        matches = self._matches
+        while records := self._store.storage.forward(self._next, PAGE):
+            self._next = position_after(records[-1])
+            page: list[Record | LogPosition] = []
+            for record in records:
+                position = record.commit, record.position
+                if position <= self._after:
+                    continue
+                self._reached = position
+                self._examined += 1
+                if matches is None or matches(record):
+                    page.append(record)
+                if self._examined >= self._interval:
+                    page += self.take_checkpoint()
+            yield page
+
+    def take_checkpoint(self) -> list[LogPosition]:
+        """Return a checkpoint, unless none were asked for or no event was examined since the last one."""
+        if not self._examined or self._interval == inf or self._reached is None:
+            return []
+        self._examined = 0
+        return [LogPosition(*self._reached)]
 
     def progress(self) -> dict[str, Any]:
         """Return the fields of `CaughtUp` that name the last event."""
-        return {"position": {"commit_position": self._reached.commit, "prepare_position": self._reached.prepare}}
+        if self._reached is None:
+            return {}
+        commit, prepare = self._reached
+        return {"position": {"commit_position": commit, "prepare_position": prepare}}

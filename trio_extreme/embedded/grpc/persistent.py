@@ -12,22 +12,24 @@ from trio_extreme.embedded.grpc.caller import Caller
 from trio_extreme.embedded.grpc.calls import Call
 from trio_extreme.embedded.grpc.core import Core, Handlers
 from trio_extreme.embedded.grpc.errors import access_denied, handler_failed, invalid_option
-from trio_extreme.embedded.grpc.events import EventEncoder, decode_uuid
-from trio_extreme.embedded.grpc.filters import decode_filter
+from trio_extreme.embedded.grpc.events import MAX_UINT64, EventEncoder, decode_name, decode_uuid
+from trio_extreme.embedded.grpc.filters import decode_group_filter
 from trio_extreme.embedded.requests.acl import EVERYONE
+from trio_extreme.embedded.storage.records import WIDE_TOMBSTONE
 from trio_extreme.grpc.calls import CallFailed, Status
 from trio_extreme.model.values import ALL
 from trio_extreme.net.nursery import open_plain_nursery
 from trio_extreme.wire import schema
 from trio_extreme.wire.commands import Command
 
-_STRATEGIES = ("DispatchToSingle", "RoundRobin", "Pinned")
+_STRATEGIES = {0: "DispatchToSingle", 1: "RoundRobin", 2: "Pinned"}
 _REASONS = {
     "Read batch size must be less than buffer size.": "Specified argument was out of the range of valid values. "
     "(Parameter 'ReadBatchSize may not be greater than or equal to BufferSize')"
 }
 """The error texts that differ between TCP and gRPC."""
 _TICKS_PER_MS = 10_000
+_MAX_INT32 = 2**31 - 1
 _ERRORS = {
     "DoesNotExist": (Status.NOT_FOUND, "persistent-subscription-does-not-exist", "Subscription {} does not exist."),
     "AlreadyExists": (Status.ALREADY_EXISTS, "persistent-subscription-exists", "Subscription {} exists."),
@@ -50,7 +52,7 @@ async def create(core: Core, call: Call) -> None:
         raise handler_failed()
     message = _decode_settings(options, "CreateReq", schema.CreatePersistentSubscription)
     if options.HasField("all"):
-        message = LogSettings(message, decode_filter(options.all, "PersistentSubscriptions.CreateReq+Types+AllOptions"))
+        message = LogSettings(message, decode_group_filter(options.all))
     elif message.event_stream_id == ALL:
         raise handler_failed()
     await _change(core, call, Command.CREATE_PERSISTENT_SUBSCRIPTION, message)
@@ -140,7 +142,7 @@ async def list_groups(core: Core, call: Call) -> None:
     groups = core.service.groups.all()
     if options.HasField("list_for_stream"):
         is_named = options.list_for_stream.HasField("stream")
-        stream = options.list_for_stream.stream.stream_name.decode() if is_named else ALL
+        stream = decode_name(options.list_for_stream.stream) if is_named else ALL
         groups = [group for group in groups if group.stream == stream]
         if is_named and not groups:
             raise _error("DoesNotExist", stream, "")
@@ -164,6 +166,7 @@ async def restart(core: Core, call: Call) -> None:
     await call.receive_only()
     if not core.service.groups.may_change(call.identity):
         raise access_denied()
+    _require_leader(core)
     core.restart_groups()
     await call.send()
 
@@ -205,7 +208,7 @@ def _error(kind: str, stream: str, group: str, **trailers: str) -> CallFailed:
 
 def _names(options: Any) -> tuple[str, str]:
     """Return the stream and the name of a group."""
-    return ALL if options.HasField("all") else options.stream_identifier.stream_name.decode(), options.group_name
+    return ALL if options.HasField("all") else decode_name(options.stream_identifier), options.group_name
 
 
 def _decode_settings(options: Any, request: str, kind: Any) -> Any:
@@ -214,31 +217,46 @@ def _decode_settings(options: Any, request: str, kind: Any) -> Any:
     stream, name = _names(options)
     where, start = "", settings.revision
     if options.HasField("stream"):
-        stream = options.stream.stream_identifier.stream_name.decode()
+        stream = decode_name(options.stream.stream_identifier)
         where, start = options.stream.WhichOneof("revision_option"), options.stream.revision
         if not where:
             raise invalid_option(f"PersistentSubscriptions.{request}+Types+StreamOptions+RevisionOptionOneofCase")
     elif options.HasField("all"):
         where, start = options.all.WhichOneof("all_option"), options.all.position.commit_position
-    strategy = getattr(settings, "consumer_strategy", "") or _STRATEGIES[settings.named_consumer_strategy]
+        if not where:
+            raise invalid_option(f"PersistentSubscriptions.{request}+Types+AllOptions+AllOptionOneofCase")
+        if start < options.all.position.prepare_position:
+            raise handler_failed()
+    if where == "end" or start == MAX_UINT64:
+        start = -1
+    elif start > WIDE_TOMBSTONE:
+        raise handler_failed()
+    # Servers take a number that is no strategy for the name of one.
+    number = settings.named_consumer_strategy
+    strategy = getattr(settings, "consumer_strategy", "") or _STRATEGIES.get(number, str(number))
     return kind(
         subscription_group_name=name,
         event_stream_id=stream,
         resolve_link_tos=settings.resolve_links,
-        start_from=-1 if where == "end" else start,
-        message_timeout_milliseconds=settings.message_timeout_ms or settings.message_timeout_ticks // _TICKS_PER_MS,
+        start_from=start,
+        message_timeout_milliseconds=settings.message_timeout_ms or _milliseconds(settings.message_timeout_ticks),
         record_statistics=settings.extra_statistics,
         live_buffer_size=settings.live_buffer_size,
         read_batch_size=settings.read_batch_size,
         buffer_size=settings.history_buffer_size,
         max_retry_count=settings.max_retry_count,
         prefer_round_robin=strategy == "RoundRobin",
-        checkpoint_after_time=settings.checkpoint_after_ms or settings.checkpoint_after_ticks // _TICKS_PER_MS,
+        checkpoint_after_time=settings.checkpoint_after_ms or _milliseconds(settings.checkpoint_after_ticks),
         checkpoint_max_count=settings.max_checkpoint_count,
         checkpoint_min_count=settings.min_checkpoint_count,
         subscriber_max_count=settings.max_subscriber_count,
         named_consumer_strategy=strategy,
     )
+
+
+def _milliseconds(ticks: int) -> int:
+    """Convert .NET's ticks to the nearest number of milliseconds that fits into 32 bits."""
+    return max(-_MAX_INT32, min(ticks // _TICKS_PER_MS, _MAX_INT32))
 
 
 def _info(group: Group) -> dict[str, Any]:
@@ -256,6 +274,7 @@ def _info(group: Group) -> dict[str, Any]:
                 "average_items_per_second": rate,
                 "total_items": one.delivered,
                 "count_since_last_measurement": one.delivered,
+                "observed_measurements": [{"key": key, "value": value} for key, value in one.measurements().items()],
                 "available_slots": one.room,
                 "in_flight_messages": one.size - one.room,
                 "connection_name": one.client.name,

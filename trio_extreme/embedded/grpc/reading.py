@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable, Iterator, Sequence
 from typing import Any
 from uuid import UUID
 
@@ -11,16 +12,18 @@ from trio_extreme.embedded.grpc.caller import Caller
 from trio_extreme.embedded.grpc.calls import Call
 from trio_extreme.embedded.grpc.core import Core, Handlers
 from trio_extreme.embedded.grpc.errors import access_denied, handler_failed, invalid_option, stream_deleted
-from trio_extreme.embedded.grpc.events import MAX_UINT64, EventEncoder
+from trio_extreme.embedded.grpc.events import MAX_UINT64, EventEncoder, decode_name
 from trio_extreme.embedded.grpc.filters import decode_filter
+from trio_extreme.embedded.grpc.indexes import IndexFollower, find_index, index_pages
 from trio_extreme.embedded.grpc.pages import LogFollower, StreamFollower, StreamNotFound, log_pages, stream_pages
 from trio_extreme.embedded.requests.acl import ALL_STREAM, is_allowed
 from trio_extreme.embedded.requests.clients import Refusal
 from trio_extreme.embedded.requests.filters import make_predicate
 from trio_extreme.embedded.storage.log import LogReadError
 from trio_extreme.embedded.storage.metadata import Right
-from trio_extreme.embedded.storage.records import WIDE_TOMBSTONE, LogPosition
+from trio_extreme.embedded.storage.records import WIDE_TOMBSTONE, LogPosition, Record
 from trio_extreme.grpc.calls import CallFailed, Status
+from trio_extreme.grpc.messages import streams
 from trio_extreme.wire.commands import Command
 
 _OPTIONS = "Streams.ReadReq+Types+Options"
@@ -49,17 +52,25 @@ async def read(core: Core, call: Call) -> None:
         names = ", ".join(str(case).title().replace("_", "") for case in cases)
         raise CallFailed(Status.INVALID_ARGUMENT, f"The combination of ({names}) is invalid.")
     reader = _Reader(core, call, options)
-    if not has_id_option or (source == "all" and count == "count" and not options.count):
+    if not has_id_option or (source == "all" and count == "count" and not options.count and reader.index is None):
         # Servers never answer these.
         await trio.sleep_forever()
-    await (reader.read_once() if count == "count" else reader.subscribe())
+    try:
+        await (reader.read_once() if count == "count" else reader.subscribe())
+    except CallFailed as failure:
+        if failure.exception == "stream-deleted":
+            await core.committer.wait_durable()  # noqa: ASYNC120 - a cancelled call needs no status
+        raise
 
 
 HANDLERS: Handlers = {"Streams/Read": read}
 
 
 class _Reader:
-    """Serves one call. Raises `CallFailed` if the user may not read, or if the filter is invalid."""
+    """Serves one call. Raises `CallFailed` if the user may not read, or if the filter is invalid.
+
+    Everything that it sends waits until the writes that it may depend on are durable.
+    """
 
     def __init__(self, core: Core, call: Call, options: Any) -> None:
         self._core = core
@@ -68,110 +79,166 @@ class _Reader:
         self._options = options
         self._is_log = options.HasField("all")
         self._backward = options.read_direction == 1
-        self._stream = ALL_STREAM if self._is_log else options.stream.stream_identifier.stream_name.decode()
+        self._stream = ALL_STREAM if self._is_log else decode_name(options.stream.stream_identifier)
         if not is_allowed(core.store, call.identity, Right.READ, self._stream):
             raise access_denied()
-        try:
-            self._matches = make_predicate(decode_filter(options, _OPTIONS))
-        except Refusal as error:
-            raise handler_failed() from error
+        self.index = find_index(options) if core.store.version.has_indexes else None
+        self._matches: Callable[[Record], bool] | None = None
+        if self.index is None and options.HasField("filter"):
+            try:
+                self._matches = make_predicate(decode_filter(options.filter, _OPTIONS))
+            except Refusal as error:
+                raise handler_failed() from error
         structured = options.uuid_option.HasField("structured")
         self._encode = EventEncoder(core.store, call.identity, options.resolve_links, structured).encode
 
     async def read_once(self) -> None:
-        call, options, backward = self._call, self._options, self._backward
+        options = self._options
         command = Command.READ_ALL_EVENTS_FORWARD if self._is_log else Command.READ_STREAM_EVENTS_FORWARD
-        await Caller(self._core, call).wait_until_admitted(command)
+        # Followers serve indexes even to a client that requires the leader, as they do subscriptions.
+        await Caller(self._core, self._call).wait_until_admitted(Command.SUBSCRIBE_TO_STREAM if self.index else command)
         await self._core.committer.wait_durable()
-        if self._is_log:
-            pages = log_pages(self._store, self._start_position(), options.count, self._matches, backward=backward)
-        else:
-            end = -1 if backward else MAX_UINT64
-            number = end if options.stream.HasField("end") else options.stream.revision
-            pages = stream_pages(self._store, self._stream, number, options.count, backward=backward)
         sent, last = 0, self._store.last_number(self._stream)
         try:
-            for records in pages:
-                if not backward:
+            for records in self._pages():
+                if not self._backward:
                     # As of this page: a client would take events that are written later for deleted ones.
                     last = self._store.last_number(self._stream)
-                await call.send_encoded(map(self._encode, records))
+                await self._send_page(records)
                 sent += len(records)
-                await trio.lowlevel.checkpoint()
         except StreamNotFound:
-            await call.send(stream_not_found={"stream_identifier": options.stream.stream_identifier})
+            await self._send(stream_not_found={"stream_identifier": options.stream.stream_identifier})
             return
         if options.control_option.compatibility and not self._is_log:
             if not sent:
-                await call.send(first_stream_position=last + 1)
-            await call.send(last_stream_position=last)
+                await self._send(first_stream_position=last + 1)
+            await self._send(last_stream_position=last)
+
+    def _pages(self) -> Iterator[Sequence[Record]]:
+        options, backward = self._options, self._backward
+        if not self._is_log:
+            number = MAX_UINT64 if options.stream.HasField("end") else options.stream.revision
+            if backward and number >= WIDE_TOMBSTONE:
+                number = -1
+            return stream_pages(self._store, self._stream, number, options.count, backward=backward)
+        if self.index is None:
+            return log_pages(self._store, self._start_position(), options.count, self._matches, backward=backward)
+        if self._starts_at_end() and not backward:
+            raise _invalid_position()
+        return index_pages(self._store, self._start_position(), options.count, self.index, backward=backward)
 
     async def subscribe(self) -> None:
-        call, options, version = self._call, self._options, self._store.version
-        await Caller(self._core, call).wait_until_admitted(Command.SUBSCRIBE_TO_STREAM)
+        options, version = self._options, self._store.version
+        await Caller(self._core, self._call).wait_until_admitted(Command.SUBSCRIBE_TO_STREAM)
         # Older servers send the first events of a missing stream before they say "caught up", unless asked for its end.
         needs_no_event = version.has_new_subscriptions or self._is_log or options.stream.HasField("end")
-        interval = (options.filter.max or _WINDOW) * (options.filter.checkpointIntervalMultiplier or 1)
         follower = await self._confirm()
         is_live = False
         while True:
-            await self._core.committer.wait_durable()
-            for records in follower.new_pages():
-                began = trio.current_time()
-                await call.send_encoded(map(self._encode, records))
-                if isinstance(follower, LogFollower) and follower.examined >= interval and options.HasField("filter"):
-                    follower.examined = 0
-                    await call.send(checkpoint=follower.progress()["position"] | self._timestamp())
-                await trio.lowlevel.checkpoint()
-                if trio.current_time() - began > _SLOW_CONSUMER:
+            for page in follower.new_pages():
+                waited = await self._send_page(page)
+                if waited > _SLOW_CONSUMER:
                     if is_live and not version.has_new_subscriptions:
                         raise CallFailed(Status.ABORTED, _TOO_SLOW)
                     is_live = False
             if not is_live and (needs_no_event or self._store.last_number(self._stream) >= 0):
                 is_live = True
                 if version.says_caught_up:
-                    progress = follower.progress() if version.has_new_subscriptions else {}
-                    await call.send(caught_up=progress | self._timestamp())
+                    await self._say_caught_up(follower)
                     # Something may have been written meanwhile.
                     continue
             await self._core.written.park()
 
+    async def _say_caught_up(self, follower: LogFollower | StreamFollower) -> None:
+        if not self._store.version.has_new_subscriptions:
+            await self._send(caught_up={})
+            return
+        if isinstance(follower, LogFollower):
+            await self._send_page(follower.take_checkpoint())
+        await self._send(caught_up=follower.progress() | self._timestamp())
+
     async def _confirm(self) -> LogFollower | StreamFollower:
         """Confirm the subscription and return where its events come from."""
-        options, is_new = self._options, self._store.version.has_new_subscriptions
+        is_new = self._store.version.has_new_subscriptions
         confirmation = {"subscription_id": str(UUID(int=self._core.random.getrandbits(128), version=4))}
-        follower: LogFollower | StreamFollower
-        if self._is_log:
-            start = self._start_position()
-            after = start if options.all.HasField("position") else None
-            try:
-                follower = LogFollower(self._store, start, after, self._matches)
-            except LogReadError as error:
-                if not is_new:
-                    raise handler_failed() from error
-                await self._call.send(confirmation=confirmation)  # noqa: ASYNC120 - the call ends anyway
-                raise CallFailed(Status.INVALID_ARGUMENT, "Trying to read from an invalid position.") from error
-        else:
-            last = self._store.last_number(self._stream)
-            starts = {"revision": options.stream.revision + 1, "end": last + 1}
-            number = starts.get(options.stream.WhichOneof("revision_option"), 0)
-            if last == WIDE_TOMBSTONE and (number <= last or is_new):
-                raise stream_deleted(self._stream)
-            follower = StreamFollower(self._store, self._stream, number)
+        try:
+            follower = self._follow_log() if self._is_log else self._follow_stream()
+        except LogReadError as error:
+            if not is_new:
+                raise handler_failed() from error
+            await self._call.send(confirmation=confirmation)  # noqa: ASYNC120 - the call ends anyway
+            raise _invalid_position() from error
         await self._call.send(confirmation=confirmation)
         return follower
 
+    def _follow_log(self) -> LogFollower:
+        """Raises `LogReadError` if no record begins at the start position, and others follow."""
+        options, start = self._options, self._start_position()
+        after = start if options.all.HasField("position") and not self._starts_at_end() else None
+        if self.index is not None:
+            return IndexFollower(self._store, start, after, self.index)
+        if start.commit <= self._store.log.last:
+            self._store.log.forward(start, 1)
+        if self._matches is None:
+            return LogFollower(self._store, start, after, None)
+        interval = (options.filter.max or _WINDOW) * (options.filter.checkpointIntervalMultiplier or 1)
+        return LogFollower(self._store, start, after, self._matches, interval)
+
+    def _follow_stream(self) -> StreamFollower:
+        where, last = self._options.stream, self._store.last_number(self._stream)
+        if where.HasField("end") or where.revision == MAX_UINT64:
+            number = last + 1
+        else:
+            number = min(where.revision, WIDE_TOMBSTONE) + 1 if where.HasField("revision") else 0
+        if last == WIDE_TOMBSTONE and (number <= last or self._store.version.has_new_subscriptions):
+            raise stream_deleted(self._stream)
+        return StreamFollower(self._store, self._stream, number)
+
+    def _starts_at_end(self) -> bool:
+        return bool(self._options.all.HasField("end") or self._options.all.position.commit_position == MAX_UINT64)
+
     def _start_position(self) -> LogPosition:
-        where, position = self._options.all.WhichOneof("all_option"), self._options.all.position
-        if where == "end" or (position.commit_position == MAX_UINT64 and self._backward):
+        position = self._options.all.position
+        if self._starts_at_end():
             return LogPosition(self._store.log.end, self._store.log.end)
-        if where is None or position.commit_position < position.prepare_position:
+        if self._options.all.WhichOneof("all_option") is None or position.commit_position < position.prepare_position:
             raise handler_failed()
         # With `start`, both numbers are 0.
         return LogPosition(position.commit_position, position.prepare_position)
+
+    async def _send(self, **fields: Any) -> None:
+        await self._core.committer.wait_durable()
+        await self._call.send(**fields)
+
+    async def _send_page(self, page: Sequence[Record | LogPosition]) -> float:
+        """Send events and checkpoints, and return the seconds that the client took to accept them.
+
+        Raises `CallFailed` at an event that cannot be sent, after those before it.
+        """
+        encode, bodies, failure = self._encode, [], None
+        try:
+            for item in page:
+                bodies.append(self._encode_checkpoint(item) if isinstance(item, LogPosition) else encode(item))  # noqa: PERF401 - a failure keeps the earlier ones
+        except CallFailed as error:
+            failure = error
+        # This comes after encoding, because a link may lead to an event that is newer than the page.
+        await self._core.committer.wait_durable()
+        began = trio.current_time()
+        await self._call.send_encoded(bodies)
+        if failure is not None:
+            raise failure
+        return trio.current_time() - began
+
+    def _encode_checkpoint(self, position: LogPosition) -> bytes:
+        checkpoint = {"commit_position": position.commit, "prepare_position": position.prepare, **self._timestamp()}
+        return bytes(streams.ReadResp(checkpoint=checkpoint).SerializeToString())
 
     def _timestamp(self) -> dict[str, Any]:
         if not self._store.version.has_new_subscriptions:
             return {}
         seconds, microseconds = divmod(self._store.now(), 1_000_000)
         return {"timestamp": {"seconds": seconds, "nanos": microseconds * 1000}}
+
+
+def _invalid_position() -> CallFailed:
+    return CallFailed(Status.INVALID_ARGUMENT, "Trying to read from an invalid position.")

@@ -15,6 +15,7 @@ from trio_extreme.embedded.grpc.calls import Call
 from trio_extreme.embedded.grpc.connection import GrpcConnection
 from trio_extreme.embedded.grpc.core import Core
 from trio_extreme.embedded.grpc.errors import handler_failed
+from trio_extreme.embedded.grpc.v2 import appends
 from trio_extreme.embedded.storage.storage import StorageError
 from trio_extreme.grpc.calls import CallFailed, Status
 from trio_extreme.grpc.http2 import Http2Request, RequestReset
@@ -33,6 +34,8 @@ class GrpcServer:
         self._version = core.store.version
         handlers = persistent.HANDLERS | users.HANDLERS | reading.HANDLERS | writing.HANDLERS
         handlers |= operations.HANDLERS | information.HANDLERS
+        if self._version.appends_to_several:
+            handlers |= appends.HANDLERS
         if core.service.projections is not None:
             handlers |= projections.ProjectionService(core.service.projections).handlers
         handlers["ServerFeatures/GetSupportedMethods"] = partial(information.list_methods, handlers)

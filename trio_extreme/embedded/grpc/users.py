@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from functools import partial
 
+from trio_extreme.embedded.grpc.caller import Caller
 from trio_extreme.embedded.grpc.calls import Call
 from trio_extreme.embedded.grpc.core import Core, Handlers
 from trio_extreme.embedded.grpc.errors import access_denied
@@ -11,11 +12,13 @@ from trio_extreme.embedded.grpc.events import TICKS_PER_MICROSECOND
 from trio_extreme.embedded.requests.accounts import Stored
 from trio_extreme.embedded.requests.acl import ADMINS, EVERYONE
 from trio_extreme.grpc.calls import CallFailed, Status
+from trio_extreme.wire.commands import Command
 
 
 async def create(core: Core, call: Call) -> None:
     """Add a user. This also succeeds if the user exists with the same password."""
     options = (await call.receive_only(ADMINS)).options
+    await _require_leader(core, call)
     name = options.login_name
     if not core.service.accounts.create(name, options.full_name, options.groups, options.password):
         raise CallFailed(Status.FAILED_PRECONDITION, "Conflict.", exception="user-conflict", login_name=name)
@@ -25,6 +28,7 @@ async def create(core: Core, call: Call) -> None:
 
 async def change(method: str, core: Core, call: Call) -> None:
     options = (await call.receive_only(EVERYONE if method == "ChangePassword" else ADMINS)).options
+    await _require_leader(core, call)
     accounts, account = core.service.accounts, _find(core, options.login_name)
     match method:
         case "Update":
@@ -54,6 +58,11 @@ async def send_details(core: Core, call: Call) -> None:
             "last_updated": {"ticks_since_epoch": account.changed * TICKS_PER_MICROSECOND},
         }
         await call.send(user_details=details)
+
+
+async def _require_leader(core: Core, call: Call) -> None:
+    """Send the client to the leader, as for a change of a group. Only the leader writes to its log."""
+    await Caller(core, call).wait_until_admitted(Command.UPDATE_PERSISTENT_SUBSCRIPTION)
 
 
 def _find(core: Core, login: str) -> Stored:

@@ -17,7 +17,8 @@ _Type = schema.Filter.FilterType
 _PIECE = 500
 """Records to read from the log at a time. Most searches end early."""
 _DOTNET_SYNTAX = re.compile(
-    r"""\(\?[<'](?P<group>[^\W\d]\w*)[>']|\\k[<'](?P<same>\w+)[>']|\\.|\[\^?\]?(?:\\.|[^\]\\])*\]""", re.DOTALL
+    r"""\(\?[<'](?P<group>[^\W\d]\w*)[>']|\\k[<'](?P<same>\w+)[>']|\\.|\[\^?\]?(?:\\.|[^\]\\])*(?:\]|\\?\Z)""",
+    re.DOTALL,
 )
 """Syntax that differs in .NET: named groups, references to them, and `\\z`. Character classes are skipped whole."""
 

@@ -145,7 +145,7 @@ class GroupPages:
             "averageItemsPerSecond": 0.0,
             "totalItemsProcessed": consumer.delivered,
             "countSinceLastMeasurement": 0,
-            "extraStatistics": [],
+            "extraStatistics": [{"key": key, "value": value} for key, value in consumer.measurements().items()],
             "availableSlots": consumer.room,
             "inFlightMessages": consumer.size - consumer.room,
             **({"connectionName": consumer.client.name} if self._version.supports_stop_at else {}),
