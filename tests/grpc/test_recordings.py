@@ -20,7 +20,7 @@ on_all_versions = pytest.mark.parametrize("version", ["22.10", "23.10", "26.1"])
 SECURE = ("access", "operations", "users", "v2_access")
 """The servers of these conversations knew users."""
 OWN_TESTS = ("cluster", "http2", "server_features", "starting", "starting_secure", "subscribe_slow")
-OWN_TESTS += ("v2_cluster", "v2_limits")
+OWN_TESTS += ("projections", "v2_cluster", "v2_limits")
 NAMES = sorted({path.stem for path in FOLDER.iterdir()} - {*OWN_TESTS})
 
 LEADS_FIRST = 2
@@ -50,10 +50,6 @@ UNMATCHED = {
     "persistent_replay": (r".*count_since_last_measurement.*", COUNTS),
     "persistent_retries": (r".*count_since_last_measurement.*", COUNTS),
     "persistent_restart": (r"call 3: .*", "the groups of a server take a second to start again"),
-    "projections": (
-        r"call (?!(7|10|13|54|56|57|58|60)\b)",
-        "the other calls need projections of one's own, and the node has no JavaScript engine to run them",
-    ),
     "server_features": (
         r"redaction|shutdown|resignnode|truncateparked",
         (
@@ -69,8 +65,7 @@ UNMATCHED = {
 
 @pytest.mark.parametrize(("version", "name"), [(version, name) for name in NAMES for version in versions_of(name)])
 async def test_the_node_answers_as_the_server_did(version, name, autojump_clock):
-    options = {"insecure": name not in SECURE, "projections": name == "projections"}
-    async with open_recorded_node(version, replica=False, **options) as (node, _):
+    async with open_recorded_node(version, replica=False, insecure=name not in SECURE) as (node, _):
         pattern, _ = UNMATCHED.get(name, ("$", ""))
         differences = await replay(version, name, node)
         assert [text for text in differences if not re.search(f": {pattern}", text, re.DOTALL)] == []

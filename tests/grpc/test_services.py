@@ -40,7 +40,6 @@ async def test_the_standard_projections_are_stopped_and_started(autojump_clock):
         assert await statistics(name="$by_category") == {"$by_category": "Running"}
         state = await client.ask("Projections/State", name="$by_category")
         assert state.answers == [{"state": {}}]
-        assert (await client.ask("Projections/Create", one_time={}, query="fromAll()")).code == "UNIMPLEMENTED"
 
 
 async def test_statistics_are_those_of_the_web_interface(node, client):

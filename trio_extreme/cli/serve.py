@@ -73,7 +73,11 @@ def _parse_user(text: str) -> tuple[str, User]:
 @click.option("--host", default="127.0.0.1", help="The address to listen at; 0.0.0.0 means all of this machine.")
 @version_option("The server to imitate; see below.")
 @click.option("--persist", "path", type=click.Path(), metavar="FILE", help="Keep the events in this file.")
-@click.option("--projections", is_flag=True, help="Run the standard ones: $ce-..., $et-..., $streams, $category-....")
+@click.option(
+    "--projections",
+    is_flag=True,
+    help="Run projections: the standard ones ($ce-..., $et-..., $streams), and those that clients create.",
+)
 @click.option("--gossip-on-single-node", is_flag=True, help="Answer /gossip on versions before 20.6 too.")
 @click.option(
     "--cluster",

@@ -40,7 +40,7 @@ from trio_extreme.embedded.web.http import Web
 from trio_extreme.embedded.web.node_pages import NodePages, Traffic
 from trio_extreme.embedded.web.projection_pages import ProjectionPages
 from trio_extreme.embedded.web.user_pages import UserPages
-from trio_extreme.errors import InvalidArgument
+from trio_extreme.errors import InvalidArgument, ProjectionsNotRunning
 from trio_extreme.model.settings import Settings
 from trio_extreme.model.values import Credentials
 from trio_extreme.net.nursery import open_plain_nursery
@@ -152,7 +152,9 @@ class Node:
         UserPages(service, web)
         GroupPages(service, web, self._peer_of)
         if projections:
-            service.projections = Projections(self.store, service.hub, scheduler.after, lambda: committer.is_overloaded)
+            service.projections = Projections(
+                self.store, service.hub, scheduler.after, lambda: committer.is_overloaded, injector.wait_unpaused
+            )
             ProjectionPages(service.projections, self.store, web)
         self._http = HttpConnections(web, injector, committer, self._serve_grpc)
         #: Fault injection for tests, for example `node.faults.pause()`.
@@ -203,6 +205,16 @@ class Node:
         self._http.cut()
         for connection in self._connections:
             connection.cut()
+
+    async def wait_for_projections(self) -> None:
+        """Wait until the projections have handled everything that is written, including their own output.
+
+        Raises `ProjectionFaulted` if an enabled one is faulted then, and `ProjectionsNotRunning` if the node was opened
+        without `projections=True`. Cancelling only ends the waiting.
+        """
+        if self._service.projections is None:
+            raise ProjectionsNotRunning
+        await self._service.projections.wait_idle()
 
     # Gossip and statistics
 
@@ -329,6 +341,7 @@ class Node:
                     await self._committer.wait_durable()
                 if self._service.projections is not None:
                     self._service.projections.wake()
+                    nursery.start_soon(self._service.projections.run)
                 port, http_port = (one and one + self._index for one in (self._options.port, self._options.http_port))
                 if port is not None and self.store.version.has_tcp:
                     self.port = await nursery.start(listen, self.host, port, self._serve_socket, nursery)
@@ -406,10 +419,11 @@ async def open_node(
     `tokens` maps bearer tokens to login names, from 20.10 on. With `insecure`, credentials are ignored over gRPC, as on
     a server started with `--insecure`.
 
-    `projections` runs the standard projections, which write `$ce-…`, `$et-…` and others two milliseconds after each
-    append. `now` returns seconds since 1970, for the dates of events and `$maxAge`, and `random` generates ids. With
-    both and no sockets, the node is deterministic. `run_sync` runs disk writes, by default in a thread; under a mock
-    clock pass `run_inline`, because that clock does not wait for threads.
+    `projections` lets clients create projections, which needs the extra `projections`. It also runs the standard
+    projections, which write `$ce-…`, `$et-…` and others two milliseconds after each append. `now` returns seconds since
+    1970, for the dates of events and `$maxAge`, and `random` generates ids. With both and no sockets, the node is
+    deterministic. `run_sync` runs disk writes, by default in a thread; under a mock clock pass `run_inline`, because
+    that clock does not wait for threads.
 
     Leaving the block closes all connections within half a second, and then the file. Raises `OSError` if the node
     cannot listen, `InvalidArgument` for an invalid version, user or token, and `StorageError` if the file cannot be
