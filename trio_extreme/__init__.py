@@ -50,8 +50,9 @@ from trio_extreme.listeners.checkpoints import Checkpoints, FileCheckpoints, Mem
 from trio_extreme.listeners.fanout import FanoutListener
 from trio_extreme.listeners.handlers import STOP, Handler, Handlers, OnError, Park, Retry, Skip, Stop
 from trio_extreme.listeners.listener import Listener
-from trio_extreme.listeners.progress import ListenerState, ListenerStatus
+from trio_extreme.listeners.postgres_checkpoints import PostgresCheckpoints, PostgresTransaction
 from trio_extreme.listeners.sqlite_checkpoints import SqliteCheckpoints, SqliteTransaction
+from trio_extreme.listeners.status import ListenerState, ListenerStatus
 from trio_extreme.model.admin import ProjectionDetails, UserDetails
 from trio_extreme.model.events import Event, Events, LogEvent, NewEvent, PersistentEvent, PushedEvent, RecordedEvent
 from trio_extreme.model.filters import Filter
@@ -187,6 +188,8 @@ __all__ = [
     "PersistentSettings",
     "PersistentSubscription",
     "Position",
+    "PostgresCheckpoints",
+    "PostgresTransaction",
     "ProjectionDetails",
     "ProjectionExists",
     "ProjectionFaulted",

@@ -61,6 +61,7 @@ INTERNAL = {
     *("id_bytes", "next_list", "next_list_with_notices", "next_with_notices", "Acl.members", "Filter.chooser"),
     *("Faults.deaths", "Faults.is_away", "Faults.refuses_connections", "Faults.refuses_http", "Retry.delay"),
     *("SqliteTransaction.end", "StreamMetadata.changed", "TracedConnection.traced", "User.has_password"),
+    *("CheckpointMoved.of", "PostgresTransaction.end"),
 }
 """Members that are for the library itself, although their names have no underscore."""
 
