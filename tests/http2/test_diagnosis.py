@@ -66,8 +66,11 @@ async def test_other_answers_are_shown(nursery, autojump_clock, headers, text):
 
 
 async def test_silence_is_not_blamed_on_the_server_alone(nursery, autojump_clock):
+    async def serve(_stream):
+        await trio.sleep_forever()
+
     with pytest.raises(ConnectionLost, match="no answer within 7 s: a proxy needs HTTP/2"):
-        await check(serving(nursery, lambda _stream: trio.sleep_forever()))
+        await check(serving(nursery, serve))
 
 
 @pytest.mark.parametrize("answer", [b"", b"HTTP/1.1 400 Bad Request\r\n\r\n"])

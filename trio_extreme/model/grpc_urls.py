@@ -28,7 +28,7 @@ from trio_extreme.model.urls import (
 _SCHEME = r"(esdb|kdb|kurrent|kurrentdb)(\+discover)?:"
 _URL = re.compile(_SCHEME + r"//(?:([^/?#]*)@)?([^/?#@]*)/?(?:\?([^#]*))?", re.IGNORECASE)
 GRPC_SCHEME = re.compile(_SCHEME, re.IGNORECASE)
-_MODES = {"leader": "write", "follower": "read", "readonlyreplica": "read", "random": "any"}
+_MODES = {"leader": "write", "follower": "read", "readonlyreplica": "replica", "random": "any"}
 _FEW_MILLISECONDS = 300
 _MANY_SECONDS = 100
 """Times beyond these two were probably written for a client that counts in the other unit."""
