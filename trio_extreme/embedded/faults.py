@@ -438,13 +438,14 @@ class Faults:
         """Inject random faults for `seconds`. The same seed gives the same faults at the same times.
 
         There are `rate` faults per second on average, and none lasts longer than `longest`. They are drawn from
-        `names`, by default all of `PLAYED`. All faults end when this returns or is cancelled.
+        `names`, by default all of `PLAYED`; "go_away" and "reset_call" have to be named. All faults end when this
+        returns or is cancelled.
         """
         random = seed if isinstance(seed, Random) else Random(seed)  # noqa: S311 - must be repeatable
         known = tuple(PLAYED if names is None else names)
         _check(bool(known), "names: must contain at least one fault")
         for name in known:
-            _check(name in PLAYED, f"names: {name!r} is not a fault; choose from {', '.join(PLAYED)}")
+            _check(name in _PLAYABLE, f"names: {name!r} is not a fault; choose from {', '.join(_PLAYABLE)}")
         _check(seconds >= 0, f"seconds: must be 0 or more, not {seconds!r}")
         _check(rate > 0, f"rate: must be more than 0 faults per second, not {rate!r}")
         _check_seconds(longest, "longest")
@@ -452,7 +453,7 @@ class Faults:
             with trio.move_on_after(seconds):
                 while True:
                     await trio.sleep(random.expovariate(rate))
-                    PLAYED[random.choice(known)](self, random, random.uniform(0, longest))
+                    _PLAYABLE[random.choice(known)](self, random, random.uniform(0, longest))
         finally:
             self.clear()
 
@@ -484,6 +485,12 @@ PLAYED: Mapping[str, Callable[[Faults, Random, float], object]] = {
     "drop_reply": lambda faults, random, _: faults.drop_reply(kill=random.choice((True, False))),
 }
 """The faults of `Faults.play`. Each function takes a source of random arguments and a duration."""
+_PLAYABLE: Mapping[str, Callable[[Faults, Random, float], object]] = {
+    **PLAYED,
+    "go_away": lambda faults, _, __: faults.go_away(),
+    "reset_call": lambda faults, _, __: faults.reset_call(),
+}
+"""The last two affect only gRPC. They are not drawn by default, so that a seed keeps its faults."""
 
 
 def _check_seconds(seconds: float | None, name: str = "seconds") -> None:

@@ -1,4 +1,4 @@
-"""A cluster keeps its guarantees while random nodes are killed, paused and isolated."""
+"""A cluster keeps its guarantees while random nodes are killed, paused and isolated, and masters resign."""
 
 from contextlib import suppress
 from random import Random
@@ -70,10 +70,11 @@ async def inject_faults(cluster, random, history):
         "lag": lambda node: cluster.lag(node, random.choice([0, random.uniform(0, 2)])),
         "isolate": cluster.isolate,
         "rejoin": cluster.rejoin,
+        "resign": lambda node: cluster.master and cluster.resign(successor=node, late=random.choice([0, 1])),
     }
     while True:
         await trio.sleep(random.expovariate(0.7))
-        name = random.choice(["kill", "isolate", "rejoin", "rejoin", "pause", "restart", "lag"])
+        name = random.choice(["kill", "isolate", "rejoin", "rejoin", "pause", "restart", "lag", "resign", "resign"])
         node = random.choice(cluster.nodes)
         history.append(f"{trio.current_time():.6f} {name} {node.port}")
         faults[name](node)
