@@ -3,7 +3,7 @@
 from unittest.mock import patch
 
 from trio_extreme.listeners.delivery import ConcurrentDelivery, Delivery
-from trio_extreme.listeners.sqlite_checkpoints import SqliteCheckpoints
+from trio_extreme.listeners.sqlite_checkpoints import _SqliteSession
 
 
 def stored_before_it_was_handled():
@@ -33,12 +33,7 @@ def stored_past_unfinished_events():
 
 def committed_without_the_checkpoint():
     """The handler's changes are in a transaction, and the checkpoint is not."""
-    transact = SqliteCheckpoints.transact
-
-    async def leave_out(self, name, checkpoint, work):
-        return await transact(self, name, None, work)
-
-    return patch.object(SqliteCheckpoints, "transact", leave_out)
+    return patch.object(_SqliteSession, "_update", return_value=True)
 
 
 LISTENING_BUGS = {
