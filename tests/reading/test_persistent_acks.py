@@ -304,10 +304,13 @@ async def run_failing(how, taken, **options):
     return peer
 
 
-@pytest.mark.parametrize("how", ["an error", "cancelled"])
-async def test_auto_ack_does_not_ack_after_an_exception(how):
+@pytest.mark.parametrize(
+    ("how", "naks"),
+    [("an error", [(NakAction.RETRY, "its consumer ended with ZeroDivisionError", [2])]), ("cancelled", [])],
+)
+async def test_auto_ack_does_not_ack_after_an_exception(how, naks):
     peer = await run_failing(how, taken=2, auto_ack=True)
-    assert await peer.acks_and_naks() == [("ack", [1])]
+    assert await peer.acks_and_naks() == [("ack", [1]), *naks]
 
 
 async def test_auto_ack_does_not_override_a_nak():
@@ -369,7 +372,7 @@ async def test_on_error_naks_nothing_without_an_error(how):
     assert await peer.acks_and_naks() == []
 
 
-async def test_on_error_naks_the_event_of_a_cancelled_worker_too():
+async def test_on_error_spares_the_event_of_a_cancelled_worker():
     peer = GroupServer(then=(1, 2))
 
     async def work(events):
@@ -383,7 +386,7 @@ async def test_on_error_naks_the_event_of_a_cancelled_worker_too():
             async with events, trio.open_nursery() as nursery:
                 nursery.start_soon(work, events)
                 nursery.start_soon(work, events)
-    assert await peer.acks_and_naks() == [(NakAction.RETRY, "its consumer ended with ExceptionGroup", [1, 2])]
+    assert await peer.acks_and_naks() == [(NakAction.RETRY, "its consumer ended with ExceptionGroup", [1])]
 
 
 # --- leaving

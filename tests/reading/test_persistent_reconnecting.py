@@ -314,22 +314,21 @@ async def test_only_one_of_several_waiting_tasks_reconnects(nursery):
         assert sorted([(await call.value()).number for call in waiting]) == [1, 2, 3]
 
 
-async def test_another_task_reconnects_if_the_first_is_cancelled(nursery):
+async def test_a_reconnect_serves_another_task_if_the_first_is_cancelled(nursery):
     async with opened() as group:
         await overflow(group)
         first = Call(nursery, group.events.__anext__)
-        await group.peer.receive(CONNECT)
+        request = await group.peer.receive(CONNECT)
         second = Call(nursery, group.events.__anext__)
         await wait_all_tasks_blocked()
         first.scope.cancel()
-        request = await group.peer.receive(CONNECT)
+        await wait_all_tasks_blocked()
         group.peer.confirm(request, 1)
         assert (await second.value()).number == 1
-        # The first attempt was withdrawn.
-        assert len(group.peer.unsubscribed()) == 2
+        assert len(group.peer.requests(CONNECT)) == 2
 
 
-async def test_events_of_a_cancelled_reconnect_are_dropped(nursery):
+async def test_events_of_a_reconnect_are_kept_if_the_wait_is_cancelled(nursery):
     async with opened() as group:
         await overflow(group)
         first = Call(nursery, group.events.__anext__)
@@ -341,11 +340,8 @@ async def test_events_of_a_cancelled_reconnect_are_dropped(nursery):
         chunk = encode(CONFIRMATION, request.correlation, confirmed()) + frames(request.correlation, 7, 8)
         session._received(chunk)
         await wait_all_tasks_blocked()
-        assert group.counts == (0, 0, 0)
-        second = Call(nursery, group.events.__anext__)
-        request = await group.peer.receive(CONNECT)
-        group.peer.confirm(request, 9)
-        assert (await second.value()).number == 9
+        assert group.counts == (2, 0, 0)
+        assert await group.numbers(2) == [7, 8]
 
 
 async def test_after_an_overflow_a_new_session_does_not_rejoin_by_itself():

@@ -1,8 +1,11 @@
 """Catch-up subscriptions: all stored events, then all new ones, each once and in order.
 
-The consumer's task does everything. It reads pages until one says that it is the last, subscribes, and reads on until
-nothing can be missing between the pages and the events that the server pushes. Then it is live, until it falls behind
-or the session ends: then it reads pages again, from the event after the last one that it handed out.
+It reads pages until one says that it is the last, subscribes, and reads on until nothing can be missing between the
+pages and the events that the server pushes. Then it is live, until it falls behind or the session ends: then it reads
+pages again, from the event after the last one that it handed out.
+
+It takes a step only when the consumer waits. Until it is live, each step is an `Errand`, which survives if that wait is
+cancelled.
 """
 
 from __future__ import annotations
@@ -68,8 +71,8 @@ class CatchUpSubscription(SingleSubscription[E]):
     It gives all events from its start on, in order and each once, whatever is disconnected, slow or restarted: first
     the stored ones, then each new one. `with_notices()` also reports when it has caught up and when it falls behind,
     and `batches()` gives lists. If the consumer is slower than the events come, it keeps no more than `buffer_events`
-    and `buffer_bytes` allow, and a page or two; the rest is read again later. It has no task of its own. Only one task
-    at a time can iterate over it; a second one gets `trio.BusyResourceError`.
+    and `buffer_bytes` allow, and a page or two; the rest is read again later. Only one task at a time can iterate
+    over it; a second one gets `trio.BusyResourceError`.
     """
 
     _log_pager = LogPager
@@ -94,8 +97,6 @@ class CatchUpSubscription(SingleSubscription[E]):
         self._pager: Pager
         # The pushed events. None while we are not subscribed.
         self._mailbox: Mailbox | None = None
-        # Cancelled if the block is left while another task iterates.
-        self._reading = trio.CancelScope()
         self._live = False
         # True if the last page was the end of the stored events.
         self._at_end = False
@@ -133,7 +134,7 @@ class CatchUpSubscription(SingleSubscription[E]):
             self._error = error
         if self._mailbox is not None:
             self._mailbox.end(error)
-        self._reading.cancel()
+        self._errand.cancel()
         self._reset()
 
     def _reset(self) -> None:
@@ -145,23 +146,28 @@ class CatchUpSubscription(SingleSubscription[E]):
 
     async def _advance(self) -> None:  # noqa: ASYNC910 - each step waits for the server
         try:
-            if self._live:
+            if self._live and not self._errand.pending:
                 await self._listen()
             else:
-                with trio.CancelScope() as self._reading:
-                    if self._at_end and self._mailbox is None:
-                        if self._pause:
-                            await trio.sleep(self._pause)
-                            self._pause = 0.0
-                        await self._subscribe(self._operation)
-                    else:
-                        await self._read()
+                await self._errand.run(self._catch_up)
         except TrioExtremeError as error:
             # Events that came before it are handed out first.
             self._stop(error)
-        if self._error is not None:
-            # The block may have been left just when the answer came.
-            self._reset()
+
+    async def _catch_up(self) -> None:
+        """Take one step towards being live: read a page, or subscribe."""
+        try:
+            if self._at_end and self._mailbox is None:
+                if self._pause:
+                    await trio.sleep(self._pause)
+                    self._pause = 0.0
+                await self._subscribe(self._operation)
+            else:
+                await self._read()
+        finally:
+            if self._error is not None:
+                # The block may have been left just when the answer came.
+                self._reset()
 
     # --- reading pages
 

@@ -24,8 +24,8 @@ class LiveSubscription(SingleSubscription[E]):
     """The result of `subscribe_live` and `subscribe_all_live`: under `async with`, an async iterator of events.
 
     It promises no more than the server does: events that are written while the connection is down never arrive. After
-    each such time `with_notices()` gives `Reconnected(gap_possible=True)`; without notices a warning is logged. It has
-    no task of its own. Only one task at a time can iterate over it; a second one gets `trio.BusyResourceError`.
+    each such time `with_notices()` gives `Reconnected(gap_possible=True)`; without notices a warning is logged. Only
+    one task at a time can iterate over it; a second one gets `trio.BusyResourceError`.
     """
 
     def __init__(

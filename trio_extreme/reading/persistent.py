@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
-from inspect import CORO_CLOSED, getcoroutinestate
 from math import inf
+from typing import TypeVar
 from uuid import UUID
 
 import trio
-from trio.lowlevel import checkpoint, checkpoint_if_cancelled
+from trio.lowlevel import checkpoint, checkpoint_if_cancelled, current_task
 
 from trio_extreme.engine.engine import Engine
 from trio_extreme.engine.mailbox import MAX_TAKE
@@ -21,8 +21,12 @@ from trio_extreme.model.values import Credentials
 from trio_extreme.operations.persistent import Connect, GroupEvents, Nak
 from trio_extreme.operations.validation import check_nak
 from trio_extreme.reading.persistent_buffer import PersistentBuffer
+from trio_extreme.reading.persistent_failures import count_failure
+from trio_extreme.reading.persistent_takers import Surroundings, Taker, Takers
 from trio_extreme.reading.readers import ITEMS_PER_TURN, TURN
 from trio_extreme.reading.subscription import Subscription, logger
+
+T = TypeVar("T", PersistentEvent, GroupEvents)
 
 _HANDLED = {NakAction.SKIP, NakAction.STOP}
 """Servers treat these like an ack. An event that was parked can be replayed, so parking is not among them."""
@@ -70,12 +74,14 @@ class PersistentSubscription(Subscription[PersistentEvent]):
             on_overflow=self._leave_group,
             error_for=Connect(stream, group, in_flight).error_for,
         )
-        # True while a consumer connects to the group again. The scope is cancelled if the block is left meanwhile.
+        # True while a task waits for a new connection to the group.
         self._reconnecting = False
-        self._connecting = trio.CancelScope()
-        # With `auto_ack`: the events that the consumer has, its task, and whether it waits for more.
+        self._takers: Takers
+        # The task that took the last event.
+        self._taker: Taker | None = None
+        # With `auto_ack`: the events that the consumer has, where it took them, and whether it waits for more.
         self._current: PersistentEvent | GroupEvents | None = None
-        self._task: trio.lowlevel.Task | None = None
+        self._surroundings: Surroundings | None = None
         self._busy = False
         # The number of steps until the next look at the clock, and the time at which other tasks have to run.
         self._steps = 0
@@ -105,19 +111,60 @@ class PersistentSubscription(Subscription[PersistentEvent]):
     # --- entering and leaving
 
     async def _start(self) -> None:
+        self._takers = Takers(self._buffer.max_events)
         if await self._connect(None):
             self._buffer.notices.append(StreamMissing(self._stream))
 
-    def _body_ended(self, kind: type[BaseException] | None) -> None:
-        if kind is None:
+    def _body_ended(self, error: BaseException | None) -> None:
+        if isinstance(error, Exception):
+            self._nak_failed(error)
+        elif error is None and self._surroundings is not None and not self._surroundings.interrupted:
             self._ack_current()
-        elif self._on_error is not None and issubclass(kind, Exception):
-            self._send(self._buffer.taken(), (self._on_error, f"its consumer ended with {kind.__name__}"))
+        # Their frames refer to this subscription, and to all variables of the user's.
+        self._takers.clear()
+        self._taker = self._surroundings = self._current = None
+
+    def _nak_failed(self, error: Exception) -> None:
+        """Nak the events of the tasks that failed. Servers do not count it as a retry if a consumer only leaves."""
+        held = dict.fromkeys(self._buffer.taken())
+        actions: dict[bytes, NakAction] = {}
+        for taker, certain in self._takers.failed(error).items():
+            action = self._on_error if certain and self._on_error is not None else NakAction.RETRY
+            if not self._takers.several and (self._on_error is not None or not certain):
+                actions = dict.fromkeys(held, action)
+            for event in taker.events:
+                if event.ack_id_bytes in held:
+                    exhausted = action is NakAction.RETRY and count_failure(self._engine, self._name, event)
+                    actions[event.ack_id_bytes] = NakAction.PARK if exhausted else action
+        for ack_id, action in actions.items():
+            self._send([ack_id], (action, f"its consumer ended with {type(error).__name__}"))
+
+    def _end_loop(self) -> None:
+        self._buffer.withhold()
+        self._buffer.waiting.unpark_all()
+        self._leave_if_settled()
+
+    def _leave_if_settled(self) -> None:
+        """After `cancel`, leave the group unless an ack or nak is still to come."""
+        if not self._buffer.taken():
+            self._errand.cancel()
+            self._disconnect()
+
+    def _disconnect(self) -> None:
+        self._buffer.paused = True
+        self._buffer.close()
+        self._unsubscribe()
 
     def _stop(self, error: TrioExtremeError) -> None:
         self._buffer.end(error)
-        self._connecting.cancel()
+        self._errand.cancel()
         self._unsubscribe()
+
+    def _fail(self, error: TrioExtremeError) -> None:
+        self._stop(error)
+        self._log_end(error)
+        if isinstance(error, ProtocolError):
+            self._engine.current.give_up(error)
 
     async def _connect(self, deadline: float | None) -> bool:
         """Connect to the group. Return whether its stream was never written."""
@@ -149,10 +196,8 @@ class PersistentSubscription(Subscription[PersistentEvent]):
             buffer.size,
             self._engine.settings.buffer_bytes,
         )
-        buffer.paused = True
-        buffer.close()
+        self._disconnect()
         buffer.notices.append(FellBehind())
-        self._unsubscribe()
         buffer.waiting.unpark_all()
 
     # --- iterating
@@ -162,21 +207,22 @@ class PersistentSubscription(Subscription[PersistentEvent]):
             self._request_more()
         await checkpoint_if_cancelled()
         for event in self._buffer.ready_events:
+            taker = self._taker
+            if taker is None or taker.task is not current_task() or (self._auto_ack and self._surroundings is None):
+                return self._hand_out(event)
+            # As `_hand_out` does, in fewer steps.
+            taker.taken = event
             if self._auto_ack:
                 self._current = event
             return event
         await self._fill(self._let_others_run)
-        event = next(self._buffer.ready_events)
-        self._current = event if self._auto_ack else None
-        return event
+        return self._hand_out(next(self._buffer.ready_events))
 
     async def next_list(self) -> Sequence[PersistentEvent]:
         """Return all events that have arrived, or wait for the next ones."""
         self._request_more()
         await self._fill(checkpoint)
-        events = self._buffer.take()
-        self._current = events if self._auto_ack else None
-        return events
+        return self._hand_out(self._buffer.take())
 
     async def next_with_notices(self) -> PersistentEvent | Notice:
         """Return the next event or notice."""
@@ -184,9 +230,17 @@ class PersistentSubscription(Subscription[PersistentEvent]):
         notice = await self._fill(checkpoint, notices=True)
         if notice is not None:
             return notice
-        event = next(self._buffer.ready_events)
-        self._current = event if self._auto_ack else None
-        return event
+        return self._hand_out(next(self._buffer.ready_events))
+
+    def _hand_out(self, taken: T) -> T:
+        """Note that the current task has this event or list."""
+        assert self._buffer.connection is not None
+        self._taker = self._takers.current(self._buffer.connection.held)
+        self._taker.taken = taken
+        if self._auto_ack:
+            self._current = taken
+            self._surroundings = self._surroundings or Surroundings()
+        return taken
 
     def _request_more(self) -> None:
         """With `auto_ack`, ack the consumer's current events, and refuse a second consumer."""
@@ -195,13 +249,23 @@ class PersistentSubscription(Subscription[PersistentEvent]):
         if self._busy:
             msg = "another task is waiting for this subscription's next event; with auto_ack one at a time"
             raise trio.BusyResourceError(msg)
-        task, other = trio.lowlevel.current_task(), self._task
-        other_runs = other is not None and other is not task and getcoroutinestate(other.coro) != CORO_CLOSED
-        if self._current is not None and other_runs:
-            msg = "another task has an event of this subscription, which would be acked; with auto_ack one at a time"
-            raise trio.BusyResourceError(msg)
-        self._task = task
+        before, task = self._surroundings, current_task()
+        if before is not None and (before.task is not task or before.status is not task._cancel_status):  # noqa: SLF001 - see `Surroundings`
+            self._leave_surroundings(before)
         self._ack_current()
+
+    def _leave_surroundings(self, before: Surroundings) -> None:
+        """Another task asks for the next event, or the same one in other cancel scopes. Retry unfinished work."""
+        if self._current is not None:
+            if before.task is not current_task() and not before.task_ended:
+                msg = (
+                    "another task has an event of this subscription, which would be acked; with auto_ack one at a time"
+                )
+                raise trio.BusyResourceError(msg)
+            if before.interrupted and self._buffer.error is None:
+                self._settle([self._current], (NakAction.RETRY, "its consumer was cancelled"))
+                self._current = None
+        self._surroundings = None
 
     async def _let_others_run(self) -> None:  # noqa: ASYNC910 - only after a while
         """Let other tasks run now and then, because a consumer that always finds events never waits."""
@@ -217,7 +281,7 @@ class PersistentSubscription(Subscription[PersistentEvent]):
         try:
             await let_others_run()
             self._check_inside()
-            while buffer.error is None:
+            while buffer.error is None and not self._cancelled:
                 if notices and buffer.notices:
                     return buffer.notices.popleft()
                 buffer.notices.clear()
@@ -225,12 +289,12 @@ class PersistentSubscription(Subscription[PersistentEvent]):
                     return None
                 await self._wait()
         except TrioExtremeError as error:
-            self._stop(error)
-            self._log_end(error)
-            if isinstance(error, ProtocolError):
-                self._engine.current.give_up(error)
+            self._fail(error)
         finally:
             self._busy = False
+        if self._cancelled:
+            self._leave_if_settled()
+            raise StopAsyncIteration
         assert buffer.error is not None
         raise copy_error(buffer.error)
 
@@ -242,12 +306,17 @@ class PersistentSubscription(Subscription[PersistentEvent]):
             return
         self._reconnecting = True
         try:
-            with trio.CancelScope() as self._connecting:
-                await self._connect(inf)
+            await self._errand.run(self._reconnect)
         finally:
             self._reconnecting = False
-            # If this task was cancelled, another one has to connect.
+            # If this task was cancelled, another one may have to connect.
             buffer.waiting.unpark_all()
+
+    async def _reconnect(self) -> None:  # noqa: ASYNC910 - the failed call was a checkpoint
+        try:
+            await self._connect(inf)
+        except TrioExtremeError as error:
+            self._fail(error)
 
     # --- acks and naks
 
@@ -266,6 +335,8 @@ class PersistentSubscription(Subscription[PersistentEvent]):
             self._steps -= 2
         else:
             self._steps -= 1 + self._settle(events, None)
+        if self._cancelled:
+            self._leave_if_settled()
         if self._steps < 0:
             await self._slow_down()
 
@@ -281,6 +352,8 @@ class PersistentSubscription(Subscription[PersistentEvent]):
         with a parked event.
         """
         self._steps -= 1 + self._settle(events, check_nak(action, message))
+        if self._cancelled:
+            self._leave_if_settled()
         if self._steps < 0:
             await self._slow_down()
 

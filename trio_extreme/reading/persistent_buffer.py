@@ -135,6 +135,10 @@ class PersistentBuffer:
         ready = set(self._ready_ids())
         return [delivery for delivery in self.connection.held.values() if delivery not in ready]
 
+    def withhold(self) -> None:
+        """Hand out no more of the events that are ready."""
+        self.ready_events = iter(())
+
     def _ready_ids(self) -> Sequence[bytes]:
         return self._ready.ids[len(self._ready) - length_hint(self._remaining) :]
 

@@ -21,6 +21,7 @@ from trio_extreme.model.filters import Filter
 from trio_extreme.model.values import NO_STREAM, Credentials, Position
 from trio_extreme.operations.filtering import LogRequests
 from trio_extreme.operations.reading import ReadStream, StreamPage
+from trio_extreme.reading.errand import Errand
 from trio_extreme.reading.paging import LogPager, Pager
 
 T = TypeVar("T")
@@ -63,11 +64,12 @@ class ListIterator(ABC, Generic[T]):
         await checkpoint_if_cancelled()
         for item in self._items:
             return item
+        if trio.current_time() > self._turn_ends and self._at < len(self._list):
+            await self._wait(fetch=False)
+        # Another task may have dropped the list meanwhile.
         if self._at >= len(self._list):
             await self._wait(fetch=True)
             self._rest = iter(self._list)
-        elif trio.current_time() > self._turn_ends:
-            await self._wait(fetch=False)
         self._items = islice(self._rest, ITEMS_PER_TURN)
         self._at += ITEMS_PER_TURN
         return next(self._items)
@@ -101,6 +103,11 @@ class ListIterator(ABC, Generic[T]):
             self._turn_ends = trio.current_time() + TURN
         finally:
             self._busy = False
+
+    def _drop_list(self) -> None:
+        """Forget the items that were fetched and not handed out."""
+        self._list = ()
+        self._items = self._rest = iter(())
 
     def _refuse_second_task(self) -> None:
         if self._busy:
@@ -137,6 +144,9 @@ class Reader(ListIterator[E]):
 
     It can be read once. From its second page on, or under `async with` from the first, the next page is requested while
     the current one is processed. Nothing needs closing: if you leave the loop early, that page is dropped.
+
+    Cancelling loses no event. The first cancelled wait withdraws its request. If you continue after that, requests
+    outlive cancelled waits, so a loop with a short timeout makes progress on a slow network too.
     """
 
     def __init__(self, requests: RequestManager, pager: Pager, start: int | Position, count: int | None) -> None:
@@ -148,6 +158,8 @@ class Reader(ListIterator[E]):
         self._done = False
         self._reads_ahead = False
         self._last_number: int | None = None
+        # None until a wait is cancelled: a task for each page would slow down every short read.
+        self._errand: Errand[Sequence[E]] | None = None
 
     def pages(self) -> Batches[E]:
         """Return an iterator over lists of events, one for each page, without those that were iterated over before."""
@@ -162,10 +174,12 @@ class Reader(ListIterator[E]):
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
         self._pager.drop()
+        if self._errand is not None:
+            await self._errand.stop()  # noqa: ASYNC102 - it shields itself
 
     async def _take(self) -> Sequence[E]:
-        while not self._done:
-            events = await self._next_page()
+        while not self._done or (self._errand is not None and self._errand.pending):
+            events = await self._wait_for_page()
             if len(events) >= self._left:
                 events = events[: self._left]
                 self._done = True
@@ -178,6 +192,15 @@ class Reader(ListIterator[E]):
                 return events
         await checkpoint()
         raise StopAsyncIteration
+
+    async def _wait_for_page(self) -> Sequence[E]:
+        if self._errand is not None:
+            return await self._errand.run(self._next_page) or ()
+        try:
+            return await self._next_page()
+        except trio.Cancelled:
+            self._errand = Errand(self._requests)
+            raise
 
     async def _next_page(self) -> Sequence[E]:
         page = await self._pager.fetch(self._next, self._requests.deadline(), self._left)

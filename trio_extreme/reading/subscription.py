@@ -19,6 +19,7 @@ from trio_extreme.model.events import Event
 from trio_extreme.model.notices import CaughtUp, FellBehind, Notice, Reconnected, SubscriptionStatistics
 from trio_extreme.model.values import Credentials
 from trio_extreme.operations.subscribing import Confirmation, Subscribe
+from trio_extreme.reading.errand import Errand
 from trio_extreme.reading.readers import Batches, ListIterator
 
 E = TypeVar("E", bound=Event)
@@ -27,13 +28,14 @@ logger = logging.getLogger("trio_extreme.subscriptions")
 
 
 class Subscription(ABC, Generic[E]):
-    """Under `async with`, an async iterator of events. It has no task of its own: it runs in its consumer's."""
+    """Under `async with`, an async iterator of events. It opens no nursery, so it works in an async generator."""
 
     def __init__(self, engine: Engine, stream: str, credentials: Credentials | None) -> None:
         self._engine = engine
         self._stream = stream
         self._credentials = credentials
-        self._entered = self._inside = False
+        self._entered = self._inside = self._cancelled = False
+        self._errand: Errand[None] = Errand(engine.requests)
         self._close: Callable[[], None] | None = None
 
     def __repr__(self) -> str:
@@ -55,14 +57,27 @@ class Subscription(ABC, Generic[E]):
             self._engine.observed.pop(self, None)
             raise
         self._inside = True
+        if self._cancelled:
+            self._end_loop()
         return self
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
-        self._body_ended(kind)
+        self._body_ended(error)
         self._engine.observed.pop(self, None)
         self._stop(SubscriptionDropped(f"the subscription's block to {self._name} was left", DropReason.LEFT))
+        await self._errand.stop()  # noqa: ASYNC102 - it shields itself
+
+    def cancel(self) -> None:
+        """End the loop normally, without handing out another event, and unsubscribe.
+
+        Any task may call this, at any time and repeatedly. It does not interrupt the work on an event. A consumer of a
+        group stays connected until the events that were handed out are acked or nacked, or its block ends.
+        """
+        self._cancelled = True
+        if self._inside:
+            self._end_loop()
 
     def __aiter__(self) -> Self:
         return self
@@ -100,8 +115,12 @@ class Subscription(ABC, Generic[E]):
     async def _start(self) -> None:
         """Prepare for events when the block is entered."""
 
-    def _body_ended(self, kind: type[BaseException] | None) -> None:
-        """React to the end of the block, which ended normally (None) or with an exception of this class."""
+    def _body_ended(self, error: BaseException | None) -> None:
+        """React to the end of the block, which ended normally (None) or with this exception."""
+
+    @abstractmethod
+    def _end_loop(self) -> None:
+        """Carry out `cancel`: hand out nothing more, and wake the tasks that wait."""
 
     @abstractmethod
     def _stop(self, error: TrioExtremeError) -> None:
@@ -175,11 +194,15 @@ class SingleSubscription(ListIterator[E], Subscription[E]):
         finally:
             self._wants_notices = False
 
+    def _end_loop(self) -> None:
+        self._drop_list()
+        self._stop(SubscriptionDropped(f"the subscription to {self._name} was cancelled", DropReason.LEFT))
+
     async def _take(self) -> Sequence[E]:
         self._check_inside()
-        if self._queue or self._error is not None:
+        if self._queue or self._error is not None or self._cancelled:
             await trio.lowlevel.checkpoint()
-        while True:
+        while not self._cancelled:
             while self._queue:
                 item = self._queue.popleft()
                 if not isinstance(item, Notice):
@@ -194,6 +217,7 @@ class SingleSubscription(ListIterator[E], Subscription[E]):
                     self._log_end(self._error)
                 raise copy_error(self._error)
             await self._advance()
+        raise StopAsyncIteration
 
     def _log_notice(self, notice: Notice) -> None:
         if isinstance(notice, CaughtUp):

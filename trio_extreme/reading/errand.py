@@ -1,0 +1,76 @@
+"""Work that goes on when the wait for it is cancelled, so that a loop with a short timeout still makes progress."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from typing import Generic, TypeVar
+
+import trio
+
+from trio_extreme.engine.requests import RequestManager
+
+T = TypeVar("T")
+
+
+class Errand(Generic[T]):
+    """Runs one step at a time in a task of the connection, and keeps its outcome until somebody waits for it.
+
+    The task is the connection's, because a nursery of the subscription's own could not be used in an async generator.
+    """
+
+    def __init__(self, requests: RequestManager) -> None:
+        self._requests = requests
+        self._scope: trio.CancelScope | None = None
+        self._done: trio.Event | None = None
+        self._value: T | None = None
+        self._error: Exception | None = None
+
+    @property
+    def pending(self) -> bool:
+        """True if a step was started, and `run` has not returned its outcome yet."""
+        return self._done is not None
+
+    async def run(self, step: Callable[[], Awaitable[T]]) -> T | None:
+        """Start `step` unless one is pending, and return or raise its outcome. Return None if the step was cancelled.
+
+        Cancelling this call does not affect the step. Only one task at a time may wait.
+        """
+        if self._done is None:
+            nursery = self._requests.nursery
+            if nursery is None or self._requests.ended is not None:
+                # The connection has no tasks any more, and the step raises the reason.
+                return await step()
+            await trio.lowlevel.checkpoint_if_cancelled()
+            self._scope, self._done = trio.CancelScope(), trio.Event()
+            nursery.start_soon(self._work, step, self._scope, self._done)
+        await self._done.wait()
+        value, error = self._value, self._error
+        self._scope = self._done = self._value = self._error = None
+        if error is None:
+            return value
+        try:
+            raise error
+        finally:
+            # Without this, the frame and the error keep each other alive.
+            del error
+
+    def cancel(self) -> None:
+        """Cancel the step, if one is running."""
+        if self._scope is not None:
+            self._scope.cancel()
+
+    async def stop(self) -> None:  # noqa: ASYNC910 - mostly there is nothing to wait for
+        """Cancel the step, and wait until it has released its request, even if the caller is cancelled."""
+        self.cancel()
+        if self._done is not None and not self._done.is_set():
+            with trio.CancelScope(shield=True):
+                await self._done.wait()
+
+    async def _work(self, step: Callable[[], Awaitable[T]], scope: trio.CancelScope, done: trio.Event) -> None:
+        try:
+            with scope:
+                self._value = await step()
+        except Exception as error:  # noqa: BLE001 - `run` raises it
+            self._error = error
+        finally:
+            done.set()
