@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import asdict
 from typing import Any
 
@@ -12,11 +13,13 @@ from trio_extreme.cli.shared.event_output import FORMAT_KEYS, EventPrinter, prin
 from trio_extreme.cli.shared.group_options import group_argument, make_settings, settings_options
 from trio_extreme.cli.shared.input import confirm
 from trio_extreme.cli.shared.options import Decorator, combine, json_option, parse_stream, stream_argument, yes_option
-from trio_extreme.cli.shared.output import counted, notice, report_change, write_result
+from trio_extreme.cli.shared.output import counted, notice, report_change, wants_json, write_result, write_text
 from trio_extreme.cli.shared.running import require_subcommand
 from trio_extreme.cli.shared.target import Target, connect
 from trio_extreme.cli.shared.url_option import WEB_EPILOG, admin_options, url_option
 from trio_extreme.client.admin import Admin
+from trio_extreme.errors import AccessDenied, GroupNotFound
+from trio_extreme.model.events import Event
 from trio_extreme.model.groups import GroupSummary
 from trio_extreme.model.values import Place
 
@@ -117,20 +120,32 @@ Keys of the JSON line: stream, group, result ("replayed").
 @print_options
 @url_option
 async def parked(target: Target, *, stream: str, group: str, **printing: Any) -> None:
-    """Print the events that a group has parked, oldest first.
+    """Print the events that a group has parked, oldest first, and why.
 
     A group parks events that were retried too often, or that a consumer nacked with PARK. By default only members of
     $admins can see them.
     """
     printer = EventPrinter(**printing)
+    is_text = not (wants_json() or printing["raw"] or printing["template"] is not None)
     async with connect(target) as conn:
         name = f"$persistentsubscription-{stream}::{group}-parked"
         async for page in conn.read_stream(name, missing_ok=True, require_master=True).pages():
-            await printer.print(page, lambda event: parked_keys(event, "reason", "added"))
+            if is_text:
+                await _print_with_reasons(printer, page)
+            else:
+                await printer.print(page, lambda event: parked_keys(event, "reason", "added"))
             if printer.is_done:
                 break
     found = printer.printed
     notice(f"{found:,} parked; they are kept until group replay-parked" if found else "nothing is parked")
+
+
+async def _print_with_reasons(printer: EventPrinter, events: Sequence[Event]) -> None:  # noqa: ASYNC910 - a page is not empty
+    for event in events:
+        if await printer.print([event]):
+            keys = parked_keys(event, "reason")
+            reason = " ".join((keys["reason"] or "no reason is stored").splitlines())
+            await write_text(f"  parked {keys['parked']}: {reason}")
 
 
 @group.command("replay-parked", short_help="Send parked events to consumers again.", epilog=_REPLAY_EPILOG)
@@ -150,11 +165,12 @@ async def replay_parked(admin: Admin, *, stream: str, group: str, stop_at: int |
 
 _LIST_EPILOG = f"""\
 Keys of a JSON line: stream, group, status, consumers, in_flight, processed,
-checkpoint and last_known (event numbers, or null).
+checkpoint and last_known (event numbers, or null), parked (how many, or null if
+the server does not say).
 {WEB_EPILOG}"""
 _INFO_EPILOG = f"""\
 Keys of the JSON line: those of `group list`, and settings, connections, waiting and
-retrying (events), parked (how many, or null if the server does not say).
+retrying (events).
 {WEB_EPILOG}"""
 
 
@@ -167,7 +183,17 @@ async def list_groups(admin: Admin, *, stream: str | None) -> None:
     if not groups:
         notice("there are no groups")
     for group in groups:
-        await write_result(asdict(group), _describe(group))
+        parked = await _count_parked(admin, group)
+        line = _describe(group) if parked is None else f"{_describe(group)}, {parked:,} parked"
+        await write_result(asdict(group) | {"parked": parked}, line)
+
+
+async def _count_parked(admin: Admin, summary: GroupSummary) -> int | None:
+    try:
+        # The server's list does not have this number.
+        return (await admin.group(summary.stream, summary.group)).parked
+    except (GroupNotFound, AccessDenied):
+        return None  # noqa: ASYNC910 - the failed call was a checkpoint
 
 
 def _describe(summary: GroupSummary) -> str:
