@@ -2,8 +2,10 @@
 
 import asyncio
 import inspect
+import json
 import ssl
 from itertools import islice
+from pathlib import Path
 
 import pytest
 import trustme
@@ -66,6 +68,9 @@ def client(request, event_store_server):
             client.close()
 
 
+only_on_26 = pytest.mark.parametrize("event_store_options", [{"version": "26.1"}], ids=["26.1"])
+
+
 def append(client, stream, *types, expected=State.ANY):
     events = [official.NewEvent(name, b"{}") for name in types]
     return client.append_to_stream(stream, events=events, current_version=expected)
@@ -86,6 +91,62 @@ def test_appends_with_each_expected_revision(client):
             append(client, "s", "x", expected=wrong)
     assert types(client.get_stream("s")) == "abcd"
     assert (client.get_current_version("s"), client.get_commit_position()) == (3, position)
+
+
+def test_the_other_ways_to_append(client):
+    first = client.append_events(
+        "s", events=[official.NewEvent(name, b"{}") for name in "ab"], current_version=State.ANY
+    )
+    assert client.get_stream("s")[-1].commit_position == first
+    if not isinstance(client, Blocking):
+        second = client.append_event("s", event=official.NewEvent("c", b"{}"), current_version=1)
+        assert client.get_stream("s")[2].commit_position == second
+
+
+@only_on_26
+def test_an_append_to_several_streams(client):
+    def append_to_both(expected):
+        first = official.NewEvents("s", [official.NewEvent("a", b"{}", b'{"by": "me"}')], State.ANY)
+        return client.multi_append_to_stream(
+            [first, official.NewEvents("t", [official.NewEvent("b", b"{}")], expected)]
+        )
+
+    position = append_to_both(State.NO_STREAM)
+    with pytest.raises(errors.WrongCurrentVersionError):
+        append_to_both(State.NO_STREAM)
+    first, second = client.read_all()
+    assert (first.stream_name, json.loads(first.metadata)["by"]) == ("s", "me")
+    assert (second.stream_name, second.commit_position) == ("t", position)
+
+
+@only_on_26
+def test_an_append_of_records_with_checks(client):
+    result = client.append_records([official.NewRecord(stream, "a", b"{}") for stream in "sts"])
+    with pytest.raises(errors.ConsistencyChecksFailedError):
+        client.append_records([official.NewRecord("t", "x", b"{}")], checks=[official.StreamStateCheck("s", 0)])
+    assert client.get_commit_position() == result.commit_position
+    assert [(one.stream_name, one.stream_position) for one in result.stream_positions] == [("s", 1), ("t", 0)]
+    client.append_records([official.NewRecord("t", "b", b"{}")], checks=[official.StreamStateCheck("s", 1)])
+    assert (types(client.get_stream("s")), types(client.get_stream("t"))) == ("aa", "ab")
+
+
+@only_on_26
+def test_indexes(client):
+    append(client, "order-1", *"ab")
+    append(client, "user-1", *"ac")
+    assert (types(client.read_index("ce-order")), types(client.read_index("et-a"))) == ("ab", "aa")
+    with client.subscribe_to_index("ce-user", timeout=10) as events:
+        append(client, "order-2", "x")
+        append(client, "user-2", "d")
+        assert types(events, 3) == "acd"
+
+
+@only_on_26
+def test_a_position_between_two_events_has_its_own_error(client):
+    position = append(client, "s", "a")
+    append(client, "s", "b")
+    with pytest.raises(errors.InvalidCommitPositionError):
+        list(client.read_all(commit_position=position + 1))
 
 
 def test_an_event_comes_back_unchanged_and_is_written_once(client):
@@ -145,6 +206,7 @@ def test_a_persistent_subscription_to_a_stream(client):
         assert client.get_subscription_info("g", "s").total_in_flight_messages == 1
     client.update_subscription_to_stream("g", "s", max_retry_count=3)
     assert [group.max_retry_count for group in client.list_subscriptions()] == [3]
+    assert [group.group_name for group in client.list_subscriptions_to_stream("s")] == ["g"]
     client.delete_subscription("g", "s")
     with pytest.raises(errors.NotFoundError):
         client.get_subscription_info("g", "s")
@@ -156,6 +218,40 @@ def test_a_persistent_subscription_to_all(client):
     with client.read_subscription_to_all("g", timeout=10, stopping_grace=0) as events:
         append(client, "other", "c")
         assert types(events, 2) == "bc"
+    client.update_subscription_to_all("g", max_retry_count=3)
+    assert client.get_subscription_info("g").max_retry_count == 3
+    client.delete_subscription("g")
+    assert client.list_subscriptions() == []
+
+
+def test_parked_events_are_replayed(client):
+    append(client, "s", "a")
+    client.create_subscription_to_stream("g", "s")
+    with client.read_subscription_to_stream("g", "s", timeout=10, max_ack_delay=0.01, stopping_grace=0) as events:
+        events.nack(next(events), "park")
+        with client.subscribe_to_stream("$persistentsubscription-s::g-parked", timeout=10) as parked:
+            assert types(parked, 1) == "$>"
+        client.replay_parked_events("g", "s")
+        assert types(events, 1) == "a"
+
+
+def test_gossip_and_reconnecting(event_store_server):
+    with official.KurrentDBClient(event_store_server.connection_string) as client:
+        (member,) = client.read_gossip()
+        assert (member.state, f"{member.address}:{member.port}") == ("NODE_STATE_LEADER", client.connection_target)
+        append(client, "s", "a")
+        before = client.connection_id
+        client.reconnect(None, before)
+        assert (client.connection_id != before, types(client.get_stream("s"))) == (True, "a")
+        client.close()
+        assert client.is_closed
+
+
+def test_every_public_method_is_called_here():
+    kinds = (official.KurrentDBClient, official.AsyncKurrentDBClient)
+    methods = {name for kind in kinds for name, _ in inspect.getmembers(kind, callable) if not name.startswith("_")}
+    source = Path(__file__).read_text("utf-8")
+    assert {name for name in methods if f"client.{name}(" not in source and "projection" not in name} == set()
 
 
 def test_metadata(client):
@@ -173,6 +269,9 @@ def test_deletes(client):
     client.delete_stream("s", current_version=0)
     append(client, "s", "b")
     assert types(client.get_stream("s")) == "b"
+    client.delete_stream("s", current_version=State.EXISTS)
+    with pytest.raises(errors.NotFoundError):
+        client.get_stream("s")
     client.tombstone_stream("s", current_version=1)
     with pytest.raises(errors.StreamIsDeletedError):
         append(client, "s", "c")
