@@ -14,6 +14,7 @@ nox.options.default_venv_backend = "virtualenv"
 PROJECT = nox.project.load_toml("pyproject.toml")
 PYTHONS = nox.project.python_versions(PROJECT)
 LOWEST_PYTHON = PYTHONS[0]
+EXTRAS = sorted(PROJECT["project"]["optional-dependencies"].keys() - {"check", "docs", "test"})
 # A long test is not taken for one that hangs.
 PATIENT = ["-o", "faulthandler_timeout=1800"]
 
@@ -42,7 +43,7 @@ def lowest(session: nox.Session) -> None:
 def lowest_requirements() -> list[str]:
     project = PROJECT["project"]
     extras = project["optional-dependencies"]
-    ranges = project["dependencies"] + [each for name in extras.keys() - {"docs"} for each in extras[name]]
+    ranges = project["dependencies"] + [each for name in [*EXTRAS, "test"] for each in extras[name]]
     return [requirement.replace(">=", "==") for requirement in ranges if ">=" in requirement]
 
 
@@ -85,6 +86,20 @@ def types(session: nox.Session) -> None:
     session.run("pyright")
 
 
+@nox.session(python=LOWEST_PYTHON)
+@nox.parametrize("extra", EXTRAS, ids=EXTRAS)
+def extras(session: nox.Session, extra: str) -> None:
+    """Each extra alone and outside the checkout: from a wheel, then from the last commit by a git URL."""
+    root, folder = Path.cwd(), Path(session.create_tmp()).resolve()
+    session.run("python", "-m", "pip", "wheel", "--quiet", "--no-deps", "--wheel-dir", str(folder), ".")
+    wheel = folder / f"trio_extreme-{PROJECT['project']['version']}-py3-none-any.whl"
+    with session.chdir(folder):
+        for source in (wheel.as_uri(), f"git+{root.as_uri()}"):
+            session.install(f"trio-extreme[{extra}] @ {source}")
+            session.run("python", str(root / "tests/project/use_extra.py"), extra)
+            session.run("python", "-m", "pip", "uninstall", "--quiet", "--yes", "trio-extreme")
+
+
 @nox.session(name="typing-compat", python=LOWEST_PYTHON)
 def typing_compat(session: nox.Session) -> None:
     """Type-check a user's program beside trio-typing, whose stubs shadow Trio's own types."""
@@ -105,7 +120,7 @@ def proto(session: nox.Session) -> None:
 @nox.session(python=LOWEST_PYTHON)
 def docs(session: nox.Session) -> None:
     """Build the documentation in build/docs. The tests run its examples."""
-    session.install("-e", ".[docs,otel]")
+    session.install("-e", ".[docs]")
     session.run("sphinx-build", "--fail-on-warning", "--keep-going", "--fresh-env", "docs", "build/docs")
 
 
@@ -164,21 +179,33 @@ def browser(session: nox.Session) -> None:
 
 @nox.session(python=LOWEST_PYTHON)
 def long(session: nox.Session) -> None:
-    """Check the coverage, run the long tests and many more examples, and simulate thousands of days."""
+    """The long tests, and many more examples for the property tests. Half an hour at most, on two cores."""
+    session.install("-e", ".[test]")
+    chosen = "(long or hypothesis) and not postgres and not proxies"
+    options = ["-n", "2", "--durations=20", "--hypothesis-profile=long", *PATIENT]
+    session.run("pytest", "-m", chosen, *options, *session.posargs)
+
+
+@nox.session(python=LOWEST_PYTHON)
+def coverage(session: nox.Session) -> None:
+    """Check that the tests run nearly every line. It needs PostgreSQL, and makes the tests three times slower."""
     session.install("-e", ".[test]")
     session.run("coverage", "erase")
-    # Coverage makes tests three times slower, so it measures only the usual ones and the behaviours over gRPC.
-    session.run("coverage", "run", "-m", "pytest", "-n", "2")
-    session.run("coverage", "run", "-m", "pytest", "-n", "2", "tests/behaviours", "-m", "long", "-k", "26.1")
+    session.run("coverage", "run", "-m", "pytest", "-n", "2", "-m", "not long and not proxies", *PATIENT)
     session.run("coverage", "combine", "--quiet")
     session.run("python", "tests/project/coverage_rules.py")
-    options = ["-n", "2", "-v", "--durations=20", "--hypothesis-profile=long", "-o", "faulthandler_timeout=1800"]
-    session.run("pytest", "-m", "long or hypothesis", *options)
+
+
+@nox.session(python=LOWEST_PYTHON)
+def simulation(session: nox.Session) -> None:
+    """An hour of simulated days on which everything breaks."""
+    session.install("-e", ".[test]")
     session.run("python", "-m", "tests.simulation", "--minutes", "30", "--jobs", "2", "--at-least", "5000")
     session.run("python", "-m", "tests.simulation", "--minutes", "10", "--jobs", "2", "--persist")
     session.run("python", "-m", "tests.simulation", "--minutes", "5", "--jobs", "2", "--grpc")
     session.run("python", "-m", "tests.simulation", "--minutes", "5", "--jobs", "2", "--cluster")
     session.run("python", "-m", "tests.simulation", "--minutes", "2", "--jobs", "2", "--listen")
+    session.run("python", "-m", "tests.simulation", "--seeds", "2000", "--jobs", "2", "--elect")
 
 
 @nox.session(python=LOWEST_PYTHON)

@@ -1,4 +1,4 @@
-"""Check how much of each room of the package the tests cover, by the measurements of `nox -s long`."""
+"""Check how much of each part of the package the tests cover, by the measurements of `nox -s coverage`."""
 
 from __future__ import annotations
 

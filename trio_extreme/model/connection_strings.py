@@ -101,7 +101,7 @@ def _credentials(value: str) -> dict[str, Any]:
     return {"username": username, "password": password}
 
 
-_MODES = MODE_OF_ROLE | {"readonlyreplica": "read", "random": "any"}
+_MODES = MODE_OF_ROLE | {"readonlyreplica": "replica", "random": "any"}
 
 _SETTINGS: dict[str, tuple[str, Parser]] = {
     "ConnectTo": ("", _connect_to),
