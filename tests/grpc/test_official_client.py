@@ -241,7 +241,7 @@ def test_gossip_and_reconnecting(event_store_server):
         assert (member.state, f"{member.address}:{member.port}") == ("NODE_STATE_LEADER", client.connection_target)
         append(client, "s", "a")
         before = client.connection_id
-        client.reconnect(None, before)
+        client.reconnect()
         assert (client.connection_id != before, types(client.get_stream("s"))) == (True, "a")
         client.close()
         assert client.is_closed
