@@ -5,7 +5,7 @@ import trio
 
 from tests.support.helpers import new_events
 from tests.support.listening import listen, run_for, running
-from trio_extreme import FanoutListener, Handlers, InvalidArgument, NewEvent, Skip
+from trio_extreme import FanoutListener, Handlers, InvalidArgument, NewEvent, Park, Retry, Skip
 
 
 @pytest.fixture(params=["4.1.1", "26.1"])
@@ -78,3 +78,23 @@ async def test_a_plain_function_ends_a_fanout_listener(node, conn, seen, argumen
 
     with pytest.RaisesGroup(pytest.RaisesExc(InvalidArgument, match=f"{argument} must be a coroutine function")):
         await listen_and_disturb()
+
+
+@pytest.mark.parametrize("on_error", [None, Skip(), Retry(then=Park("parked"))])
+@pytest.mark.parametrize("handler", [plain, inside_handlers(plain)])
+async def test_a_plain_function_ends_a_listener_whatever_on_error_says(conn, handler, on_error):
+    await conn.append("people", new_events(2))
+    listener = listen(conn, handler, on_error=on_error)
+    with pytest.raises(InvalidArgument, match=r"<function plain .* returned int: write async def"):
+        await run_for(listener)
+    assert listener.status.place is None
+
+
+async def test_a_wrong_signature_that_is_registered_late_ends_the_listener(conn):
+    handlers = Handlers()
+    listener = listen(conn, handlers, on_error=Skip())
+    handlers.otherwise(needs_db)
+    await conn.append("people", new_events(2))
+    with pytest.raises(InvalidArgument, match=r"handle must take \(event\)"):
+        await run_for(listener)
+    assert listener.status.place is None

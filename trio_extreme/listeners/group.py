@@ -1,0 +1,276 @@
+"""A listener for a group: the server keeps the checkpoint, and shares the events between processes."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from contextlib import AsyncExitStack
+from functools import partial
+from itertools import count
+from typing import Any
+
+import trio
+
+from trio_extreme.client.connection import Connection
+from trio_extreme.errors import (
+    ConnectionLost,
+    NotMaster,
+    NotReady,
+    OperationTimedOut,
+    OutcomeUnknown,
+    TooManyConsumers,
+    TrioExtremeError,
+    refuse,
+)
+from trio_extreme.listeners.calling import call_handler
+from trio_extreme.listeners.delivery import MAX_CONCURRENCY, RETRY_DELAY, Brake, logger
+from trio_extreme.listeners.handlers import (
+    STOP,
+    OnError,
+    Park,
+    Retry,
+    Skip,
+    Stop,
+    UnusableHandler,
+    check_handler,
+    check_parameters,
+)
+from trio_extreme.listeners.parking import MAX_REASON, is_parked_by, may_come_from_parking, parked_link
+from trio_extreme.listeners.status import ListenerState, ListenerStatus, Rate
+from trio_extreme.model.events import PersistentEvent
+from trio_extreme.model.groups import NakAction
+from trio_extreme.model.values import ALL, Credentials, check_integer
+from trio_extreme.net.nursery import open_plain_nursery
+from trio_extreme.reading.persistent import PersistentSubscription
+
+_RETRY_THEN_PARK = Retry(then=Park())
+_OFFLINE = (ConnectionLost, NotMaster, NotReady, OperationTimedOut)
+
+
+class GroupListener:
+    """Calls `handle` for each event that a group gives it, and acks the event when the handler has returned.
+
+    `run` it as a task, in any number of processes. The group must exist. Each event is handled **at least once**, and
+    not always in order. Each is acked or nacked alone, so a bad event harms no other.
+
+    - `handle`: a coroutine function, or `Handlers`. Returning STOP ends the listener, and its event comes again
+    - `concurrency`: handle this many events at a time
+    - `in_flight`: the most events that it holds, by default twice `concurrency`. Each has to be done within the group's
+      `message_timeout`, including its wait and its retries
+    - `on_error`: `Retry`, `Skip`, `Park`, `Stop` or None, as for `Listener`, or a `NakAction`. `Park()` lets the group
+      park the event. By default it does so after three retries. None naks the event with RETRY, and ends `run` with the
+      handler's exception
+    """
+
+    def __init__(
+        self,
+        conn: Connection,
+        stream: str,
+        group: str,
+        handle: Callable[[Any], Awaitable[object]],
+        *,
+        concurrency: int = 1,
+        in_flight: int | None = None,
+        on_error: OnError | NakAction = _RETRY_THEN_PARK,
+        credentials: Credentials | None = None,
+    ) -> None:
+        self._concurrency = check_integer("concurrency", concurrency, 1, MAX_CONCURRENCY)
+        in_flight = 2 * concurrency if in_flight is None else in_flight
+        self._subscribe = partial(
+            conn.subscribe_persistent, stream, group, in_flight=in_flight, credentials=credentials
+        )
+        # Raise errors about these arguments here, not in `run`.
+        self._subscribe()
+        if in_flight < concurrency:
+            refuse("in_flight", f"at least concurrency ({concurrency})", in_flight)
+        if not isinstance(on_error, OnError | NakAction):
+            refuse("on_error", "Retry(…), Skip(), Park(…), Stop(), a NakAction or None", on_error)
+        check_handler(handle)
+        check_parameters(handle, "event")
+        self._conn = conn
+        self._append = partial(conn.append, credentials=credentials)
+        self._name = f"{stream}::{group}"
+        self._is_of_log = stream == ALL
+        self._handle = handle
+        self._retry = on_error if isinstance(on_error, Retry) else None
+        self._policy = on_error.then if isinstance(on_error, Retry) else on_error
+        self._state = ListenerState.STOPPED
+        self._brake = Brake()
+        self._task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
+        self._events: PersistentSubscription | None = None
+        # The error that ends this run, once the other handlers have returned.
+        self._failure: Exception | None = None
+        self._last_error: Exception | None = None
+        self._handled = self._errors = 0
+        self._rate = Rate()
+
+    def __repr__(self) -> str:
+        return f"<GroupListener {self._name!r}: {self.status.state.value}, {self._handled} events handled>"
+
+    @property
+    def name(self) -> str:
+        """`STREAM::GROUP`, as in logs and metrics."""
+        return self._name
+
+    @property
+    def status(self) -> ListenerStatus:
+        """Its state and counts. Checkpoint and lag are None: they belong to the group, and `Admin.group` has them."""
+        state = self._state
+        if state is not ListenerState.STOPPED and not self._conn.is_connected:
+            state = ListenerState.OFFLINE
+        rate = self._rate.per_second(self._handled)
+        return ListenerStatus(state, None, None, None, None, self._last_error, self._handled, rate, self._errors)
+
+    async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+        """Handle events until it is stopped or cancelled, a handler returns STOP, or an error ends it.
+
+        `await nursery.start(listener.run)` returns when the server has answered for the first time. If the group has
+        `subscriber_max_count` consumers, the listener waits until one leaves. Being offline is not an error either.
+        Raises `GroupNotFound`, `AccessDenied` and `StreamDeleted`, and the first exception that `on_error` lets pass,
+        not wrapped in a group. The other handlers finish their events before that.
+
+        Cancelling interrupts the handlers, and their events come again. It can run any number of times, but only once
+        at a time.
+        """
+        if self._state is not ListenerState.STOPPED:
+            raise trio.BusyResourceError(f"listener {self._name!r} runs already; run it once at a time")
+        self._state, self._brake, self._failure = ListenerState.OFFLINE, Brake(), None
+        self._task_status = task_status
+        try:
+            while not self._brake.stopped:
+                try:
+                    await self._consume()
+                except TooManyConsumers as error:
+                    if self._state is not ListenerState.WAITING:
+                        logger.warning("listener %r waits for another consumer to leave: %s", self._name, error)
+                    self._answered(ListenerState.WAITING)
+                    await self._sleep(RETRY_DELAY)
+                except _OFFLINE:
+                    self._state = ListenerState.OFFLINE
+                    await self._sleep(RETRY_DELAY)
+        finally:
+            self._state = ListenerState.STOPPED
+        if self._failure is not None:
+            raise self._failure
+        self._answered(ListenerState.STOPPED)
+
+    def stop(self) -> None:
+        """Take no more events. `run` returns when the handlers that are running have finished."""
+        self._brake.stop()
+        if self._events is not None:
+            self._events.cancel()
+
+    def _answered(self, state: ListenerState) -> None:
+        self._state = state
+        self._task_status.started()
+        self._task_status = trio.TASK_STATUS_IGNORED
+
+    async def _sleep(self, seconds: float) -> None:
+        with self._brake.waiting():
+            await trio.sleep(seconds)
+
+    async def _consume(self) -> None:
+        """Join the group, and work until the listener is stopped. Raises only errors of the subscription."""
+        async with AsyncExitStack() as stack:
+            with self._brake.waiting():
+                events = await stack.enter_async_context(self._subscribe())
+            if self._brake.stopped:
+                return
+            self._events = events
+            stack.callback(setattr, self, "_events", None)
+            self._answered(ListenerState.LIVE)
+            endings: list[TrioExtremeError] = []
+            async with open_plain_nursery() as nursery:
+                for _ in range(self._concurrency):
+                    nursery.start_soon(self._work, events, endings)
+        if endings:
+            raise endings[0]
+
+    async def _work(self, events: PersistentSubscription, endings: list[TrioExtremeError]) -> None:
+        try:
+            async for event in events:
+                await self._settle(events, event)
+        except TrioExtremeError as error:
+            # Raising here would cancel the other handlers. Each task gets this error when it is done.
+            endings.append(error)
+
+    async def _settle(self, events: PersistentSubscription, event: PersistentEvent) -> None:
+        """Handle an event, and ack or nak it. If the listener stops first, the group gets it back."""
+        if self._is_of_log and is_parked_by(event, self._name):
+            await events.ack(event)
+            return
+        for retries in count():
+            try:
+                outcome = await call_handler(self._handle, event)
+            except UnusableHandler as error:
+                self._fail(error)
+                return
+            except Exception as error:  # noqa: BLE001 - `on_error` decides
+                self._last_error = error
+                self._errors += 1
+                if self._retry is None or retries >= self._retry.times:
+                    await self._give_up(events, event, error)
+                    return
+            else:
+                if outcome is STOP:
+                    self.stop()
+                else:
+                    await self._ack(events, event)
+                return
+            await self._sleep(self._retry.delay(retries))
+            if self._brake.stopped:
+                return
+
+    async def _ack(self, events: PersistentSubscription, event: PersistentEvent) -> None:
+        self._rate.sample(self._handled)
+        self._handled += 1
+        await events.ack(event)
+
+    def _fail(self, error: Exception) -> None:
+        self._failure = self._failure or error
+        self.stop()
+
+    async def _give_up(self, events: PersistentSubscription, event: PersistentEvent, error: Exception) -> None:
+        """Apply `on_error` after the last retry."""
+        policy = self._policy
+        if policy is None:
+            self._fail(error)
+            await events.nak(event, message=_reason(error))
+        elif isinstance(policy, Stop):
+            self._log("ends at", event, error)
+            self.stop()
+        elif isinstance(policy, Skip) or (self._is_of_log and may_come_from_parking(event)):
+            # In the log, each parked link is another event, which could fail and be parked in turn.
+            self._log("skipped", event, error)
+            await self._ack(events, event)
+        elif isinstance(policy, Park) and policy.stream is not None:
+            if await self._append_link(policy.stream, event, error):
+                self._log(f"parked in {policy.stream!r}", event, error)
+                await self._ack(events, event)
+        else:
+            action = NakAction.PARK if isinstance(policy, Park) else policy
+            self._log(f"nacked with {action.name}", event, error)
+            await events.nak(event, action=action, message=_reason(error))
+
+    async def _append_link(self, stream: str, event: PersistentEvent, error: Exception) -> bool:
+        """Park an event in a stream. Return False if the listener ends before that is done."""
+        link = parked_link(self._name, event, error)
+        while True:
+            try:
+                await self._append(stream, link)
+            except (*_OFFLINE, OutcomeUnknown):
+                await self._sleep(RETRY_DELAY)
+            except TrioExtremeError as refusal:
+                self._fail(refusal)
+            else:
+                return True
+            if self._brake.stopped:
+                return False
+
+    def _log(self, action: str, event: PersistentEvent, error: Exception) -> None:
+        # The error's text may quote the event's data, so it is not logged.
+        logger.error("listener %r %s %r, whose handler raised %s", self._name, action, event, type(error).__name__)
+
+
+def _reason(error: Exception) -> str:
+    """Return the text that the server stores with a parked event."""
+    return f"{type(error).__name__}: {error}"[:MAX_REASON].encode(errors="backslashreplace").decode()
