@@ -2,7 +2,8 @@
 
 An embedded node (26.1, in memory, no TLS) runs in another process. The clients take turns and do the same work with the
 same events, each on one connection that is already open. The best round counts, and the ratio is to the faster of
-kurrentdbclient's two clients. Processor time is that of the client's process, with all its threads.
+kurrentdbclient's two clients. Processor time is that of the client's process, with all its threads. For the rows
+with a delay, a relay in a third process holds the bytes back.
 
 `--compression` measures instead what gzip saves and costs. gRPC compresses each event alone.
 """
@@ -10,148 +11,110 @@ kurrentdbclient's two clients. Processor time is that of the client's process, w
 from __future__ import annotations
 
 import argparse
-import asyncio
 import gzip
 import json
 import sys
 import time
 import zlib
-from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import suppress
+from math import inf
 from random import Random
 from timeit import repeat
-from typing import TYPE_CHECKING, NamedTuple
 from uuid import uuid4
 
-import kurrentdbclient as official
 import trio
 
+from benchmarks.grpc_works import CLIENTS, GROUP, SHORT_STREAM, TYPE, Times, Work, new_events
 from benchmarks.peer import running
-from trio_extreme import NewEvent, open_connection
+from trio_extreme import PersistentSettings, open_connection
 from trio_extreme.grpc.messages import streams
 from trio_extreme.testing.threaded import serve_event_store
 
-if TYPE_CHECKING:
-    from collections.abc import Iterator
-
-TYPE = "OrderPlaced"
-DATA = json.dumps({"text": "x" * 188}).encode()
-ANY = official.StreamState.ANY
-
-
-class Work(NamedTuple):
-    """A row of the table. Without `tasks` it reads; otherwise each task appends `batch` events per call."""
-
-    name: str
-    aim: float
-    events: int
-    tasks: int = 0
-    batch: int = 1
-
-    @property
-    def calls(self) -> range:
-        """The appends of one task."""
-        return range(self.events // self.tasks // self.batch)
-
-
 WORKS = [
-    Work("read a stream", 3, 20_000),
-    Work("appends in turn", 1.5, 1000, tasks=1),
-    Work("appends, 100 at a time", 1.5, 2000, tasks=100),
-    Work("appends of 100 events", 1.5, 10_000, tasks=1, batch=100),
+    Work("read a stream", "read", 20_000, aim=7, by_clock=True),
+    Work("catch up", "catch_up", 20_000),
+    Work("consume a group", "consume", 5000),
+    Work("read 20 events, then append one", "load_and_append", 300),
+    Work("appends in turn", "append", 1000),
+    Work("appends, 100 at a time", "append", 2000, tasks=100),
+    Work("appends of 100 events", "append", 10_000, batch=100),
+    Work("read a stream", "read", 20_000, aim=1, by_clock=True, is_delayed=True),
+    Work("catch up", "catch_up", 20_000, aim=1, by_clock=True, is_delayed=True),
+    Work("consume a group", "consume", 5000, aim=1, by_clock=True, is_delayed=True),
+    Work("read 20 events, then append one", "load_and_append", 20, aim=1, by_clock=True, is_delayed=True),
 ]
+DELAY = 0.03
+"""Seconds that the relay adds to a round trip."""
+LONG_STREAM = "long"
 
 
-class Times:
-    """The shortest of several rounds, in seconds of the clock and of the processor."""
-
-    clock = processor = float("inf")
-
-    @contextmanager
-    def measure(self) -> Iterator[None]:
-        """Time one round."""
-        clock, processor = time.perf_counter(), time.process_time()
-        yield
-        self.clock = min(self.clock, time.perf_counter() - clock)
-        self.processor = min(self.processor, time.process_time() - processor)
-
-
-async def _ours(url: str, stream: str, work: Work, times: Times) -> None:
-    async def append() -> None:
-        for _ in work.calls:
-            await conn.append(stream, [NewEvent(TYPE, DATA, is_json=True) for _ in range(work.batch)])
-
+async def _prepare(url: str, work: Work) -> str:
+    """Create what one round needs, and return the name of its stream."""
+    stream = LONG_STREAM if work.method in ("read", "catch_up") else uuid4().hex[:12]
     async with open_connection(url) as conn:
-        await conn.last_number(stream)
-        with times.measure():
-            if work.tasks:
-                async with trio.open_nursery() as nursery:
-                    for _ in range(work.tasks):
-                        nursery.start_soon(append)
-            else:
-                assert sum([event.data == DATA async for event in conn.read_stream(stream)]) == work.events
-        assert await conn.last_number(stream) == work.events - 1
-
-
-def _official(url: str, stream: str, work: Work, times: Times) -> None:
-    def append(_: int) -> None:
-        for _ in work.calls:
-            events = [official.NewEvent(TYPE, DATA) for _ in range(work.batch)]
-            client.append_to_stream(stream, events=events, current_version=ANY)
-
-    with official.KurrentDBClient(url) as client, ThreadPoolExecutor(work.tasks or 1) as threads:
-        client.get_current_version(stream)
-        with times.measure():
-            if work.tasks:
-                list(threads.map(append, range(work.tasks)))
-            else:
-                assert sum(event.data == DATA for event in client.read_stream(stream)) == work.events
-        assert client.get_current_version(stream) == work.events - 1
-
-
-async def _official_asyncio(url: str, stream: str, work: Work, times: Times) -> None:
-    async def append() -> None:
-        for _ in work.calls:
-            events = [official.NewEvent(TYPE, DATA) for _ in range(work.batch)]
-            await client.append_to_stream(stream, events=events, current_version=ANY)
-
-    async with official.AsyncKurrentDBClient(url) as client:
-        await client.connect()
-        await client.get_current_version(stream)
-        with times.measure():
-            if work.tasks:
-                await asyncio.gather(*(append() for _ in range(work.tasks)))
-            else:
-                assert sum([event.data == DATA async for event in await client.read_stream(stream)]) == work.events
-        assert await client.get_current_version(stream) == work.events - 1
-
-
-CLIENTS = {
-    "trio_extreme": lambda *args: trio.run(_ours, *args),
-    "kurrentdbclient": _official,
-    "kurrentdbclient, asyncio": lambda *args: asyncio.run(_official_asyncio(*args)),
-}
+        if work.method == "load_and_append":
+            for number in range(work.total):
+                await conn.append(f"{stream}{number}", new_events(SHORT_STREAM))
+        elif work.method != "append" and await conn.last_number(stream) is None:
+            for _ in range(work.total // 500):
+                await conn.append(stream, new_events(500))
+        if work.method == "consume":
+            await conn.create_persistent(stream, GROUP, PersistentSettings(start_from=0))
+    return stream
 
 
 def _row(*cells: str) -> None:
     print("|", " | ".join(cells), "|", flush=True)
 
 
-def _compare(url: str, rounds: int) -> None:
-    trio.run(_ours, url, "read", WORKS[0]._replace(tasks=1, batch=100), Times())
-    _row("events a second (processor time for each)", *CLIENTS, "ratio", "aim")
+def _compare(url: str, delayed_url: str, works: list[Work], rounds: int) -> None:
+    _row("a second (processor time for each)", *CLIENTS, "ratio", "aim")
     print("|---" + "|--:" * 5 + "|")
-    for work in WORKS:
+    for work in works:
         results = [Times() for _ in CLIENTS]
         for _ in range(rounds):
             for run, times in zip(CLIENTS.values(), results, strict=True):
-                run(url, uuid4().hex[:12] if work.tasks else "read", work, times)
+                run(delayed_url if work.is_delayed else url, trio.run(_prepare, url, work), work, times)
         ours, *theirs = results
-        ratio = min(one.clock for one in theirs) / ours.clock
+        by_clock = min(one.clock for one in theirs) / ours.clock
         by_processor = min(one.processor for one in theirs) / ours.processor
-        cells = [f"{work.events / one.clock:,.0f} ({one.processor / work.events * 1e6:,.0f} µs)" for one in results]
-        aim = f"{work.aim:g}{', missed' if ratio < work.aim else ''}"
-        _row(work.name, *cells, f"{ratio:.1f} ({by_processor:.1f})", aim)
+        cells = [f"{work.total / one.clock:,.0f} ({one.processor / work.total * 1e6:,.0f} µs)" for one in results]
+        aim = f"{work.aim:g}" if work.by_clock else f"({work.aim:g})"
+        if (by_clock if work.by_clock else by_processor) < work.aim:
+            aim += ", missed"
+        name = f"{work.name}, {DELAY * 1000:g} ms away" if work.is_delayed else work.name
+        _row(name, *cells, f"{by_clock:.2f} ({by_processor:.1f})", aim)
+
+
+async def _relay(port: int) -> None:
+    """Pass connections on to this port with a delay, until the parent process closes our input."""
+
+    async def carry(source: trio.abc.Stream, target: trio.abc.Stream, nursery: trio.Nursery) -> None:
+        put, under_way = trio.open_memory_channel[tuple[float, bytes | bytearray]](inf)
+
+        async def deliver() -> None:
+            with suppress(trio.BrokenResourceError):
+                async for due, data in under_way:
+                    await trio.sleep_until(due)
+                    await target.send_all(data)
+            nursery.cancel_scope.cancel()
+
+        nursery.start_soon(deliver)
+        with put, suppress(trio.BrokenResourceError):
+            while data := await source.receive_some(1 << 20):
+                put.send_nowait((trio.current_time() + DELAY / 2, data))
+
+    async def serve(client: trio.abc.Stream) -> None:
+        async with await trio.open_tcp_stream("127.0.0.1", port) as server, trio.open_nursery() as nursery:
+            nursery.start_soon(carry, client, server, nursery)
+            nursery.start_soon(carry, server, client, nursery)
+
+    listeners = await trio.open_tcp_listeners(0, host="127.0.0.1")
+    print(listeners[0].socket.getsockname()[1], flush=True)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(trio.serve_listeners, serve, listeners)
+        await trio.to_thread.run_sync(sys.stdin.read)
+        nursery.cancel_scope.cancel()
 
 
 def _answer(data: bytes) -> bytes:
@@ -164,7 +127,7 @@ def _answer(data: bytes) -> bytes:
         "metadata": {"type": TYPE, "content-type": "application/json", "created": str(time.time_ns() // 100)},
         "data": data,
     }
-    return streams.ReadResp(event={"event": event}).SerializeToString()
+    return bytes(streams.ReadResp(event={"event": event}).SerializeToString())
 
 
 def _compress(name: str, plain: bytes) -> None:
@@ -195,19 +158,27 @@ def _measure_compression() -> None:
 def _main() -> None:
     parser = argparse.ArgumentParser(prog="python -m benchmarks.grpc_clients", description=__doc__)
     parser.add_argument("--rounds", type=int, default=5, help="how often each client runs (default %(default)s)")
+    parser.add_argument("--only", default="", metavar="TEXT", help="only the rows whose name contains this")
     parser.add_argument("--compression", action="store_true", help="measure gzip instead")
     parser.add_argument("--serve", action="store_true", help=argparse.SUPPRESS)
+    parser.add_argument("--relay", type=int, help=argparse.SUPPRESS)
     arguments = parser.parse_args()
     if arguments.serve:
         with serve_event_store() as server:
             print(server.settings.http_port, flush=True)
             # The parent process holds the other end.
             sys.stdin.read()
+    elif arguments.relay:
+        trio.run(_relay, arguments.relay)
     elif arguments.compression:
         _measure_compression()
     else:
-        with running("benchmarks.grpc_clients", "--serve") as (port, _):
-            _compare(f"kurrentdb://127.0.0.1:{port}?tls=false", arguments.rounds)
+        with (
+            running("benchmarks.grpc_clients", "--serve") as (port, _),
+            running("benchmarks.grpc_clients", f"--relay={port}") as (relay_port, _),
+        ):
+            url, delayed_url = (f"kurrentdb://127.0.0.1:{each}?tls=false" for each in (port, relay_port))
+            _compare(url, delayed_url, [work for work in WORKS if arguments.only in work.name], arguments.rounds)
 
 
 if __name__ == "__main__":

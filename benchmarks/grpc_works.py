@@ -1,0 +1,220 @@
+"""The work of `benchmarks.grpc_clients`, written once for each client as its users would write it."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import time
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from dataclasses import dataclass
+from typing import NamedTuple
+
+import kurrentdbclient as official
+import trio
+
+from trio_extreme import Connection, NewEvent, open_connection
+
+TYPE = "OrderPlaced"
+DATA = json.dumps({"text": "x" * 188}).encode()
+GROUP = "workers"
+IN_FLIGHT = 150
+"""The official client's default for the events that a consumer holds."""
+SHORT_STREAM = 20
+ANY = official.StreamState.ANY
+
+
+class Work(NamedTuple):
+    """A row of the table."""
+
+    name: str
+    #: The method of each client below.
+    method: str
+    #: Events, or rounds of reading and appending.
+    total: int
+    #: Tasks that append, and the events in each of their appends.
+    tasks: int = 1
+    batch: int = 1
+    #: How many times faster this library should be: by the clock, or else by processor time.
+    aim: float = 2
+    by_clock: bool = False
+    is_delayed: bool = False
+
+    @property
+    def appends(self) -> range:
+        """The appends of one task."""
+        return range(self.total // self.tasks // self.batch)
+
+
+class Times:
+    """The shortest of several rounds, in seconds of the clock and of the processor."""
+
+    clock = processor = float("inf")
+
+    @contextmanager
+    def measure(self) -> Iterator[None]:
+        """Time one round."""
+        clock, processor = time.perf_counter(), time.process_time()
+        yield
+        self.clock = min(self.clock, time.perf_counter() - clock)
+        self.processor = min(self.processor, time.process_time() - processor)
+
+
+def new_events(count: int) -> list[NewEvent]:
+    return [NewEvent(TYPE, DATA, is_json=True) for _ in range(count)]
+
+
+def _official_events(count: int) -> list[official.NewEvent]:
+    return [official.NewEvent(TYPE, DATA) for _ in range(count)]
+
+
+@dataclass
+class _Ours:
+    conn: Connection
+    stream: str
+    work: Work
+
+    async def read(self) -> None:
+        assert sum([event.data == DATA async for event in self.conn.read_stream(self.stream)]) == self.work.total
+
+    async def catch_up(self) -> None:
+        async with self.conn.subscribe(self.stream) as events:
+            async for event in events:
+                assert event.data == DATA
+                if event.number == self.work.total - 1:
+                    break
+
+    async def consume(self) -> None:
+        async with self.conn.subscribe_persistent(self.stream, GROUP, in_flight=IN_FLIGHT) as events:
+            async for event in events:
+                assert event.data == DATA
+                await events.ack(event)
+                if event.number == self.work.total - 1:
+                    break
+
+    async def load_and_append(self) -> None:
+        for number in range(self.work.total):
+            stream = f"{self.stream}{number}"
+            last = sum([event.data == DATA async for event in self.conn.read_stream(stream)]) - 1
+            await self.conn.append(stream, new_events(1), expected=last)
+
+    async def append(self) -> None:
+        async def in_turn() -> None:
+            for _ in self.work.appends:
+                await self.conn.append(self.stream, new_events(self.work.batch))
+
+        async with trio.open_nursery() as nursery:
+            for _ in range(self.work.tasks):
+                nursery.start_soon(in_turn)
+
+
+@dataclass
+class _Official:
+    client: official.KurrentDBClient
+    stream: str
+    work: Work
+
+    def read(self) -> None:
+        assert sum(event.data == DATA for event in self.client.read_stream(self.stream)) == self.work.total
+
+    def catch_up(self) -> None:
+        with self.client.subscribe_to_stream(self.stream) as events:
+            for event in events:
+                assert event.data == DATA
+                if event.stream_position == self.work.total - 1:
+                    break
+
+    def consume(self) -> None:
+        with self.client.read_subscription_to_stream(GROUP, self.stream, stopping_grace=0) as events:
+            for event in events:
+                assert event.data == DATA
+                events.ack(event)
+                if event.stream_position == self.work.total - 1:
+                    break
+
+    def load_and_append(self) -> None:
+        for number in range(self.work.total):
+            stream = f"{self.stream}{number}"
+            last = sum(event.data == DATA for event in self.client.read_stream(stream)) - 1
+            self.client.append_to_stream(stream, events=_official_events(1), current_version=last)
+
+    def append(self) -> None:
+        def in_turn(_task: int) -> None:
+            for _ in self.work.appends:
+                self.client.append_to_stream(self.stream, events=_official_events(self.work.batch), current_version=ANY)
+
+        with ThreadPoolExecutor(self.work.tasks) as threads:
+            list(threads.map(in_turn, range(self.work.tasks)))
+
+
+@dataclass
+class _OfficialAsyncio:
+    client: official.AsyncKurrentDBClient
+    stream: str
+    work: Work
+
+    async def read(self) -> None:
+        events = await self.client.read_stream(self.stream)
+        assert sum([event.data == DATA async for event in events]) == self.work.total
+
+    async def catch_up(self) -> None:
+        async with await self.client.subscribe_to_stream(self.stream) as events:
+            async for event in events:
+                assert event.data == DATA
+                if event.stream_position == self.work.total - 1:
+                    break
+
+    async def consume(self) -> None:
+        async with await self.client.read_subscription_to_stream(GROUP, self.stream, stopping_grace=0) as events:
+            async for event in events:
+                assert event.data == DATA
+                await events.ack(event)
+                if event.stream_position == self.work.total - 1:
+                    break
+
+    async def load_and_append(self) -> None:
+        for number in range(self.work.total):
+            stream = f"{self.stream}{number}"
+            last = sum([event.data == DATA async for event in await self.client.read_stream(stream)]) - 1
+            await self.client.append_to_stream(stream, events=_official_events(1), current_version=last)
+
+    async def append(self) -> None:
+        async def in_turn() -> None:
+            for _ in self.work.appends:
+                events = _official_events(self.work.batch)
+                await self.client.append_to_stream(self.stream, events=events, current_version=ANY)
+
+        await asyncio.gather(*(in_turn() for _ in range(self.work.tasks)))
+
+
+async def _run_ours(url: str, stream: str, work: Work, times: Times) -> None:
+    async with open_connection(url) as conn:
+        await conn.last_number(stream)
+        with times.measure():
+            await getattr(_Ours(conn, stream, work), work.method)()
+        assert work.method != "append" or await conn.last_number(stream) == work.total - 1
+
+
+def _run_official(url: str, stream: str, work: Work, times: Times) -> None:
+    with official.KurrentDBClient(url) as client:
+        client.get_current_version(stream)
+        with times.measure():
+            getattr(_Official(client, stream, work), work.method)()
+        assert work.method != "append" or client.get_current_version(stream) == work.total - 1
+
+
+async def _run_official_asyncio(url: str, stream: str, work: Work, times: Times) -> None:
+    async with official.AsyncKurrentDBClient(url) as client:
+        await client.connect()
+        await client.get_current_version(stream)
+        with times.measure():
+            await getattr(_OfficialAsyncio(client, stream, work), work.method)()
+        assert work.method != "append" or await client.get_current_version(stream) == work.total - 1
+
+
+CLIENTS: dict[str, Callable[[str, str, Work, Times], None]] = {
+    "trio_extreme": lambda *args: trio.run(_run_ours, *args),
+    "kurrentdbclient": _run_official,
+    "kurrentdbclient, asyncio": lambda *args: asyncio.run(_run_official_asyncio(*args)),
+}
