@@ -178,6 +178,16 @@ def browser(session: nox.Session) -> None:
 
 
 @nox.session(python=LOWEST_PYTHON)
+def clients(session: nox.Session) -> None:
+    """Call every method of the official Python and Node.js clients against the node. It needs Node.js 20 and npm."""
+    session.install("-e", ".[test]")
+    Path("build/clients").mkdir(parents=True, exist_ok=True)
+    session.run("npm", "install", "--prefix", "build/clients", "@kurrent/kurrentdb-client@1.3.1", external=True)
+    files = "tests/grpc/test_official_client.py", "tests/clients/in_node_js.py"
+    session.run("pytest", "-m", "long or not long", *files, *session.posargs)
+
+
+@nox.session(python=LOWEST_PYTHON)
 def long(session: nox.Session) -> None:
     """The long tests, and many more examples for the property tests. Half an hour at most, on two cores."""
     session.install("-e", ".[test]")
