@@ -1,7 +1,11 @@
 """Groups of `$all`. The recorded conversation `persistent_all` shows the rest."""
 
+import json
+
+import pytest
 from trio.testing import wait_all_tasks_blocked
 
+from tests.embedded.web.visiting import ADMIN, ask, basic, document
 from tests.grpc.client import open_client, proposed
 
 FILTER = {"event_type": {"prefix": ["Person"]}, "max": 32}
@@ -53,3 +57,33 @@ async def test_a_parked_event_is_replayed(client):
     await client.ask("PersistentSubscriptions/ReplayParked", all={}, group_name="group", no_limit={})
     (again,) = await take(call, 1)
     assert (again["id"], again["stream_revision"]) == (event["id"], "1")
+
+
+async def test_settings_and_checkpoint_are_stored_and_shown_as_on_servers(node, client):
+    await create(client)
+    position = await client.append("people", proposed(type="PersonCreated"))
+    call = await consume(client)
+    await call.send({"ack": {"ids": [(await take(call, 1))[0]["id"]]}})
+    await wait_all_tasks_blocked()
+    (entry,) = json.loads(node.store.records("$persistentSubscriptionConfig")[-1].event.data)["entries"]
+    stored_filter = {"context": "eventtype", "type": "prefix", "data": "Person", "isAllStream": True}
+    assert (entry["startPosition"], entry["filter"]) == ("C:0/P:0", stored_filter)
+    (checkpoint,) = node.store.records("$persistentsubscription-$all::group-checkpoint")
+    page = document(ask(node.web, "/subscriptions/$all/group/info", basic(*ADMIN)))
+    assert json.loads(checkpoint.event.data) == page["lastCheckpointedEventPosition"] == f"C:{position}/P:{position}"
+
+
+@pytest.mark.parametrize(
+    ("stored", "expected"),
+    [({"context": "EventType", "type": "Prefix", "data": ["Person"]}, "PersonMoved"), ({}, "Other")],
+)
+async def test_a_group_that_an_earlier_release_stored_continues(node, client, stored, expected):
+    position = await client.append("people", proposed(type="PersonCreated"))
+    await client.append("people", proposed(type="Other"), proposed(type="PersonMoved"))
+    entry = {"stream": "$all", "group": "group", "historyBufferSize": 10, "readBatchSize": 2, "filter": stored}
+    entry |= {"messageTimeout": 30_000, "namedConsumerStrategy": "RoundRobin"}
+    await client.append("$persistentSubscriptionConfig", proposed(json.dumps({"entries": [entry]}).encode()))
+    await client.append("$persistentsubscription-$all::group-checkpoint", proposed(f'"{position}"'.encode()))
+    node.faults.restart()
+    async with open_client(node) as other:
+        assert (await take(await consume(other), 1))[0]["metadata"]["type"] == expected

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from datetime import UTC, datetime
 from typing import Any, TypeAlias
 
-from google.protobuf.json_format import MessageToDict, ParseDict, ParseError
+from google.protobuf.json_format import ParseDict, ParseError
 
 from trio_extreme.embedded.groups.consumers import Message
 from trio_extreme.embedded.requests.subscriptions import Hub
@@ -15,6 +15,7 @@ from trio_extreme.embedded.storage.metadata import META, dump
 from trio_extreme.embedded.storage.reading import read_forward, resolve
 from trio_extreme.embedded.storage.records import LINK_TYPE, METADATA_TYPE, WIDE_TOMBSTONE, Resolved
 from trio_extreme.embedded.storage.store import Store
+from trio_extreme.model.values import ALL, Position
 from trio_extreme.wire import schema
 
 Settings: TypeAlias = schema.CreatePersistentSubscription
@@ -42,6 +43,8 @@ _KEYS = {
     "named_consumer_strategy": "namedConsumerStrategy",
 }
 """The names of the settings in that event."""
+_CONTEXTS, _FILTER_TYPES = ("streamid", "eventtype"), ("regex", "prefix")
+"""The names there of the values of a filter's two enumerations."""
 _ADMINS = {"$acl": dict.fromkeys(("$r", "$w", "$d", "$mr", "$mw"), "$admins")}
 """The rights on parked events, once some of them were replayed."""
 
@@ -73,9 +76,13 @@ class GroupStreams:
         try:
             for entry in json.loads(last.event.data)["entries"]:
                 group = Settings(**{field: entry[key] for field, key in _KEYS.items() if key in entry})
-                is_on_log = "filter" in entry
-                groups.append(LogSettings(group, ParseDict(entry["filter"], schema.Filter())) if is_on_log else group)
-        except (ValueError, LookupError, TypeError, RecursionError, ParseError):
+                if group.event_stream_id != ALL and "filter" not in entry:
+                    groups.append(group)
+                    continue
+                if "startPosition" in entry:
+                    group.start_from = Position.parse(entry["startPosition"]).commit
+                groups.append(LogSettings(group, _decode_filter(entry.get("filter"))))
+        except (ValueError, LookupError, TypeError, AttributeError, RecursionError, ParseError):
             # A client wrote it. A server that starts with this logs it, and has no groups.
             return []
         return groups
@@ -87,7 +94,10 @@ class GroupStreams:
             # Servers leave out zeros.
             entries.append({key: value for field, key in _KEYS.items() if (value := getattr(settings, field))})
             if isinstance(settings, LogSettings):
-                entries[-1]["filter"] = MessageToDict(settings.filter)
+                entries[-1].pop("startFrom", None)
+                entries[-1]["startPosition"] = show_position(settings.start_from)
+                if settings.filter.data:
+                    entries[-1]["filter"] = _encode_filter(settings.filter)
         document = {"version": "2", "updated": self._timestamp(), "updatedBy": login, "entries": entries}
         self._hub.append(CONFIGURATION, CONFIGURATION_TYPE, _indented(document))
 
@@ -97,13 +107,16 @@ class GroupStreams:
         is_deleted = self.store.last_number(stream) == WIDE_TOMBSTONE or self.store.is_soft_deleted(stream)
         last = None if is_deleted else self.store.storage.last_event(stream)
         try:
-            number = -1 if last is None else int(json.loads(last.event.data))
+            value = -1 if last is None else json.loads(last.event.data)
+            number = Position.parse(value).commit if isinstance(value, str) and "C:" in value else int(value)
         except (ValueError, TypeError, OverflowError, RecursionError):
             return None
         return number if 0 <= number <= WIDE_TOMBSTONE else None
 
     def write_checkpoint(self, key: str, number: int) -> None:
         value: int | str = str(number) if self.store.version.writes_checkpoints_as_text else number
+        if key.startswith(f"{ALL}::"):
+            value = show_position(number)
         self._hub.append(checkpoint_stream(key), self.store.version.checkpoint_type, json.dumps(value).encode())
 
     def park(self, key: str, message: Message, reason: str) -> None:
@@ -150,6 +163,26 @@ def checkpoint_stream(key: str) -> str:
 
 def parked_stream(key: str) -> str:
     return f"$persistentsubscription-{key}-parked"
+
+
+def show_position(number: int) -> str:
+    """Return a number of a group on `$all` as servers write positions."""
+    return f"C:{number}/P:{number}"
+
+
+def _encode_filter(filter: schema.Filter) -> dict[str, object]:
+    """Servers join prefixes with commas, so one that has a comma is two after a restart."""
+    stored = {"context": _CONTEXTS[filter.context], "type": _FILTER_TYPES[filter.type], "data": ",".join(filter.data)}
+    return {**stored, "isAllStream": True}
+
+
+def _decode_filter(stored: Any) -> schema.Filter:
+    if stored is None or "isAllStream" not in stored:
+        # Earlier releases of the node stored the message itself.
+        return ParseDict(stored or {}, schema.Filter())
+    data = stored["data"].split(",") if stored["type"] == "prefix" else [stored["data"]]
+    context, type_ = _CONTEXTS.index(stored["context"]), _FILTER_TYPES.index(stored["type"])
+    return schema.Filter(context=context, type=type_, data=data)
 
 
 def _indented(document: Mapping[str, object]) -> bytes:

@@ -7,7 +7,7 @@ from typing import Any
 
 from trio_extreme.embedded.cluster.states import State
 from trio_extreme.embedded.groups.group import Group
-from trio_extreme.embedded.groups.streams import LogSettings
+from trio_extreme.embedded.groups.streams import LogSettings, show_position
 from trio_extreme.embedded.grpc.caller import Caller
 from trio_extreme.embedded.grpc.calls import Call
 from trio_extreme.embedded.grpc.core import Core, Handlers
@@ -263,7 +263,7 @@ def _info(group: Group) -> dict[str, Any]:
     """Return the settings and figures of a group."""
     settings = group.settings
     rate = math.floor(group.rate)
-    show = ("C:{0}/P:{0}" if group.stream == ALL else "{}").format
+    show = show_position if group.stream == ALL else str
     return {
         "event_source": group.stream,
         "group_name": settings.subscription_group_name,

@@ -10,11 +10,13 @@ from uuid import UUID
 
 from trio_extreme.embedded.groups.consumers import ROUND_ROBIN, Consumer
 from trio_extreme.embedded.groups.group import Group, key_of
+from trio_extreme.embedded.groups.streams import show_position
 from trio_extreme.embedded.requests.acl import ADMINS, OPERATORS
 from trio_extreme.embedded.requests.clients import Client
 from trio_extreme.embedded.service import Service
 from trio_extreme.embedded.storage.records import WIDE_TOMBSTONE
 from trio_extreme.embedded.web.http import ANY_USER, ANYBODY, JSON, PageRequest, Web, as_json, plain
+from trio_extreme.model.values import ALL
 from trio_extreme.net.http import Response
 
 _CONFIG = {
@@ -106,11 +108,13 @@ class GroupPages:
         known = group.last_known
         if not self._version.counts_parked:
             return {"lastProcessedEventNumber": checkpoint, "lastKnownEventNumber": known}
+        is_on_log = group.stream == ALL
+        show = show_position if is_on_log else str
         return {
-            "lastProcessedEventNumber": max(checkpoint, 0),
-            "lastCheckpointedEventPosition": str(checkpoint) if checkpoint >= 0 else None,
-            "lastKnownEventNumber": max(known, 0),
-            "lastKnownEventPosition": str(known) if known >= 0 else None,
+            "lastProcessedEventNumber": 0 if is_on_log else max(checkpoint, 0),
+            "lastCheckpointedEventPosition": show(checkpoint) if checkpoint >= 0 else None,
+            "lastKnownEventNumber": 0 if is_on_log else max(known, 0),
+            "lastKnownEventPosition": show(known) if known >= 0 else None,
         }
 
     def details(self, visit: PageRequest) -> Response:
@@ -135,7 +139,7 @@ class GroupPages:
             document["outstandingMessagesCount"] = len(group.outstanding)
         if self._version.counts_parked:
             document["parkedMessageCount"] = group.parked
-            config["startPosition"] = str(config["startFrom"])
+            config["startPosition"] = (show_position if group.stream == ALL else str)(config["startFrom"])
         return as_json(document)
 
     def _describe_consumer(self, consumer: Consumer) -> dict[str, Any]:
