@@ -8,6 +8,7 @@ from trio_extreme.copying.copier import Copier, CopyStatus, open_copier
 from trio_extreme.engine.changes import ChangeIterator
 from trio_extreme.errors import (
     AccessDenied,
+    AppendConflict,
     BadRequest,
     CertificateRefused,
     CheckpointBeyondEnd,
@@ -48,11 +49,13 @@ from trio_extreme.errors import (
 )
 from trio_extreme.listeners.checkpoints import Checkpoints, FileCheckpoints, MemoryCheckpoints
 from trio_extreme.listeners.fanout import FanoutListener
+from trio_extreme.listeners.group import GroupListener
 from trio_extreme.listeners.handlers import STOP, Handler, Handlers, OnError, Park, Retry, Skip, Stop
 from trio_extreme.listeners.listener import Listener
 from trio_extreme.listeners.postgres_checkpoints import PostgresCheckpoints, PostgresTransaction
 from trio_extreme.listeners.sqlite_checkpoints import SqliteCheckpoints, SqliteTransaction
 from trio_extreme.listeners.status import ListenerState, ListenerStatus
+from trio_extreme.listeners.typed import TypedEvent
 from trio_extreme.model.admin import ProjectionDetails, UserDetails
 from trio_extreme.model.events import Event, Events, LogEvent, NewEvent, PersistentEvent, PushedEvent, RecordedEvent
 from trio_extreme.model.filters import Filter
@@ -120,6 +123,7 @@ __all__ = [
     "Acl",
     "Admin",
     "AheadOfServer",
+    "AppendConflict",
     "BadRequest",
     "Batches",
     "CatchUpSubscription",
@@ -158,6 +162,7 @@ __all__ = [
     "GroupConsumer",
     "GroupDetails",
     "GroupExists",
+    "GroupListener",
     "GroupNotFound",
     "GroupSummary",
     "Handler",
@@ -224,6 +229,7 @@ __all__ = [
     "TooManyConsumers",
     "Transaction",
     "TrioExtremeError",
+    "TypedEvent",
     "Unsupported",
     "UserDetails",
     "UserExists",

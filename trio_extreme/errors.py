@@ -199,6 +199,19 @@ class WrongExpectedVersion(ServerError):
         self.actual = actual
 
 
+class AppendConflict(WrongExpectedVersion):
+    """Streams of an atomic append do not have their expected versions, so nothing was written.
+
+    `conflicts` has the error of each; `stream`, `expected` and `actual` are those of the first. Servers before 26.1
+    report only one.
+    """
+
+    def __init__(self, conflicts: Sequence[WrongExpectedVersion]) -> None:
+        super().__init__(conflicts[0].stream, conflicts[0].expected, conflicts[0].actual)
+        self.args = (f"nothing was appended: {', and '.join(map(str, conflicts))}",)
+        self.conflicts = tuple(conflicts)
+
+
 class StreamNotFound(ServerError):
     """The stream has never been written, or was soft-deleted.
 
@@ -284,10 +297,12 @@ class NotMaster(ServerError):
 
 
 class Unsupported(ServerError):
-    """The server lacks `feature`, which came with version `since`."""
+    """The server lacks `feature`, which came with version `since`, or offers it only over gRPC."""
 
-    def __init__(self, feature: str, since: str) -> None:
-        super().__init__(f"this server does not know {feature}: servers have it since {since}")
+    def __init__(self, feature: str, since: str, *, needs_grpc: bool = False) -> None:
+        too_old = f"this server does not know {feature}: servers have it since {since}"
+        over_tcp = f"{feature}: servers have it since {since}, and only over gRPC; connect with an esdb:// URL"
+        super().__init__(over_tcp if needs_grpc else too_old)
         self.feature = feature
         self.since = since
 
