@@ -34,7 +34,9 @@ async def test_over_tcp_appends_of_other_users_change_places_as_the_seed_decides
     assert await order_over_tcp(JANE) == order != await order_over_tcp(JANE, seed=1)
 
 
-@pytest.mark.parametrize(("credentials", "options"), [(ADMIN, {}), (JANE, {"insecure": True}), (JANE, {"version": "5.0"})])
+@pytest.mark.parametrize(
+    ("credentials", "options"), [(ADMIN, {}), (JANE, {"insecure": True}), (JANE, {"version": "5.0"})]
+)
 async def test_over_tcp_the_order_holds_if_no_rights_are_looked_up(credentials, options, autojump_clock):
     assert await order_over_tcp(credentials, **options) == list(range(COUNT))
 
