@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import asdict
+from dataclasses import asdict, fields
 from typing import Any
 
 import click
@@ -21,7 +21,7 @@ from trio_extreme.client.admin import Admin
 from trio_extreme.errors import AccessDenied, GroupNotFound
 from trio_extreme.model.events import Event
 from trio_extreme.model.groups import GroupSummary
-from trio_extreme.model.values import Place
+from trio_extreme.model.values import Place, Position
 
 _EPILOG = """\
 Keys of the JSON line: stream, group, result ("created", "existed", "updated" or
@@ -165,8 +165,8 @@ async def replay_parked(admin: Admin, *, stream: str, group: str, stop_at: int |
 
 _LIST_EPILOG = f"""\
 Keys of a JSON line: stream, group, status, consumers, in_flight, processed,
-checkpoint and last_known (event numbers, or null), parked (how many, or null if
-the server does not say).
+checkpoint and last_known (event numbers, positions for $all, or null), parked (how
+many, or null if the server does not say).
 {WEB_EPILOG}"""
 _INFO_EPILOG = f"""\
 Keys of the JSON line: those of `group list`, and settings, connections, waiting and
@@ -185,7 +185,7 @@ async def list_groups(admin: Admin, *, stream: str | None) -> None:
     for group in groups:
         parked = await _count_parked(admin, group)
         line = _describe(group) if parked is None else f"{_describe(group)}, {parked:,} parked"
-        await write_result(asdict(group) | {"parked": parked}, line)
+        await write_result(_keys(group) | {"parked": parked}, line)
 
 
 async def _count_parked(admin: Admin, summary: GroupSummary) -> int | None:
@@ -196,9 +196,22 @@ async def _count_parked(admin: Admin, summary: GroupSummary) -> int | None:
         return None  # noqa: ASYNC910 - the failed call was a checkpoint
 
 
+def _keys(state: Any) -> dict[str, Any]:
+    """Return the fields of a summary or of settings as JSON has them."""
+    keys = {field.name: getattr(state, field.name) for field in fields(state)}
+    for name, value in keys.items():
+        if isinstance(value, Place | Position):
+            keys[name] = value.value if isinstance(value, Place) else str(value)
+    return keys
+
+
+def _text(checkpoint: int | Position) -> str:
+    return f"{checkpoint:,}" if isinstance(checkpoint, int) else str(checkpoint)
+
+
 def _describe(summary: GroupSummary) -> str:
-    checkpoint = "no checkpoint" if summary.checkpoint is None else f"checkpoint {summary.checkpoint:,}"
-    last = "nothing read" if summary.last_known is None else f"read up to {summary.last_known:,}"
+    checkpoint = "no checkpoint" if summary.checkpoint is None else f"checkpoint {_text(summary.checkpoint)}"
+    last = "nothing read" if summary.last_known is None else f"read up to {_text(summary.last_known)}"
     return (
         f"{summary.stream}::{summary.group}  {summary.status}  {counted(summary.consumers, 'consumer')}, "
         f"{summary.in_flight:,} in flight, {checkpoint}, {last}"
@@ -212,14 +225,13 @@ def _describe(summary: GroupSummary) -> str:
 async def info(admin: Admin, *, stream: str, group: str) -> None:
     """Show the settings of a group, its consumers, and how many events are waiting, in flight and parked."""
     details = await admin.group(stream, group)
-    keys: dict[str, Any] = asdict(details)
-    settings = keys["settings"] or {}
-    if isinstance(settings.get("start_from"), Place):
-        settings["start_from"] = settings["start_from"].value
+    settings = {} if details.settings is None else _keys(details.settings)
+    keys = _keys(details.summary) | asdict(details) | {"settings": settings or None}
+    del keys["summary"]
     lines = [_describe(details.summary), f"  {details.waiting:,} waiting, {details.retrying:,} waiting for a retry"]
     if details.parked is not None:
         lines.append(f"  {details.parked:,} parked")
     lines += [f"  {name}: {value}" for name, value in settings.items()]
     for one in details.connections:
         lines.append(f"  consumer {one.username} {one.name} at {one.address}: {one.in_flight:,} in flight")
-    await write_result(keys.pop("summary") | keys, *lines)
+    await write_result(keys, *lines)
