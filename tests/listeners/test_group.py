@@ -12,6 +12,7 @@ from tests.support.listening import Seen, run_for, running
 from trio_extreme import (
     ANY,
     START,
+    GroupListener,
     GroupNotFound,
     Handlers,
     InvalidArgument,
@@ -25,7 +26,6 @@ from trio_extreme import (
     Stop,
     StreamDeleted,
 )
-from trio_extreme.listeners.group import GroupListener
 
 JOBS, BAD = 8, 3
 HEALTHY = [number for number in range(JOBS) if number != BAD]

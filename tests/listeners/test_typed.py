@@ -11,8 +11,18 @@ import pydantic
 import pytest
 
 from tests.support.listening import listen, run_for
-from trio_extreme import ALL, STOP, Event, Handlers, InvalidArgument, LogEvent, NewEvent, Skip, SqliteCheckpoints
-from trio_extreme.listeners.typed import TypedEvent
+from trio_extreme import (
+    ALL,
+    STOP,
+    Event,
+    Handlers,
+    InvalidArgument,
+    LogEvent,
+    NewEvent,
+    Skip,
+    SqliteCheckpoints,
+    TypedEvent,
+)
 
 
 @dataclass(frozen=True)

@@ -1,0 +1,1 @@
+"""A web service with accounts: `python -m examples.service`. docs/service.md explains it."""

@@ -1,0 +1,82 @@
+"""The read model: a table with the balance of each account, in SQLite or PostgreSQL."""
+
+import sqlite3
+from contextlib import closing
+from decimal import Decimal
+from typing import Any
+
+import trio
+
+from trio_extreme import (
+    ALL,
+    Connection,
+    Filter,
+    Handlers,
+    Listener,
+    Park,
+    PostgresCheckpoints,
+    Retry,
+    SqliteCheckpoints,
+    TypedEvent,
+)
+
+from .accounts import PREFIX, Deposited, Withdrawn
+
+SETUP = "CREATE TABLE IF NOT EXISTS balances (account TEXT PRIMARY KEY, cents BIGINT NOT NULL)"
+ADD = "INSERT INTO balances VALUES (?, ?) ON CONFLICT (account) DO UPDATE SET cents = balances.cents + excluded.cents"
+SELECT = "SELECT cents FROM balances WHERE account = ?"
+
+
+class Unavailable(Exception):
+    """The database cannot be reached."""
+
+
+class Balances:
+    """The table, and the listener that fills it. `database` is a PostgreSQL URL or the path of an SQLite file."""
+
+    def __init__(self, conn: Connection, database: str) -> None:
+        self._database = database
+        self._is_postgres = database.startswith(("postgres://", "postgresql://"))
+        store = (PostgresCheckpoints if self._is_postgres else SqliteCheckpoints)(database, setup=SETUP)
+        handlers = Handlers()
+        handlers.on(Deposited)(self._deposited)
+        handlers.on(Withdrawn)(self._withdrawn)
+        self.listener = Listener(
+            conn,
+            ALL,
+            handlers,
+            filter=Filter.by_stream(PREFIX),
+            checkpoints=store,
+            name="balances",
+            standby=True,
+            on_error=Retry(then=Park("parked-balances")),
+        )
+
+    async def _deposited(self, event: TypedEvent[Deposited], db: Any) -> None:
+        await db.execute(self._sql(ADD), [event.stream.removeprefix(PREFIX), int(event.body.amount * 100)])
+
+    async def _withdrawn(self, event: TypedEvent[Withdrawn], db: Any) -> None:
+        await db.execute(self._sql(ADD), [event.stream.removeprefix(PREFIX), -int(event.body.amount * 100)])
+
+    async def of(self, account: str) -> Decimal | None:
+        """Return the balance of an account, or None if it has no events. Raises `Unavailable`."""
+        select = self._select_in_postgres if self._is_postgres else self._select_in_sqlite
+        row = await trio.to_thread.run_sync(select, account)
+        return None if row is None else Decimal(row[0]).scaleb(-2)
+
+    def _select_in_sqlite(self, account: str) -> Any:
+        with closing(sqlite3.connect(self._database)) as connection:
+            return connection.execute(SELECT, [account]).fetchone()
+
+    def _select_in_postgres(self, account: str) -> Any:
+        import psycopg  # noqa: PLC0415 - only PostgreSQL needs it
+
+        try:
+            # A busy service would take the connection from a pool.
+            with psycopg.connect(self._database, connect_timeout=2) as connection:
+                return connection.execute(self._sql(SELECT), [account]).fetchone()
+        except psycopg.OperationalError as error:
+            raise Unavailable from error
+
+    def _sql(self, statement: str) -> str:
+        return statement.replace("?", "%s") if self._is_postgres else statement

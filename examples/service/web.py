@@ -1,0 +1,80 @@
+"""The HTTP interface: commands, a query, and the health check."""
+
+from decimal import Decimal
+from typing import Annotated
+from uuid import UUID, uuid4
+
+import trio
+from fastapi import FastAPI, HTTPException, Path, Request
+from fastapi.responses import JSONResponse
+from pydantic import UUID4, BaseModel, Field
+
+from trio_extreme import Connection, ConnectionLost, ListenerState, NotReady, OperationTimedOut, OutcomeUnknown
+
+from .accounts import Deposited, Overdrawn, Withdrawn, book
+from .balances import Balances, Unavailable
+
+COMMAND_TIME = 5.0
+"""Seconds for a command. It must be less than the time that requests get to finish after SIGTERM."""
+
+READ_MODEL_TIME = 2.0
+"""Seconds for which the answer to a command waits until the read model shows it."""
+
+HEALTHY = (ListenerState.LIVE, ListenerState.CATCHING_UP, ListenerState.WAITING)
+TEMPORARY = (trio.TooSlowError, ConnectionLost, NotReady, OperationTimedOut, OutcomeUnknown, Unavailable)
+
+Account = Annotated[str, Path(pattern="^[a-z0-9]{1,40}$")]
+
+
+class Payment(BaseModel):
+    """A request to move money. One that is repeated with the same `id` counts once."""
+
+    amount: Decimal = Field(gt=0, max_digits=12, decimal_places=2)
+    id: UUID4 = Field(default_factory=uuid4)
+
+
+def make_app(conn: Connection, balances: Balances) -> FastAPI:
+    """Return the application. All requests share one connection."""
+    app = FastAPI()
+    for error in TEMPORARY:
+        app.add_exception_handler(error, try_again)
+
+    async def command(account: str, change: Deposited | Withdrawn, id: UUID) -> dict[str, UUID]:
+        try:
+            with trio.fail_after(COMMAND_TIME):
+                written = await book(conn, account, change, id)
+        except Overdrawn as error:
+            raise HTTPException(409, str(error)) from None
+        with trio.move_on_after(READ_MODEL_TIME):
+            await balances.listener.reached(written)
+        return {"id": id}
+
+    @app.post("/accounts/{account}/deposits")
+    async def deposit(account: Account, payment: Payment) -> dict[str, UUID]:
+        return await command(account, Deposited(payment.amount), payment.id)
+
+    @app.post("/accounts/{account}/withdrawals")
+    async def withdraw(account: Account, payment: Payment) -> dict[str, UUID]:
+        return await command(account, Withdrawn(payment.amount), payment.id)
+
+    @app.get("/accounts/{account}")
+    async def show(account: Account) -> dict[str, Decimal]:
+        balance = await balances.of(account)
+        if balance is None:
+            raise HTTPException(404, f"there is no account {account}")
+        return {"balance": balance}
+
+    @app.get("/health")
+    async def health() -> JSONResponse:
+        await trio.lowlevel.checkpoint()
+        status = balances.listener.status
+        healthy = conn.is_connected and status.state in HEALTHY
+        report = {"connected": conn.is_connected, "listener": status.state.value, "lag_seconds": status.lag_seconds}
+        return JSONResponse(report, 200 if healthy else 503)
+
+    return app
+
+
+def try_again(_request: Request, _error: Exception) -> JSONResponse:
+    """Answer a request that failed because a server is away. A command may or may not have been carried out."""
+    return JSONResponse({"detail": "try again, a command with the same id"}, 503, {"Retry-After": "1"})
