@@ -9,6 +9,7 @@ from trio_extreme.engine.changes import ChangeIterator
 from trio_extreme.errors import (
     AccessDenied,
     AppendConflict,
+    AppendsFailed,
     BadRequest,
     CertificateRefused,
     CheckpointBeyondEnd,
@@ -57,6 +58,7 @@ from trio_extreme.listeners.sqlite_checkpoints import SqliteCheckpoints, SqliteT
 from trio_extreme.listeners.status import ListenerState, ListenerStatus
 from trio_extreme.listeners.typed import TypedEvent
 from trio_extreme.model.admin import ProjectionDetails, UserDetails
+from trio_extreme.model.appends import NewAppend
 from trio_extreme.model.events import Event, Events, LogEvent, NewEvent, PersistentEvent, PushedEvent, RecordedEvent
 from trio_extreme.model.filters import Filter
 from trio_extreme.model.groups import (
@@ -124,6 +126,7 @@ __all__ = [
     "Admin",
     "AheadOfServer",
     "AppendConflict",
+    "AppendsFailed",
     "BadRequest",
     "Batches",
     "CatchUpSubscription",
@@ -180,6 +183,7 @@ __all__ = [
     "MemoryCheckpoints",
     "MetadataUnreadable",
     "NakAction",
+    "NewAppend",
     "NewEvent",
     "NotAuthenticated",
     "NotMaster",

@@ -5,9 +5,9 @@ No error shows a password, a token, or the data of an event.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from enum import Enum
-from typing import NoReturn
+from typing import Any, NoReturn
 from uuid import UUID
 
 
@@ -94,6 +94,24 @@ class MetadataUnreadable(TrioExtremeError):
 
 class ProtocolError(TrioExtremeError):
     """The peer does not speak this protocol. The connection is closed."""
+
+
+class AppendsFailed(TrioExtremeError):
+    """`append_many` has stopped at `error`, which is also the cause. Each append is named by its index.
+
+    `written` has the `WriteResult` of each append that was written, `not_written` lists those that were refused or
+    never sent, and `in_doubt` those that may or may not have been written.
+    """
+
+    def __init__(
+        self, error: TrioExtremeError, written: Mapping[int, Any], not_written: Sequence[int], in_doubt: Sequence[int]
+    ) -> None:
+        counts = f"{len(written):,} appends were written, {len(not_written):,} were not, {len(in_doubt):,} are in doubt"
+        super().__init__(f"{counts}: {error}")
+        self.error = error
+        self.written = dict(written)
+        self.not_written = list(not_written)
+        self.in_doubt = list(in_doubt)
 
 
 class FrameTooLarge(TrioExtremeError):

@@ -209,4 +209,4 @@ def test_dependencies_have_no_upper_bounds():
     extras = [requirement for extra in project["optional-dependencies"].values() for requirement in extra]
     for requirement in project["dependencies"] + extras:
         own_extra = requirement.startswith("trio-extreme[")
-        assert own_extra or re.fullmatch(r"[\w-]+>=[\d.]+", requirement), requirement
+        assert own_extra or re.fullmatch(r"[\w-]+(\[\w+\])?>=[\d.]+", requirement), requirement

@@ -18,11 +18,13 @@ from tests.support.peer import Network, Peer, answering
 from trio_extreme import (
     ANY,
     END,
+    AppendsFailed,
     Connection,
     DefaultAcl,
     Filter,
     GroupExists,
     InvalidArgument,
+    NewAppend,
     OutcomeUnknown,
     PersistentSettings,
     StreamMetadata,
@@ -151,6 +153,8 @@ USES = {
     "statistics": [lambda conn: conn.statistics()],
     "changes": [lambda conn: conn.changes()],
     "append": [lambda conn: conn.append("s", new_events(1))],
+    "append_many": [lambda conn: conn.append_many([NewAppend("s", new_events(1))])],
+    "keeps_order": [],
     "delete_stream": [lambda conn: conn.delete_stream("s", expected=ANY)],
     "transaction": [lambda conn: transact(conn.transaction("s", expected=-1))],
     "continue_transaction": [lambda conn: transact(conn.continue_transaction(7))],
@@ -190,6 +194,7 @@ USES = {
 
 RECOVERED = {
     "append": Command.WRITE_EVENTS,
+    "append_many": Command.WRITE_EVENTS,
     "set_default_acl": Command.WRITE_EVENTS,
     "transaction": Command.TRANSACTION_COMMIT,
 }
@@ -212,7 +217,7 @@ async def commands_of(method):
 async def run(use, *peers):
     """Return the commands that the last peer received."""
     async with open_connection(AT_ONCE, connect=Network(*peers).connect) as conn:
-        with suppress(OutcomeUnknown, GroupExists, StreamNotFound):
+        with suppress(OutcomeUnknown, AppendsFailed, GroupExists, StreamNotFound):
             if inspect.isawaitable(result := use(conn)):
                 await result
         await trio.testing.wait_all_tasks_blocked()

@@ -41,21 +41,19 @@ async def test_earlier_appends_are_retried_at_once_and_later_ones_wait(nursery, 
     assert names(second) == ["before", "search", "uncertain", "later", "new"]
 
 
-async def test_sent_append_is_retried_before_one_that_was_held_back(nursery, peer, second):
+async def test_search_begins_when_all_that_were_sent_have_an_answer(nursery, peer, second):
     serve(second, WRITE)
     async with open_over(peer, second) as conn:
         uncertain = await append(nursery, conn, "uncertain")
-        await peer.receive(WRITE)
         await trio.sleep(3)
         sent = await append(nursery, conn, "sent", 5)
-        await peer.receive(WRITE)
-        # The first attempt has timed out.
-        await peer.receive(SEARCH)
+        # The first attempt times out.
+        await trio.sleep(AT_ONCE.attempt_timeout - 2)
         later = await append(nursery, conn, "later", 6)
         await lose(peer)
         answer_no_stream(second, await second.receive(SEARCH))
         await finish(uncertain, sent, later)
-    assert names(peer) == ["uncertain", "sent", "search"]
+    assert names(peer) == ["uncertain", "sent"]
     assert names(second) == ["search", "uncertain", "sent", "later"]
 
 
@@ -87,22 +85,15 @@ async def test_order_survives_a_second_lost_session(nursery, peer, second, third
     assert names(third) == ["search", "uncertain", "later", "newest"]
 
 
-async def test_later_append_waits_for_the_search_of_each_user(nursery, peer, second):
+async def test_append_of_another_user_waits_for_the_earlier_ones(nursery, peer, second):
     serve(second, WRITE)
     async with open_over(peer, second) as conn:
         one = await append(nursery, conn, "one")
         other = await append(nursery, conn, "other", credentials=OPS)
-        later = await append(nursery, conn, "later", 3)
         await lose(peer)
-        searches = [await second.receive(SEARCH) for _ in range(2)]
-        assert {search.credentials for search in searches} == {None, OPS}
-        answer_no_stream(second, searches[0])
-        await settle()
-        assert "later" not in names(second)
-        answer_no_stream(second, searches[1])
-        await finish(one, other, later)
-    assert names(second)[-1] == "later"
-    assert names(second).count("search") == 2
+        answer_no_stream(second, await second.receive(SEARCH))
+        await finish(one, other)
+    assert (names(peer), names(second)) == (["one"], ["search", "one", "other"])
 
 
 async def test_failed_search_releases_later_appends(nursery, peer, second):

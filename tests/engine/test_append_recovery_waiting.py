@@ -47,9 +47,10 @@ async def test_appends_to_a_stream_share_one_search(how, nursery, peer, second):
             await peer.receive(WRITE)
         if how == "lost":
             peer.hang_up()
-        again = [await follower.receive(WRITE) for _ in names]
-        for request in again:
-            follower.reply(request, written())
+        again = []
+        for _ in names:
+            again.append(await follower.receive(WRITE))
+            follower.reply(again[-1], written())
         await finish(*calls)
     assert sorted(streams(follower, SEARCH)) == ["s", "t", "u"]
     for stream in "stu":
@@ -74,19 +75,16 @@ async def test_shared_search_gives_each_append_its_own_result(nursery, conn, pee
     assert (await calls[2].value()).first == 3
 
 
-async def test_append_that_expires_during_a_search_waits_for_the_next(nursery, conn, peer):
-    """The running search may have read the stream before the later append was executed."""
+async def test_appends_that_expire_one_after_another_share_a_search(nursery, conn, peer):
     first = await append(nursery, conn, peer)
     await trio.sleep(1)
     later = await append(nursery, conn, peer)
     search = await peer.receive(SEARCH)
-    await trio.sleep(2)
-    assert streams(peer, SEARCH) == ["s"]
+    assert trio.current_time() == pytest.approx(1 + ATTEMPT)
     serve(peer, WRITE)
     answer_no_stream(peer, search)
-    await first.value()
-    answer_no_stream(peer, await peer.receive(SEARCH))
-    await later.value()
+    await finish(first, later)
+    assert streams(peer, SEARCH) == ["s"]
 
 
 # --- a node that does not answer
@@ -187,12 +185,12 @@ async def test_refused_retry_is_not_sent_again_after_a_lost_search(nursery, peer
         second.reply(again, written(9, 9))
         await settle()
         assert not call.done
+        serve(third, SEARCH)
         second.hang_up()
-        answer_no_stream(third, await third.receive(SEARCH))
         unknown = await call.error()
         assert isinstance(unknown, OutcomeUnknown)
         assert isinstance(unknown.__cause__, WrongExpectedVersion)
-    assert [request.command for request in asked(third)] == [SEARCH]
+    assert {request.command for request in asked(third)} == {SEARCH}
 
 
 async def test_search_that_is_due_while_offline_waits_for_the_next_session(nursery, peer, second):

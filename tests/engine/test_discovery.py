@@ -256,12 +256,14 @@ def refusing():
     ids=["master", "two slaves", "one slave"],
 )
 async def test_wrong_password_is_final_at_the_master_or_at_two_nodes(nursery, states, attempts):
-    listed = answer(gossip(*((state, f"n{number}", 1113) for number, state in enumerate(states))))
+    members = [(state, f"n{number}", 1113) for number, state in enumerate(states)]
+    # A master without a port is never chosen. It shows that the cluster has its users.
+    listed = answer(gossip(*members, ("Master", "m", 0)))
     nodes = {f"n{number}": [refusing() for _ in range(9)] for number in range(len(states))}
     web = Web(nursery, {"s": listed}, nodes)
     settings = Settings(nodes=["s"], username="admin", password="secret", mode="read", first_attempts=4)
     error = await fail_to_open(settings, web.connect, NotAuthenticated if attempts else ConnectFailed)
-    assert web.log.count("s") == (attempts or 4)
+    assert len([host for host in web.log if host != "s"]) == (attempts or 4)
     assert "secret" not in str(error)
 
 

@@ -4,7 +4,8 @@ import trio
 from hypothesis import given, settings, strategies as st
 
 from tests.support.lost import settle
-from trio_extreme.engine.pending import PendingRequest, RequestLimiter, State
+from trio_extreme.engine.limiter import RequestLimiter
+from trio_extreme.engine.pending import PendingRequest, State
 from trio_extreme.errors import ConnectionLost
 from trio_extreme.operations.node import Ping
 

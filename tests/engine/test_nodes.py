@@ -293,7 +293,7 @@ async def test_persistent_commands_at_a_slave_go_to_the_master(nursery):
 MASTER = answer(gossip(("Master", "n1", 1113)))
 
 
-@pytest.mark.parametrize(("mode", "age", "expected"), [("write", 0, 0), ("write", 0, NO_STREAM), ("read", 60, 0)])
+@pytest.mark.parametrize(("mode", "age", "expected"), [("write", 0, 0), ("read", 60, 0)])
 async def test_swallowed_append_is_retried_after_a_second(nursery, peer, mode, age, expected):
     """The first write gets no answer (electing.jsonl). At a replica, that can happen any time."""
     peer.handlers[WRITE] = lambda _: serve(peer, WRITE, SEARCH)

@@ -171,7 +171,7 @@ async def test_retry_that_gets_room_as_a_session_begins_is_sent_once(turns, nurs
     for _ in range(10):
         peer, second = Peer(), Peer(mute=[Command.PING])
         async with open_over(peer, second, settings=AT_ONCE.replace(max_in_flight=1)) as conn:
-            retried = Call(nursery, conn.append, "s", new_events(1))
+            retried = Call(nursery, conn.create_persistent, "s", "g")
             not_handled_by(peer, await peer.receive(), NotHandled.NotReady)
             blocking = Call(nursery, conn.read_event, "s", 0)
             await trio.sleep(1)
@@ -181,6 +181,6 @@ async def test_retry_that_gets_room_as_a_session_begins_is_sent_once(turns, nurs
                 await trio.lowlevel.checkpoint()
             blocking.scope.cancel()
             await settle()
-            assert second.commands().count(WRITE) == 1
+            assert second.commands().count(Command.CREATE_PERSISTENT_SUBSCRIPTION) == 1
             assert conn.statistics().queued_bytes == 0
             retried.scope.cancel()

@@ -30,7 +30,7 @@ def numbers(peer):
 async def call_number(nursery, conn, number):
     """Start a read for an even number, and an append with this expected version for an odd one."""
     if number % 2:
-        return await start(nursery, conn.append, "s", new_events(1), expected=number)
+        return await start(nursery, conn.append, f"s-{number}", new_events(1), expected=number)
     return await start(nursery, conn.read_event, "s", number)
 
 

@@ -45,7 +45,8 @@ async def test_safe_request_is_retried_with_the_same_bytes_and_a_new_id(kind, nu
         call, request = await send(nursery, conn, peer, kind)
         await lose(peer)
         result = await call.value()
-    (again,) = of_kind(second, kind)
+    again, *confirming = of_kind(second, kind)
+    assert len(confirming) == ("AlreadyExists" in kind.name)
     assert again.payload == request.payload
     assert again.correlation[:8] != request.correlation[:8]
     if kind.resend is Resend.LOOK_UP:

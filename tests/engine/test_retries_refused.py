@@ -68,6 +68,9 @@ def doubt(request):
 def refuse(peer, request, kind, answer):
     command, payload = answer if isinstance(answer, tuple) else (kind.command + 1, refusal(kind, answer))
     peer.send(command, request.correlation, payload)
+    if command == Command.NOT_HANDLED and answer != NOT_READY:
+        # The client then asks the node to pass it on.
+        peer.always(kind.command, command, payload)
 
 
 class Retry(NamedTuple):
@@ -100,7 +103,8 @@ async def assert_unknown(call, kind, cause):
 @each_append
 @pytest.mark.parametrize(("answer", "error"), REFUSALS)
 async def test_refused_retry_of_an_append_raises_outcome_unknown(kind, write, answer, error):
-    write.peer.always(SEARCH, Command.BAD_REQUEST, b"not now")
+    if error is WrongExpectedVersion:
+        write.peer.always(SEARCH, Command.BAD_REQUEST, b"not now")
     write.refuse(answer)
     await assert_unknown(write.call, kind, error)
 

@@ -10,8 +10,9 @@ import trio
 from tests.engine.test_limiter import Sized
 from tests.support.lost import settle
 from tests.support.peer import ANONYMOUS, Peer, encode
+from trio_extreme.engine.limiter import RequestLimiter
 from trio_extreme.engine.outbox import BATCH_SIZE, MAX_URGENT
-from trio_extreme.engine.pending import PendingRequest, RequestLimiter, State
+from trio_extreme.engine.pending import PendingRequest, State
 from trio_extreme.engine.session import LAST_READ, Session
 from trio_extreme.errors import ConnectionLost, ProtocolError
 from trio_extreme.model.notices import Counters

@@ -184,7 +184,8 @@ def test_an_address_that_turns_heartbeats_off_keeps_the_defaults():
 async def test_a_lost_append_is_not_repeated_after_its_stream_was_deleted(node, conn, nursery):
     async def delete():
         await wait_all_tasks_blocked()
-        await conn.delete_stream("s", expected=ANY)
+        async with open_connection(node.settings, connect=node.connect) as other:
+            await other.delete_stream("s", expected=ANY)
         node.faults.restart()
 
     node.faults.drop_reply()

@@ -104,13 +104,16 @@ def test_methods_with_special_cancellation_document_it():
     assert [name for name in writing + others if "cancel" not in METHODS[name].__doc__.lower()] == []
 
 
+POSITIONAL = {"stream", "events", "appends", "number", "message", "group", "settings", "metadata", "acl", "id"}
+
+
 @pytest.mark.parametrize("name", METHODS)
 def test_a_method_has_a_summary_keyword_only_options_and_credentials(name):
     summary = METHODS[name].__doc__.splitlines()[0]
     assert summary.endswith(".") or ":" in summary
     parameters = inspect.signature(METHODS[name]).parameters
     positional = {each.name for each in parameters.values() if each.kind is each.POSITIONAL_OR_KEYWORD}
-    assert positional <= {"self", "stream", "events", "number", "message", "group", "settings", "metadata", "acl", "id"}
+    assert positional <= {"self", *POSITIONAL}
     assert ("credentials" in parameters) is (name not in ("statistics", "changes"))
 
 

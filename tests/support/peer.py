@@ -16,6 +16,8 @@ import trio.testing
 
 from tests.support.helpers import assert_nothing_left
 from trio_extreme import Credentials, Settings, open_connection
+from trio_extreme.operations.checks import NO_GROUP
+from trio_extreme.wire import schema
 from trio_extreme.wire.commands import Command, decode_payload
 from trio_extreme.wire.framing import AUTHENTICATED, FrameBuffer, decode_credentials, encode_frame
 
@@ -76,9 +78,10 @@ class Peer:
         self.log = []
         #: The number of bytes in each `send_all`.
         self.sends = []
-        self.closed = False
+        self.closed = self._has_hung_up = False
 
     async def connect(self, host, port):
+        _refuse_web_port(port)
         await trio.lowlevel.checkpoint()
         return self.stream
 
@@ -119,10 +122,26 @@ class Peer:
             self._take(Request(command, correlation, payload, credentials))
 
     def _take(self, request):
+        if answer := self._answer_check(request):
+            if not (self.closed or self._has_hung_up):
+                self.send(answer[0], request.correlation, answer[1])
+            return
         self.log.append(request)
         handler = self.handlers.get(request.command, self._put.send_nowait)
         if not self.closed:
             handler(request)
+
+    def _answer_check(self, request):
+        """Return what a leader answers an admin, if this is one of the client's checks before it trusts a server."""
+        command = request.command
+        if command == Command.READ_EVENT and request.message.event_stream_id.startswith("$user-"):
+            return Command.READ_EVENT_COMPLETED, schema.ReadEventCompleted(result="NoStream")
+        if command == Command.CONNECT_TO_PERSISTENT_SUBSCRIPTION and request.message.subscription_id == NO_GROUP:
+            return Command.SUBSCRIPTION_DROPPED, schema.SubscriptionDropped(reason="NotFound")
+        is_empty_append = command == Command.WRITE_EVENTS and not request.message.events
+        if is_empty_append and self.requests(Command.READ_STREAM_EVENTS_BACKWARD):
+            return Command.WRITE_EVENTS_COMPLETED, schema.WriteEventsCompleted(last_event_number=-1)
+        return None
 
     def _take_filtered(self, request):
         """Answer the question for filters like an old server. A real filtered read waits for `receive`."""
@@ -153,6 +172,7 @@ class Peer:
     def hang_up(self):
         """Close the connection: the client reads all sent data, then the end. It can still write."""
         self._to_client.put_eof()
+        self._has_hung_up = True
         self.handlers = dict.fromkeys(ANSWERS, ignore)
 
     async def disconnect(self):
@@ -194,6 +214,7 @@ class Network:
         self.times = []
 
     async def connect(self, host, port):
+        _refuse_web_port(port)
         self.times.append(trio.current_time())
         outcome = self._outcomes.pop(0) if len(self._outcomes) > 1 else self._outcomes[0]
         if outcome is None:
@@ -248,6 +269,11 @@ async def open_to(peer, settings=ANONYMOUS):
         await trio.testing.wait_all_tasks_blocked()
         assert_nothing_left(conn)
     assert peer.closed
+
+
+def _refuse_web_port(port):
+    if port == Settings.http_port:
+        raise ConnectionRefusedError
 
 
 def ignore(request):

@@ -17,6 +17,7 @@ from trio_extreme import (
     Credentials,
     DefaultAcl,
     Filter,
+    NewAppend,
     NewEvent,
     PersistentSettings,
     StreamMetadata,
@@ -47,6 +48,8 @@ async def test_an_append_adds_its_span_context_to_its_events(traced, spans):
 OPS = Credentials("ops", "changeit")
 CALLS = {
     "append": ("streams.append", "people", ("people", new_events(1)), {}),
+    "append_many": ("streams.append", None, ([NewAppend("people", new_events(1))],), {}),
+    "keeps_order": ("keeps_order", None, (), {}),
     "execute": ("execute", None, (messages.ReadEvent(event_stream_id="people", event_number=0),), {}),
     "ping": ("ping", None, (), {}),
     "scavenge": ("scavenge", None, (), {}),

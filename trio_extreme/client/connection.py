@@ -15,6 +15,7 @@ from google.protobuf.message import Message
 from trio_extreme.client.transaction import Transaction
 from trio_extreme.engine.changes import ChangeIterator
 from trio_extreme.engine.engine import Engine
+from trio_extreme.engine.pipeline import Pipeline
 from trio_extreme.errors import (
     ConnectFailed,
     GroupNotFound,
@@ -23,6 +24,7 @@ from trio_extreme.errors import (
     StreamNotFound,
     WrongExpectedVersion,
 )
+from trio_extreme.model.appends import NewAppend
 from trio_extreme.model.events import Event, LogEvent, NewEvent, PushedEvent
 from trio_extreme.model.filters import Filter
 from trio_extreme.model.groups import MAX_INT32, NakAction, PersistentSettings
@@ -158,7 +160,8 @@ class Connection:
 
     def __init__(self, engine: Engine) -> None:
         self._engine = engine
-        self._writes_require_master = engine.settings.mode == "write"
+        # None prefers the master, and accepts another node if the master cannot be reached.
+        self._writes_require_master = None if engine.settings.mode == "write" else False
         self._is_narrow = engine.settings.protocol_version == NARROW_VERSION
 
     def __repr__(self) -> str:
@@ -231,8 +234,50 @@ class Connection:
         batch = validation.check_events(events)
         validation.check_stream(stream)
         expected = validation.check_expected(expected, narrow=self._is_narrow)
-        operation = Append(stream, batch, expected, require_master=self._requires_master(require_master))
+        # As `_requires_master`, without a call.
+        for_master = self._writes_require_master if require_master is None else require_master
+        operation = Append(stream, batch, expected, require_master=for_master)
         return await self._engine.requests.call(operation, credentials)
+
+    async def append_many(
+        self,
+        appends: Iterable[NewAppend],
+        *,
+        require_master: bool | None = None,
+        credentials: Credentials | None = None,
+    ) -> list[WriteResult]:
+        """Store many appends, to any streams, in their order, and return the result of each.
+
+        This is the fastest way to load events. Hundreds of appends are under way at once if the server keeps their
+        order (see `keeps_order`); otherwise they go one at a time. Each append is written whole or not at all, but the
+        call is not atomic. `operation_timeout` applies to each append.
+
+        The first failure, also a lost connection, stops it: it raises `AppendsFailed`, which says which appends were
+        written, which not, and which are in doubt. Appends that were under way behind a refused one may be written.
+        `InvalidArgument` is raised before anything is sent. If you cancel it, any of the appends may have been written.
+        """
+        for_master = self._requires_master(require_master)
+        operations = [
+            Append(
+                validation.check_stream(stream),
+                validation.check_events(events),
+                validation.check_expected(expected, narrow=self._is_narrow),
+                require_master=for_master,
+            )
+            for stream, events, expected in validation.check_appends(appends)
+        ]
+        self._engine.requests.check_writable()
+        if not operations:
+            await trio.lowlevel.checkpoint()
+            return []
+        return await Pipeline(self._engine.requests, operations, credentials).run()
+
+    async def keeps_order(self, *, credentials: Credentials | None = None) -> bool:
+        """Return whether the server stores this user's appends in the order they were sent, if several are under way.
+
+        A leader does over gRPC. Over TCP it does for members of `$admins`, and if it is insecure.
+        """
+        return not await self._engine.requests.why_order_is_lost(self._writes_require_master, credentials)
 
     async def delete_stream(
         self,
@@ -378,6 +423,9 @@ class Connection:
         requests = self._engine.requests
         deadline = requests.deadline()
         while not await requests.call(create, credentials, deadline=deadline):
+            # A leader that resigns may know a group that the next one does not.
+            if requests.may_elect and await requests.ask_leader(create, stream, credentials, deadline):
+                return True
             if not update:
                 return False
             # If another client deletes the group in between, create it after all.
@@ -464,14 +512,16 @@ class Connection:
         for_master = self._requires_master(require_master)
         deadline = requests.deadline()
         attempts = 0
+        read = ReadMetadata(stream, require_master=for_master)
         while True:
-            read = ReadMetadata(stream, require_master=for_master)
             stored = await requests.call(read, credentials, deadline=deadline)
+            # No write will check this read, and during an election it may lack the last change.
+            if requests.may_elect and for_master is not False and _is_same(stored, stored.changed(changes)):
+                stored = await requests.ask_leader(read, stream, credentials, deadline)
             if stored.problem is not None:
                 raise MetadataUnreadable(stream, stored.version, stored.problem)
             wanted = stored.changed(changes)
-            # Compare the JSON, because True equals 1 in Python and not in JSON.
-            if wanted.to_json() == stored.to_json():
+            if _is_same(stored, wanted):
                 return stored
             write = SetMetadata(stream, wanted, stored.version, require_master=for_master)
             attempts += 1
@@ -825,7 +875,7 @@ class Connection:
             validation.check_stream_of_group(stream), validation.check_group(group), settings, repeatable=repeatable
         )
 
-    def _requires_master(self, require_master: bool | None) -> bool:  # noqa: FBT001 - passed on from the caller
+    def _requires_master(self, require_master: bool | None) -> bool | None:  # noqa: FBT001 - passed on from the caller
         """Return whether only the master may carry out a write. Other nodes would forward it to the master."""
         return self._writes_require_master if require_master is None else require_master
 
@@ -856,6 +906,11 @@ def check_opening(settings: Settings | str) -> Settings:
         msg = f"settings must be Settings or a URL such as 'eventstore://localhost:1113', not {type(settings).__name__}"
         raise InvalidArgument(msg)
     return settings
+
+
+def _is_same(metadata: StreamMetadata, other: StreamMetadata) -> bool:
+    """Compare the JSON, because True equals 1 in Python and not in JSON."""
+    return metadata.to_json() == other.to_json()
 
 
 def _log_position(start: LogPlace) -> Position:

@@ -34,7 +34,7 @@ class Transaction:
         origin_or_id: TransactionOrigin | int,
         credentials: Credentials | None,
         *,
-        require_master: bool,
+        require_master: bool | None,
     ) -> None:
         self._requests = requests
         #: None if another connection began it.

@@ -1,35 +1,43 @@
-"""Appends that may have been executed: their streams are searched for their events before anything is sent again.
+"""Finds out what became of appends that may have been written, before anything is sent again.
 
-One search serves all appends to a stream that wait for one with the same credentials. Younger appends to the stream
-wait for it too, so that they stay in order. A search is a task of the session. The next session starts all of them
-again.
+Events that a search finds were written. That it does not find them proves less: a node that resigns or is about to lead
+serves reads without the appends that the next leader will commit, and that leader does not remember their ids. An
+append with a number can be sent again all the same, because the server decides. For one without, the leader must first
+answer an append without events. By then it has committed or dropped all that earlier leaders took, and its answer says
+up to which number the search must see.
 """
 
 from __future__ import annotations
 
-from typing import Any
+from collections.abc import Collection
+from math import inf
+from typing import Any, TypeVar
 
 import trio
 
-from trio_extreme.engine.pending import RETRY_DELAY, PendingRequest, State
+from trio_extreme.engine.pending import ELECTION_TIMEOUT, RETRY_DELAY, UNCERTAIN, PendingRequest
 from trio_extreme.engine.session import CurrentSession
-from trio_extreme.errors import FrameTooLarge, NotMaster, ProtocolError, StreamNotFound, TrioExtremeError
+from trio_extreme.errors import (
+    ConnectionLost,
+    FrameTooLarge,
+    NotMaster,
+    ProtocolError,
+    StreamNotFound,
+    TrioExtremeError,
+)
+from trio_extreme.model.values import ANY
 from trio_extreme.operations.append_lookup import MAX_EVENTS, AppendLookup
-from trio_extreme.operations.base import RetryLater
+from trio_extreme.operations.base import Operation, RetryLater
 from trio_extreme.operations.reading import PageSizer
+from trio_extreme.operations.writing import Append
+
+T = TypeVar("T")
 
 MAX_SEARCHES = 16
 """Streams that are searched at the same time. Servers disconnect clients that request more pages than they can read."""
 
-
-class Search:
-    """The appends that wait for one search of a stream."""
-
-    def __init__(self, stream: str, credentials: bytes) -> None:
-        self.stream = stream
-        self.credentials = credentials
-        self.requests: dict[PendingRequest[Any], None] = {}
-        self.scope = trio.CancelScope()
+COMMIT_LAG = 2.0
+"""Seconds in which events that made the leader refuse an append become readable."""
 
 
 class AppendRecovery:
@@ -38,97 +46,99 @@ class AppendRecovery:
     def __init__(self, current: CurrentSession, attempt_timeout: float) -> None:
         self._current = current
         self._attempt_timeout = attempt_timeout
-        # By stream, then by the credentials to read it with.
-        self.searches: dict[str, dict[bytes, Search]] = {}
-        # Appends that wait for the end of a search, by stream.
-        self._held_back: dict[str, dict[PendingRequest[Any], None]] = {}
         self._limit = trio.Semaphore(MAX_SEARCHES)
 
-    def add(self, request: PendingRequest[Any]) -> None:
-        """Search the stream of an append whose state is UNCERTAIN. Without a session the next one does it."""
-        stream = request.operation.lookup_stream
-        assert stream is not None
-        if self._current.session is None:
-            return
-        searches = self.searches.setdefault(stream, {})
-        search = searches.get(request.credentials)
-        if search is None:
-            search = searches[request.credentials] = Search(stream, request.credentials)
-            self._current.begin(self._run, search)
-        search.requests[request] = None
+    async def settle(self, requests: Collection[PendingRequest[Any]]) -> None:  # noqa: ASYNC910 - it must count a lost session before that cancels it
+        """Give each of these appends its outcome, or let it wait to be sent again.
 
-    def holds_back(self, request: PendingRequest[Any]) -> bool:
-        """True if a request has to wait for a search of its stream. If so, it is sent afterwards."""
-        stream = request.operation.lookup_stream
-        if stream not in self.searches:
-            return False
-        self._held_back.setdefault(stream, {})[request] = None
-        return True
+        They are UNCERTAIN, and have one stream and one user. Those whose callers leave may be removed meanwhile. If the
+        session ends, they stay as they are for the next one.
+        """
+        try:
+            await self._search_until_proven(requests)
+        except TrioExtremeError:
+            for request in _uncertain(requests):
+                if self._current.session is not None or not (self._current.is_left or request.can_repeat_lookup()):
+                    request.give_up_lookup()
 
-    def forget(self, request: PendingRequest[Any]) -> None:
-        """Stop searching for a request that is abandoned or has an outcome."""
-        stream = request.operation.lookup_stream
-        searches = self.searches.get(stream or "")
-        if stream is None or searches is None:
-            return
-        self._held_back.get(stream, {}).pop(request, None)
-        search = searches.get(request.credentials)
-        if search is None or request not in search.requests:
-            return
-        del search.requests[request]
-        if not search.requests:
-            search.scope.cancel()
-            del searches[request.credentials]
-        if not searches:
-            del self.searches[stream]
-            for waiting in self._held_back.pop(stream, ()):
-                if waiting.state is State.WAITING:
-                    self._current.send(waiting)
+    async def _search_until_proven(self, requests: Collection[PendingRequest[Any]]) -> None:  # noqa: ASYNC910 - all may have left
+        floor = min([request.lowest_number for request in requests], default=0)
+        # The last number of the stream when the leader answered.
+        committed: float = inf
+        patience = trio.current_time() + COMMIT_LAG
+        while waiting := _uncertain(requests):
+            lookup = await self._search(waiting, floor)
+            absent = [request for request in waiting if lookup.is_absent(request.event_ids, request.lowest_number)]
+            unproven = [request for request in absent if request.operation.is_unconditional]
+            is_lagging = committed < inf
+            if unproven and lookup.last_number < committed:
+                committed = min(committed, await self._ask_leader(unproven[0]))
+            if lookup.last_number >= committed:
+                unproven = []
+            if trio.current_time() < patience:
+                early = [request for request in absent if request.was_refused_beyond(lookup.last_number)]
+                unproven += early
+                is_lagging |= bool(early)
+            undecided = set(unproven)
+            for request in waiting:
+                if request not in undecided:
+                    request.looked_up(lookup)
+            floor = max(floor, lookup.last_number + 1)
+            if unproven and is_lagging:
+                await trio.sleep(RETRY_DELAY)
 
-    async def _run(self, search: Search) -> None:  # noqa: ASYNC910 - a task that somebody waits for
-        """Search for the events of all appends that wait, and again for those that came meanwhile."""
-        with search.scope:
-            while requests := tuple(search.requests):
-                lookup = AppendLookup(
-                    search.stream,
-                    [request.event_ids for request in requests],
-                    min([request.began for request in requests]),
-                    min([request.lowest_number for request in requests]),
-                )
-                async with self._limit:
-                    await self._read(lookup, search.credentials)
-                waiting = [request for request in requests if request in search.requests]
-                # Retries are sent before the appends that wait for the search.
-                for request in waiting:
-                    if lookup.done or not (self._current.is_left or request.can_repeat_lookup()):
-                        request.looked_up(lookup)
-                        if request.state is State.WAITING:
-                            self._current.send(request)
-                if not lookup.done:
-                    return
-                for request in waiting:
-                    self.forget(request)
-
-    async def _read(self, lookup: AppendLookup, credentials: bytes) -> None:  # noqa: ASYNC910 - the task must count a lost session before that cancels it
-        """Request pages until the lookup is done or the session ends."""
+    async def _search(self, requests: list[PendingRequest[Any]], floor: int) -> AppendLookup:
+        """Read the stream backwards, until the events of these appends are found or cannot be further back."""
+        operation, credentials = requests[0].operation, requests[0].credentials
+        assert operation.lookup_stream is not None
+        lookup = AppendLookup(
+            operation.lookup_stream,
+            [request.event_ids for request in requests],
+            min([request.began for request in requests]),
+            floor,
+        )
         sizer = PageSizer(MAX_EVENTS)
-        while not lookup.done and (session := self._current.session):
-            try:
-                with trio.move_on_after(self._attempt_timeout):
-                    page = await session.ask(lookup.operation(sizer.count), credentials)
+        async with self._limit:
+            while not lookup.done:
+                read = lookup.operation(sizer.count, require_master=operation.require_master)
+                try:
+                    page = await self._ask(read, credentials, self._attempt_timeout)
+                except StreamNotFound as error:
+                    lookup.not_found(error)
+                except FrameTooLarge:
+                    if not sizer.shrink(sizer.count):
+                        lookup.give_up()
+                else:
                     lookup.take(page)
                     sizer.learn(len(page.events), page.size)
+        return lookup
+
+    async def _ask_leader(self, request: PendingRequest[Any]) -> int:
+        """Append no events to the stream of this append, and return the stream's last number."""
+        operation = request.operation
+        assert operation.lookup_stream is not None
+        empty = Append(operation.lookup_stream, (), ANY, require_master=operation.require_master)
+        return (await self._ask(empty, request.credentials, ELECTION_TIMEOUT)).last
+
+    async def _ask(self, operation: Operation[T], credentials: bytes, seconds: float) -> T:  # noqa: ASYNC910 - see `settle`
+        """Repeat a request until it has an answer. The first attempt waits `seconds`. Raises if the session ends."""
+        while session := self._current.session:
+            if self._current.forwards:
+                operation.allow_forwarding()
+            try:
+                with trio.move_on_after(min(seconds, self._attempt_timeout)):
+                    return await session.ask(operation, credentials)
+                seconds *= 2
             except RetryLater:
                 await trio.sleep(RETRY_DELAY)
-            except StreamNotFound as error:
-                lookup.not_found(error)
-            except FrameTooLarge:
-                if not sizer.shrink(sizer.count):
-                    lookup.give_up()
-            except TrioExtremeError as error:
-                if isinstance(error, ProtocolError):
-                    self._current.give_up(error)
-                elif isinstance(error, NotMaster):
-                    self._current.follow_master(error)
-                if self._current.session is not None:
-                    lookup.give_up()
+            except NotMaster as refusal:
+                if not self._current.follow_master(refusal, operation):
+                    raise
+            except ProtocolError as error:
+                self._current.give_up(error)
+                raise
+        raise ConnectionLost("the session has ended")
+
+
+def _uncertain(requests: Collection[PendingRequest[Any]]) -> list[PendingRequest[Any]]:
+    return [request for request in requests if request.state is UNCERTAIN]

@@ -126,6 +126,9 @@ class Engine:
                 if not self.current.sessions and not isinstance(reason, _TEMPORARY) and self._nodes.is_final():
                     raise
                 self._nodes.failed()
+                if self._nodes.is_detour:
+                    logger.warning("the master at %s cannot be reached: %s", self._nodes.address, reason)
+                    continue
                 delay = attempts.failed(reason, self._nodes.address)
             else:
                 attempts = ConnectAttempts(self.settings, self._rng, is_first=False)
@@ -197,7 +200,7 @@ class Engine:
         """Ping with the default credentials until the server accepts them. Raises `NotAuthenticated` if it never does.
 
         A server that has just started ignores requests with credentials until it can check them, and then refuses them
-        until it has created its first user.
+        until it has created its first user. In a new cluster that takes until there is a master: raises `NotReady`.
         """
         while True:
             outcomes: list[Exception | None] = []
@@ -211,7 +214,12 @@ class Engine:
                 return
             if not isinstance(error, NotAuthenticated):
                 raise error
-            self._refused_at = min(self._refused_at, trio.current_time())
+            if self._refused_at == inf:
+                refused_at = trio.current_time()
+                if not self.current.sessions and await self._nodes.lacks_master():
+                    msg = "the cluster has no master yet, and until it has had one it refuses every password"
+                    raise NotReady(msg) from error
+                self._refused_at = refused_at
             if trio.current_time() >= self._refused_at + REFUSAL_GRACE:
                 raise error
             await trio.sleep(RETRY_DELAY)

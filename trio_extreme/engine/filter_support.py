@@ -9,7 +9,7 @@ import logging
 
 import trio
 
-from trio_extreme.engine.pending import Interrupted
+from trio_extreme.engine.failures import Interrupted
 from trio_extreme.engine.requests import RequestManager
 from trio_extreme.engine.session import CurrentSession
 from trio_extreme.errors import ConnectionLost

@@ -67,6 +67,7 @@ class NodeSelector:
     def __init__(self, settings: Settings, connect: Connect, rng: Random) -> None:
         self._settings = settings
         self._discovery = Discovery(settings, connect, rng)
+        self.is_cluster, self.is_grpc = settings.is_cluster, settings.grpc
         #: The address of the present attempt or session; None during discovery.
         self.address: Address | None = None
         self._chosen: NodeAddress | None = None
@@ -77,43 +78,51 @@ class NodeSelector:
         self._is_redirected = False
         # Nodes where an attempt has just failed: others come first.
         self._failed: set[Endpoint] = set()
+        # Masters that a single node has named, and that could not be reached.
+        self._unreachable: set[Endpoint] = set()
         # Nodes that have refused our credentials, or whose certificates were refused.
         self._refusing: set[Address] = set()
 
     @property
     def follows(self) -> bool:
         """True if the connection follows the master."""
-        return self._settings.is_cluster and self._settings.mode == "write"
+        return self._settings.mode == "write"
 
-    def leave_for_master(self, refusal: NotMaster) -> None:
+    @property
+    def is_detour(self) -> bool:
+        """True if the present node is not the single one of the settings, but a master that was named."""
+        return not self.is_cluster and self._chosen is not None
+
+    def leave_for_master(self, refusal: NotMaster) -> bool:
         """The present node is not the master: connect to the one it names. If it names none, or itself, ask the seeds.
 
-        The delay grows, for nodes that name each other, or that do not know the master yet.
+        The delay grows, for nodes that name each other, or that do not know the master yet. Returns False if there is
+        no better node than the single one of the settings.
         """
         master = None
         if advertised := refusal.secure_endpoint if self._settings.tls else refusal.endpoint:
             with suppress(ConnectionLost):
                 master = _locate(self._settings, advertised, is_master=True)
-        if master and master.address == self.address:
+        if master and (master.address == self.address or master.advertised in self._unreachable):
             master = None
+        if master is None and not (self.is_cluster or self.is_detour):
+            return False
         is_first = master is not None and not self._is_redirected
         self.redirect = Redirect(master, 0.0 if is_first else min(self._backoff.next(), MAX_REDIRECT_DELAY))
         self._is_redirected = True
+        return True
 
     async def next(self) -> Address:
         """Return where to connect now. Raises `ConnectionLost` if no seed names a suitable node."""
         named = self.redirect.master if self.redirect else None
         self.address = self._chosen = self.redirect = None
-        if not self._settings.is_cluster:
-            self.address = only_node(self._settings)
-        else:
-            self._chosen = named or await self._discovery.find(self._failed)
-            self.address = self._chosen.address
+        self._chosen = named or (await self._discovery.find(self._failed) if self.is_cluster else None)
+        self.address = only_node(self._settings) if self._chosen is None else self._chosen.address
         return self.address  # noqa: ASYNC910 - the caller connects next
 
     def failed(self) -> None:
         if self._chosen is not None:
-            self._failed.add(self._chosen.advertised)
+            (self._failed if self.is_cluster else self._unreachable).add(self._chosen.advertised)
 
     def connected(self) -> None:
         self._failed.clear()
@@ -121,7 +130,18 @@ class NodeSelector:
     def lost(self) -> None:
         """A session has ended that was not left for another node."""
         self._is_redirected = False
+        self._unreachable.clear()
         self._backoff.reset()
+
+    async def lacks_master(self) -> bool:
+        """Return whether the gossip shows a cluster without a master. False if there is no gossip to be had."""
+        if self._chosen is None or not self._chosen.is_master:
+            with suppress(TrioExtremeError):
+                for seed in await self._discovery.seeds():
+                    with suppress(TrioExtremeError):
+                        members = await self._discovery.ask(seed)
+                        return bool(members) and not any(member.is_master for member in members)
+        return False  # noqa: ASYNC910 - the caller has waited
 
     def is_final(self) -> bool:
         """True if the present node's refusal counts for all: it is the only one, the master, or not the first."""
@@ -181,7 +201,7 @@ class Discovery:
         if settings.cluster_dns:
             seeds = [Seed(host, settings.gossip_port) for host in await self._resolve(settings.cluster_dns)]
         else:
-            seeds = seeds_of(settings)
+            seeds = seeds_of(settings) or _web_port_of_single_node(settings)
         addresses = []
         for seed in seeds:
             tls = web_tls_of(settings, seed)
@@ -234,6 +254,16 @@ class Discovery:
                 msg += ": it is not open to everybody (OverrideAnonymousEndpointAccessForGossip)"
             raise ProtocolError(msg)
         return read_gossip(response.body, for_grpc=self._settings.grpc)
+
+
+def _web_port_of_single_node(settings: Settings) -> list[Seed]:
+    """Return where a single node has its gossip, or nothing if the settings do not say."""
+    if settings.grpc:
+        return [Seed(settings.host, settings.port)]
+    # Beside another TCP port, the usual web port belongs to another server.
+    if settings.port != Settings.port and settings.http_port == Settings.http_port and not settings.http_host:
+        return []
+    return [Seed(*settings.web_endpoint)]
 
 
 def _locate(settings: Settings, advertised: Endpoint, *, is_master: bool) -> NodeAddress:

@@ -1,19 +1,17 @@
-"""Requests that wait for an answer, their retries, and the limit on how many there may be at once."""
+"""A request that waits for its answer: its states, and what becomes of it if none comes."""
 
 from __future__ import annotations
 
-from collections import OrderedDict
-from copy import copy
 from enum import Enum
 from math import inf
-from typing import Any, Generic, TypeVar
+from typing import Generic, TypeVar
 
 import trio
 
-from trio_extreme.engine.mailbox import Inbox
+from trio_extreme.engine.failures import Interrupted, Moved, copy_error
+from trio_extreme.engine.limiter import RequestLimiter
 from trio_extreme.errors import (
     ConnectionLost,
-    OperationTimedOut,
     OutcomeUnknown,
     TrioExtremeError,
     WrongExpectedVersion,
@@ -21,8 +19,6 @@ from trio_extreme.errors import (
 from trio_extreme.operations.append_lookup import AppendLookup
 from trio_extreme.operations.base import Operation
 from trio_extreme.operations.resending import Resend
-from trio_extreme.operations.subscribing import Confirmation, Subscribe, is_unsubscribed
-from trio_extreme.wire.commands import Command
 from trio_extreme.wire.framing import (
     HEADER_SIZE,
     LENGTH_SIZE,
@@ -41,25 +37,10 @@ MAX_LOSSES = 2
 RETRY_DELAY = 0.25
 """Seconds until a request is sent again to a server that was not ready for it."""
 
-_DROPPED = int(Command.SUBSCRIPTION_DROPPED)
-_NOT_HANDLED = int(Command.NOT_HANDLED)
+ELECTION_TIMEOUT = 1.0
+"""Seconds until a write is sent again that an election may have swallowed. Each further attempt waits twice as long."""
+
 _PREFIX_SIZE = LENGTH_SIZE + HEADER_SIZE
-
-
-class Interrupted(ConnectionLost):
-    """A page or a subscription was cut short. The reader asks again from where it was; users never see this error.
-
-    `died`: the session ended, perhaps because of this request. Otherwise it was left, or the answer was overdue.
-    """
-
-    def __init__(self, cause: TrioExtremeError) -> None:
-        super().__init__(str(cause))
-        self.__cause__ = cause.__cause__
-        self.died = not isinstance(cause, OperationTimedOut | Moved)
-
-
-class Moved(ConnectionLost):
-    """The session did not die: it was left for another node."""
 
 
 class State(Enum):
@@ -69,8 +50,7 @@ class State(Enum):
     state     meaning                                                    next
     ========= ========================================================== ===============================================
     NEW       waits for room in the limiter                              WAITING, DONE (timeout, connection closed)
-    WAITING   waits for a session, or until the outcome of an earlier    QUEUED, DONE
-              append to its stream is known
+    WAITING   waits for a session, or for earlier changes of its stream  QUEUED, DONE
     QUEUED    waits for the writer of a session                          SENT, WAITING (session ended), DONE
     SENT      waits for the answer                                       DONE, OPEN, WAITING or UNCERTAIN (no answer)
     UNCERTAIN sent, but no answer came: its stream is searched for its   DONE, WAITING (the events are not there)
@@ -134,15 +114,19 @@ class PendingRequest(Generic[T]):
         #: A page is not sent again by itself: the reader asks for a smaller one.
         self.is_page = is_page
         self.limiter = limiter
-        #: Set once there is an outcome: `answer` (a command and a payload), `error`, or the value `found` by a search.
+        #: Set once there is an outcome: `answer` (a command and a payload), `error`, or the `value` from a search.
         self.event = trio.Event()
         self.state = NEW
         #: Orders requests by their first attempt; 0 before that.
         self.serial = 0
+        #: Orders the changes of a stream by their calls; 0 for other requests.
+        self.ticket = 0
+        #: The lowest number that its events can get, as far as this is known from earlier answers.
+        self.floor = 0
         self.correlation = NO_CORRELATION
         self.answer: tuple[int, bytes] | None = None
         self.error: TrioExtremeError | None = None
-        self.found: T | None = None
+        self.value: T | None = None
         #: An earlier attempt may have changed something, so an error does not mean that nothing happened.
         self.doubtful = False
         # An earlier attempt seemed ignored. An answer to a later one is reliable; without one the outcome is unknown.
@@ -179,8 +163,20 @@ class PendingRequest(Generic[T]):
         self.expires = self.deadline
         if self.event.is_set():
             self.event = trio.Event()
-            self.answer = self.error = None
+            self.answer = self.error = self.value = None
         self._move(state)
+
+    def wait_again(self) -> None:
+        """Start another attempt after a refusal that changed nothing.
+
+        A leader may have changed since the last search, and may have committed an earlier attempt.
+        """
+        self.wait(UNCERTAIN if self.doubtful and self.operation.resend is Resend.LOOK_UP else WAITING)
+
+    def forward(self) -> None:
+        """Let the follower that gets it pass it on to the leader."""
+        self.operation.allow_forwarding()
+        self.payload = self.operation.payload()
 
     def queue(self, correlation: bytes) -> None:
         """A session's writer will send it under this id."""
@@ -277,7 +273,9 @@ class PendingRequest(Generic[T]):
 
     def lose(self, cause: TrioExtremeError) -> None:
         """The session has ended: wait for the next, or fail if a retry is not safe."""
-        if self.state is QUEUED:
+        if self.operation.resend is Resend.STOP:
+            self.fail(cause)
+        elif self.state is QUEUED:
             self.losses = 0
             self.wait()
         elif self.state is SENT:
@@ -289,7 +287,7 @@ class PendingRequest(Generic[T]):
         resend = self.operation.resend
         if self.is_page:
             self.fail(Interrupted(cause))
-        elif resend is Resend.NEVER or self.losses >= self.max_losses:
+        elif resend in (Resend.NEVER, Resend.STOP) or self.losses >= self.max_losses:
             self.fail(cause)
         else:
             self.doubtful |= resend is not Resend.AGAIN
@@ -298,7 +296,8 @@ class PendingRequest(Generic[T]):
     def postpone(self, *, executed: bool) -> bool:
         """The server said "later", perhaps after it had executed the request. Return whether a retry is safe."""
         self.doubtful |= executed
-        return not executed or self.operation.resend is not Resend.NEVER
+        resend = self.operation.resend
+        return resend is not Resend.STOP and not (executed and resend is Resend.NEVER)
 
     def doubt(self, refusal: WrongExpectedVersion | None = None) -> None:
         """An attempt may have been executed, even if this answer, the `refusal` of a repeated one, says otherwise."""
@@ -315,12 +314,23 @@ class PendingRequest(Generic[T]):
     def lowest_number(self) -> int:
         """The lowest number that its events can have. Appends with a number are only searched for after a refusal."""
         expected = None if self.refusal is None else self.refusal.expected
-        return 0 if expected is None else max(expected + 1, 0)
+        return self.floor if expected is None else max(expected + 1, 0)
 
     def can_repeat_lookup(self) -> bool:
         """Count a search that ended with its session, and return whether the next session may repeat it."""
         self._lost_lookups += 1
         return self._lost_lookups < MAX_LOSSES
+
+    def give_up_lookup(self) -> None:
+        """Fail, because the stream does not show whether an attempt was executed."""
+        self.fail(self.refusal or ConnectionLost("no answer came, and the stream does not tell either"))
+
+    def was_refused_beyond(self, last_number: int) -> bool:
+        """True if the leader refused it because of events that a search up to this number has not seen."""
+        refusal = self.refusal
+        if refusal is None or refusal.expected is None or refusal.actual is None:
+            return False
+        return last_number <= refusal.expected and last_number < refusal.actual
 
     def looked_up(self, lookup: AppendLookup) -> None:
         """Apply the result of a search: wait to be sent again if the events are not there."""
@@ -329,12 +339,14 @@ class PendingRequest(Generic[T]):
             # It has timed out, and its caller has not run yet.
             return
         if numbers := lookup.numbers_of(self.event_ids):
-            self.found = self.operation.found(*numbers)
+            self.value = self.operation.found(*numbers)
             self._move(DONE)
             self.event.set()
         elif not lookup.is_absent(self.event_ids, self.lowest_number):
-            self.fail(refusal or ConnectionLost("no answer came, and the stream does not tell either"))
+            self.give_up_lookup()
         elif refusal is None:
+            if self.operation.is_unconditional:
+                self.floor = lookup.last_number + 1
             self.wait()
         else:
             # No attempt was executed. If the stream has passed the expected version, none ever will be, and the refusal
@@ -354,161 +366,3 @@ class SessionRequest(PendingRequest[T]):
 
     def lose(self, cause: TrioExtremeError) -> None:
         self.fail(cause)
-
-
-class PendingSubscription(PendingRequest[Confirmation]):
-    """The request that opens a subscription. Frames pushed under its id go to the mailbox.
-
-    A lasting subscription is opened again if its session ends, or if the server ends it because it stops. Each later
-    confirmation goes to the mailbox too, as the mark of a possible gap.
-    """
-
-    operation: Subscribe
-    max_losses = inf
-
-    def __init__(
-        self,
-        operation: Subscribe,
-        credentials: bytes,
-        deadline: float,
-        limiter: RequestLimiter,
-        mailbox: Inbox,
-        *,
-        lasting: bool,
-    ) -> None:
-        super().__init__(operation, credentials, deadline, limiter)
-        self.mailbox = mailbox
-        self.lasting = lasting
-        #: Set when it has ended and is to be opened again.
-        self.interrupted = trio.Event()
-        #: It has been open and was interrupted: there may be a gap before the next event.
-        self.was_open = False
-        #: Counts the times in a row that the server ended it before it pushed anything.
-        self.drops = 0
-
-    def wait(self, state: State = WAITING) -> None:
-        super().wait(state)
-        if self.interrupted.is_set():
-            self.interrupted = trio.Event()
-        # The last attempt may have received events without a confirmation.
-        self.mailbox.interrupted()
-
-    def deliver(self, batch: FrameBatch) -> None:
-        """Take a confirmation, a refusal, or pushed events. All of them can arrive in one chunk."""
-        command, flags, correlation, bodies = batch
-        if self.state is OPEN:
-            if command == _DROPPED and self.lasting and is_unsubscribed(bodies[0]):
-                self.drops += 1
-                self._interrupt(DONE)
-            elif command == _DROPPED:
-                self._move(DONE)
-                self.mailbox.put((command, flags, correlation, bodies[:1]))
-            elif command == _NOT_HANDLED and self.lasting:
-                # A server that stops answers acks so, and may end the subscription after several of these answers.
-                if not self.interrupted.is_set():
-                    self.drops += 1
-                    self._interrupt(OPEN)
-            elif command != self.operation.answer:
-                self.drops = 0
-                self.mailbox.put(batch)
-        elif self.state is not SENT:
-            return
-        elif command == self.operation.pushes:
-            self.mailbox.put(batch)
-        elif command == self.operation.answer:
-            self.answer = command, bodies[0]
-            self.losses = 0
-            self._move(OPEN)
-            self.event.set()
-            self.mailbox.opened(batch, again=self.was_open)
-        else:
-            super().deliver(batch)
-
-    def _interrupt(self, state: State) -> None:
-        """Have it opened again. If it stays OPEN, the server gets an unsubscribe first."""
-        self._move(state)
-        self.was_open = True
-        self.mailbox.interrupted()
-        self.interrupted.set()
-
-    def lose(self, cause: TrioExtremeError) -> None:
-        """The session has ended. A subscription that does not last ends with `Interrupted`."""
-        if self.state is not OPEN:
-            super().lose(cause)
-        elif self.lasting:
-            self._interrupt(DONE)
-        else:
-            self.fail(Interrupted(cause))
-
-    def fail(self, error: TrioExtremeError) -> None:
-        """Raise the error in the task that waits for the confirmation or for events."""
-        if self.answer is None:
-            super().fail(error)
-        else:
-            self.abandon()
-            self.mailbox.end(copy_error(error))
-
-
-class RequestLimiter:
-    """Limits how many requests are in flight, and how many bytes of them wait to be sent. First come, first served.
-
-    A request that is larger than the limit is admitted when no other bytes wait. The requests keep the counts.
-    """
-
-    def __init__(self, max_in_flight: float = inf, max_queued_bytes: float = inf) -> None:
-        self._max_in_flight = max_in_flight
-        self._max_queued_bytes = max_queued_bytes
-        self.in_flight = 0
-        self.queued_bytes = 0
-        #: Requests that wait for room, each with the event that wakes its caller. An OrderedDict finds its first item
-        #: at once, even after many were deleted before it.
-        self.waiting: OrderedDict[PendingRequest[Any], trio.Event] = OrderedDict()
-
-    def acquire_nowait(self, request: PendingRequest[Any]) -> bool:
-        """Admit a request if there is room and no queue; return whether it was admitted."""
-        if self.waiting or not self._has_room(request):
-            return False
-        request.wait()
-        return True
-
-    async def acquire(self, request: PendingRequest[Any]) -> None:
-        """Wait until a request is admitted. Raises its error if it fails before."""
-        turn = self.waiting[request] = trio.Event()
-        try:
-            await turn.wait()
-        except BaseException:
-            self.forget(request)
-            raise
-        # Admitted and cancelled at the same moment: it must not be sent.
-        await trio.lowlevel.checkpoint_if_cancelled()
-        if request.error is not None:
-            raise request.failure()
-
-    def forget(self, request: PendingRequest[Any]) -> None:
-        """Remove a request from the queue."""
-        turn = self.waiting.pop(request, None)
-        if turn is not None:
-            turn.set()
-            # Smaller ones may have waited behind it.
-            self.release()
-
-    def release(self) -> None:
-        """Admit waiting requests while there is room."""
-        while self.waiting:
-            request, turn = next(iter(self.waiting.items()))
-            if not self._has_room(request):
-                return
-            del self.waiting[request]
-            request.wait()
-            turn.set()
-
-    def _has_room(self, request: PendingRequest[Any]) -> bool:
-        fits = not self.queued_bytes or self.queued_bytes + request.size <= self._max_queued_bytes
-        return self.in_flight < self._max_in_flight and fits
-
-
-def copy_error(error: TrioExtremeError) -> TrioExtremeError:
-    """Return a copy of an error, without the traceback it has got from being raised elsewhere."""
-    again = copy(error)
-    again.__cause__ = error.__cause__
-    return again.with_traceback(None)

@@ -14,9 +14,12 @@ from typing import Any, TypeVar
 
 import trio
 
-from trio_extreme.engine.append_recovery import AppendRecovery
+from trio_extreme.engine.failures import copy_error
+from trio_extreme.engine.limiter import RequestLimiter
+from trio_extreme.engine.order import ChangeOrder
 from trio_extreme.engine.pending import (
     DONE,
+    ELECTION_TIMEOUT,
     NEW,
     OPEN,
     RETRY_DELAY,
@@ -24,13 +27,12 @@ from trio_extreme.engine.pending import (
     UNCERTAIN,
     WAITING,
     PendingRequest,
-    RequestLimiter,
-    copy_error,
 )
 from trio_extreme.engine.session import CurrentSession
 from trio_extreme.errors import (
     FrameTooLarge,
     NotMaster,
+    NotReady,
     OperationTimedOut,
     ProtocolError,
     ReadOnly,
@@ -41,6 +43,7 @@ from trio_extreme.errors import (
 from trio_extreme.model.settings import Settings
 from trio_extreme.model.values import Credentials
 from trio_extreme.operations.base import Operation, RetryLater
+from trio_extreme.operations.checks import CheckLeader, CheckOrder
 from trio_extreme.operations.resending import Resend
 from trio_extreme.wire.commands import HARMLESS
 from trio_extreme.wire.framing import LENGTH_SIZE, encode_credentials
@@ -49,13 +52,11 @@ T = TypeVar("T")
 
 _serial = attrgetter("serial")
 
-_REPEATABLE_WRITES = (Resend.SAME_IDS, Resend.AS_ONCE, Resend.LOOK_UP)
+_REPEATABLE_WRITES = (Resend.SAME_IDS, Resend.AS_ONCE)
+"""Writes for which an early second attempt is harmless. A search might not settle one whose answer is only slow."""
 
 ELECTION = 10.0
 """Seconds after a connection to a cluster in which its nodes may still be electing a master, and swallow writes."""
-
-ELECTION_TIMEOUT = 1.0
-"""Seconds until a write is sent again in that time. Each further attempt waits twice as long."""
 
 SWEEP_RESOLUTION = 0.02
 """Seconds by which a deadline may be late. To wake up for each of many would cost more than everything else."""
@@ -79,7 +80,7 @@ class RequestManager:
         self._serial = 0
         # Until when writes may be swallowed because the cluster elects a master; 0 when that is over.
         self._electing_until = 0.0
-        self._recovery = AppendRecovery(current, settings.attempt_timeout)
+        self.order = ChangeOrder(current, settings.attempt_timeout)
         # The sweeper's next wake-up time, and the scope that can wake it earlier.
         self._wake = inf
         self._sleep_scope = trio.CancelScope()
@@ -88,6 +89,11 @@ class RequestManager:
     def sessions(self) -> int:
         """The number of sessions so far."""
         return self._current.sessions
+
+    @property
+    def may_elect(self) -> bool:
+        """True if the server may be electing a leader without our noticing."""
+        return self._current.may_elect
 
     # --- making a request
 
@@ -121,6 +127,39 @@ class RequestManager:
             return await self.answer(request)
         finally:
             self.abandon(request)
+
+    async def ask_leader(
+        self, operation: Operation[T], stream: str, credentials: Credentials | None, deadline: float
+    ) -> T:
+        """Like `call`, but first wait until a leader has taken office. The user should be allowed to read `stream`.
+
+        During an election, nodes answer from what they have, even if the request requires the leader.
+        """
+        while True:
+            try:
+                await self.call(CheckLeader(stream), credentials, deadline=deadline)
+            except NotReady:
+                raise
+            except ServerError:
+                # Nothing more can be learnt, and the request itself has the better error.
+                pass
+            session = self.sessions
+            value = await self.call(operation, credentials, deadline=deadline)
+            if self.sessions == session:
+                return value
+
+    async def why_order_is_lost(self, require_master: bool | None, credentials: Credentials | None) -> str:  # noqa: FBT001 - passed on from the caller
+        """Return why the server may reorder these appends if several are under way, or "" if it keeps their order."""
+        if require_master is False or self._current.forwards:
+            await trio.lowlevel.checkpoint()
+            return "a follower may pass them on to the leader in another order"
+        if self.settings.grpc:
+            await trio.lowlevel.checkpoint()
+            return ""
+        user = credentials or self.settings.credentials
+        is_kept = await self.call(CheckOrder(user.login if user else ""), credentials)
+        self.order.write_order.note(self.encode(credentials), is_kept=is_kept)
+        return "" if is_kept else "over TCP, servers keep the order only for members of $admins"
 
     def begin(self, operation: Operation[T], credentials: Credentials | None) -> PendingRequest[T] | None:
         """Request a page ahead of time. Returns None if it cannot be sent at once.
@@ -157,6 +196,8 @@ class RequestManager:
             raise FrameTooLarge(msg, size, limit)
         self._requests[request] = None
         if not self.limiter.acquire_nowait(request):
+            if request.operation.changed_stream:
+                self.order.reserve(request)
             await self.limiter.acquire(request)
         self._dispatch(request)
 
@@ -165,8 +206,9 @@ class RequestManager:
         self._requests.pop(request, None)
         if request.answer is None or request.state is OPEN:
             self._current.forget(request)
-            self._recovery.forget(request)
             request.abandon()
+        if request.ticket:
+            self.order.remove(request)
 
     def release(self, request: PendingRequest[Any]) -> None:
         """A subscription is open: it has no deadline any more."""
@@ -194,26 +236,26 @@ class RequestManager:
             raise ReadOnly(msg)
 
     def _dispatch(self, request: PendingRequest[Any]) -> None:
-        """Send a request that has room, or search its stream. It may have to wait for a session or another search."""
+        """Send a request that has room. It may have to wait for a session, or for earlier changes of its stream."""
         if not request.serial:
             self._serial += 1
             request.serial = self._serial
         if self.ended is not None:
             request.fail(self.ended)
-        elif request.state is UNCERTAIN:
-            self._recovery.add(request)
         # A new session may have sent a retry already, between its admission and the turn of its own task.
-        elif request.state is WAITING:
+        elif request.state is WAITING or request.state is UNCERTAIN:
             if self._electing_until and request.operation.resend in _REPEATABLE_WRITES:
                 request.attempt_timeout = request.attempt_timeout or ELECTION_TIMEOUT
-            if not self._recovery.searches or not self._recovery.holds_back(request):
+            if request.operation.changed_stream:
+                self.order.submit(request)
+            else:
                 self._current.send(request)
 
     # --- sessions
 
     def connected(self) -> None:
         """There is a session: send waiting requests in their order, and search for uncertain appends."""
-        self._recovery = AppendRecovery(self._current, self.settings.attempt_timeout)
+        self.order.connected()
         if self.settings.is_cluster:
             # A connection to a replica outlives the master, so an election can begin at any time.
             self._electing_until = trio.current_time() + ELECTION if self.settings.mode == "write" else inf
@@ -236,17 +278,17 @@ class RequestManager:
             await request.event.wait()
             if request.error is not None:
                 raise request.failure()
-            if request.found is not None:
-                return request.found
+            if request.value is not None:
+                return request.value
             assert request.answer is not None
             try:
-                return request.operation.decide(*request.answer)
+                request.value = request.operation.decide(*request.answer)
             except RetryLater as later:
                 await self._retry_later(request, later)
             except ServerError as refusal:
-                if isinstance(refusal, NotMaster) and self._current.follow_master(refusal, request.correlation):
+                if isinstance(refusal, NotMaster) and self._finds_master(request, refusal):
                     # It was not executed, so the master can always be asked.
-                    request.wait()
+                    request.wait_again()
                     self._dispatch(request)
                 elif request.doubtful:
                     return await self._explain_refusal(request, refusal)  # noqa: ASYNC120 - a cancelled caller wants no outcome
@@ -257,6 +299,13 @@ class RequestManager:
                 self._current.give_up(error, request.correlation)
                 request.doubt()
                 raise request.failure(error) from error
+            else:
+                return request.value
+
+    def _finds_master(self, request: PendingRequest[Any], refusal: NotMaster) -> bool:
+        """Find a way to the master, and return whether the request is to be sent there."""
+        is_found = self._current.follow_master(refusal, request.operation, request.correlation)
+        return is_found and request.operation.resend is not Resend.STOP
 
     async def _explain_refusal(self, request: PendingRequest[T], refusal: ServerError) -> T:
         """Return or raise what a refusal means after an attempt without an answer, which may have been executed."""
@@ -278,9 +327,12 @@ class RequestManager:
         wake = trio.current_time() + RETRY_DELAY
         if wake >= request.deadline or not is_safe:
             raise request.failure(later.error)
+        if request.ticket:
+            self.order.take_back(request)
         await trio.sleep_until(wake)
-        if later.executed and request.operation.resend is Resend.LOOK_UP:
-            request.wait(UNCERTAIN)
+        if request.ticket:
+            # It cannot wait for room: the changes that wait for it may have taken all.
+            request.wait_again()
         else:
             # Its room was free as soon as there was an answer, and others may have taken it.
             request.wait(NEW)
@@ -322,7 +374,7 @@ class RequestManager:
         if now >= request.deadline:
             # First, while its state still shows whether the server may hold a subscription for it.
             self._current.forget(request)
-            request.fail(self.out_of_time())
+            request.fail(self.out_of_time(is_held=bool(request.ticket) and request.state is WAITING))
         elif request.state is SENT:
             operation, session = request.operation, self._current.session
             if operation.ignored_after is not None and operation.resend is not Resend.AGAIN:
@@ -336,7 +388,11 @@ class RequestManager:
             request.expire(OperationTimedOut(f"no answer within {seconds:g} s (attempt_timeout){operation.if_ignored}"))
             self._dispatch(request)
 
-    def out_of_time(self) -> OperationTimedOut:
+    def out_of_time(self, *, is_held: bool = False) -> OperationTimedOut:
         """Return the error of a call whose deadline has passed."""
-        offline = "" if self._current.session is not None else ": there is no connection at the moment"
-        return OperationTimedOut(f"no answer within {self.settings.operation_timeout:g} s (operation_timeout){offline}")
+        text = f"no answer within {self.settings.operation_timeout:g} s (operation_timeout)"
+        if self._current.session is None:
+            text += ": there is no connection at the moment"
+        elif is_held:
+            text += ": it waited for earlier changes of its stream"
+        return OperationTimedOut(text)

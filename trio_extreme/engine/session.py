@@ -20,17 +20,11 @@ from typing import Any, TypeVar, TypeVarTuple
 
 import trio
 
+from trio_extreme.engine.failures import Moved, copy_error
 from trio_extreme.engine.nodes import NodeSelector
 from trio_extreme.engine.outbox import BATCH_SIZE, Outbox
-from trio_extreme.engine.pending import (
-    DONE,
-    Moved,
-    PendingRequest,
-    PendingSubscription,
-    SessionRequest,
-    State,
-    copy_error,
-)
+from trio_extreme.engine.pending import DONE, PendingRequest, SessionRequest, State
+from trio_extreme.engine.pending_subscription import PendingSubscription
 from trio_extreme.errors import ConnectionLost, NotMaster, ProtocolError, TrioExtremeError
 from trio_extreme.model.notices import Counters
 from trio_extreme.model.settings import Settings
@@ -342,10 +336,13 @@ class CurrentSession:
 
     def __init__(self, nodes: NodeSelector) -> None:
         self._nodes = nodes
+        self.is_grpc = nodes.is_grpc
         self._session: Session | None = None
         self._nursery: trio.Nursery | None = None
         #: True from a redirect to another node until the next session begins.
         self.is_left = False
+        #: True if the node passes writes on, because the master that it names cannot be reached.
+        self.forwards = False
         #: The number of sessions so far.
         self.sessions = 0
 
@@ -353,7 +350,7 @@ class CurrentSession:
         """Use this session. Its tasks run in this nursery."""
         self._session = session
         self._nursery = nursery
-        self.is_left = False
+        self.is_left = self.forwards = False
         self.sessions += 1
 
     def disconnect(self) -> None:
@@ -371,6 +368,11 @@ class CurrentSession:
         session = self._session
         return session if session is not None and session.cause is None else None
 
+    @property
+    def may_elect(self) -> bool:
+        """True if the server may be electing a leader: it is a cluster, or something has happened to it before."""
+        return self._nodes.is_cluster or self.sessions > 1
+
     def begin(self, function: Callable[[*Ts], Awaitable[Any]], *args: *Ts) -> None:
         """Start a task that ends with the session. There must be one."""
         # The nursery of an ended session may be closed already.
@@ -378,14 +380,18 @@ class CurrentSession:
         assert self._nursery is not None
         self._nursery.start_soon(function, *args)
 
-    def send(self, request: PendingRequest[Any]) -> None:
-        """Send a request now. Without a session it keeps waiting, and the next one sends it."""
+    def send(self, request: PendingRequest[Any]) -> bool:
+        """Send a request now, and return True. Without a session it keeps waiting, and the next one sends it."""
         session = self._session
         # The same as `session`, in fewer steps.
-        if session is not None and session.cause is None and not self.is_left:
-            session.submit(request)
-            if request.was_swallowed:
-                session.nudge(request)
+        if session is None or session.cause is not None or self.is_left:
+            return False
+        if self.forwards and request.operation.require_master is None:
+            request.forward()
+        session.submit(request)
+        if request.was_swallowed:
+            session.nudge(request)
+        return True
 
     def forget(self, request: PendingRequest[Any]) -> None:
         if self._session is not None:
@@ -401,18 +407,24 @@ class CurrentSession:
         if session is not None and (correlation is None or session.owns(correlation)):
             session.end(error)
 
-    def follow_master(self, refusal: NotMaster, correlation: bytes | None = None) -> bool:
-        """Leave for the master after this refusal; return whether the connection follows masters at all.
+    def follow_master(self, refusal: NotMaster, operation: Operation[Any], correlation: bytes | None = None) -> bool:
+        """Find a way to the master after this refusal of a request; return whether to send the request again.
 
         Nothing is left if an earlier session sent the request, which has this id. Requests that are under way still get
         their answers for `LAST_ANSWERS` seconds. The others are sent again as after a lost connection.
         """
-        session = self.session
-        if self._nodes.follows and session is not None and (correlation is None or session.owns(correlation)):
-            self._nodes.leave_for_master(refusal)
+        nodes, session = self._nodes, self.session
+        # With a single address, a caller who insists on the master wants to know whether this node is it.
+        if not nodes.follows or not (nodes.is_cluster or operation.require_master is None):
+            return False
+        if session is None or not (correlation is None or session.owns(correlation)):
+            return True
+        if nodes.leave_for_master(refusal):
             self.begin(session.leave)
             self.is_left = True
-        return self._nodes.follows
+            return True
+        self.forwards = True
+        return operation.can_be_forwarded
 
 
 def _reason(error: BaseException) -> str:

@@ -13,8 +13,10 @@ from math import inf
 
 import trio
 
+from trio_extreme.engine.failures import copy_error
 from trio_extreme.engine.mailbox import Inbox
-from trio_extreme.engine.pending import RETRY_DELAY, PendingSubscription, copy_error
+from trio_extreme.engine.pending import RETRY_DELAY
+from trio_extreme.engine.pending_subscription import PendingSubscription
 from trio_extreme.engine.requests import RequestManager
 from trio_extreme.engine.session import CurrentSession
 from trio_extreme.errors import StreamDeleted, TrioExtremeError

@@ -20,7 +20,7 @@ from trio_extreme.operations.reading import LAST, ReadStream, StreamPage
 
 MAX_EVENTS = MAX_READ
 MAX_BYTES = 16 * 1024 * 1024
-"""The limits of one search."""
+"""The limits of a search that knows no lowest number."""
 
 SURELY_OLDER = 300.0
 """How many seconds an event must be older than the append, because the server's clock may differ from ours."""
@@ -62,10 +62,12 @@ class AppendLookup:
         self._events = self._bytes = 0
         self.done = not self._missing
 
-    def operation(self, count: int) -> ReadStream:
+    def operation(self, count: int, *, require_master: bool | None = True) -> ReadStream:
         """Make the request for the next `count` events at most."""
-        most = min(count, MAX_EVENTS - self._events)
-        return ReadStream(self._stream, self._next, most, backwards=True, resolve_links=False, require_master=True)
+        most = count if self._floor else min(count, MAX_EVENTS - self._events)
+        return ReadStream(
+            self._stream, self._next, most, backwards=True, resolve_links=False, require_master=require_master
+        )
 
     def take(self, page: StreamPage) -> None:
         """Search a page."""
@@ -90,13 +92,16 @@ class AppendLookup:
                 self._found[event.number] = event.id_bytes
         self._next = page.next
         old_enough = self._old_events >= (1 if page.is_end else OLD_EVENTS) or self._old_bytes >= OLD_BYTES
-        self._complete = gapless and (self._lowest <= self._floor or old_enough)
-        exhausted = page.is_end or self._events >= MAX_EVENTS or self._bytes >= MAX_BYTES
+        self._complete = self.last_number < self._floor or (gapless and (self._lowest <= self._floor or old_enough))
+        too_long = not self._floor and (self._events >= MAX_EVENTS or self._bytes >= MAX_BYTES)
+        exhausted = page.is_end or too_long
         self.done = self._complete or not gapless or not self._missing.total() or exhausted
 
     def not_found(self, error: StreamNotFound) -> None:
         """Note that there is no stream. If it was soft-deleted, the events may have been deleted with it."""
-        self._complete = error.last_number == -1
+        if error.last_number is not None:
+            self.last_number = error.last_number
+            self._complete = error.last_number < self._floor
         self.done = True
 
     def give_up(self) -> None:

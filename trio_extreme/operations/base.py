@@ -57,6 +57,14 @@ class Operation(ABC, Generic[T]):
     #: The command of the answer that `read` understands.
     answer: int
     resend = Resend.AGAIN
+    #: True if only the master may carry it out. None is the same, unless the master cannot be reached.
+    require_master: bool | None = False
+    #: True if a follower accepts it when `require_master` is False. It passes a write on to the master.
+    can_be_forwarded = False
+    #: The stream whose changes must keep their order with this one; empty if it changes none.
+    changed_stream = ""
+    #: True for an append, and for one that expects neither a number nor NO_STREAM.
+    is_append = is_unconditional = False
     #: The stream in which to look for this operation's events if no answer came; None if looking proves nothing.
     lookup_stream: str | None = None
     #: True if the server should answer within `attempt_timeout`. Some requests take longer by nature.
@@ -79,6 +87,13 @@ class Operation(ABC, Generic[T]):
     def payload(self) -> bytes:
         """Encode the request. This is called once; a retry sends the same bytes."""
         return self.request.SerializeToString()
+
+    def allow_forwarding(self) -> None:
+        """Accept any node for a request that would have preferred the master."""
+        if self.can_be_forwarded and self.require_master is None:
+            self.require_master = False
+            if request := getattr(self, "request", None):
+                request.require_master = False
 
     def nudge(self) -> bytes | None:
         """Encode the same request without its effect, if sending that makes servers answer a retry."""

@@ -22,11 +22,13 @@ class _ReadDocument(Operation[D]):
 
     command = Command.READ_EVENT
     answer = Command.READ_EVENT_COMPLETED
+    can_be_forwarded = True
 
-    def __init__(self, stream: str, holder: str, *, require_master: bool) -> None:
+    def __init__(self, stream: str, holder: str, *, require_master: bool | None) -> None:
         self._stream = stream
-        self._read = ReadEvent(holder, LAST, resolve_links=False, require_master=require_master)
+        self._read = ReadEvent(holder, LAST, resolve_links=False, require_master=require_master is not False)
         self.request = self._read.request
+        self.require_master = require_master
 
     def _last_event(self, payload: bytes) -> Event | None:
         try:
@@ -40,7 +42,7 @@ class _ReadDocument(Operation[D]):
 class ReadMetadata(_ReadDocument[StreamMetadata]):
     """Read the metadata of a stream."""
 
-    def __init__(self, stream: str, *, require_master: bool) -> None:
+    def __init__(self, stream: str, *, require_master: bool | None) -> None:
         super().__init__(stream, metastream(stream), require_master=require_master)
 
     def read(self, payload: bytes) -> StreamMetadata:
@@ -53,7 +55,7 @@ class ReadMetadata(_ReadDocument[StreamMetadata]):
 class ReadDefaultAcl(_ReadDocument[DefaultAcl]):
     """Read the default rights."""
 
-    def __init__(self, *, require_master: bool) -> None:
+    def __init__(self, *, require_master: bool | None) -> None:
         super().__init__(SETTINGS, SETTINGS, require_master=require_master)
 
     def read(self, payload: bytes) -> DefaultAcl:
@@ -64,7 +66,7 @@ class ReadDefaultAcl(_ReadDocument[DefaultAcl]):
 class SetMetadata(Append):
     """Replace the metadata of a stream."""
 
-    def __init__(self, stream: str, metadata: StreamMetadata, expected: int, *, require_master: bool) -> None:
+    def __init__(self, stream: str, metadata: StreamMetadata, expected: int, *, require_master: bool | None) -> None:
         event = _encode_document(METADATA_TYPE, metadata)
         super().__init__(metastream(stream), [event], expected, require_master=require_master)
         self._owner = stream
@@ -82,7 +84,7 @@ class SetMetadata(Append):
 class SetDefaultAcl(Append):
     """Replace the default rights."""
 
-    def __init__(self, acl: DefaultAcl, expected: int, *, require_master: bool) -> None:
+    def __init__(self, acl: DefaultAcl, expected: int, *, require_master: bool | None) -> None:
         super().__init__(SETTINGS, [_encode_document(SETTINGS, acl)], expected, require_master=require_master)
 
 

@@ -131,6 +131,8 @@ class Raw(Operation["Message"]):
         self.prompt = self.command != Command.SCAVENGE_DATABASE
         self.ignored_after = 2.0 if self.command in _GROUPS else None
         refuse_harmful_stream(getattr(message, "event_stream_id", ""))
+        if self.command in (Command.WRITE_EVENTS, Command.DELETE_STREAM):
+            self.changed_stream = getattr(message, "event_stream_id", "").removeprefix("$$")
         self.request = type(message)()
         self.request.CopyFrom(message)
         schema.fill_required(self.request)

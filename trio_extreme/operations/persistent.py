@@ -49,6 +49,7 @@ class _ChangeGroup(Operation[bool]):
     """A request that changes a group. A retry would be refused because of the first attempt, so there is none."""
 
     resend = Resend.NEVER
+    require_master = None
     ignored_after = 2.0
     #: The request in a word, for errors.
     _verb: str
@@ -170,6 +171,7 @@ class Connect(Subscribe):
     command = Command.CONNECT_TO_PERSISTENT_SUBSCRIPTION
     answer = Command.PERSISTENT_SUBSCRIPTION_CONFIRMATION
     pushes = Command.PERSISTENT_SUBSCRIPTION_STREAM_EVENT_APPEARED
+    require_master = None
     ignored_after = 1.0
     # Servers count a connection that died unnoticed as a consumer for some seconds. An election takes as long.
     temporary_refusals = (TooManyConsumers, NotMaster)

@@ -85,9 +85,12 @@ class ReadEvent(Operation[Event]):
 class ReadStream(Operation[StreamPage]):
     """Read a page of a stream."""
 
+    can_be_forwarded = True
+
     def __init__(
-        self, stream: str, start: int, count: int, *, backwards: bool, resolve_links: bool, require_master: bool
+        self, stream: str, start: int, count: int, *, backwards: bool, resolve_links: bool, require_master: bool | None
     ) -> None:
+        self.require_master = require_master
         self.command = Command.READ_STREAM_EVENTS_BACKWARD if backwards else Command.READ_STREAM_EVENTS_FORWARD
         self.answer = self.command + 1
         self._stream = stream
@@ -100,7 +103,7 @@ class ReadStream(Operation[StreamPage]):
             from_event_number=start,
             max_count=count,
             resolve_link_tos=resolve_links,
-            require_master=require_master,
+            require_master=require_master is not False,
         )
 
     def read(self, payload: bytes) -> StreamPage:

@@ -6,6 +6,7 @@ from collections.abc import Iterable, Mapping
 from numbers import Integral
 
 from trio_extreme.errors import InvalidArgument, refuse
+from trio_extreme.model.appends import NewAppend
 from trio_extreme.model.events import NewEvent
 from trio_extreme.model.filters import Filter
 from trio_extreme.model.groups import NakAction
@@ -97,6 +98,17 @@ def check_owner(stream: str) -> str:
     if is_metastream(stream):
         raise InvalidArgument(f"stream must be {stream_of(stream)!r}, not {stream!r}, which holds its metadata")
     return stream
+
+
+def check_appends(appends: Iterable[NewAppend]) -> list[NewAppend]:
+    """Accept an iterable of `NewAppend`. The error shows only types, because values may hold the data of events."""
+    if isinstance(appends, NewAppend) or not isinstance(appends, Iterable):
+        raise InvalidArgument(f"appends must be an iterable of NewAppend, not {type(appends).__name__}")
+    checked = list(appends)
+    for kind in set(map(type, checked)):
+        if not issubclass(kind, NewAppend):
+            raise InvalidArgument(f"appends must hold NewAppend(stream, events, expected), not {kind.__name__}")
+    return checked
 
 
 def check_expected(expected: int, *, narrow: bool = False, exists: bool = True) -> int:

@@ -35,12 +35,17 @@ class Append(Operation[WriteResult]):
 
     command = Command.WRITE_EVENTS
     answer = Command.WRITE_EVENTS_COMPLETED
+    is_append = True
+    can_be_forwarded = True
 
-    def __init__(self, stream: str, events: Sequence[NewEvent], expected: int, *, require_master: bool) -> None:
+    def __init__(self, stream: str, events: Sequence[NewEvent], expected: int, *, require_master: bool | None) -> None:
         self._stream = self.lookup_stream = stream
+        # A soft delete is a change of the metadata, so a stream and its metadata share one order.
+        self.changed_stream = stream[2:] if stream[:2] == "$$" else stream
+        self.is_unconditional = expected < NO_STREAM
         self._events = events
         self._expected = expected
-        self._require_master = require_master
+        self.require_master = require_master
         self.resend = rule_for_append(expected, is_empty=not events)
         # `NewEvent` has checked that a single one fits.
         if len(events) > 1:
@@ -58,13 +63,13 @@ class Append(Operation[WriteResult]):
         message = schema.WriteEvents()
         message.event_stream_id = self._stream
         message.expected_version = self._expected
-        message.require_master = self._require_master
+        message.require_master = self.require_master is not False
         _add_events(message, self._events)
         return message.SerializeToString()
 
     def nudge(self) -> bytes | None:
         """Encode an append without events."""
-        empty = Append(self._stream, (), self._expected, require_master=self._require_master)
+        empty = Append(self._stream, (), self._expected, require_master=self.require_master)
         return empty.payload() if self._events else None
 
     def read(self, payload: bytes) -> WriteResult:
@@ -83,13 +88,18 @@ class Delete(Operation[DeleteResult]):
 
     command = Command.DELETE_STREAM
     answer = Command.DELETE_STREAM_COMPLETED
+    can_be_forwarded = True
 
-    def __init__(self, stream: str, expected: int, *, hard: bool, require_master: bool) -> None:
-        self._stream = stream
+    def __init__(self, stream: str, expected: int, *, hard: bool, require_master: bool | None) -> None:
+        self._stream = self.changed_stream = stream
+        self.require_master = require_master
         self._expected = expected
         self._hard = hard
         self.request = schema.DeleteStream(
-            event_stream_id=stream, expected_version=expected, require_master=require_master, hard_delete=hard
+            event_stream_id=stream,
+            expected_version=expected,
+            require_master=require_master is not False,
+            hard_delete=hard,
         )
         # An expected number protects a hard delete, which writes the last event that a stream can have. A soft delete
         # leaves the stream as it was, so a second one might delete new events.
@@ -136,11 +146,13 @@ class StartTransaction(Operation[int]):
 
     command = Command.TRANSACTION_START
     answer = Command.TRANSACTION_START_COMPLETED
+    can_be_forwarded = True
 
-    def __init__(self, origin: TransactionOrigin, *, require_master: bool) -> None:
+    def __init__(self, origin: TransactionOrigin, *, require_master: bool | None) -> None:
         self._origin = origin
+        self.require_master = require_master
         self.request = schema.TransactionStart(
-            event_stream_id=origin.stream, expected_version=origin.expected, require_master=require_master
+            event_stream_id=origin.stream, expected_version=origin.expected, require_master=require_master is not False
         )
 
     def read(self, payload: bytes) -> int:
@@ -158,11 +170,12 @@ class WriteTransaction(Operation[None]):
 
     command = Command.TRANSACTION_WRITE
     answer = Command.TRANSACTION_WRITE_COMPLETED
+    can_be_forwarded = True
 
-    def __init__(self, transaction: int, events: Sequence[NewEvent], *, require_master: bool) -> None:
+    def __init__(self, transaction: int, events: Sequence[NewEvent], *, require_master: bool | None) -> None:
         self._transaction = transaction
         self._events = events
-        self._require_master = require_master
+        self.require_master = require_master
         self.resend = Resend.NEVER if events else Resend.AGAIN
         _check_size(events)
 
@@ -171,7 +184,9 @@ class WriteTransaction(Operation[None]):
         return [event.id for event in self._events]
 
     def payload(self) -> bytes:
-        message = schema.TransactionWrite(transaction_id=self._transaction, require_master=self._require_master)
+        message = schema.TransactionWrite(
+            transaction_id=self._transaction, require_master=self.require_master is not False
+        )
         _add_events(message, self._events)
         return message.SerializeToString()
 
@@ -190,14 +205,22 @@ class CommitTransaction(Operation[WriteResult]):
 
     command = Command.TRANSACTION_COMMIT
     answer = Command.TRANSACTION_COMMIT_COMPLETED
+    can_be_forwarded = True
 
     def __init__(
-        self, transaction: int, origin: TransactionOrigin | None, event_ids: Sequence[UUID], *, require_master: bool
+        self,
+        transaction: int,
+        origin: TransactionOrigin | None,
+        event_ids: Sequence[UUID],
+        *,
+        require_master: bool | None,
     ) -> None:
         self._transaction = transaction
         self._origin = origin
         self._event_ids = event_ids
-        self.request = schema.TransactionCommit(transaction_id=transaction, require_master=require_master)
+        self.require_master = require_master
+        self.changed_stream = "" if origin is None else origin.stream
+        self.request = schema.TransactionCommit(transaction_id=transaction, require_master=require_master is not False)
         # Protected like an append. With ANY it would prove nothing that the events are not in the stream.
         if origin is None or origin.expected < NO_STREAM:
             self.resend = Resend.NEVER

@@ -17,13 +17,14 @@ from typing import Any, Literal, TypeVar
 import trio
 
 from trio_extreme.engine.engine import Engine
+from trio_extreme.engine.failures import Interrupted
 from trio_extreme.engine.mailbox import Mailbox
-from trio_extreme.engine.pending import Interrupted
 from trio_extreme.errors import (
     CheckpointBeyondEnd,
     ConnectionLost,
     DropReason,
     FrameTooLarge,
+    OperationTimedOut,
     ProtocolError,
     ServerError,
     StreamDeleted,
@@ -40,7 +41,7 @@ from trio_extreme.model.notices import (
     StreamMissing,
     SubscriptionStatistics,
 )
-from trio_extreme.model.values import Credentials
+from trio_extreme.model.values import ALL, Credentials
 from trio_extreme.operations.catch_up import CatchUpPosition, LogCatchUpPosition
 from trio_extreme.operations.subscribing import Subscribe
 from trio_extreme.reading.paging import MAX_SUBSCRIPTION_LOSSES, LogPager, Pager
@@ -315,12 +316,15 @@ class CatchUpSubscription(SingleSubscription[E]):
     async def _check_end(self, page: Any) -> None:  # noqa: ASYNC910 - the caller has waited
         """Once in each session, find out whether we are beyond the last event that the server has.
 
-        A replica that lags looks the same, so the master is asked. For a missing stream, `page` is the error.
+        A replica that lags looks the same, and so does a node that is about to lead. So the master is asked.
+        For a missing stream, `page` is the error.
         """
         # A page that was requested in an earlier session says nothing about this one.
         if self._end_checked or not self._pager.is_fresh:
             return  # noqa: ASYNC910 - as above
-        ahead = await self._ask_master() if self._position.may_be_ahead(page) else None
+        ahead = await self._ask_master(after_election=False) if self._position.may_be_ahead(page) else None
+        if ahead is not None and self._engine.requests.may_elect:
+            ahead = await self._ask_master(after_election=True)
         if ahead is not None:
             error = CheckpointBeyondEnd(self._name, *ahead)
             if self._on_ahead == "raise":
@@ -333,13 +337,17 @@ class CatchUpSubscription(SingleSubscription[E]):
             self._queue.append(AheadOfServer(*ahead))
         self._end_checked = True
 
-    async def _ask_master(self) -> tuple[Any, Any] | None:
+    async def _ask_master(self, *, after_election: bool) -> tuple[Any, Any] | None:
         """Return our checkpoint and the master's last one, if ours is beyond it."""
+        requests, probe = self._engine.requests, self._position.probe()
         try:
-            page = await self._engine.requests.call(self._position.probe(), self._credentials, deadline=inf)
+            if after_election:
+                page = await requests.ask_leader(probe, self._stream or ALL, self._credentials, requests.deadline())
+            else:
+                page = await requests.call(probe, self._credentials, deadline=inf)
         except StreamNotFound as error:
             return self._position.ahead_of(error)  # noqa: ASYNC910 - the call has waited
-        except (ServerError, ConnectionLost, FrameTooLarge):
+        except (ServerError, ConnectionLost, FrameTooLarge, OperationTimedOut):
             # There is no master, or it does not answer.
             return None  # noqa: ASYNC910 - the call has waited
         return self._position.ahead_of(page)

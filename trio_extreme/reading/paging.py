@@ -9,8 +9,9 @@ from typing import Any, TypeAlias
 import trio
 from trio.lowlevel import cancel_shielded_checkpoint
 
+from trio_extreme.engine.failures import Interrupted
 from trio_extreme.engine.filter_support import FilterSupport
-from trio_extreme.engine.pending import Interrupted, PendingRequest
+from trio_extreme.engine.pending import PendingRequest
 from trio_extreme.engine.requests import RequestManager
 from trio_extreme.errors import ConnectionLost, FrameTooLarge, StreamNotFound, Unsupported
 from trio_extreme.model.values import MAX_READ, Credentials, Position

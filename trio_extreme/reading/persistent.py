@@ -11,8 +11,8 @@ import trio
 from trio.lowlevel import checkpoint, checkpoint_if_cancelled, current_task
 
 from trio_extreme.engine.engine import Engine
+from trio_extreme.engine.failures import copy_error
 from trio_extreme.engine.mailbox import MAX_TAKE
-from trio_extreme.engine.pending import copy_error
 from trio_extreme.errors import InvalidArgument, ProtocolError, StreamDeleted, TrioExtremeError
 from trio_extreme.model.events import PersistentEvent
 from trio_extreme.model.groups import NakAction

@@ -12,8 +12,8 @@ from typing import Generic, Self, TypeVar
 import trio
 
 from trio_extreme.engine.engine import Engine
+from trio_extreme.engine.failures import copy_error
 from trio_extreme.engine.mailbox import Inbox
-from trio_extreme.engine.pending import copy_error
 from trio_extreme.errors import ConnectFailed, ConnectionClosed, DropReason, SubscriptionDropped, TrioExtremeError
 from trio_extreme.model.events import Event
 from trio_extreme.model.notices import CaughtUp, FellBehind, Notice, Reconnected, SubscriptionStatistics

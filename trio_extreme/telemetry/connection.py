@@ -12,10 +12,11 @@ from opentelemetry.trace import SpanKind, TracerProvider
 
 from trio_extreme.client.connection import Connection
 from trio_extreme.listeners.handlers import check_awaitable
+from trio_extreme.model.appends import NewAppend
 from trio_extreme.model.events import Event, NewEvent
 from trio_extreme.model.metadata import SETTINGS
 from trio_extreme.model.values import ALL, ANY, Credentials, WriteResult
-from trio_extreme.operations.validation import check_events
+from trio_extreme.operations.validation import check_appends, check_events
 from trio_extreme.telemetry.consuming import TRACED_SUBSCRIPTIONS
 from trio_extreme.telemetry.propagation import with_context
 from trio_extreme.telemetry.requesting import TRACED_REQUESTERS
@@ -78,6 +79,24 @@ class TracedConnection(Connection):
                 stream, batch, expected=expected, require_master=require_master, credentials=credentials
             )
 
+    async def append_many(
+        self,
+        appends: Iterable[NewAppend],
+        *,
+        require_master: bool | None = None,
+        credentials: Credentials | None = None,
+    ) -> list[WriteResult]:
+        """Append as `Connection` does, in one span, whose context is added to the metadata of all events."""
+        checked = check_appends(appends)
+        with self.spans.request(APPEND, None, credentials, SpanKind.PRODUCER) as span:
+            context = span.get_span_context()
+            traced = [
+                NewAppend(stream, [with_context(event, context) for event in check_events(events)], expected)
+                for stream, events, expected in checked
+            ]
+            return await super().append_many(traced, require_master=require_master, credentials=credentials)
+
+    keeps_order = _traced("keeps_order", Connection.keeps_order)
     execute = _traced("execute", Connection.execute)
     ping = _traced("ping", Connection.ping)
     scavenge = _traced("scavenge", Connection.scavenge)

@@ -1,0 +1,136 @@
+"""`append_many` stores appends in their order, and says exactly what became of each after a failure."""
+
+import pytest
+import trio
+
+from tests.support.helpers import assert_nothing_left
+from tests.support.link import open_link
+from trio_extreme import (
+    AppendsFailed,
+    Credentials,
+    InvalidArgument,
+    NewAppend,
+    NewEvent,
+    ReadOnly,
+    WrongExpectedVersion,
+    open_connection,
+)
+from trio_extreme.embedded import User, open_cluster, open_node
+
+JANE = Credentials("jane", "x")
+ROUND_TRIP = 0.1
+
+
+@pytest.fixture(params=["23.10", "26.1"])
+def version(request):
+    return request.param
+
+
+@pytest.fixture
+async def node(version, autojump_clock):
+    async with open_node(port=None, version=version, users={"jane": User("x")}) as opened:
+        yield opened
+
+
+@pytest.fixture
+async def conn(node):
+    async with (
+        open_link(node.connect, round_trip=ROUND_TRIP) as link,
+        open_connection(node.settings, connect=link.connect) as opened,
+    ):
+        yield opened
+        assert_nothing_left(opened)
+
+
+def interleaved(count, streams=7):
+    return [NewAppend(f"s-{n % streams}", NewEvent(str(n)), expected=n // streams - 1) for n in range(count)]
+
+
+async def stored(conn):
+    return [int(event.type) async for event in conn.read_all() if event.stream.startswith("s-")]
+
+
+async def test_appends_are_stored_in_order_in_few_round_trips(conn):
+    began = trio.current_time()
+    results = await conn.append_many(iter(interleaved(700)))
+    assert trio.current_time() - began < 6 * ROUND_TRIP
+    assert [result.last for result in results] == [n // 7 for n in range(700)]
+    assert await stored(conn) == list(range(700))
+
+
+async def test_order_holds_for_a_user_whose_appends_the_server_would_reorder(conn):
+    await conn.append_many(interleaved(40), credentials=JANE)
+    assert await stored(conn) == list(range(40))
+
+
+async def test_no_appends(conn):
+    assert await conn.append_many([]) == []
+
+
+@pytest.mark.parametrize("user", [None, JANE])
+@pytest.mark.parametrize("index", [0, 5])
+async def test_refusal_stops_it(conn, user, index):
+    appends = interleaved(2000, streams=2000)
+    appends[index] = appends[index]._replace(expected=3)
+    with pytest.raises(AppendsFailed) as info:
+        await conn.append_many(appends, credentials=user)
+    failed = info.value
+    assert isinstance(failed.error, WrongExpectedVersion)
+    assert (failed.not_written[0], failed.not_written[-1], failed.in_doubt) == (index, 1999, [])
+    assert await stored(conn) == list(failed.written)
+
+
+@pytest.mark.parametrize("seconds", [0.22, 0.32, 0.42])
+async def test_lost_connection_stops_it(node, conn, nursery, seconds):
+    async def cut():
+        await trio.sleep(seconds)
+        node.faults.kill_connections()
+
+    await conn.keeps_order()
+    nursery.start_soon(cut)
+    with pytest.raises(AppendsFailed) as info:
+        await conn.append_many(interleaved(2000))
+    failed, found = info.value, await stored(conn)
+    assert sorted([*failed.written, *failed.in_doubt, *failed.not_written]) == list(range(2000))
+    assert found == list(range(len(found)))
+    assert set(failed.written) <= set(found) <= {*failed.written, *failed.in_doubt}
+    assert failed.in_doubt
+
+
+async def test_it_waits_for_an_earlier_change_of_a_stream(conn):
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(conn.append_many, [NewAppend(f"s-{n}", NewEvent(str(n))) for n in range(20)])
+        for _ in range(5):
+            nursery.start_soon(lambda: conn.append("s-10", [], credentials=JANE))
+            await trio.sleep(0.7 * ROUND_TRIP)
+    assert await stored(conn) == list(range(20))
+
+
+async def test_it_finds_the_leader(version, autojump_clock):
+    async with open_cluster(port=None, version=version) as cluster:
+        await cluster.wait_for_master()
+        async with open_connection(cluster.replicas[0].settings, connect=cluster.connect) as conn:
+            await conn.append_many(interleaved(50))
+            assert await stored(conn) == list(range(50))
+
+
+async def test_cancelling_leaves_nothing(conn):
+    with trio.move_on_after(2.7 * ROUND_TRIP) as scope:
+        await conn.append_many(interleaved(2000))
+    assert scope.cancelled_caught
+    await trio.sleep(1)
+    found = await stored(conn)
+    assert found == list(range(len(found)))
+
+
+@pytest.mark.parametrize("wrong", [("s", NewEvent("E")), NewAppend("", NewEvent("E")), NewAppend("s", "E")])
+async def test_wrong_argument_is_refused_before_anything_is_sent(conn, wrong):
+    with pytest.raises(InvalidArgument):
+        await conn.append_many([*interleaved(3), wrong])
+    assert await stored(conn) == []
+
+
+async def test_read_only_connection_refuses_it(node):
+    async with open_connection(node.settings.replace(read_only=True), connect=node.connect) as conn:
+        with pytest.raises(ReadOnly):
+            await conn.append_many(interleaved(3))

@@ -1,0 +1,59 @@
+"""Finds out, once for each session and user, whether the server carries out appends in the order they were sent."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+import trio
+
+from trio_extreme.engine.session import CurrentSession
+from trio_extreme.errors import TrioExtremeError
+from trio_extreme.operations.base import RetryLater
+from trio_extreme.operations.checks import CheckOrder
+from trio_extreme.wire.framing import decode_credentials
+
+MAX_USERS = 1024
+"""How many users' results are kept."""
+
+
+class WriteOrder:
+    """The results of one session. `on_kept` is called when it turns out that the order of a user is kept."""
+
+    def __init__(self, current: CurrentSession, attempt_timeout: float, on_kept: Callable[[], None]) -> None:
+        self._current = current
+        self._attempt_timeout = attempt_timeout
+        self._on_kept = on_kept
+        # False also while the server is being asked.
+        self._is_kept: dict[bytes, bool] = {}
+
+    def is_known_kept(self, credentials: bytes) -> bool:
+        """Return whether the order is known to be kept. The first call for a user asks the server."""
+        if self._current.is_grpc:
+            return True
+        if credentials in self._is_kept:
+            return self._is_kept[credentials]
+        if self._current.session is not None:
+            self.note(credentials, is_kept=False)
+            self._current.begin(self._ask, credentials)
+        return False
+
+    def note(self, credentials: bytes, *, is_kept: bool) -> None:
+        if len(self._is_kept) >= MAX_USERS:
+            self._is_kept.clear()
+        self._is_kept[credentials] = is_kept
+
+    async def _ask(self, credentials: bytes) -> None:  # noqa: ASYNC910 - a task that nobody waits for
+        login = decode_credentials(credentials, tokens=True)[0].login if credentials else ""
+        try:
+            with trio.fail_after(self._attempt_timeout):
+                session = self._current.session
+                is_kept = session is not None and await session.ask(CheckOrder(login), credentials)
+        except (RetryLater, trio.TooSlowError):
+            # The next append that has to wait asks again.
+            self._is_kept.pop(credentials, None)
+        except TrioExtremeError:
+            pass
+        else:
+            self.note(credentials, is_kept=is_kept)
+            if is_kept:
+                self._on_kept()
