@@ -15,12 +15,13 @@ from trio_extreme import (
     ALL,
     CheckpointError,
     FileCheckpoints,
+    Filter,
     InvalidArgument,
     MemoryCheckpoints,
     Position,
     SqliteCheckpoints,
 )
-from trio_extreme.listeners.checkpoints import BEFORE_FIRST, from_text, run_inline, to_text
+from trio_extreme.listeners.checkpoints import BEFORE_FIRST, filter_mark, from_text, run_inline, to_text
 from trio_extreme.testing import check_checkpoints
 
 SETUP = "CREATE TABLE IF NOT EXISTS counts (what TEXT PRIMARY KEY, many INTEGER NOT NULL)"
@@ -44,8 +45,8 @@ async def store_one(store):
 
 async def test_our_stores_pass_the_check(path):
     await check_checkpoints(MemoryCheckpoints, lasting=False)
-    await check_checkpoints(partial(FileCheckpoints, path.with_suffix(".json")))
-    await check_checkpoints(partial(SqliteCheckpoints, path))
+    await check_checkpoints(partial(FileCheckpoints, path.with_suffix(".json")), replicas=True)
+    await check_checkpoints(partial(SqliteCheckpoints, path), replicas=True)
 
 
 class FaultyStore(MemoryCheckpoints):
@@ -111,6 +112,12 @@ def test_a_checkpoint_round_trips_through_its_text(checkpoint, stream, text):
     assert from_text(text, stream, "it") == checkpoint
 
 
+def test_the_mark_of_a_filter_is_the_same_in_every_release():
+    assert filter_mark(Filter.by_stream("b", "a")) == filter_mark(Filter.by_stream("a", "b")) == "#0c91622c"
+    assert from_text("C:12/P:10@$all#0c91622c", ALL, "it") == Position(12, 10)
+    assert from_text("41@$all#0c91622c", "$all#0c91622c", "it") == 41
+
+
 @pytest.mark.parametrize("text", ["", "41", "@s", "4 1@s", "-2@s", f"{10**19}@s", f"{2**63}@s", "C:1/P:1@s", "41@$all"])
 def test_a_damaged_text_is_reported(text):
     with pytest.raises(CheckpointError, match=r"checkpoint 'x' is damaged"):
@@ -149,6 +156,16 @@ async def test_a_damaged_file_is_reported_and_not_touched(make, complaint, conte
             with pytest.raises(CheckpointError, match=f"čekpoint.db is damaged, or {complaint}"):
                 await use()
         assert path.read_bytes() == content
+
+
+async def test_a_huge_file_is_not_read_and_a_mistake_is_named_by_its_line(path):
+    path.write_text('{\n "people": "1@people",\n "orders": "2@orders",\n}')
+    with pytest.raises(CheckpointError, match="in line 3; repair it"):
+        await in_file(path).load("people")
+    with path.open("wb") as file:
+        file.truncate(2**27)
+    with pytest.raises(CheckpointError, match="has more than 67,108,864 bytes, so it is not a file of checkpoints"):
+        await in_file(path).load("people")
 
 
 async def test_an_unusable_path_or_setup_is_reported(tmp_path):

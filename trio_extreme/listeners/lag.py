@@ -100,6 +100,9 @@ class Lag:
         """Return what is left. `is_live` says that the subscription has caught up."""
         handled, lists, subscription, backlog = self._handled, self._lists, self._subscription, self._valid_backlog()
         buffered = None if subscription is None else subscription.statistics().lag
+        if buffered and self._source.filter is not None:
+            # If the server cannot filter, the buffer has other events too.
+            buffered = 0
         counts = []
         if backlog is not None:
             counts.append(backlog.handled_at_end - self._progress.handled)

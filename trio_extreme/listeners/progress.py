@@ -9,7 +9,6 @@ import trio
 
 from trio_extreme.errors import DropReason, SubscriptionDropped
 from trio_extreme.listeners.checkpoints import BEFORE_FIRST, Checkpoints, filter_mark, from_text, split_mark, to_text
-from trio_extreme.listeners.status import ListenerState, ListenerStatus  # noqa: F401 - the package imports them from here
 from trio_extreme.model.filters import Filter
 from trio_extreme.model.values import Position
 

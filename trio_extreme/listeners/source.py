@@ -55,7 +55,7 @@ class Source:
         self.start = start
         #: The checkpoint before the first event of the stream or the log.
         self.beginning: Any = _LOG_START if stream == ALL else BEFORE_FIRST
-        self._filter = filter
+        self.filter = filter
         self._credentials = credentials
         self._options: dict[str, Any] = {
             "on_ahead": on_ahead,
@@ -84,8 +84,8 @@ class Source:
             after = None
         # The connection checks that a stream gets event numbers, and the log positions.
         if self.stream == ALL:
-            return self.conn.subscribe_all(after=after, start=start, filter=self._filter, **self._options)
-        if self._filter is not None:
+            return self.conn.subscribe_all(after=after, start=start, filter=self.filter, **self._options)
+        if self.filter is not None:
             msg = f"filter= chooses events of the log, and {self.stream!r} is a stream: pass ALL as the stream"
             raise InvalidArgument(msg)
         return self.conn.subscribe(self.stream, after=after, start=start, **self._options)
@@ -159,7 +159,7 @@ class Source:
         head = await self.conn.head(credentials=self._credentials)
         first, events, read, end = None, 0, 0, after
         async for event in self.conn.read_all(
-            start=after, count=_COUNTED_AT_ONCE, filter=self._filter, credentials=self._credentials
+            start=after, count=_COUNTED_AT_ONCE, filter=self.filter, credentials=self._credentials
         ):
             read += 1
             if event.position > after:
@@ -190,7 +190,7 @@ class Source:
             before = Position(position.commit, position.prepare, inclusive=True)
             exists = await self._next_position(before, None) is not None
         # A replica that has the position has everything before it too.
-        event = await self._next_position(handled, self._filter) if exists else None
+        event = await self._next_position(handled, self.filter) if exists else None
         return exists and (event is None or event > position)
 
     async def _next_position(self, after: Position, filter: Filter | None) -> Position | None:

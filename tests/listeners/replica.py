@@ -1,0 +1,84 @@
+"""A replica in a process of its own: `python -m tests.listeners.replica URL DATABASE`."""
+
+import argparse
+import os
+import signal
+import time
+
+import trio
+
+from trio_extreme import (
+    FileCheckpoints,
+    Listener,
+    PostgresCheckpoints,
+    Settings,
+    Skip,
+    SqliteCheckpoints,
+    open_connection,
+)
+
+SETUP = "CREATE TABLE IF NOT EXISTS seen (number INTEGER, pid INTEGER)"
+INSERT = "INSERT INTO seen VALUES (%s, %s)"
+
+
+def freeze():
+    os.kill(os.getpid(), signal.SIGSTOP)
+    # In a thread, the signal may take a moment.
+    time.sleep(0.1)
+
+
+def freeze_in_copy(connection):
+    with connection.cursor().copy("COPY seen FROM STDIN"):
+        freeze()
+
+
+def freeze_in_pipeline(connection):
+    def rows():
+        yield from [[-1, 0]] * 1000
+        freeze()
+
+    with connection.cursor() as cursor:
+        cursor.executemany(INSERT, rows())
+
+
+HALTS = {
+    "transaction": lambda connection: freeze(),
+    "copy": freeze_in_copy,
+    "pipeline": freeze_in_pipeline,
+    "query": lambda connection: connection.execute("SELECT pg_sleep(1000)"),
+}
+
+
+async def main(arguments):
+    halts = [HALTS[arguments.halt]] if arguments.halt else []
+
+    async def handle(given, db=None):
+        if db is not None:
+            insert = INSERT if "://" in arguments.database else INSERT.replace("%s", "?")
+            await db.executemany(insert, [[event.number, os.getpid()] for event in given])
+            # So that faults often hit an open transaction.
+            await trio.sleep(0.01)
+        if halts:
+            await db.run(halts.pop())
+
+    if "://" in arguments.database:
+        store = PostgresCheckpoints(arguments.database, setup=SETUP, timeout=arguments.timeout)
+    elif arguments.database.endswith(".json"):
+        store = FileCheckpoints(arguments.database)
+    else:
+        store = SqliteCheckpoints(arguments.database, setup=SETUP)
+    settings = Settings.from_url(arguments.url).replace(max_reconnect_delay=0.5, opening_timeout=600)
+    async with open_connection(settings) as conn, trio.open_nursery() as nursery:
+        # With Skip, a lost database that is taken for the handler's fault loses an event.
+        listener = Listener(conn, "people", handle, checkpoints=store, standby=True, batch=3, on_error=Skip())
+        await nursery.start(listener.run)
+        print("started", flush=True)
+
+
+if __name__ == "__main__":
+    parser = argparse.ArgumentParser()
+    parser.add_argument("url")
+    parser.add_argument("database", help="a DSN, an SQLite file or a JSON file")
+    parser.add_argument("--timeout", type=float, default=2)
+    parser.add_argument("--halt", choices=HALTS, help="where the first transaction stands still")
+    trio.run(main, parser.parse_args())

@@ -1,0 +1,237 @@
+"""Replicas in processes of their own, which are killed and frozen, like their database and their server."""
+
+import json
+import signal
+import socket
+import subprocess
+import sys
+from collections import Counter
+from contextlib import ExitStack, suppress
+from pathlib import Path
+from random import Random
+
+import pytest
+import trio
+
+from tests.listeners.models import TIMEOUT, PostgresModel, SqliteModel, until
+from tests.sessions.steps import GRPC, TCP
+from tests.support.helpers import new_events
+from tests.support.listening import Seen, listen, running
+from trio_extreme import (
+    ConnectionLost,
+    FileCheckpoints,
+    ListenerState,
+    NewEvent,
+    NotReady,
+    OperationTimedOut,
+    OutcomeUnknown,
+    Settings,
+    SqliteCheckpoints,
+    open_connection,
+)
+from trio_extreme.embedded import open_node
+
+ROOT = Path(__file__).parents[2]
+in_thread = trio.to_thread.run_sync
+
+
+class Program:
+    """A module of Python in a process, with the methods of `Postgres`."""
+
+    def __init__(self, *arguments):
+        self._command = [sys.executable, "-m", *map(str, arguments)]
+        self.start()
+
+    def start(self):
+        self.process = subprocess.Popen(self._command, cwd=ROOT, stdout=subprocess.PIPE)
+
+    async def started(self):
+        """Return its first line."""
+        with trio.fail_after(TIMEOUT):
+            line = await in_thread(self.process.stdout.readline, abandon_on_cancel=True)
+        assert line, "it has ended"
+        return line
+
+    def kill(self):
+        self._end(signal.SIGKILL)
+
+    def stop(self):
+        self._end(signal.SIGTERM)
+
+    def freeze(self):
+        self.process.send_signal(signal.SIGSTOP)
+
+    def thaw(self):
+        self.process.send_signal(signal.SIGCONT)
+
+    def is_frozen(self):
+        return Path(f"/proc/{self.process.pid}/stat").read_text().rpartition(")")[2].split()[0] == "T"
+
+    def _end(self, number):
+        self.process.send_signal(number)
+        self.process.wait(TIMEOUT)
+        self.process.stdout.close()
+
+
+@pytest.fixture
+def start():
+    """A function that starts a program, which is killed after the test."""
+    with ExitStack() as stack:
+
+        def start_program(*arguments):
+            program = Program(*arguments)
+            stack.callback(program.kill)
+            return program
+
+        yield start_program
+
+
+@pytest.fixture
+async def node():
+    async with open_node(version=TCP) as opened:
+        yield opened
+
+
+def url_of(port, version=TCP):
+    address = f"admin:changeit@127.0.0.1:{port}"
+    return f"eventstore://{address}" if version == TCP else f"kurrentdb://{address}?tls=false"
+
+
+@pytest.mark.parametrize("make", [SqliteCheckpoints, pytest.param(FileCheckpoints, marks=pytest.mark.long)])
+async def test_the_lock_of_a_file_ends_with_its_process(conn, node, start, tmp_path, make):
+    path = tmp_path / ("model.db" if make is SqliteCheckpoints else "model.json")
+    holder = start("tests.listeners.replica", url_of(node.port), path)
+    await holder.started()
+    seen = Seen()
+    waiting = listen(conn, seen, checkpoints=make(path), standby=True)
+    async with running(waiting):
+        await waiting.reached(await conn.append("people", new_events(2)))
+        assert (waiting.status.state, seen.checkpoints) == (ListenerState.WAITING, [])
+        holder.kill()
+        await waiting.reached(await conn.append("people", new_events(1)))
+    assert seen.checkpoints == [2]
+    if make is SqliteCheckpoints:
+        assert SqliteModel(path).rows() == [0, 1]
+
+
+def replica_here(conn, model, timeout):
+    async def handle(event, db):
+        await db.execute("INSERT INTO seen VALUES (%s, 0)", [event.number])
+
+    return listen(conn, handle, checkpoints=model.store(timeout=timeout), standby=True)
+
+
+@pytest.mark.postgres
+async def test_a_replica_takes_over_from_one_that_is_killed_in_a_long_query(conn, node, start, dsn):
+    model = PostgresModel(dsn)
+    holder = start("tests.listeners.replica", url_of(node.port), dsn, "--halt=query", "--timeout=1000")
+    await holder.started()
+    waiting = replica_here(conn, model, 1000)
+    async with running(waiting):
+        written = await conn.append("people", new_events(1))
+        await until(lambda: model.query("SELECT FROM pg_stat_activity WHERE wait_event = 'PgSleep'"))
+        holder.kill()
+        with trio.fail_after(10):
+            await waiting.reached(written)
+    assert model.query("SELECT * FROM seen") == [(0, 0)]
+
+
+@pytest.mark.postgres
+@pytest.mark.parametrize("place", ["idle", "transaction", "pipeline", "copy"])
+async def test_a_replica_takes_over_from_a_frozen_one_which_then_commits_nothing(conn, node, start, dsn, place):
+    model = PostgresModel(dsn)
+    holder = start("tests.listeners.replica", url_of(node.port), dsn, *([] if place == "idle" else ["--halt", place]))
+    await holder.started()
+    if place == "idle":
+        holder.freeze()
+    written = await conn.append("people", new_events(1))
+    await until(holder.is_frozen)
+    waiting = replica_here(conn, model, 2)
+    async with running(waiting):
+        with trio.fail_after(20):
+            await waiting.reached(written)
+        holder.thaw()
+        # It has noticed its loss when it is connected again.
+        await until(
+            lambda: len(model.query("SELECT FROM pg_stat_activity WHERE application_name = 'trio_extreme'")) > 1
+        )
+    await conn.append("people", new_events(1))
+    await until(lambda: len(model.rows()) > 1)
+    assert model.query("SELECT * FROM seen ORDER BY number") == [(0, 0), (1, holder.process.pid)]
+
+
+class Writer:
+    """Appends one event after another, each exactly once, whatever happens to the server."""
+
+    def __init__(self):
+        self.written = 0
+        self.should_end = False
+
+    async def run(self, conn):
+        while not self.should_end:
+            event, expected = NewEvent("Happened"), self.written - 1
+            while self.written == expected + 1:
+                with suppress(ConnectionLost, NotReady, OperationTimedOut, OutcomeUnknown):
+                    await conn.append("people", event, expected=expected)
+                    self.written += 1
+                await trio.sleep(0.01)
+
+
+def choose_faults(random, count):
+    """Return targets and faults. Each round has every pair once, and begins with every target and every fault."""
+    faults = []
+    while len(faults) < count:
+        first = [("replica", "kill"), ("replica", "freeze"), ("database", "kill"), ("database", "stop")]
+        first.append(("server", "kill"))
+        later = [("replica", "stop"), ("database", "freeze"), ("server", "freeze"), ("server", "stop")]
+        faults += random.sample(first, len(first)) + random.sample(later, len(later))
+    return faults[:count]
+
+
+async def suffer(victim, fault, random):
+    await in_thread(getattr(victim, fault))
+    # A freeze is shorter or longer than the replicas' timeout.
+    await trio.sleep(random.uniform(0, 4 if fault == "freeze" else 0.5))
+    await in_thread(victim.thaw if fault == "freeze" else victim.start)
+
+
+@pytest.mark.postgres
+@pytest.mark.parametrize(
+    ("version", "count"), [(GRPC, 5), *(pytest.param(each, 100, marks=pytest.mark.long) for each in (TCP, GRPC))]
+)
+async def test_every_event_counts_once_through_kills_freezes_and_restarts(
+    start, postgres, dsn, tmp_path, *, version, count
+):
+    random, model, writer = Random(f"{version} {count}"), PostgresModel(dsn), Writer()
+    with socket.create_server(("127.0.0.1", 0)) as free, socket.create_server(("127.0.0.1", 0)) as free_too:
+        port, http_port = free.getsockname()[1], free_too.getsockname()[1]
+    options = ["--as", version, "--port", port, "--http-port", http_port, "--persist", tmp_path / "events.db", "--json"]
+    server = start("trio_extreme", "serve", *options)
+    assert json.loads(await server.started())["http_port"] == http_port
+    url = url_of(port if version == TCP else http_port, version)
+    replicas = [start("tests.listeners.replica", url, dsn) for _ in range(2)]
+    for replica in replicas:
+        await replica.started()
+
+    async def working_replica():
+        """Wait until an event is handled that is not written yet, and return the replica that did it."""
+        sql = f"SELECT pid FROM seen WHERE number = {writer.written + 1}"  # noqa: S608 - a number
+        await until(lambda: model.query(sql), 0.1)
+        return next(replica for replica in replicas if (replica.process.pid,) in model.query(sql))
+
+    settings = Settings.from_url(url).replace(max_reconnect_delay=0.5)
+    async with open_connection(settings) as conn, trio.open_nursery() as nursery:
+        nursery.start_soon(writer.run, conn)
+        working = await working_replica()
+        for target, fault in choose_faults(random, count):
+            await suffer({"replica": working, "database": postgres, "server": server}[target], fault, random)
+            # Otherwise the next fault hits them while they recover.
+            if random.random() < 0.7:
+                working = await working_replica()
+            assert [replica.process.poll() for replica in replicas] == [None, None]
+        await working_replica()
+        writer.should_end = True
+    checkpoint = [(f"{writer.written - 1}@people",)]
+    await until(lambda: model.query("SELECT checkpoint FROM trio_extreme_checkpoints") == checkpoint, 0.1)
+    assert Counter(model.rows()) == Counter(range(writer.written))
+    assert len(model.query("SELECT DISTINCT pid FROM seen")) > 1

@@ -1,0 +1,150 @@
+"""A PostgreSQL server of our own, in a temporary folder on loopback, which tests can freeze, kill and restart."""
+
+import os
+import shutil
+import signal
+import socket
+import subprocess
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from tempfile import TemporaryDirectory
+
+import psycopg
+import pytest
+
+PASSWORD = "s3cret-of-the-tests"
+TIMEOUT = 60
+
+
+def find_programs():
+    """Return the folder of PostgreSQL's programs, which Debian keeps out of the PATH."""
+    on_path = shutil.which("initdb")
+    found = sorted(Path("/usr/lib/postgresql").glob("*/bin/initdb")) if on_path is None else [Path(on_path).resolve()]
+    if not found:
+        raise RuntimeError("these tests need PostgreSQL's programs: apt-get install postgresql")
+    return found[-1].parent
+
+
+class Postgres:
+    """A server process. Its methods block."""
+
+    def __init__(self, folder):
+        self._folder = folder
+        self._programs = find_programs()
+        self._process = None
+        # PostgreSQL refuses to run as root.
+        self._as_user = {"user": 65534, "group": 65534, "extra_groups": []} if os.geteuid() == 0 else {}
+        with socket.create_server(("127.0.0.1", 0)) as free:
+            self.port = free.getsockname()[1]
+
+    def initialise(self):
+        (self._folder / "password").write_text(PASSWORD)
+        if self._as_user:
+            for path in (self._folder, self._folder / "password"):
+                os.chown(path, self._as_user["user"], self._as_user["group"])
+        options = ["--username=tester", "--pwfile=password", "--auth=password", "--encoding=UTF8", "--no-locale"]
+        command = [self._programs / "initdb", "--no-sync", *options, "data"]
+        subprocess.run(command, cwd=self._folder, check=True, stdout=subprocess.DEVNULL, **self._as_user)
+
+    @property
+    def dsn(self) -> str:
+        return f"postgresql://tester:{PASSWORD}@127.0.0.1:{self.port}/postgres"
+
+    def clear(self):
+        """End all sessions and drop all tables. A new database would be hundreds of files to write and remove."""
+        others = "FROM pg_stat_activity WHERE backend_type = 'client backend' AND pid <> pg_backend_pid()"
+        query(self.dsn, f"SELECT pg_terminate_backend(pid, 10000) {others}")
+        schemas = "SELECT nspname FROM pg_namespace WHERE nspname !~ '^(pg_|information_schema)'"
+        drops = [f"DROP SCHEMA {name} CASCADE;" for (name,) in query(self.dsn, schemas)]
+        query(self.dsn, "".join(drops) + "CREATE SCHEMA public; GRANT USAGE ON SCHEMA public TO PUBLIC")
+
+    def start(self, *, fsync=False):
+        """Start the server unless it runs, and wait until it answers. Only a power cut would need `fsync`."""
+        settings = {"port": self.port, "listen_addresses": "127.0.0.1", "unix_socket_directories": "", "fsync": fsync}
+        # The other kind of shared memory outlasts a killed server.
+        settings["dynamic_shared_memory_type"] = "mmap"
+        command = [self._programs / "postgres", "-D", "data", *(f"--{key}={value}" for key, value in settings.items())]
+        deadline = time.monotonic() + TIMEOUT
+        while True:
+            # It refuses to start while processes of a killed server are still ending.
+            if self._process is None or self._process.poll() is not None:
+                with (self._folder / "log").open("a") as log:
+                    self._process = subprocess.Popen(command, cwd=self._folder, stdout=log, stderr=log, **self._as_user)
+            time.sleep(0.05)
+            with suppress(psycopg.OperationalError), psycopg.connect(self.dsn):
+                return
+            assert time.monotonic() < deadline, (self._folder / "log").read_text()[-2000:]
+
+    def stop(self):
+        """Shut down as for an upgrade: all sessions are ended."""
+        if self._process is not None and self._process.poll() is None:
+            self.thaw()
+            self._process.send_signal(signal.SIGINT)
+            self._process.wait(TIMEOUT)
+
+    def kill(self):
+        self.freeze()
+        self._signal_all(signal.SIGKILL)
+        self._process.wait(TIMEOUT)
+
+    def freeze(self):
+        # First, so that it starts no process that the list would miss.
+        self._process.send_signal(signal.SIGSTOP)
+        os.waitid(os.P_PID, self._process.pid, os.WSTOPPED | os.WNOWAIT)
+        self._signal_all(signal.SIGSTOP)
+
+    def thaw(self):
+        self._signal_all(signal.SIGCONT)
+
+    def _signal_all(self, number):
+        if self._process.poll() is not None:
+            return
+        # Each process of the server is in a group of its own.
+        for pid in [*children_of(self._process.pid), self._process.pid]:
+            with suppress(ProcessLookupError):
+                os.kill(pid, number)
+
+
+def children_of(parent):
+    for path in Path("/proc").glob("[0-9]*"):
+        with suppress(OSError):
+            if int((path / "stat").read_text().rpartition(")")[2].split()[1]) == parent:
+                yield int(path.name)
+
+
+@contextmanager
+def running_postgres(*, fsync: bool = False) -> Iterator[Postgres]:
+    # Not pytest's folder, which another user cannot enter.
+    with TemporaryDirectory(prefix="postgres-") as folder:
+        server = Postgres(Path(folder))
+        server.initialise()
+        try:
+            server.start(fsync=fsync)
+            yield server
+        finally:
+            server.stop()
+
+
+def query(dsn, sql, parameters=None):
+    """Run a statement on a connection of its own. Return its rows, if it has any."""
+    with psycopg.connect(dsn, autocommit=True) as connection:
+        cursor = connection.execute(sql, parameters)
+        return None if cursor.description is None else cursor.fetchall()
+
+
+@pytest.fixture(scope="session")
+def postgres():
+    """The server."""
+    with running_postgres() as server:
+        yield server
+
+
+@pytest.fixture
+def dsn(postgres):
+    """The address of an empty database. The server runs again after the test, whatever the test did to it."""
+    yield postgres.dsn
+    postgres.thaw()
+    postgres.start()
+    postgres.clear()
