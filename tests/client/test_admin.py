@@ -2,8 +2,9 @@
 
 import ssl
 from functools import partial
-from itertools import count
+from itertools import count, product
 from unittest.mock import AsyncMock
+from uuid import uuid4
 
 import pytest
 import trio
@@ -170,7 +171,7 @@ async def test_the_web_interface_may_have_a_host_of_its_own(node):
 
 @pytest.mark.parametrize("address", [{"grpc": True}, {"nodes": "https://localhost", "gossip_tls": False}])
 async def test_https_negotiates_http_1(address, nursery):
-    """The scheme of a seed takes precedence over `gossip_tls`, and gRPC concerns only `open_connection`."""
+    """The scheme of a seed takes precedence over `gossip_tls`, and `grpc` without a port names no gRPC address."""
     authority = trustme.CA()
     client_tls, server_tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     authority.configure_trust(client_tls)
@@ -343,6 +344,7 @@ async def test_a_replica_forwards_changes_to_the_master(version, autojump_clock)
 # --- cancelling
 
 
+QUERY = "fromStream('s').when({})"
 ACTIONS = {
     "users": lambda admin: admin.users(),
     "user": lambda admin: admin.user("jane"),
@@ -359,15 +361,30 @@ ACTIONS = {
     "enable_projection": lambda admin: admin.enable_projection("$streams"),
     "disable_projection": lambda admin: admin.disable_projection("$streams"),
     "reset_projection": lambda admin: admin.reset_projection("$streams"),
+    "projection_result": lambda admin: admin.projection_result("$streams"),
+    "abort_projection": lambda admin: admin.abort_projection("$streams"),
+    "create_projection": lambda admin: admin.create_projection(str(uuid4()), QUERY),
+    "update_projection": lambda admin: admin.update_projection("mine", QUERY),
+    "ensure_projection": lambda admin: admin.ensure_projection("mine", f"{QUERY} // {uuid4()}", reset=True),
+    "delete_projection": lambda admin: admin.delete_projection("mine"),
     "groups": lambda admin: admin.groups(),
     "group": lambda admin: admin.group("jobs", "work"),
     "replay_parked": lambda admin: admin.replay_parked("jobs", "work", stop_at=1),
 }
 
 
-@pytest.mark.parametrize("name", ACTIONS)
-@pytest.mark.parametrize("of_all", [False, pytest.param(True, marks=pytest.mark.long)], ids=["own", "all"])
-async def test_cancelled_at_each_step(name, of_all, autojump_clock):
+DEPLOYING = [f"{verb}_projection" for verb in ("create", "update", "ensure", "delete")]
+"""These make several calls, each of which the others cover."""
+
+
+def usual_cases():
+    for name, grpc, of_all in product(ACTIONS, (False, True), (False, True)):
+        is_usual = not of_all and name not in DEPLOYING and (not grpc or name in ("create_user", "projection_state"))
+        yield pytest.param(name, grpc, of_all, marks=() if is_usual else pytest.mark.long)
+
+
+@pytest.mark.parametrize(("name", "grpc", "of_all"), list(usual_cases()))
+async def test_cancelled_at_each_step(name, grpc, of_all, autojump_clock):
     """Nothing stays open, and the next call is answered."""
     streams = []
     async with open_node(port=None, version="20.10", projections=True) as node:
@@ -378,8 +395,10 @@ async def test_cancelled_at_each_step(name, of_all, autojump_clock):
             streams.append(await node.connect(host, port))
             return streams[-1]
 
-        async with open_admin(node.settings, connect=connect) as admin:
+        async with open_admin(node.connection_string if grpc else node.settings, connect=connect) as admin:
             for step in count(1):
+                if name in DEPLOYING:
+                    await admin.ensure_projection("mine", QUERY)
                 accounts = node._service.accounts
                 accounts.create("jane", "Jane", ("staff",), "secret")
                 with cancelled_at(step, of_all=of_all) as instrument:

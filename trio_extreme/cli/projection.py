@@ -1,7 +1,8 @@
-"""`trio-extreme projection`: show the projections of a server, stop, start and reset them."""
+"""`trio-extreme projection`: deploy the projections of a server, show them, stop, start and reset them."""
 
 from __future__ import annotations
 
+import codecs
 from dataclasses import asdict
 
 import click
@@ -21,14 +22,43 @@ _STATE_EPILOG = f"""\
 Keys of the JSON line: name, partition, state (null if it has none, like the standard
 projections).
 {WEB_EPILOG}"""
-_EPILOG = f"""\
-Keys of the JSON line: name, result ("enabled", "disabled" or "reset").
+_RESULT_EPILOG = f"""\
+Keys of the JSON line: name, partition, result (null if it has none).
 {WEB_EPILOG}"""
+_EPILOG = f"""\
+Keys of the JSON line: name, result (what was done, such as "enabled").
+{WEB_EPILOG}"""
+_MAX_QUERY = 4 * 1024 * 1024
 
 
-@click.group("projection", short_help="Show, stop, start and reset projections.")
+def _read_query(_context: click.Context, _parameter: click.Parameter, path: str) -> str:
+    """Return the text of a file, as any editor or shell may have saved it."""
+    try:
+        with click.open_file(path, "rb") as file:
+            data: bytes = file.read(_MAX_QUERY + 1)
+    except OSError as error:
+        raise click.BadParameter(f"{path!r}: {error.strerror}") from None
+    if len(data) > _MAX_QUERY:
+        raise click.BadParameter(f"it has more than {_MAX_QUERY >> 20} MiB, which is too much for a query")
+    # Windows PowerShell writes UTF-16.
+    encoding = "utf-16" if data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)) else "utf-8-sig"
+    try:
+        query = data.decode(encoding).replace("\r\n", "\n")
+    except UnicodeDecodeError as error:
+        raise click.BadParameter(f"byte {error.start} is not valid; save the file as UTF-8") from None
+    if not query.strip():
+        raise click.BadParameter("it is empty; it must hold a query in JavaScript")
+    return query
+
+
+_query_argument = click.argument("query", metavar="FILE", type=click.Path(allow_dash=True), callback=_read_query)
+_EMIT = "Allow the query to call emit and linkTo."
+_TRACK = "Note the emitted streams, so that `delete` can delete them. Needs --emit."
+
+
+@click.group("projection", short_help="Deploy, show, stop and start projections.")
 def projection() -> None:
-    """Show the projections of a server, stop, start and reset them."""
+    """Deploy the projections of a server, show them, stop, start and reset them."""
 
 
 @projection.command("list", short_help="List the projections.", epilog=_LIST_EPILOG)
@@ -55,6 +85,87 @@ async def state(admin: Admin, *, name: str, partition: str) -> None:
     await write_result(keys, dump(found).decode())
 
 
+@projection.command("result", short_help="Show the result of a projection.", epilog=_RESULT_EPILOG)
+@click.argument("name")
+@click.option("--partition", default="", help="Show the result of this partition.", show_default=False)
+@admin_options
+async def show_result(admin: Admin, *, name: str, partition: str) -> None:
+    """Show the result of a projection as JSON: its state after transformBy and filterBy."""
+    found = await admin.projection_result(name, partition=partition)
+    await write_result({"name": name, "partition": partition, "result": found}, dump(found).decode())
+
+
+@projection.command("create", short_help="Create a projection from a file.", epilog=_EPILOG)
+@click.argument("name")
+@_query_argument
+@click.option("--emit", is_flag=True, help=_EMIT)
+@click.option("--track-emitted-streams", "track", is_flag=True, help=_TRACK)
+@admin_options
+async def create(admin: Admin, *, name: str, query: str, emit: bool, track: bool) -> None:
+    """Create a continuous projection from the JavaScript in FILE (- for stdin), and start it.
+
+    It fails with the server's reason if the projection faults within two seconds.
+    """
+    _check_tracking(emit=emit, track=track)
+    await admin.create_projection(name, query, emit=emit, track_emitted_streams=track)
+    await _report(name, "created")
+
+
+@projection.command("update", short_help="Replace the query of a projection.", epilog=_EPILOG)
+@click.argument("name")
+@_query_argument
+@click.option("--emit/--no-emit", default=None, help=f"{_EMIT} By default that stays as it is.", show_default=False)
+@admin_options
+async def update(admin: Admin, *, name: str, query: str, emit: bool | None) -> None:
+    """Replace the query of a projection with the JavaScript in FILE (- for stdin). It keeps its state."""
+    await admin.update_projection(name, query, emit=emit)
+    await _report(name, "updated")
+
+
+@projection.command("ensure", short_help="Create or update a projection, if needed.", epilog=_EPILOG)
+@click.argument("name")
+@_query_argument
+@click.option("--emit", is_flag=True, help=_EMIT)
+@click.option("--track-emitted-streams", "track", is_flag=True, help=_TRACK)
+@click.option("--reset", is_flag=True, help="After an update, restart it from the beginning.")
+@admin_options
+async def ensure(admin: Admin, *, name: str, query: str, emit: bool, track: bool, reset: bool) -> None:
+    """Create a projection from FILE (- for stdin), or update it if the query or --emit differ. For deployments."""
+    _check_tracking(emit=emit, track=track)
+    outcome = await admin.ensure_projection(name, query, emit=emit, track_emitted_streams=track or None, reset=reset)
+    await _report(name, outcome)
+
+
+def _check_tracking(*, emit: bool, track: bool) -> None:
+    if track and not emit:
+        raise click.UsageError("--track-emitted-streams needs --emit.")
+
+
+@projection.command("delete", short_help="Delete a projection.", epilog=_EPILOG)
+@click.argument("name")
+@click.option("--emitted-streams", is_flag=True, help="Delete the streams that it emitted to, if they were tracked.")
+@click.option("--state-stream", is_flag=True, help="Delete the stream of its state.")
+@click.option("--checkpoint-stream", is_flag=True, help="Delete the stream of its checkpoints.")
+@yes_option
+@admin_options
+async def delete(
+    admin: Admin, *, name: str, emitted_streams: bool, state_stream: bool, checkpoint_stream: bool, yes: bool
+) -> None:
+    """Stop a projection of your own and delete it.
+
+    On a terminal it asks for confirmation. Elsewhere it needs --yes.
+    """
+    if not yes:
+        await confirm(f"Delete the projection {name}{' and its emitted streams' if emitted_streams else ''}?")
+    await admin.delete_projection(
+        name,
+        delete_emitted_streams=emitted_streams,
+        delete_state_stream=state_stream,
+        delete_checkpoint_stream=checkpoint_stream,
+    )
+    await _report(name, "deleted")
+
+
 @projection.command("enable", short_help="Start a projection.", epilog=_EPILOG)
 @click.argument("name")
 @admin_options
@@ -71,6 +182,15 @@ async def disable(admin: Admin, *, name: str) -> None:
     """Stop a projection. It keeps its position."""
     await admin.disable_projection(name)
     await _report(name, "disabled")
+
+
+@projection.command("abort", short_help="Stop a projection without a checkpoint.", epilog=_EPILOG)
+@click.argument("name")
+@admin_options
+async def abort(admin: Admin, *, name: str) -> None:
+    """Stop a projection without a checkpoint. When it is enabled, it continues at its last one."""
+    await admin.abort_projection(name)
+    await _report(name, "aborted")
 
 
 @projection.command("reset", short_help="Restart a projection from the beginning.", epilog=_EPILOG)

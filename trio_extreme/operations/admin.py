@@ -9,6 +9,7 @@ import json
 import re
 import warnings
 from collections.abc import Iterable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, field
 from math import inf, isfinite
 from typing import Any, TypeVar
@@ -31,15 +32,18 @@ from trio_extreme.errors import (
 )
 from trio_extreme.model.admin import ProjectionDetails, UserDetails
 from trio_extreme.model.groups import ConsumerStrategy, GroupConsumer, GroupDetails, GroupSummary, PersistentSettings
-from trio_extreme.model.values import END, Credentials, utf8_size
+from trio_extreme.model.values import END, START, Credentials, Position, utf8_size
 
 V = TypeVar("V")
+
+ALL = "$all"
 
 _SHOWN = 200
 """How many characters of a server's text an error shows."""
 _MAX_DIGITS = 19
 _SUCCESS = range(200, 300)
 _TIMED_OUT, _FAILED = 408, 500
+_LOST_BY_PROXY = (502, 504)
 _READY = ("master", "leader", "slave", "follower", "clone", "readonlyreplica")
 _ERRORS: dict[int, type[TrioExtremeError]] = {400: BadRequest, 415: BadRequest, 503: NotReady}
 
@@ -53,8 +57,8 @@ class AdminRequest:
     method: str
     #: The escaped path with its query.
     target: str
-    #: The JSON to send.
-    body: Mapping[str, object] | None = field(default=None, repr=False)
+    #: The JSON or the text to send.
+    body: Mapping[str, object] | str | None = field(default=None, repr=False)
     #: Errors for statuses that have a special meaning here.
     refusals: Mapping[int, ServerError] = field(default_factory=dict)
 
@@ -63,33 +67,51 @@ class AdminRequest:
         """True if it changes something. If no answer comes, the change may have been made."""
         return self.method != "GET"
 
+    @property
+    def encoded_body(self) -> bytes:
+        """The bytes of `body`."""
+        if self.body is None:
+            return b""
+        return (self.body if isinstance(self.body, str) else json.dumps(self.body)).encode()
+
     def read(self, status: int, body: bytes, secrets: tuple[str, ...] = ()) -> Any:
         """Return the JSON of an answer, or None for a change. Raises for a refusal; the caller handles 401 and 403."""
         if status in _SUCCESS:
-            return None if self.changes else _parse_json(self.action, body)
+            return None if self.changes else parse_json(self.action, body)
+        raise self.refusal(status, body.decode("utf-8", "replace"), secrets, str(status))
+
+    def refusal(self, status: int, text: str, secrets: tuple[str, ...], shown_status: str) -> TrioExtremeError:
+        """Return the error for an HTTP status with the server's text."""
         if status in self.refusals:
-            raise self.refusals[status]
-        text = body.decode("utf-8", "replace")
+            return self.refusals[status]
+        members = self.body if isinstance(self.body, Mapping) else {}
         # A server may repeat passwords. The longest first, because one secret may contain another.
-        passwords = [str(value) for name, value in (self.body or {}).items() if "password" in name.lower()]
+        passwords = [str(value) for name, value in members.items() if "password" in name.lower()]
         for secret in sorted(filter(None, (*secrets, *passwords)), key=len, reverse=True):
             text = text.replace(secret, "…").replace(json.dumps(secret)[1:-1], "…")
         text = " ".join("".join(character if character.isprintable() else " " for character in text).split())
         shown = f": {text if len(text) <= _SHOWN else text[:_SHOWN] + '…'}" if text else ""
-        message = f"{self.action}: the server answers {status}{shown}"
+        message = f"{self.action}: the server answers {shown_status}{shown}"
         if status == _TIMED_OUT:
-            raise OutcomeUnknown(message) if self.changes else OperationTimedOut(message)
-        raise _ERRORS.get(status, ServerError)(message)
+            return OutcomeUnknown(message) if self.changes else OperationTimedOut(message)
+        if status in _LOST_BY_PROXY:
+            return OutcomeUnknown(message) if self.changes else NotReady(message)
+        return _ERRORS.get(status, ServerError)(message)
 
-    def redirected(self, location: str) -> NotMaster:
-        """The error for a redirect, with which a node answers what only its master (leader) does."""
-        try:
-            url = urlsplit(location)
-            endpoint = (url.hostname, url.port) if url.hostname and url.port else None
-        except ValueError:
-            endpoint = None
-        where = f", which is at {endpoint[0]}:{endpoint[1]}: connect there" if endpoint else ""
-        return NotMaster(f"{self.action}: only the cluster's master (leader) does this{where}", endpoint)
+
+def redirected(action: str, location: str) -> NotMaster:
+    """Return the error for a redirect, with which a node answers what only its master (leader) does."""
+    try:
+        url = urlsplit(location)
+        endpoint = (url.hostname, url.port) if url.hostname and url.port else None
+    except ValueError:
+        endpoint = None
+    return not_leader(action, endpoint)
+
+
+def not_leader(action: str, endpoint: tuple[str, int] | None) -> NotMaster:
+    where = f", which is at {endpoint[0]}:{endpoint[1]}: connect there" if endpoint else ""
+    return NotMaster(f"{action}: only the cluster's master (leader) does this{where}", endpoint)
 
 
 def escape(argument: str, name: str) -> str:
@@ -106,7 +128,7 @@ def escape(argument: str, name: str) -> str:
 # --- JSON
 
 
-def _parse_json(action: str, body: bytes) -> Any:
+def parse_json(action: str, body: bytes) -> Any:
     """Parse an answer; None if it is empty."""
     try:
         return json.loads(body.decode("utf-8-sig")) if body.strip() else None
@@ -174,9 +196,9 @@ def read_user(document: Any) -> UserDetails:
 # --- projections
 
 
-def about_projection(doing: str, name: str, method: str, page: str = "") -> AdminRequest:
+def about_projection(doing: str, name: str, method: str, page: str = "", query: str | None = None) -> AdminRequest:
     target = f"/projection/{escape('name', name)}{page}"
-    return AdminRequest(f"{doing} projection {name!r}", method, target, refusals={404: ProjectionNotFound(name)})
+    return AdminRequest(f"{doing} projection {name!r}", method, target, query, {404: ProjectionNotFound(name)})
 
 
 def read_projection(document: Any) -> ProjectionDetails:
@@ -211,7 +233,7 @@ def read_version(status: int, body: bytes) -> tuple[int, int] | None:
     """Return a server's version, such as (20, 10), from its page `/info`. None if it does not say."""
     if status not in _SUCCESS:
         return None
-    version = member(_parse_json("asking for the server's version", body), "esVersion", str, "")
+    version = member(parse_json("asking for the server's version", body), "esVersion", str, "")
     match = re.match(r"([0-9]{1,9})\.([0-9]{1,9})", version)
     return match and (int(match[1]), int(match[2]))
 
@@ -220,7 +242,7 @@ def is_ready(status: int, body: bytes) -> bool:
     """Return whether a node's page `/info` says that it serves requests. A node that hides the page may do so."""
     if status not in _SUCCESS:
         return status < _FAILED
-    return member(_parse_json("asking for the node's state", body), "state", str, "").lower() in _READY
+    return member(parse_json("asking for the node's state", body), "state", str, "").lower() in _READY
 
 
 def read_summary(document: Any) -> GroupSummary:
@@ -233,18 +255,21 @@ def read_summary(document: Any) -> GroupSummary:
         consumers=count,
         in_flight=member(document, "totalInFlightMessages", int, 0),
         processed=member(document, "totalItemsProcessed", int, 0),
-        checkpoint=_event_number(document, "lastCheckpointedEventPosition", "lastProcessedEventNumber"),
-        last_known=_event_number(document, "lastKnownEventPosition", "lastKnownEventNumber"),
+        checkpoint=_read_place(document, "lastCheckpointedEventPosition", "lastProcessedEventNumber"),
+        last_known=_read_place(document, "lastKnownEventPosition", "lastKnownEventNumber"),
     )
 
 
-def _event_number(document: Any, name: str, old_name: str) -> int | None:
-    """Return an event number. Newer servers send a text, and 0 under the old name if there is no number."""
-    if name in document:
-        text = member(document, name, str, "")
-        return int(text) if text.isascii() and text.isdigit() and len(text) <= _MAX_DIGITS else None
-    number = member(document, old_name, int, -1)
-    return None if number < 0 else number
+def _read_place(document: Any, name: str, old_name: str) -> Any:
+    """Return an event number, or a position in `$all`. Newer servers send a text, and 0 under the old name for none."""
+    if name not in document:
+        number = member(document, old_name, int, -1)
+        return None if number < 0 else number
+    text = member(document, name, str, "")
+    if member(document, "eventStreamId", str) == ALL:
+        with suppress(InvalidArgument):
+            return Position.parse(text)
+    return int(text) if text.isascii() and text.isdigit() and len(text) <= _MAX_DIGITS else None
 
 
 def read_group(document: Any) -> GroupDetails:
@@ -270,14 +295,23 @@ def _read_consumer(document: Any) -> GroupConsumer:
     )
 
 
+def _read_start(document: Any) -> Any:
+    """Return `start_from`. Newer servers send a text, which is a position for a group on `$all`."""
+    text = member(document, "startPosition", str, "") or str(member(document, "startFrom", int, 0))
+    if text in ("-1", "C:-1/P:-1"):
+        return END
+    if text == "C:0/P:0":
+        return START
+    return Position.parse(text) if text.startswith("C:") else int(text)
+
+
 def _read_settings(document: Any) -> PersistentSettings | None:
-    start = member(document, "startFrom", int, 0)
     try:
         # A warning about milliseconds makes no sense for times that the server reports.
         with warnings.catch_warnings(action="ignore"):
             return PersistentSettings(
                 resolve_link_tos=member(document, "resolveLinktos", bool, default=False),
-                start_from=END if start == -1 else start,
+                start_from=_read_start(document),
                 message_timeout=member(document, "messageTimeoutMilliseconds", int, 0) / 1000,
                 record_statistics=member(document, "extraStatistics", bool, default=False),
                 live_buffer_size=member(document, "liveBufferSize", int, 0),

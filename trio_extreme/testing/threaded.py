@@ -29,6 +29,10 @@ class EventStoreServer:
         """Call a function with the node, in the node's thread: `server.call(lambda node: node.faults.restart())`."""
         return trio.from_thread.run_sync(function, self._node, trio_token=self._token)
 
+    def wait_for_projections(self) -> None:
+        """Wait until the projections have handled everything that is written. See `Node.wait_for_projections`."""
+        trio.from_thread.run(self._node.wait_for_projections, trio_token=self._token)
+
 
 @contextmanager
 def serve_event_store(**options: Any) -> Iterator[EventStoreServer]:

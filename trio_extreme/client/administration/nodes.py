@@ -1,58 +1,78 @@
-"""The nodes that an `Admin` can ask, and in which order."""
+"""The nodes that an `Admin` can ask, in which order, and over which protocols."""
 
 from __future__ import annotations
 
 import socket
-from collections.abc import Iterable
+import ssl
+from importlib.util import find_spec
+from typing import NamedTuple
 
 import trio
 
 from trio_extreme.model.settings import Settings, seeds_of, web_tls_of
 
 
+class Node(NamedTuple):
+    """The settings for each protocol of one node."""
+
+    web: Settings
+    #: None if only the web interface is to be used.
+    grpc: Settings | None
+
+    @property
+    def address(self) -> str:
+        """The address that is tried first."""
+        return (self.grpc or self.web).address
+
+
 class Nodes:
-    """The web endpoints in an address. Each is described by the settings of a single node."""
+    """The nodes in an address."""
 
     def __init__(self, settings: Settings) -> None:
+        self._settings = settings
+        # Whoever names a web interface of its own has a reason, such as a proxy that admits only some methods.
+        names_web = bool(settings.http_host) or settings.http_port not in (settings.port, Settings.http_port)
+        names_port = settings.is_cluster or settings.port != Settings.port
+        self._uses_grpc = settings.grpc and names_port and not names_web and find_spec("hpack") is not None
         self._name = "" if settings.http_host else settings.cluster_dns
         if settings.nodes and not settings.http_host:
-            seeds = seeds_of(settings)
-            self._named = [single_node(settings, seed.host, seed.port, web_tls_of(settings, seed)) for seed in seeds]
+            self._named = [self._node(seed.host, seed.port, web_tls_of(settings, seed)) for seed in seeds_of(settings)]
         else:
-            self._named = [single_node(settings, *settings.web_endpoint, web_tls_of(settings))]
+            self._named = [self._node(*settings.web_endpoint, web_tls_of(settings))]
         #: True if there may be another node to ask.
         self.are_several = len(self._named) > 1 or bool(self._name)
         #: The node that answered the last call. The next call starts there, and does not wait for a dead node again.
         self.preferred = self._named[0]
 
-    def known(self) -> list[Settings]:
-        """Return the nodes to ask first, in order."""
-        return without_repeats([self.preferred, *self._named])
+    def _node(self, host: str, port: int, tls: bool | ssl.SSLContext, name: str = "") -> Node:  # noqa: FBT001 - a setting
+        settings = self._settings
+        name = settings.tls_server_name or name
+        # With `grpc`, the TLS handshake would negotiate HTTP/2.
+        web = settings.replace(
+            host=host, port=port, nodes=(), cluster_dns="", tls=tls, tls_server_name=name, grpc=False
+        )
+        if not self._uses_grpc:
+            return Node(web, None)
+        return Node(web, web.replace(grpc=True) if settings.is_cluster else settings)
 
-    async def resolve(self) -> list[Settings]:
+    def known(self) -> list[Node]:
+        """Return the nodes to ask first, in order."""
+        return list({node.address: node for node in (self.preferred, *self._named)}.values())
+
+    async def resolve(self) -> list[Node]:
         """Return a node for each address of `cluster_dns`.
 
         A connection to the name itself goes to the first address that accepts it, even if that node never answers.
         """
         await trio.lowlevel.checkpoint()
-        name, first = self._name, self._named[0]
+        name, settings = self._name, self._settings
         if not name:
             return []
         try:
-            with trio.fail_after(first.connect_timeout):
+            with trio.fail_after(settings.connect_timeout):
                 found = await trio.socket.getaddrinfo(name, None, type=socket.SOCK_STREAM)
         except (OSError, ValueError, trio.TooSlowError):
             # The attempt to connect to the name has reported this already.
             return []
         hosts = sorted({str(address[0]) for *_, address in found} - {name})
-        return [first.replace(host=host, tls_server_name=first.tls_server_name or name) for host in hosts]
-
-
-def single_node(settings: Settings, host: str, port: int, tls: object) -> Settings:
-    """Return the settings for HTTP/1.1 to one node."""
-    # With `grpc`, the TLS handshake would negotiate HTTP/2.
-    return settings.replace(host=host, port=port, nodes=(), cluster_dns="", tls=tls, grpc=False)
-
-
-def without_repeats(nodes: Iterable[Settings]) -> list[Settings]:
-    return list({node.address: node for node in nodes}.values())
+        return [self._node(host, settings.gossip_port, web_tls_of(settings), name) for host in hosts]

@@ -7,12 +7,15 @@ in a cluster each node first has to say that it is ready.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from typing import TypeVar
+from functools import partial
+from typing import Any, TypeVar
 
 import trio
 
-from trio_extreme.client.administration.nodes import Nodes
-from trio_extreme.client.administration.web import WebCall
+from trio_extreme.client.administration.call import Call, probe_timeout
+from trio_extreme.client.administration.nodes import Node, Nodes
+from trio_extreme.client.administration.operation import Operation
+from trio_extreme.client.administration.routes import Routes
 from trio_extreme.errors import (
     CertificateRefused,
     ConnectFailed,
@@ -28,7 +31,6 @@ from trio_extreme.errors import (
 from trio_extreme.model.settings import Settings
 from trio_extreme.model.values import Credentials
 from trio_extreme.net.transport import Connect
-from trio_extreme.operations import admin
 
 T = TypeVar("T")
 
@@ -44,13 +46,14 @@ class Sender:
         self._settings = settings
         self._connect = connect
         self._nodes = Nodes(settings)
+        self._routes = Routes()
         self._calls: set[trio.CancelScope] = set()
         self._is_closed = False
 
     @property
     def address(self) -> str:
         """The address for messages."""
-        return (self._settings if self._nodes.are_several else self._nodes.preferred).address
+        return self._settings.address if self._nodes.are_several else self._nodes.preferred.address
 
     def close(self) -> None:
         """Let all calls, now and later, raise `ConnectionClosed`."""
@@ -58,35 +61,37 @@ class Sender:
         for scope in self._calls:
             scope.cancel()
 
-    async def send(
-        self, request: admin.AdminRequest, credentials: Credentials | None, steps: Callable[[WebCall], Awaitable[T]]
-    ) -> T:
-        """Run one call, which fails after `operation_timeout` or when the block of `open_admin` ends."""
-        settings = self._settings
+    def check(self, operation: Operation[Any]) -> None:
+        """Raise the error for an operation that must not be sent."""
         if self._is_closed:
             raise ConnectionClosed(_ENDED)
-        if request.changes and settings.read_only:
-            raise ReadOnly(f"{request.action}: the settings say read_only=True")
-        call = WebCall(self._nodes.preferred, self._connect, request, credentials or settings.credentials)
+        if operation.request.changes and self._settings.read_only:
+            raise ReadOnly(f"{operation.request.action}: the settings say read_only=True")
+
+    async def send(self, operation: Operation[T], credentials: Credentials | None) -> T:
+        """Run one call, which fails after `operation_timeout` or when the block of `open_admin` ends."""
+        settings = self._settings
+        self.check(operation)
+        call = Call(operation.request.action, credentials or settings.credentials, self._connect)
         with trio.move_on_after(settings.operation_timeout) as scope:
             self._calls.add(scope)
             try:
-                return await (self._ask_cluster(request, call, steps) if self._nodes.are_several else steps(call))
+                if self._nodes.are_several:
+                    return await self._ask_cluster(call, operation)
+                return await self._routes.run(call, self._nodes.preferred, operation)
             finally:
                 self._calls.remove(scope)
-        msg = f"no answer from {call.node.address} within {settings.operation_timeout:g} s (operation_timeout)"
+        msg = f"no answer from {call.address} within {settings.operation_timeout:g} s (operation_timeout)"
         raise call.failure(ConnectionClosed(_ENDED) if self._is_closed else OperationTimedOut(msg)) from None
 
-    async def _ask_cluster(
-        self, request: admin.AdminRequest, call: WebCall, steps: Callable[[WebCall], Awaitable[T]]
-    ) -> T:
+    async def _ask_cluster(self, call: Call, operation: Operation[T]) -> T:
+        request = operation.request
         # A proxy may also answer "not ready" after it has passed a change on.
         not_done = _NOT_DONE if request.changes else (*_NOT_DONE, NotReady)
-        search = _Search(self._nodes, call)
+        search = _Search(self._nodes, partial(self._routes.is_ready, call))
         while node := await search.next():
-            call.node = node
             try:
-                result = await steps(call)
+                result = await self._routes.run(call, node, operation)
             except not_done as error:
                 search.errors.append(error)
             else:
@@ -103,18 +108,18 @@ class Sender:
 class _Search:
     """The nodes of a cluster for one call: first those that say they are ready, then the others."""
 
-    def __init__(self, nodes: Nodes, call: WebCall) -> None:
+    def __init__(self, nodes: Nodes, ask: Callable[[Node], Awaitable[bool]]) -> None:
         self._nodes = nodes
-        self._call = call
+        self._ask = ask
         self._unasked = nodes.known()
         self._has_resolved = False
         self._has_answered = False
-        self._unready: list[Settings] = []
-        self._silent: list[Settings] = []
+        self._unready: list[Node] = []
+        self._silent: list[Node] = []
         #: Why each node was given up.
         self.errors: list[TrioExtremeError] = []
 
-    async def next(self) -> Settings | None:
+    async def next(self) -> Node | None:
         """Return the next node to send the call to, or None if there is none left."""
         while self._unasked:
             node = self._unasked.pop(0)
@@ -129,13 +134,10 @@ class _Search:
         # If no node has answered in time, the network may just be slow.
         return self._silent.pop(0) if self._silent and not self._has_answered else None
 
-    async def _is_ready(self, node: Settings) -> bool:
-        self._call.node = node
+    async def _is_ready(self, node: Node) -> bool:
         try:
-            # Connecting has its own limit, which should be the one to expire.
-            with trio.fail_after(node.connect_timeout + node.gossip_timeout):
-                info = await self._call.exchange("GET", "/info")
-            is_ready = admin.is_ready(info.status, info.body)
+            with trio.fail_after(probe_timeout(node.web)):
+                is_ready = await self._ask(node)
         except trio.TooSlowError:
             self._silent.append(node)
             return False

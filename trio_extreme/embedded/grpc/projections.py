@@ -30,6 +30,7 @@ class ProjectionService:
     def __init__(self, projections: Projections) -> None:
         self._projections = projections
         self.handlers: Handlers = {
+            "Projections/Create": self.create,
             "Projections/Update": self.update,
             "Projections/Delete": self.delete,
             "Projections/Statistics": self.send_statistics,

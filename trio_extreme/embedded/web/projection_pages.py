@@ -73,12 +73,6 @@ class ProjectionPages:
             return plain(401, str(error), ("www-authenticate", self._version.web.page_challenge))
         return plain(_STATUSES[error.refusal], str(error))
 
-    def _document(self, kind: str, members: dict[str, Any], number: int = 0) -> dict[str, Any]:
-        document = self._web.document(kind, members, number)
-        if self._version.has_new_projections:
-            document.pop("msgTypeId", None)
-        return document
-
     # Showing
 
     def _list(self, modes: Collection[Mode], visit: PageRequest) -> Response:
@@ -136,12 +130,12 @@ class ProjectionPages:
             "definition": plan and plan.document(),
             "outputConfig": {"resultStreamName": (plan and plan.result_stream) or stream_of(found.name, "result")},
         }
-        return as_json(self._document("config", members, -1))
+        return as_json(self._web.document("config", members, -1))
 
     def _show_config(self, visit: PageRequest) -> Response:
         found = self._projections.find(visit.parts["name"])
         emits = isinstance(found, ProjectionState) or found.definition.emits
-        return as_json(self._document("config", {"emitEnabled": emits, **CONFIG}))
+        return as_json(self._web.document("config", {"emitEnabled": emits, **CONFIG}))
 
     # Changing
 
@@ -160,7 +154,7 @@ class ProjectionPages:
             tracks_emitted=emits and bool(_flag(visit, "trackemittedstreams")),
         )
         created = as_json(
-            self._document("projections", {"name": name}), ("location", self._url(name, visit)), status=201
+            self._web.document("projections", {"name": name}), ("location", self._url(name, visit)), status=201
         )
         return partial(self._finish, partial(self._projections.create, name, definition), created)
 
@@ -191,7 +185,7 @@ class ProjectionPages:
         return self._done(visit.parts["name"])
 
     def _done(self, name: str) -> Response:
-        return as_json(self._document("projections", {"name": name}))
+        return as_json(self._web.document("projections", {"name": name}))
 
 
 def _query(visit: PageRequest) -> str:

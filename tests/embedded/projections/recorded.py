@@ -1,0 +1,12 @@
+"""What 23.10 and 26.1 did with projections of one's own, as tests/conformance/recordings/README.md describes it."""
+
+import json
+from pathlib import Path
+
+FOLDER = Path(__file__).with_name("recordings")
+VERSIONS = ("23.10", "26.1")
+
+
+def load(version, name):
+    """Return the lines of a conversation, without its title."""
+    return [json.loads(line) for line in (FOLDER / version / f"{name}.jsonl").read_text("utf-8").splitlines()[1:]]

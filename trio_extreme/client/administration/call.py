@@ -1,0 +1,87 @@
+"""What the protocols share during one call of an `Admin`: its user, and whether a change is in doubt."""
+
+from __future__ import annotations
+
+from base64 import b64encode
+
+import trio
+
+from trio_extreme.engine.connecting import open_stream
+from trio_extreme.errors import (
+    AccessDenied,
+    ConnectFailed,
+    ConnectionLost,
+    InvalidArgument,
+    NotAuthenticated,
+    OutcomeUnknown,
+    TrioExtremeError,
+)
+from trio_extreme.model.settings import Settings
+from trio_extreme.model.values import Credentials, check_credentials
+from trio_extreme.net.transport import Address, Connect
+
+MAX_ANSWER = 8 * 1024 * 1024
+"""Bytes of an answer."""
+
+
+class Call:
+    """One call of one user; `user` is None for anonymous. `action` is for errors: "listing users"."""
+
+    def __init__(self, action: str, user: Credentials | None, connect: Connect) -> None:
+        self.action = action
+        self.user = user
+        self._connect = connect
+        #: The address that was connected to last.
+        self.address = ""
+        #: True while a change is sent and not answered.
+        self.may_have_changed = False
+        #: Texts that no error may show.
+        self.secrets: tuple[str, ...] = ()
+        #: The header with the credentials, if there are any.
+        self.authorization: dict[str, str] = {}
+        if user is not None:
+            check_credentials(user)
+            if ":" in user.login:
+                raise InvalidArgument(f"username: {user.login!r} contains a colon, which HTTP cannot express")
+            if not (user.token.isascii() and user.token.isprintable()):
+                raise InvalidArgument("token: it has a character that HTTP does not allow")
+            secret = user.token or b64encode(f"{user.login}:{user.password}".encode()).decode()
+            self.secrets = (secret, user.password)
+            self.authorization = {"authorization": f"{'Bearer' if user.token else 'Basic'} {secret}"}
+
+    async def connect(self, node: Settings, address: Address | None = None) -> trio.abc.Stream:
+        """Open a stream to a node, or with its settings to `address`. Raises `ConnectFailed`."""
+        self.address = str(address or node.address)
+        try:
+            return await open_stream(node, self._connect, address, is_first=False)
+        except ConnectionLost as error:
+            where = self.address if node.grpc else f"the web interface at {self.address}"
+            raise ConnectFailed(f"{self.action}: could not connect to {where}: {error}", [error]) from error
+
+    def failure(self, error: TrioExtremeError) -> TrioExtremeError:
+        """Return the exception for a request that `error` left unanswered."""
+        if self.may_have_changed:
+            return OutcomeUnknown(f"{self.action}: {error}; it may or may not have been done")
+        return type(error)(f"{self.action}: {error}")
+
+    def denied(self) -> AccessDenied:
+        """Return the error for a user who lacks the right."""
+        if self.user is None:
+            return AccessDenied(f"{self.action}: anonymous users may not do this; give a username and a password")
+        return AccessDenied(f"{self.action}: {self._who} may not do this")
+
+    def rejected(self) -> NotAuthenticated:
+        """Return the error for wrong credentials."""
+        remedy = "check the password, and whether it is disabled"
+        return NotAuthenticated(f"{self.action}: the server does not accept {self._who}: {remedy}")
+
+    @property
+    def _who(self) -> str:
+        if self.user is None:
+            return "anonymous users"
+        return f"user {self.user.login!r}" if self.user.login else "the user of this token"
+
+
+def probe_timeout(node: Settings) -> float:
+    """Return the seconds for a node to show that it works. Connecting has its own limit, which expires first."""
+    return node.connect_timeout + node.gossip_timeout

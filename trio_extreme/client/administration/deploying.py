@@ -1,0 +1,162 @@
+"""The methods of `Admin` that take several operations on a projection.
+
+Servers have no conditional update. So `ensure` reads, compares and writes, and relies on two facts: of two creates one
+is refused, and an update to the query that is there already keeps the state and the position.
+"""
+
+from __future__ import annotations
+
+from random import Random
+from typing import Literal, TypeAlias, TypeVar
+
+import trio
+
+from trio_extreme.client.administration import projections
+from trio_extreme.client.administration.operation import Operation
+from trio_extreme.client.administration.sending import Sender
+from trio_extreme.errors import (
+    InvalidArgument,
+    OperationTimedOut,
+    OutcomeUnknown,
+    ProjectionExists,
+    ProjectionFaulted,
+    ProjectionNotFound,
+    ServerError,
+    refuse,
+)
+from trio_extreme.model.admin import ProjectionDetails
+from trio_extreme.model.values import Credentials
+
+T = TypeVar("T")
+Outcome: TypeAlias = Literal["created", "updated", "unchanged"]
+
+_FIRST_POLL, _LONGEST_POLL = 0.01, 0.25
+_SPREAD = 0.5
+"""Replicas that start together wait up to this many seconds before an update, so that one of them sees the other's."""
+_ROUNDS = 50
+_DONE = 100.0
+_AT_REST = ("Stopped", "Aborted", "Completed")
+
+
+class Deployment:
+    """One projection, as one user changes it. `watch` is how many seconds to look for a fault after a change."""
+
+    def __init__(self, sender: Sender, credentials: Credentials | None, name: str, watch: float = 0) -> None:
+        if isinstance(watch, bool) or not isinstance(watch, int | float) or not watch >= 0:
+            refuse("watch", "a number of seconds from 0 up", watch)
+        self._sender = sender
+        self._credentials = credentials
+        self._name = name
+        self._watch = watch
+
+    async def _send(self, operation: Operation[T]) -> T:
+        return await self._sender.send(operation, self._credentials)
+
+    async def change(self, operation: Operation[None]) -> None:
+        """Create or update the projection, and watch it."""
+        await self._send(operation)
+        await self._watch_for_fault()
+
+    async def _watch_for_fault(self) -> None:
+        """Raise `ProjectionFaulted` if it faults before it has caught up, or the time is over."""
+        end, pause = trio.current_time() + self._watch, _FIRST_POLL
+        while True:
+            details = await self._send(projections.look_up(self._name))
+            _raise_fault(details)
+            has_caught_up = details.is_running and details.progress >= _DONE
+            if has_caught_up or details.status.startswith(_AT_REST) or trio.current_time() >= end:
+                return
+            await trio.sleep_until(min(end, trio.current_time() + pause))
+            pause = min(2 * pause, _LONGEST_POLL)
+
+    async def ensure(self, query: str, *, emit: bool, track: bool | None, reset: bool) -> Outcome:
+        """Create or update the projection unless it is as wanted."""
+        name = self._name
+        create = projections.create(name, query, emit=emit, track_emitted_streams=False if track is None else track)
+        if not isinstance(reset, bool):
+            refuse("reset", "True or False", reset)
+        self._sender.check(create)
+        has_waited = False
+        for _ in range(_ROUNDS):
+            try:
+                details = await self._send(projections.look_up(name))
+            except ProjectionNotFound:
+                if await self._create(create):
+                    return "created"
+                continue
+            if details.mode != "Continuous":
+                raise InvalidArgument(
+                    f"name: {name!r} is taken by a projection that is not continuous; delete that one"
+                )
+            definition = await self._send(projections.read_definition(name))
+            if definition is None and not details.is_faulted:
+                # Another replica is creating or deleting it.
+                await trio.sleep(_LONGEST_POLL)
+            elif self._is_as_wanted(definition, query, emit=emit, track=track):
+                await self._watch_for_fault()
+                return "unchanged"
+            elif not has_waited:
+                has_waited = True
+                await trio.sleep(Random().uniform(0, _SPREAD))  # noqa: S311 - not a secret
+            else:
+                await self._update(query, emit=emit, reset=reset)
+                return "updated"
+        raise OperationTimedOut(f"deploying projection {name!r}: the server has it, but has not stored its query")
+
+    async def _create(self, create: Operation[None]) -> bool:
+        """Return False if another replica was faster."""
+        try:
+            await self.change(create)
+        except ProjectionExists:
+            await trio.sleep(_FIRST_POLL)
+            return False
+        return True
+
+    async def _update(self, query: str, *, emit: bool, reset: bool) -> None:
+        try:
+            await self._send(projections.update(self._name, query, emit=emit))
+        except (OutcomeUnknown, ServerError):
+            # If the update was made, a second call would find no difference, and so would not reset.
+            definition = await self._send(projections.read_definition(self._name))
+            if not self._is_as_wanted(definition, query, emit=emit, track=None):
+                raise
+        if reset:
+            # A query that cannot be compiled must not cost the state.
+            details = await self._send(projections.look_up(self._name))
+            if details.status.startswith("Faulted/"):
+                _raise_fault(details)
+            await self._send(projections.reset(self._name))
+        await self._watch_for_fault()
+
+    def _is_as_wanted(
+        self, definition: projections.Definition | None, query: str, *, emit: bool, track: bool | None
+    ) -> bool:
+        if definition is None:
+            return False
+        if track is not None and definition.track_emitted_streams not in (None, track):
+            raise InvalidArgument(
+                f"track_emitted_streams: projection {self._name!r} was created with {not track}, and an update cannot "
+                "change that; delete it first, or leave the argument out"
+            )
+        return definition.emit == emit and _normalize(definition.query) == _normalize(query)
+
+    async def delete(self, **streams: bool) -> None:
+        """Stop the projection as servers require it, and delete it."""
+        delete = projections.delete(self._name, **streams)
+        self._sender.check(delete)
+        details = await self._send(projections.look_up(self._name))
+        if details.status.startswith("Aborted"):
+            await self._send(projections.enable(self._name))
+        if not (details.is_faulted or details.status.startswith("Stopped")):
+            await self._send(projections.disable(self._name))
+        await self._send(delete)
+
+
+def _raise_fault(details: ProjectionDetails) -> None:
+    if details.is_faulted:
+        raise ProjectionFaulted(details.name, details.reason)
+
+
+def _normalize(query: str) -> str:
+    """Remove what differs between two checkouts of one file."""
+    return query.removeprefix("\ufeff").replace("\r\n", "\n").strip()

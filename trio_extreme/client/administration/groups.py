@@ -1,0 +1,144 @@
+"""The operations on groups of persistent subscriptions. Creating one checks its arguments."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, suppress
+from http import HTTPStatus
+from typing import Any
+
+from trio_extreme.client.administration.grpc import FAILURES, Grpc, Unexplained
+from trio_extreme.client.administration.operation import Operation
+from trio_extreme.client.administration.web import Web
+from trio_extreme.errors import GroupNotFound, Unsupported
+from trio_extreme.model.groups import GroupDetails, GroupSummary
+from trio_extreme.model.values import MAX_NUMBER, check_integer, utf8_size
+from trio_extreme.operations import admin
+from trio_extreme.operations.admin import ALL, AdminRequest, about_group
+
+# The servers refuse to list the groups of a stream that has none.
+_LISTING = AdminRequest("listing groups", "GET", "/subscriptions")
+
+
+def list_all(stream: str | None) -> Operation[list[GroupSummary]]:
+    if stream is not None:
+        utf8_size("stream", stream)
+
+    async def over_http(web: Web) -> list[GroupSummary]:
+        groups = map(admin.read_summary, admin.items({"groups": await web.send(_LISTING)}, "groups"))
+        return [group for group in groups if stream in (None, group.stream)]
+
+    async def over_grpc(grpc: Grpc) -> list[GroupSummary]:
+        return [group for group in await _summaries(grpc) if stream in (None, group.stream)]
+
+    return Operation(_LISTING, over_http, over_grpc)
+
+
+def look_up(stream: str, group: str) -> Operation[GroupDetails]:
+    request = about_group("looking up", stream, group, "GET", "/info")
+
+    async def over_http(web: Web) -> GroupDetails:
+        return admin.read_group(await web.send(request))
+
+    async def over_grpc(grpc: Grpc) -> GroupDetails:
+        async with _explaining(grpc, stream, group):
+            answer = await grpc.send_for_one(request, "PersistentSubscriptions/GetInfo", **_name(stream, group))
+        return admin.read_group(_as_page(answer.subscription_info))
+
+    return Operation(request, over_http, over_grpc)
+
+
+def replay_parked(stream: str, group: str, stop_at: int | None) -> Operation[None]:
+    page = "/replayParked"
+    if stop_at is not None:
+        check_integer("stop_at", stop_at, 0, MAX_NUMBER - 1, wanted="the number of a parked event, from 0 up")
+        page += f"?stopAt={stop_at}"
+    request = about_group("replaying the parked events of", stream, group, "POST", page)
+
+    async def over_http(web: Web) -> None:
+        info = await web.exchange("GET", "/info")
+        version = admin.read_version(info.status, info.body)
+        if version and version < (20, 10) and stop_at is not None:
+            raise Unsupported("a replay of only some parked events", "20.10")
+        if version and version < (4, 0):
+            # There a replay never ends if no event was ever parked, and the group then ignores all later ones.
+            details = await web.exchange("GET", request.target.removesuffix(page) + "/info")
+            name = admin.escape("group", f"$persistentsubscription-{stream}::{group}-parked")
+            parked = await web.exchange("GET", f"/streams/{name}")
+            if parked.status == HTTPStatus.NOT_FOUND and details.status != HTTPStatus.NOT_FOUND:
+                return
+        await web.send(request)
+
+    async def over_grpc(grpc: Grpc) -> None:
+        limit: dict[str, Any] = {"no_limit": {}} if stop_at is None else {"stop_at": stop_at}
+        async with _explaining(grpc, stream, group):
+            await grpc.send(request, "PersistentSubscriptions/ReplayParked", **_name(stream, group), **limit)
+
+    return Operation(request, over_http, over_grpc)
+
+
+def _name(stream: str, group: str) -> dict[str, Any]:
+    source = {"all": {}} if stream == ALL else {"stream_identifier": {"stream_name": stream.encode()}}
+    return {**source, "group_name": group}
+
+
+async def _summaries(grpc: Grpc) -> list[GroupSummary]:
+    answer = await grpc.send_for_one(_LISTING, "PersistentSubscriptions/List", list_all_subscriptions={})
+    return [admin.read_summary(_as_page(info)) for info in answer.subscriptions]
+
+
+@asynccontextmanager
+async def _explaining(grpc: Grpc, stream: str, group: str) -> AsyncIterator[None]:
+    """If the server cannot say why it refuses a call, look whether the group exists."""
+    try:
+        yield
+    except Unexplained:
+        exists = True
+        # Another error would suggest that a change was not sent.
+        with suppress(*FAILURES):
+            exists = any((found.stream, found.group) == (stream, group) for found in await _summaries(grpc))
+        if not exists:
+            raise GroupNotFound(stream, group) from None
+        raise
+
+
+def _as_page(info: Any) -> dict[str, Any]:
+    """Return a `SubscriptionInfo` as the web interface shows it."""
+    return {
+        "eventStreamId": info.event_source,
+        "groupName": info.group_name,
+        "status": info.status,
+        "totalInFlightMessages": info.total_in_flight_messages,
+        "totalItemsProcessed": info.total_items,
+        "lastCheckpointedEventPosition": info.last_checkpointed_event_position,
+        "lastKnownEventPosition": info.last_known_event_position,
+        "readBufferCount": info.read_buffer_count,
+        "retryBufferCount": info.retry_buffer_count,
+        "parkedMessageCount": info.parked_message_count,
+        "connections": [
+            {
+                "from": getattr(consumer, "from"),
+                "username": consumer.username,
+                "connectionName": consumer.connection_name,
+                "totalItemsProcessed": consumer.total_items,
+                "inFlightMessages": consumer.in_flight_messages,
+                "availableSlots": consumer.available_slots,
+            }
+            for consumer in info.connections
+        ],
+        "config": {
+            "resolveLinktos": info.resolve_link_tos,
+            "startPosition": info.start_from,
+            "messageTimeoutMilliseconds": info.message_timeout_milliseconds,
+            "extraStatistics": info.extra_statistics,
+            "liveBufferSize": info.live_buffer_size,
+            "readBatchSize": info.read_batch_size,
+            "bufferSize": info.buffer_size,
+            "maxRetryCount": info.max_retry_count,
+            "checkPointAfterMilliseconds": info.check_point_after_milliseconds,
+            "minCheckPointCount": info.min_check_point_count,
+            "maxCheckPointCount": info.max_check_point_count,
+            "maxSubscriberCount": info.max_subscriber_count,
+            "namedConsumerStrategy": info.named_consumer_strategy,
+        },
+    }

@@ -1,0 +1,52 @@
+"""What an `Admin` asks of a node, for both protocols."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager
+from dataclasses import dataclass
+from typing import Any, Generic, TypeVar
+
+import trio
+
+from trio_extreme.client.administration.grpc import Grpc
+from trio_extreme.client.administration.web import Web
+from trio_extreme.net.nursery import open_plain_nursery
+from trio_extreme.operations.admin import AdminRequest
+
+T = TypeVar("T")
+
+_SILENCE = 1.0
+"""Seconds without an answer after which a read checks whether it will ever get one."""
+
+
+@dataclass(frozen=True, repr=False)
+class Operation(Generic[T]):
+    """One read or one change. Both functions have the same result and the same errors."""
+
+    request: AdminRequest
+    over_http: Callable[[Web], Awaitable[T]]
+    over_grpc: Callable[[Grpc], Awaitable[T]]
+
+
+def change(request: AdminRequest, method: str, /, **options: Any) -> Operation[None]:
+    """Return the operation that sends a request over HTTP, or calls a gRPC method with these options."""
+
+    async def over_grpc(grpc: Grpc) -> None:
+        await grpc.send(request, method, **options)
+
+    return Operation(request, lambda web: web.send(request), over_grpc)
+
+
+@asynccontextmanager
+async def watching_silence(check: Callable[[], Awaitable[None]]) -> AsyncIterator[None]:
+    """Run `check` beside a block that takes long. Servers never answer some reads, and `check` raises the reason."""
+
+    async def watch() -> None:
+        await trio.sleep(_SILENCE)
+        await check()
+
+    async with open_plain_nursery() as nursery:
+        nursery.start_soon(watch)
+        yield
+        nursery.cancel_scope.cancel()

@@ -1,0 +1,261 @@
+"""The operations on projections. Creating one checks its arguments."""
+
+from __future__ import annotations
+
+from array import array
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from decimal import Decimal
+from functools import partial
+from math import isfinite
+from typing import Any, Literal, NamedTuple
+from urllib.parse import quote, urlencode
+
+from trio_extreme.client.administration.grpc import FAILURES, Grpc, NotOverGrpc
+from trio_extreme.client.administration.operation import Operation, change, watching_silence
+from trio_extreme.client.administration.web import Web
+from trio_extreme.errors import (
+    AccessDenied,
+    InvalidArgument,
+    ProjectionExists,
+    ProjectionFaulted,
+    ProjectionNotFound,
+    ProjectionsNotRunning,
+    refuse,
+)
+from trio_extreme.model.admin import ProjectionDetails
+from trio_extreme.model.values import utf8_size
+from trio_extreme.operations import admin
+from trio_extreme.operations.admin import AdminRequest, about_projection
+
+_STANDARD = ("$streams", "$stream_by_category", "$by_category", "$by_event_type", "$by_correlation_id")
+_LARGEST_PLAIN = 1e21
+"""JavaScript writes smaller whole numbers without an exponent, so JSON makes integers of them."""
+
+
+class Definition(NamedTuple):
+    """The query and the options of a projection, as the server has them."""
+
+    query: str
+    emit: bool
+    #: None if the server does not say.
+    track_emitted_streams: bool | None
+
+
+# --- reading
+
+
+def list_all() -> Operation[list[ProjectionDetails]]:
+    request = AdminRequest("listing projections", "GET", "/projections/any", None, {404: ProjectionsNotRunning()})
+
+    async def over_http(web: Web) -> list[ProjectionDetails]:
+        return [admin.read_projection(one) for one in admin.items(await web.send(request), "projections")]
+
+    async def over_grpc(grpc: Grpc) -> list[ProjectionDetails]:
+        return [_read_details(one.details) for one in await grpc.send(request, "Projections/Statistics", all={})]
+
+    return Operation(request, over_http, over_grpc)
+
+
+def look_up(name: str) -> Operation[ProjectionDetails]:
+    request = about_projection("looking up", name, "GET")
+
+    async def over_http(web: Web) -> ProjectionDetails:
+        return admin.read_projection(await web.send(request))
+
+    async def over_grpc(grpc: Grpc) -> ProjectionDetails:
+        return _read_details((await grpc.send_for_one(request, "Projections/Statistics", name=name)).details)
+
+    return Operation(request, over_http, over_grpc)
+
+
+def _read_details(details: Any) -> ProjectionDetails:
+    page = {field.name: value for field, value in details.ListFields()}
+    return admin.read_projection(page | {"progress": _shortest(details.progress)})
+
+
+def _shortest(number: float) -> float:
+    """Return a number of 32 bits with as few digits as the web interface shows."""
+    candidates = (float(f"{number:.{digits}g}") for digits in range(1, 10))
+    return next((one for one in candidates if array("f", [one])[0] == number), number)
+
+
+def read(kind: Literal["state", "result"], name: str, partition: str) -> Operation[Any]:
+    page = f"/{kind}"
+    if partition:
+        utf8_size("partition", partition)
+        page += "?" + urlencode({"partition": partition})
+    request = about_projection(f"reading the {kind} of", name, "GET", page)
+
+    async def over_http(web: Web) -> Any:
+        async with watching_silence(partial(_require_compiled, partial(look_up(name).over_http, web))):
+            return await web.send(request)
+
+    async def over_grpc(grpc: Grpc) -> Any:
+        async with watching_silence(partial(_require_compiled, partial(look_up(name).over_grpc, grpc))):
+            answer = await grpc.send_for_one(
+                request, f"Projections/{kind.title()}", name=name, partition=partition or ""
+            )
+        value = _from_protobuf(getattr(answer, kind))
+        if value != {}:
+            return value
+        # Only the web interface tells an empty object from none.
+        return await over_http(grpc.web) if await grpc.web.is_offered() else None
+
+    return Operation(request, over_http, over_grpc)
+
+
+async def _require_compiled(look: Callable[[], Awaitable[ProjectionDetails]]) -> None:
+    """Raise the reason if a projection's query has never been compiled: servers then keep silent about its state."""
+    details = None
+    with suppress(*FAILURES):
+        details = await look()
+    if details is not None and details.is_faulted and not details.position:
+        raise ProjectionFaulted(details.name, details.reason)
+
+
+def _from_protobuf(value: Any) -> Any:
+    """Return a `google.protobuf.Value` as parsing its JSON would."""
+    match value.WhichOneof("kind"):
+        case "struct_value":
+            return {key: _from_protobuf(inner) for key, inner in sorted(value.struct_value.fields.items())}
+        case "list_value":
+            return [_from_protobuf(inner) for inner in value.list_value.values]
+        case "number_value":
+            number = value.number_value
+            is_integer = isfinite(number) and number.is_integer() and abs(number) < _LARGEST_PLAIN
+            return int(Decimal(repr(number))) if is_integer else number
+        case "string_value" | "bool_value" as kind:
+            return getattr(value, kind)
+    return None
+
+
+def read_definition(name: str) -> Operation[Definition | None]:
+    """The result is None if the server has stored none: there is no such projection, or it is being created."""
+    request = about_projection("reading the query of", name, "GET", "/query?config=true")
+
+    async def over_http(web: Web) -> Definition | None:
+        try:
+            return _read_definition(await web.send(request))
+        except ProjectionNotFound:
+            return None
+
+    async def over_grpc(grpc: Grpc) -> Definition | None:
+        # No method gives the query. It is in the last event of this stream.
+        stream = f"$projections-{name}"
+        start = {"stream_identifier": {"stream_name": stream.encode()}, "end": {}}
+        options = {"read_direction": "Backwards", "count": 1, "no_filter": {}, "uuid_option": {"string": {}}}
+        try:
+            answers = await grpc.send(request, "Streams/Read", stream=start, **options)
+        except AccessDenied as error:
+            msg = f"{error}: over gRPC that needs the right to read {stream!r}, which only admins have by default"
+            raise NotOverGrpc(AccessDenied(msg, stream, "$r")) from None
+        for answer in answers:
+            if answer.HasField("event"):
+                document = admin.parse_json(request.action, answer.event.event.data)
+                return None if admin.member(document, "deleted", bool, default=False) else _read_definition(document)
+        return None
+
+    return Operation(request, over_http, over_grpc)
+
+
+def _read_definition(document: Any) -> Definition:
+    query, emit = admin.member(document, "query", str, ""), admin.member(document, "emitEnabled", bool, default=False)
+    is_said = document.get("trackEmittedStreams") is not None
+    return Definition(query, emit, admin.member(document, "trackEmittedStreams", bool) if is_said else None)
+
+
+# --- changing
+
+
+def create(name: str, query: str, *, emit: bool, track_emitted_streams: bool) -> Operation[None]:
+    admin.escape("name", name)  # other requests have the name in their path
+    query = check_query(query)
+    _check_flags(emit=emit, track_emitted_streams=track_emitted_streams)
+    if track_emitted_streams and not emit:
+        raise InvalidArgument("track_emitted_streams: it needs emit=True")
+    parameters = _parameters(name=name, type="JS", enabled=True, emit=emit)
+    if track_emitted_streams:
+        parameters += "&trackemittedstreams=true"
+    refusals = {404: ProjectionsNotRunning(), 409: ProjectionExists(name)}
+    action = f"creating projection {name!r}"
+    request = AdminRequest(action, "POST", f"/projections/continuous?{parameters}", query, refusals)
+    continuous = {"name": name, "emit_enabled": emit, "track_emitted_streams": track_emitted_streams}
+    return change(request, "Projections/Create", continuous=continuous, query=query)
+
+
+def update(name: str, query: str, *, emit: bool | None) -> Operation[None]:
+    """With `emit=None`, that option stays as it is."""
+    query = check_query(query)
+    page = "/query?type=JS"
+    if emit is not None:
+        _check_flags(emit=emit)
+        page += "&" + _parameters(emit=emit)
+    request = about_projection("updating", name, "PUT", page, query)
+
+    async def over_grpc(grpc: Grpc) -> None:
+        emits = emit
+        if emits is None:
+            # The option `no_emit_options` would turn emitting off.
+            definition = await read_definition(name).over_grpc(grpc)
+            emits = definition is not None and definition.emit
+        await grpc.send(request, "Projections/Update", name=name, query=query, emit_enabled=emits)
+
+    return Operation(request, lambda web: web.send(request), over_grpc)
+
+
+def delete(name: str, **streams: bool) -> Operation[None]:
+    """`streams` are the options of the gRPC method, such as `delete_state_stream`."""
+    if name in _STANDARD:
+        refuse("name", "that of a projection of your own", name, "disable_projection() stops a standard one")
+    _check_flags(**streams)
+    flags = {"delete" + key.removeprefix("delete").title().replace("_", ""): True for key, on in streams.items() if on}
+    request = about_projection("deleting", name, "DELETE", f"?{_parameters(**flags)}" if flags else "")
+    return change(request, "Projections/Delete", name=name, **streams)
+
+
+def enable(name: str) -> Operation[None]:
+    return change(about_projection("enabling", name, "POST", "/command/enable"), "Projections/Enable", name=name)
+
+
+def disable(name: str) -> Operation[None]:
+    return _stop(about_projection("disabling", name, "POST", "/command/disable"), name, write_checkpoint=True)
+
+
+def abort(name: str) -> Operation[None]:
+    return _stop(about_projection("aborting", name, "POST", "/command/abort"), name, write_checkpoint=False)
+
+
+def _stop(request: AdminRequest, name: str, *, write_checkpoint: bool) -> Operation[None]:
+    async def over_grpc(grpc: Grpc) -> None:
+        # Older servers mix up the two values of `write_checkpoint`.
+        if not await grpc.lists_its_methods() and await grpc.web.is_offered():
+            await grpc.web.send(request)
+        else:
+            await grpc.send(request, "Projections/Disable", name=name, write_checkpoint=write_checkpoint)
+
+    return Operation(request, lambda web: web.send(request), over_grpc)
+
+
+def reset(name: str) -> Operation[None]:
+    return change(about_projection("resetting", name, "POST", "/command/reset"), "Projections/Reset", name=name)
+
+
+def check_query(query: str) -> str:
+    """Return a query without the byte order mark of its file. Raises `InvalidArgument`."""
+    utf8_size("query", query)
+    query = query.removeprefix("\ufeff")
+    if not query.strip():
+        refuse("query", "JavaScript such as \"fromStream('orders').when({…})\"", query)
+    return query
+
+
+def _check_flags(**flags: bool) -> None:
+    for name, value in flags.items():
+        if not isinstance(value, bool):
+            refuse(name, "True or False", value)
+
+
+def _parameters(**values: str | bool) -> str:
+    texts = {key: value if isinstance(value, str) else str(value).lower() for key, value in values.items()}
+    return urlencode(texts, quote_via=quote)

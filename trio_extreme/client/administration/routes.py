@@ -1,0 +1,108 @@
+"""How an operation reaches a node: over HTTP, over gRPC, or through that node at the leader.
+
+Over HTTP, a follower passes requests on to the leader. Over gRPC it does not, so we go there ourselves. If gRPC cannot
+do something, or the leader cannot be reached, the web interface is used where there is one.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import TypeVar
+
+import trio
+
+from trio_extreme.client.administration.call import Call, probe_timeout
+from trio_extreme.client.administration.grpc import FAILURES, Leader, NotOverGrpc, open_grpc
+from trio_extreme.client.administration.nodes import Node
+from trio_extreme.client.administration.operation import Operation
+from trio_extreme.client.administration.web import Web
+from trio_extreme.errors import ConnectFailed, NotMaster, NotReady
+from trio_extreme.model.nodes import map_endpoint
+from trio_extreme.model.settings import Settings
+from trio_extreme.net.transport import Address
+
+T = TypeVar("T")
+
+_UNREACHABLE_TIME = 60.0
+"""Seconds for which a leader that could not be reached is not tried again. Behind a proxy, none ever can."""
+_BALANCER_ATTEMPTS = 20
+"""If each leads to one of three nodes at random, one call in 3,000 misses the leader."""
+_WILDCARDS = ("0.0.0.0", "::")  # noqa: S104 - to avoid them
+
+
+class Routes:
+    """The ways to the nodes of one `Admin`."""
+
+    def __init__(self) -> None:
+        self._unreachable: Leader | None = None
+        self._unreachable_until = 0.0
+
+    async def is_ready(self, call: Call, node: Node) -> bool:
+        """Return whether a node says that it serves requests. Raises the reason if it cannot be asked."""
+        web = Web(call, node.web)
+        if node.grpc is None:
+            return await web.is_ready()
+        try:
+            async with open_grpc(call, node.grpc, web) as grpc:
+                return (await grpc.gossip()).is_ready
+        except NotOverGrpc:
+            return await web.is_ready()
+
+    async def run(self, call: Call, node: Node, operation: Operation[T]) -> T:
+        """Carry out an operation at a node."""
+        web = Web(call, node.web)
+        if node.grpc is None:
+            return await operation.over_http(web)
+        try:
+            return await self._run_over_grpc(call, node.grpc, web, operation)
+        except NotOverGrpc as gap:
+            error = gap.error
+        except ConnectFailed as failure:
+            if node.web.address == node.grpc.address:
+                raise
+            error = failure
+        if await web.is_offered():
+            return await operation.over_http(web)
+        raise error
+
+    async def _run_over_grpc(self, call: Call, node: Settings, web: Web, operation: Operation[T]) -> T:
+        async with open_grpc(call, node, web) as grpc:
+            leader, has_others, _ = await grpc.gossip()
+            if leader is None or not has_others:
+                return await operation.over_grpc(grpc)
+            host, port = map_endpoint(node.endpoint_map, *leader.endpoint)
+            if (host, port) == (node.host, node.port):
+                return await operation.over_grpc(grpc)
+            address = Address(host, port, node.tls_server_name or leader.endpoint[0])
+            if await self._can_reach(call, node, web, leader, address):
+                async with open_grpc(call, node, web, address) as at_leader:
+                    return await operation.over_grpc(at_leader)
+        if await web.is_offered():
+            return await operation.over_http(web)
+        return await _try_balancer(call, node, web, operation)
+
+    async def _can_reach(self, call: Call, node: Settings, web: Web, leader: Leader, address: Address) -> bool:
+        """Return whether this leader is at the address. With forwarded ports, another server may be there."""
+        if address.host in _WILDCARDS or (
+            leader == self._unreachable and trio.current_time() < self._unreachable_until
+        ):
+            return False
+        with trio.move_on_after(probe_timeout(node)), suppress(*FAILURES):
+            async with open_grpc(call, node, web, address) as grpc:
+                if (await grpc.gossip()).leader == leader:
+                    return True
+        self._unreachable, self._unreachable_until = leader, trio.current_time() + _UNREACHABLE_TIME
+        return False
+
+
+async def _try_balancer(call: Call, node: Settings, web: Web, operation: Operation[T]) -> T:
+    """Repeat an operation that followers refuse. A load balancer may pass the next connection to the leader."""
+    for _ in range(_BALANCER_ATTEMPTS - 1):
+        try:
+            async with open_grpc(call, node, web) as grpc:
+                return await operation.over_grpc(grpc)
+        except NotOverGrpc as gap:
+            if not isinstance(gap.error, NotMaster | NotReady):
+                raise
+    async with open_grpc(call, node, web) as grpc:
+        return await operation.over_grpc(grpc)
