@@ -32,6 +32,8 @@ from trio_extreme.engine.engine import Engine
 
 ELECTIONS = ("resign", "resign and stay", "resign and die", "kill", "stop", "isolate", "pause")
 _WEIGHTS = (4, 2, 3, 1, 1, 1, 1)
+ROUTES = ("to the master", "to one address", "to a replica")
+"""How client A connects: with the addresses of all nodes, with that of one node, or with `mode="read"`."""
 _UNDER_WAY = 0.1
 """The share of the failover time in which a master that resigns still takes writes."""
 _SHARED = "shared"
@@ -68,12 +70,15 @@ class _ElectionDay(Day):
         self._is_new = random.random() < 0.1
         self._elections = random.choices(ELECTIONS, _WEIGHTS, k=random.choice((1, 1, 1, 2)))
         self._latencies = {"A": random.uniform(0.005, 0.04), "B": random.uniform(0.02, 0.04)}
+        (self._route,) = random.choices(ROUTES, (6, 1, 1))
+        self._has_proxy = self._is_grpc and random.random() < 0.3
         self._ledger = ElectionLedger(self.trace)
         self._is_over = False
         self._cluster: Cluster
 
     async def play(self) -> None:
-        self.trace.note("plan", f"{self._version} as {self._user}, failover in {self._failover_time} s")
+        self.trace.note("plan", f"{self._version} as {self._user}, {self._route}, failover in {self._failover_time} s")
+        self.counts[self._route] += 1
         async with (
             open_cluster(
                 port=None,
@@ -84,8 +89,8 @@ class _ElectionDay(Day):
                 random=self.random_source("cluster"),
                 now=wall_clock,
             ) as self._cluster,
-            self._connected("A") as first,
-            self._connected("B") as second,
+            self._connected("A", self._route) as first,
+            self._connected("B", "to the master") as second,
         ):
             for node in self._cluster.nodes:
                 node.faults.delay(0.01)
@@ -95,18 +100,27 @@ class _ElectionDay(Day):
             master = await self._cluster.wait_for_master()
             # Writes that are committed late must show.
             await trio.sleep(1)
-            is_ordered = self._is_grpc or self._user == "admin"
+            is_ordered = (self._is_grpc or self._user == "admin") and self._route == "to the master"
             for problem in self._ledger.problems(master.store, ordered=("A", "B") if is_ordered else ("B",)):
                 self.trace.problem(problem)
         self.counts["acknowledged"] = sum(isinstance(append.outcome, WriteResult) for append in self._ledger.appends)
 
     @asynccontextmanager
-    async def _connected(self, client: str) -> AsyncIterator[Connection]:
+    async def _connected(self, client: str, route: str) -> AsyncIterator[Connection]:
         async def connect(host: str, port: int) -> trio.abc.Stream:
             return _Distant(await self._cluster.connect(host, port), self._latencies[client])
 
-        nodes = [node.settings.web_endpoint for node in self._cluster.nodes]
-        settings = Settings(nodes=nodes, grpc=self._is_grpc, username=self._user, password="changeit")
+        nodes = self._cluster.nodes
+        if route == "to one address":
+            settings = nodes[0].settings.replace(username=self._user)
+        else:
+            settings = Settings(
+                nodes=[node.settings.web_endpoint for node in nodes],
+                mode="read" if route == "to a replica" else "write",
+                grpc=self._is_grpc,
+                username=self._user,
+                password="changeit",
+            )
         seeded = partial(Engine, rng=self.random_source("client", of=client), now=wall_clock)
         with patch("trio_extreme.client.connection.Engine", seeded):
             async with open_connection(settings, connect=connect) as conn:
@@ -120,6 +134,8 @@ class _ElectionDay(Day):
             async with trio.open_nursery() as nursery:
                 for writer in (self._write_with_pauses, self._write_in_bursts, self._write_alone, self._compete):
                     nursery.start_soon(writer, first, self.random_source(writer.__name__))
+                if self._has_proxy:
+                    nursery.start_soon(self._act_like_a_proxy, self.random_source("proxy"))
                 random = self.random_source("elections")
                 starts = [await self._elect(kind, random) for kind in self._elections]
                 self._is_over = True
@@ -161,6 +177,15 @@ class _ElectionDay(Day):
         await cluster.wait_for_master()
         return start
 
+    async def _act_like_a_proxy(self, random: Random) -> None:
+        """Now and then, ask the clients of a node to leave, or reset one of their calls."""
+        while not self._is_over:
+            await trio.sleep(random.uniform(0, 0.8))
+            faults = (self._cluster.master or random.choice(self._cluster.nodes)).faults
+            fault = random.choice((faults.go_away, faults.reset_call))
+            self.counts[fault.__name__] += 1
+            fault()
+
     # --- writers
 
     async def _write_without_pause(self, conn: Connection, finished: trio.Event) -> None:
@@ -195,8 +220,8 @@ class _ElectionDay(Day):
                 await trio.sleep(random.uniform(0, 0.15))
 
     async def _compete(self, conn: Connection, random: Random) -> None:
-        """Append to the shared stream with a guess of its number, which is sometimes right."""
+        """Append to the shared stream with the last number that anybody was told, which is seldom right."""
         while not self._is_over:
-            expected = self._ledger.last_numbers.get(_SHARED, NO_STREAM) + random.randint(0, 2)
-            await self._ledger.append("A", conn, _SHARED, expected=expected)
+            if _SHARED in self._ledger.last_numbers:
+                await self._ledger.append("A", conn, _SHARED, expected=self._ledger.last_numbers[_SHARED])
             await trio.sleep(random.uniform(0, 0.3))

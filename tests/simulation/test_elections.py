@@ -1,0 +1,47 @@
+"""Days of elections: each append is written once and in order, and its caller nearly always learns the outcome."""
+
+from collections import Counter
+
+import pytest
+
+from tests.simulation.bugs_clusters import absent_taken_for_proof
+from tests.simulation.elections import ELECTIONS, ROUTES, simulate_elections
+
+OVER_TCP, OVER_GRPC = range(0, 50, 2), range(1, 50, 2)
+
+
+def run_days(seeds):
+    """Return what happened on these days. Fails at the first that has a problem."""
+    counts = Counter()
+    for seed in seeds:
+        day = simulate_elections(seed)
+        if day.problems:
+            pytest.fail("\n".join(day.report()), pytrace=False)
+        counts += day.counts
+    return counts
+
+
+def test_a_few_days():
+    counts = run_days(range(12))
+    # It did not pass because nothing happened.
+    assert counts["interrupted"] > 20
+    assert counts["acknowledged"] > 200
+    assert counts["unknown"] <= 1
+
+
+@pytest.mark.long
+def test_two_thousand_days():
+    counts = run_days(range(2000))
+    assert all(counts[name] > 100 for name in (*ELECTIONS, *ROUTES, "go_away", "reset_call"))
+    assert counts["unknown"] < counts["interrupted"] / 100
+
+
+@pytest.mark.parametrize("seeds", [OVER_TCP, OVER_GRPC], ids=["tcp", "grpc"])
+def test_a_recovery_that_trusts_its_search_is_found_within_fifty_seeds(seeds):
+    with absent_taken_for_proof():
+        assert any("is stored 2 times" in problem for seed in seeds for problem in simulate_elections(seed).problems)
+
+
+@pytest.mark.parametrize("seed", [0, 1])
+def test_a_seed_always_gives_the_same_day(seed):
+    assert simulate_elections(seed).trace.digest() == simulate_elections(seed).trace.digest()
