@@ -7,16 +7,21 @@ import pytest
 import trio
 
 from tests.client.administering import PROTOCOLS, admin_of, http2_only
+from tests.grpc.client import open_client, proposed
 from tests.support.helpers import new_events
 from tests.support.web_server import WebServer, told
 from trio_extreme import (
+    END,
+    START,
     AccessDenied,
     ConnectFailed,
     Credentials,
+    GroupNotFound,
     InvalidArgument,
     NakAction,
     NotReady,
     PersistentSettings,
+    Position,
     Settings,
     TrioExtremeError,
     open_admin,
@@ -244,3 +249,58 @@ async def test_another_server_at_the_leaders_address_is_not_changed(cluster):
             await admin.create_user("jane", "secret")
         async with admin_of(stranger, "grpc") as admin:
             assert [user.login for user in await admin.users()] == ["admin", "ops"]
+
+
+# --- groups on `$all`
+
+
+@pytest.mark.parametrize("protocol", PROTOCOLS)
+async def test_a_group_on_the_log_has_positions(protocol):
+    async with (
+        open_node(port=None, version="26.1") as node,
+        open_client(node, "admin:changeit") as client,
+        admin_of(node, protocol) as admin,
+    ):
+        first, last = [Position(*[int(await client.append("jobs", proposed()))] * 2) for _ in range(2)]
+        settings = {
+            "live_buffer_size": 500,
+            "read_batch_size": 20,
+            "history_buffer_size": 500,
+            "message_timeout_ms": 30_000,
+        }
+        settings |= {
+            "consumer_strategy": "RoundRobin",
+            "checkpoint_after_ms": 1000,
+            "max_checkpoint_count": 1,
+            "min_checkpoint_count": 1,
+        }
+        only_jobs = {"stream_identifier": {"prefix": ["jobs"]}, "count": {}}
+        starts = {
+            "start": {},
+            "end": {},
+            "position": {"commit_position": last.commit, "prepare_position": last.prepare},
+        }
+        for name, start in starts.items():
+            source = {name: start, "filter": only_jobs}
+            await client.ask("PersistentSubscriptions/Create", group_name=name, all=source, settings=settings)
+        consumer = client.call("PersistentSubscriptions/Read")
+        await consumer.send(
+            {"options": {"all": {}, "group_name": "start", "buffer_size": 1, "uuid_option": {"string": {}}}}
+        )
+        await consumer.next_answer()
+        parked = (await consumer.next_answer())["event"]["event"]["id"]
+        await consumer.send({"nack": {"ids": [parked], "action": "Park"}})
+        await consumer.next_answer()
+        await trio.sleep(3)
+
+        assert [group.group for group in await admin.groups("$all")] == list(starts)
+        details = await admin.group("$all", "start")
+        assert (details.summary.checkpoint, details.parked) == (first, 1)
+        assert details.summary.last_known >= last
+        found = [(await admin.group("$all", name)).settings.start_from for name in ("start", "end")]
+        assert found == [START, END]
+        await admin.replay_parked("$all", "start")
+        await trio.sleep(1)
+        assert (await admin.group("$all", "start")).parked == 0
+        with pytest.raises(GroupNotFound, match=r"stream '\$all' has no group 'none'"):
+            await admin.replay_parked("$all", "none")

@@ -276,3 +276,17 @@ def test_the_methods_of_kurrentdbclient():
             with pytest.raises(NotFoundError):
                 gone()
     assert "quickjs" not in sys.modules
+
+
+@pytest.mark.parametrize("version", ["23.10", pytest.param("26.1", marks=pytest.mark.long)])
+def test_a_query_without_handlers_is_created_updated_and_deleted(version):
+    with (
+        serve_event_store(version=version, projections=True) as server,
+        KurrentDBClient(server.connection_string) as client,
+    ):
+        client.create_projection(name="mine", query="fromStream('a').when({})")
+        client.update_projection("mine", query="fromStream('b').when({})")
+        assert client.get_projection_statistics("mine").position == "b: -1"
+        client.disable_projection("mine")
+        client.delete_projection("mine")
+        assert "mine" not in [one.name for one in client.list_all_projection_statistics()]
