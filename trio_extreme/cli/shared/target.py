@@ -108,6 +108,8 @@ async def connect_web(target: Target) -> AsyncIterator[Admin]:
         async with open_admin(target.settings) as admin:
             yield admin
     except ConnectFailed as error:
+        if target.settings.is_cluster or target.settings.grpc:
+            raise
         address = join_address(*target.settings.web_endpoint)
         msg = f"nothing listens at {address}, the web interface of the server" if _is_refused(error) else str(error)
         hint = "?http_port= in --url, if it has another port; or trio-extreme serve, which starts a node here"
