@@ -150,7 +150,7 @@ class Node:
         self.web = web = Web(service, "http" if options.http_tls is None else "https", options.host)
         NodePages(service, self, web, gossips=gossips)
         UserPages(service, web)
-        GroupPages(service, web, self._peer_of)
+        GroupPages(service, web, self.peer_of)
         if projections:
             service.projections = Projections(
                 self.store, service.hub, scheduler.after, lambda: committer.is_overloaded, injector.wait_unpaused
@@ -239,7 +239,8 @@ class Node:
         """Return the byte counts of each open connection."""
         return [connection.traffic for connection in self._connections]
 
-    def _peer_of(self, client: Client) -> str:
+    def peer_of(self, client: Client) -> str:
+        """Return the address of a client over TCP, or "" for any other."""
         return next((one.traffic.peer for one in self._connections if one.client is client), "")
 
     def traffic_of_all(self) -> tuple[int, int]:

@@ -8,7 +8,7 @@ from enum import IntEnum, StrEnum
 from typing import Any
 
 from trio_extreme.errors import InvalidArgument, refuse
-from trio_extreme.model.values import END, MAX_NUMBER, Place, StreamPlace, check_integer, check_seconds
+from trio_extreme.model.values import END, MAX_NUMBER, Place, Position, StreamPlace, check_integer, check_seconds
 
 MAX_INT32 = 2**31 - 1
 
@@ -51,8 +51,9 @@ class PersistentSettings:
     #: Deliver the events that links point to, instead of the links.
     resolve_link_tos: bool = False
     #: The first event of a new group: its number, START, or END (or -1) for events appended after the group is created.
-    #: Once the group has a checkpoint, it continues from there.
-    start_from: StreamPlace = END
+    #: For a group on `$all`, give its position instead of a number. Once the group has a checkpoint, it continues from
+    #: there.
+    start_from: StreamPlace | Position = END
     #: Time for a consumer to ack an event before it is delivered again. Servers check once a second.
     message_timeout: float = 30.0
     #: Measure latencies for the server's own statistics.
@@ -80,7 +81,7 @@ class PersistentSettings:
         for name in ("resolve_link_tos", "record_statistics"):
             if not isinstance(getattr(self, name), bool):
                 refuse(name, "True or False", getattr(self, name))
-        if not isinstance(self.start_from, Place):
+        if not isinstance(self.start_from, Place | Position):
             wanted = "an event number from 0 up, START or END"
             check_integer("start_from", self.start_from, -1, MAX_NUMBER - 1, wanted=wanted)
         try:
@@ -135,10 +136,10 @@ class GroupSummary:
     #: Events delivered since the group was started.
     processed: int
     #: The last checkpoint: all events up to this number were handled. On 3.9 it is the number of the first event that
-    #: was not. None without a checkpoint.
-    checkpoint: int | None
-    #: The number of the last event in the stream that the group knows of, or None.
-    last_known: int | None
+    #: was not. None without a checkpoint. For a group on `$all`, it is a position.
+    checkpoint: int | Position | None
+    #: The number of the last event in the stream that the group knows of, or None. On `$all`, its position.
+    last_known: int | Position | None
 
 
 @dataclass(frozen=True, slots=True)

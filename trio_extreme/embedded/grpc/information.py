@@ -18,6 +18,7 @@ _FEATURES = {
     "PersistentSubscriptions": ["stream", "all"],
     "Streams/Read": ["position", "events"],
     "Streams/BatchAppend": ["deadline_duration"],
+    "Projections/Create": ["track_emitted_streams"],
 }
 """The optional features of a whole service, or of one method."""
 

@@ -131,7 +131,7 @@ async def _receive_acks(call: Call, caller: Caller, subscription: str) -> None:
 async def get_info(core: Core, call: Call) -> None:
     options = (await call.receive_only(EVERYONE)).options
     _require_leader(core)
-    await call.send(subscription_info=_info(_find(core, options)))
+    await call.send(subscription_info=_info(core, _find(core, options)))
 
 
 async def list_groups(core: Core, call: Call) -> None:
@@ -146,7 +146,7 @@ async def list_groups(core: Core, call: Call) -> None:
         groups = [group for group in groups if group.stream == stream]
         if is_named and not groups:
             raise _error("DoesNotExist", stream, "")
-    await call.send(subscriptions=[_info(group) for group in groups])
+    await call.send(subscriptions=[_info(core, group) for group in groups])
 
 
 async def replay_parked(core: Core, call: Call) -> None:
@@ -259,7 +259,7 @@ def _milliseconds(ticks: int) -> int:
     return max(-_MAX_INT32, min(ticks // _TICKS_PER_MS, _MAX_INT32))
 
 
-def _info(group: Group) -> dict[str, Any]:
+def _info(core: Core, group: Group) -> dict[str, Any]:
     """Return the settings and figures of a group."""
     settings = group.settings
     rate = math.floor(group.rate)
@@ -270,6 +270,7 @@ def _info(group: Group) -> dict[str, Any]:
         "status": "Live" if group.is_live else "Behind",
         "connections": [
             {
+                "from": core.node.peer_of(one.client),
                 "username": one.login or "anonymous",
                 "average_items_per_second": rate,
                 "total_items": one.delivered,

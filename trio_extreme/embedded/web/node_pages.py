@@ -11,7 +11,7 @@ from xml.sax.saxutils import escape
 
 from trio_extreme.embedded.cluster.gossip import Endpoints, Member, encode_gossip, encode_time
 from trio_extreme.embedded.cluster.states import State
-from trio_extreme.embedded.requests.clients import NeverAnswered
+from trio_extreme.embedded.requests.clients import Client, NeverAnswered
 from trio_extreme.embedded.service import Service
 from trio_extreme.embedded.web.http import (
     ANY_KIND,
@@ -52,6 +52,7 @@ class NodeInfo(Protocol):
     @property
     def web_address(self) -> str: ...
     def members(self) -> Iterable[Member]: ...
+    def peer_of(self, client: Client) -> str: ...
     def traffic(self) -> Sequence[Traffic]: ...
     def traffic_of_all(self) -> tuple[int, int]: ...
 
