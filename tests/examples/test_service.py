@@ -1,0 +1,155 @@
+"""The service of docs/service.md, run as that page says."""
+
+import os
+import re
+import signal
+import socket
+import subprocess
+import sys
+from contextlib import asynccontextmanager, suppress
+from decimal import Decimal
+from functools import partial
+from pathlib import Path
+from uuid import uuid4
+
+import httpx
+import pytest
+import trio
+
+from examples.service.accounts import Deposited, Overdrawn, Withdrawn, book
+from tests.support.postgres import dsn, postgres
+from trio_extreme import open_connection
+from trio_extreme.embedded import open_node
+
+__all__ = ["dsn", "postgres"]
+
+ROOT = Path(__file__).parents[2]
+TIMEOUT = 60
+
+
+class Replica:
+    """A process of the service, and a client for it."""
+
+    def __init__(self, process, client):
+        self.process, self._client = process, client
+
+    async def get(self, path):
+        # In a thread, because httpx's async client leaves a generator open when a connection is reset.
+        return await trio.to_thread.run_sync(self._client.get, path)
+
+    async def pay(self, kind, amount, **more):
+        post = partial(self._client.post, f"/accounts/ana/{kind}", json={"amount": amount, **more})
+        return (await trio.to_thread.run_sync(post)).status_code
+
+    async def until(self, path, **wanted):
+        """Wait until a page has these members, and return its status code."""
+        with trio.fail_after(TIMEOUT):
+            while True:
+                assert self.process.poll() is None
+                with suppress(httpx.TransportError):
+                    response = await self.get(path)
+                    if wanted.items() <= response.json().items():
+                        return response.status_code
+                await trio.sleep(0.05)
+
+    async def terminate(self):
+        self.process.send_signal(signal.SIGTERM)
+        return await trio.to_thread.run_sync(self.process.wait, TIMEOUT)
+
+
+@asynccontextmanager
+async def replica(folder, **variables):
+    # The process inherits the socket, so no other program can take its port first.
+    with socket.create_server(("127.0.0.1", 0)) as listening:
+        defaults = {"TRIO_EXTREME_URL": "", "DATABASE_URL": "", "PYTHONPATH": str(ROOT)}
+        environment = os.environ | defaults | variables | {"BIND": f"fd://{listening.fileno()}"}
+        command = [sys.executable, "-m", "examples.service"]
+        process = subprocess.Popen(command, cwd=folder, env=environment, pass_fds=[listening.fileno()])  # noqa: ASYNC220 - it returns at once
+        url = f"http://127.0.0.1:{listening.getsockname()[1]}"
+    with process:
+        try:
+            with httpx.Client(base_url=url, timeout=TIMEOUT, trust_env=False) as client:
+                started = Replica(process, client)
+                await started.until("/health", connected=True)
+                yield started
+        finally:
+            process.kill()
+
+
+@pytest.mark.parametrize("version", ["4.1.1", "26.1"])
+async def test_commands_at_the_same_time_never_overdraw(conn):
+    await book(conn, "ana", Deposited(Decimal(100)), uuid4())
+    paid = []
+
+    async def withdraw():
+        with suppress(Overdrawn):
+            paid.append(await book(conn, "ana", Withdrawn(Decimal(30)), uuid4()))
+
+    async with trio.open_nursery() as nursery:
+        for _ in range(5):
+            nursery.start_soon(withdraw)
+    assert len(paid) == 3
+
+
+async def test_by_default_it_needs_no_server_and_no_database(tmp_path):
+    async with replica(tmp_path) as service:
+        assert (await service.get("/accounts/ana")).status_code == 404
+        once = str(uuid4())
+        assert [await service.pay("deposits", "12.50", id=once) for _ in range(2)] == [200, 200]
+        assert [await service.pay("withdrawals", amount) for amount in ("2", "11", "0.001")] == [200, 409, 422]
+        assert await service.until("/accounts/ana", balance="10.50") == 200
+        assert await service.until("/health", listener="live") == 200
+        assert await service.terminate() == 0
+    assert {"events.db", "balances.db"} <= {path.name for path in tmp_path.iterdir()}
+
+
+@pytest.mark.postgres
+@pytest.mark.parametrize("version", ["22.10", pytest.param("26.1", marks=pytest.mark.long)])
+async def test_two_replicas_count_each_payment_once_through_a_deploy_and_outages(tmp_path, postgres, dsn, version):
+    async def keep_paying(replicas, count):
+        for _ in range(count):
+            id_ = str(uuid4())
+            for service in replicas * 20:
+                with suppress(httpx.TransportError):
+                    if await service.pay("deposits", "1", id=id_) == 200:
+                        break
+
+    async with open_node(version=version) as node:
+        tcp = f"eventstore://admin:changeit@127.0.0.1:{node.port}"
+        grpc = f"kurrentdb://admin:changeit@127.0.0.1:{node.http_port}?tls=false"
+        variables = {"TRIO_EXTREME_URL": tcp if node.port else grpc, "DATABASE_URL": dsn}
+        async with replica(tmp_path, **variables) as old, replica(tmp_path, **variables) as new:
+            assert await new.until("/health", listener="waiting") == 200
+            await keep_paying([new], 2)
+            assert await old.until("/accounts/ana", balance="2.00") == 200
+
+            async with trio.open_nursery() as nursery:
+                for _ in range(3):
+                    nursery.start_soon(keep_paying, [old, new], 10)
+                await trio.sleep(0.1)
+                assert await old.terminate() == 0
+            assert await new.until("/health", listener="live") == 200
+
+            await trio.to_thread.run_sync(postgres.stop)
+            assert await new.until("/health", listener="offline") == 503
+            assert (await new.get("/accounts/ana")).status_code == 503
+            await keep_paying([new], 1)
+            await trio.to_thread.run_sync(postgres.start)
+            assert await new.until("/health", listener="live") == 200
+
+            node.faults.kill()
+            assert await new.until("/health", connected=False) == 503
+            node.faults.start()
+            assert await new.until("/health", listener="live", lag_seconds=0) == 200
+            await new.until("/accounts/ana", balance="33.00")
+        async with open_connection(node.settings) as conn:
+            assert await conn.last_number("account-ana") == 32
+    assert not list(tmp_path.iterdir())
+
+
+def test_the_excerpts_of_the_guide_are_in_the_examples():
+    sources = [*(ROOT / "examples/service").glob("*.py"), ROOT / "examples/portal.py"]
+    code = " ".join(" ".join(path.read_text() for path in sources).split())
+    excerpts = re.findall(r"^```py\n(.*?)^```$", (ROOT / "docs/service.md").read_text(), re.DOTALL | re.MULTILINE)
+    assert excerpts
+    assert [excerpt for excerpt in excerpts if " ".join(excerpt.split()) not in code] == []
