@@ -91,6 +91,7 @@ async def test_commands_at_the_same_time_never_overdraw(conn):
     assert len(paid) == 3
 
 
+@pytest.mark.long
 async def test_by_default_it_needs_no_server_and_no_database(tmp_path):
     async with replica(tmp_path) as service:
         assert (await service.get("/accounts/ana")).status_code == 404

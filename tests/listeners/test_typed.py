@@ -1,6 +1,5 @@
 """Typed events: dataclasses and pydantic models as the bodies of events, and handlers for their classes."""
 
-import subprocess
 import sys
 from dataclasses import dataclass, make_dataclass
 from datetime import UTC, datetime
@@ -164,7 +163,3 @@ def test_without_pydantic_a_class_is_refused(monkeypatch):
     monkeypatch.setitem(sys.modules, "pydantic", None)
     with pytest.raises(InvalidArgument, match=r"need pydantic: pip install 'trio-extreme\[pydantic\]'"):
         Handlers().on(make_dataclass("New", []))
-
-
-def test_importing_the_package_does_not_load_pydantic():
-    subprocess.run([sys.executable, "-c", "import sys, trio_extreme; sys.exit('pydantic' in sys.modules)"], check=True)

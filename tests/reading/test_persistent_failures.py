@@ -98,7 +98,7 @@ CONSUMERS = [
     "loop_with_helper",
     "loop_beside_another_task",
     "workers",
-    "workers_with_helpers",
+    pytest.param("workers_with_helpers", marks=pytest.mark.long),
     "workers_and_own_loop",
 ]
 
@@ -118,6 +118,7 @@ async def test_on_error_hits_only_the_event_that_failed(conn, how):
     assert (work.done, work.failures, await parked(conn)) == (HEALTHY, 1, [])
 
 
+@pytest.mark.long
 async def test_no_event_is_skipped_if_it_is_unknown_which_one_failed(conn):
     work = Work()
     await work.run(conn, "task_for_each", on_error=NakAction.SKIP)

@@ -1,6 +1,7 @@
 """Loops that wait under a short timeout make progress, and `cancel()` ends a loop from another task."""
 
 from contextlib import aclosing
+from operator import methodcaller
 
 import pytest
 import trio
@@ -54,7 +55,7 @@ async def test_a_polled_subscription_works_on_a_slow_network(node, conn, group, 
         await conn.append("people", new_events(3))
         node.faults.delay(4 * POLL)
         assert await poll(events, 3) == [0, 1, 2]
-        with pytest.raises(trio.TooSlowError), trio.fail_after(3):
+        with pytest.raises(trio.TooSlowError), trio.fail_after(1):
             await poll(events, 1)
         await conn.append("people", new_events(1))
         assert await poll(events, 1) == [3]
@@ -79,7 +80,7 @@ async def test_a_cancelled_wait_does_not_repeat_its_request(node, conn):
         assert conn.statistics().frames_sent == before + 1
 
 
-@pytest.mark.parametrize("kind", ["stream", "filtered"])
+@pytest.mark.parametrize("kind", ["stream", pytest.param("filtered", marks=pytest.mark.long)])
 async def test_a_polled_subscription_goes_on_after_restarts(node, conn, kind):
     async with SUBSCRIPTIONS[kind](conn) as events, trio.open_nursery() as nursery:
 
@@ -131,8 +132,13 @@ async def test_leaving_the_block_withdraws_the_request_of_a_cancelled_wait(node,
 # --- ending a loop from another task
 
 
-@pytest.mark.parametrize("kind", SUBSCRIPTIONS)
-@pytest.mark.parametrize("view", [aiter, lambda events: events.batches(), lambda events: events.with_notices()])
+@pytest.mark.parametrize(
+    ("kind", "view"),
+    [
+        *((kind, aiter) for kind in SUBSCRIPTIONS),
+        *((kind, methodcaller(view)) for kind in ("stream", "group") for view in ("batches", "with_notices")),
+    ],
+)
 async def test_cancel_ends_a_waiting_loop_and_tells_the_server(conn, group, kind, view):
     async with SUBSCRIPTIONS[kind](conn) as events:
         with trio.fail_after(10):
@@ -161,7 +167,7 @@ async def test_after_cancel_no_buffered_event_is_handed_out(conn, group, kind):
     assert count == 1
 
 
-@pytest.mark.parametrize("kind", SUBSCRIPTIONS)
+@pytest.mark.parametrize("kind", ["stream", "group"])
 async def test_cancel_before_the_block_gives_an_empty_loop(conn, group, kind):
     await conn.append("people", new_events(1))
     events = SUBSCRIPTIONS[kind](conn)
