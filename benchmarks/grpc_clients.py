@@ -1,9 +1,9 @@
 """`python -m benchmarks.grpc_clients`: this library and kurrentdbclient side by side, as a Markdown table.
 
 An embedded node (26.1, in memory, no TLS) runs in another process. The clients take turns and do the same work with the
-same events, each on one connection that is already open. The best round counts, and the ratio is to the faster of
-kurrentdbclient's two clients. Processor time is that of the client's process, with all its threads. For the rows
-with a delay, a relay in a third process holds the bytes back.
+same events, each on one connection that is already open. The median round counts, and the ratios are to the faster of
+kurrentdbclient's two clients. Processor time is that of the client's process, with all its threads. For the rows with a
+delay, a relay in a third process holds the bytes back.
 
 `--compression` measures instead what gzip saves and costs. gRPC compresses each event alone.
 """
@@ -19,6 +19,7 @@ import zlib
 from contextlib import suppress
 from math import inf
 from random import Random
+from statistics import median
 from timeit import repeat
 from uuid import uuid4
 
@@ -31,17 +32,17 @@ from trio_extreme.grpc.messages import streams
 from trio_extreme.testing.threaded import serve_event_store
 
 WORKS = [
-    Work("read a stream", "read", 20_000, aim=7, by_clock=True),
+    Work("read a stream", "read", 20_000),
     Work("catch up", "catch_up", 20_000),
-    Work("consume a group", "consume", 5000),
-    Work("read 20 events, then append one", "load_and_append", 300),
-    Work("appends in turn", "append", 1000),
-    Work("appends, 100 at a time", "append", 2000, tasks=100),
+    Work("consume a group", "consume", 3000),
+    Work("read 20 events, then append one", "load_and_append", 150),
+    Work("appends in turn", "append", 500),
+    Work("appends, 100 at a time", "append", 1000, tasks=100),
     Work("appends of 100 events", "append", 10_000, batch=100),
-    Work("read a stream", "read", 20_000, aim=1, by_clock=True, is_delayed=True),
-    Work("catch up", "catch_up", 20_000, aim=1, by_clock=True, is_delayed=True),
-    Work("consume a group", "consume", 5000, aim=1, by_clock=True, is_delayed=True),
-    Work("read 20 events, then append one", "load_and_append", 20, aim=1, by_clock=True, is_delayed=True),
+    Work("read a stream", "read", 20_000, is_delayed=True),
+    Work("catch up", "catch_up", 20_000, is_delayed=True),
+    Work("consume a group", "consume", 3000, is_delayed=True),
+    Work("read 20 events, then append one", "load_and_append", 10, is_delayed=True),
 ]
 DELAY = 0.03
 """Seconds that the relay adds to a round trip."""
@@ -68,7 +69,7 @@ def _row(*cells: str) -> None:
 
 
 def _compare(url: str, delayed_url: str, works: list[Work], rounds: int) -> None:
-    _row("a second (processor time for each)", *CLIENTS, "ratio", "aim")
+    _row("a second (processor time for each)", *CLIENTS, "ratio by the clock", "by processor time")
     print("|---" + "|--:" * 5 + "|")
     for work in works:
         results = [Times() for _ in CLIENTS]
@@ -76,14 +77,19 @@ def _compare(url: str, delayed_url: str, works: list[Work], rounds: int) -> None
             for run, times in zip(CLIENTS.values(), results, strict=True):
                 run(delayed_url if work.is_delayed else url, trio.run(_prepare, url, work), work, times)
         ours, *theirs = results
-        by_clock = min(one.clock for one in theirs) / ours.clock
-        by_processor = min(one.processor for one in theirs) / ours.processor
-        cells = [f"{work.total / one.clock:,.0f} ({one.processor / work.total * 1e6:,.0f} µs)" for one in results]
-        aim = f"{work.aim:g}" if work.by_clock else f"({work.aim:g})"
-        if (by_clock if work.by_clock else by_processor) < work.aim:
-            aim += ", missed"
         name = f"{work.name}, {DELAY * 1000:g} ms away" if work.is_delayed else work.name
-        _row(name, *cells, f"{by_clock:.2f} ({by_processor:.1f})", aim)
+        cells = [
+            f"{work.total / median(one.clock):,.0f} ({median(one.processor) / work.total * 1e6:,.0f} µs)"
+            for one in results
+        ]
+        by_clock = _ratio(ours.clock, [one.clock for one in theirs])
+        _row(name, *cells, by_clock, _ratio(ours.processor, [one.processor for one in theirs]))
+
+
+def _ratio(ours: list[float], theirs: list[list[float]]) -> str:
+    """Return the median and the range, over the rounds, of how much longer the faster official client took."""
+    ratios = [other / own for own, other in zip(ours, min(theirs, key=median), strict=True)]
+    return f"{median(ratios):.2f} ({min(ratios):.2f}–{max(ratios):.2f})"
 
 
 async def _relay(port: int) -> None:

@@ -36,9 +36,6 @@ class Work(NamedTuple):
     #: Tasks that append, and the events in each of their appends.
     tasks: int = 1
     batch: int = 1
-    #: How many times faster this library should be: by the clock, or else by processor time.
-    aim: float = 2
-    by_clock: bool = False
     is_delayed: bool = False
 
     @property
@@ -48,17 +45,19 @@ class Work(NamedTuple):
 
 
 class Times:
-    """The shortest of several rounds, in seconds of the clock and of the processor."""
+    """The seconds of each round, by the clock and of the processor."""
 
-    clock = processor = float("inf")
+    def __init__(self) -> None:
+        self.clock: list[float] = []
+        self.processor: list[float] = []
 
     @contextmanager
     def measure(self) -> Iterator[None]:
         """Time one round."""
         clock, processor = time.perf_counter(), time.process_time()
         yield
-        self.clock = min(self.clock, time.perf_counter() - clock)
-        self.processor = min(self.processor, time.process_time() - processor)
+        self.clock.append(time.perf_counter() - clock)
+        self.processor.append(time.process_time() - processor)
 
 
 def new_events(count: int) -> list[NewEvent]:
