@@ -9,11 +9,10 @@ listener handles a million events, and its memory is noted after each tenth.
 from __future__ import annotations
 
 import argparse
-import json
+import sys
 import time
 from collections.abc import Callable
 from statistics import median
-from typing import Any
 
 import psycopg
 import trio
@@ -85,8 +84,8 @@ def _check_and_clear(dsn: str, events: int) -> None:
         connection.execute("TRUNCATE counts, trio_extreme_checkpoints")
 
 
-def compare(dsn: str, events: int, batch: int | None, rounds: int) -> dict[str, float]:
-    """Return the median rates of both, in events per second, and the median of their ratios."""
+def compare(dsn: str, events: int, batch: int | None, rounds: int) -> str:
+    """Return a row of the table: the median rates of both, and the median and range of their ratios."""
     pairs = []
     with running_peer(events, EVENT_SIZE) as port:
         for _ in range(rounds):
@@ -95,11 +94,10 @@ def compare(dsn: str, events: int, batch: int | None, rounds: int) -> dict[str, 
             plain = events / _time_plain_loop(dsn, events, batch)
             _check_and_clear(dsn, events)
             pairs.append((ours, plain))
-    return {
-        "listener": round(median(ours for ours, _ in pairs)),
-        "plain": round(median(plain for _, plain in pairs)),
-        "ratio": round(median(ours / plain for ours, plain in pairs), 2),
-    }
+            print(f"batch={batch}: {ours:,.0f} and {plain:,.0f} events/s", file=sys.stderr)
+    ratios = [ours / plain for ours, plain in pairs]
+    rates = " | ".join(f"{median(side):,.0f}" for side in zip(*pairs, strict=True))
+    return f"| {batch or 1} | {rates} | {median(ratios):.2f} | {min(ratios):.2f} to {max(ratios):.2f} |"
 
 
 def measure_memory(dsn: str, events: int) -> list[float]:
@@ -119,13 +117,13 @@ def _main() -> None:
     parser.add_argument("--no-fsync", action="store_true", help="commits do not wait for the disk, so more is ours")
     arguments = parser.parse_args()
     with running_postgres(fsync=not arguments.no_fsync) as server:
-        figures: dict[str, Any] = {
-            "single": compare(server.dsn, 2_000, None, arguments.rounds),
-            "batches": compare(server.dsn, 20_000, BATCH, arguments.rounds),
-        }
+        print("| events in a transaction | listener, events/s | plain loop, events/s | ratio | range |")
+        print("|--:|--:|--:|--:|--:|")
+        print(compare(server.dsn, 1_000, None, arguments.rounds))
+        print(compare(server.dsn, 20_000, BATCH, arguments.rounds))
         if arguments.events:
-            figures["memory"] = measure_memory(server.dsn, arguments.events)
-    print(json.dumps(figures))
+            peaks = ", ".join(map(str, measure_memory(server.dsn, arguments.events)))
+            print(f"\nPeak memory in MiB after each tenth of {arguments.events:,} events: {peaks}.")
 
 
 if __name__ == "__main__":

@@ -57,7 +57,7 @@ async def main(arguments):
             insert = INSERT if "://" in arguments.database else INSERT.replace("%s", "?")
             await db.executemany(insert, [[event.number, os.getpid()] for event in given])
             # So that faults often hit an open transaction.
-            await trio.sleep(0.01)
+            await trio.sleep(0.02)
         if halts:
             await db.run(halts.pop())
 

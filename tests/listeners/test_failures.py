@@ -26,7 +26,6 @@ from trio_extreme.checkpoints import DatabaseUnavailable
 from trio_extreme.embedded import open_node
 from trio_extreme.telemetry import instrument
 
-
 # --- parking in the log
 
 
@@ -249,3 +248,14 @@ async def test_any_other_error_of_a_store_ends_the_listener(conn, path):
     with pytest.raises(CheckpointError, match="the transaction failed with OSError"):
         await listen(conn, model.insert, checkpoints=store, on_error=Skip()).run()
     assert (model.rows(), await store.load("people")) == ([], None)
+
+
+async def test_a_store_that_never_finds_the_old_checkpoint_ends_the_listener(conn, path):
+    class Forgetful(store_of_the_guide()):
+        async def replace(self, db, name, checkpoint):
+            return ""
+
+    model = AlchemyModel(f"sqlite:///{path}")
+    await conn.append("people", new_events(1))
+    with pytest.raises(CheckpointError, match="was changed by another listener"):
+        await listen(conn, model.insert, checkpoints=Forgetful(model.engine)).run()

@@ -77,6 +77,20 @@ async def test_the_lag_grows_while_nothing_is_handled(conn, stream, halt, age):
             assert AN_HOUR <= status.lag_seconds < AN_HOUR + 600
 
 
+@pytest.mark.parametrize("stream", ["people", ALL])
+async def test_a_waiting_replica_knows_the_lag_of_one_that_is_busy(conn, stream):
+    options = {"checkpoints": MemoryCheckpoints(), "standby": True}
+    options |= {"filter": Filter.by_stream("people")} if stream == ALL else {}
+    working, waiting = (listen(conn, Seen(seconds=lambda event: 0.1), stream, **options) for _ in range(2))
+    await conn.append("people", new_events(60))
+    async with running(working), running(waiting):
+        await trio.sleep(3.6)
+        assert waiting.status.lag_events == pytest.approx(25, abs=10)
+        assert waiting.status.lag_seconds > 0
+        await trio.sleep(5)
+        assert (waiting.status.lag_events, waiting.status.lag_seconds) == (0, 0)
+
+
 async def test_the_log_is_counted_in_steps_and_up_to_a_limit(conn, seen, monkeypatch):
     monkeypatch.setattr("trio_extreme.listeners.source._COUNTED_AT_ONCE", 11)
     monkeypatch.setattr("trio_extreme.listeners.lag._MAX_COUNTED", 25)

@@ -11,7 +11,8 @@ import psycopg
 import pytest
 import trio
 
-from tests.listeners.models import AlchemyModel, PostgresModel, until
+from benchmarks.postgres import BATCH, compare
+from tests.listeners.models import GUIDE, AlchemyModel, PostgresModel, until
 from tests.sessions.steps import TCP
 from tests.support.helpers import new_events
 from tests.support.listening import listen, running
@@ -409,3 +410,18 @@ def test_psycopg_is_needed_only_for_a_store():
     done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=False)
     assert done.stdout == "imported\n"
     assert "needs the package psycopg: pip install 'trio-extreme[postgres]'" in done.stderr
+
+
+@needs_server
+def test_the_benchmark_counts_each_event_on_both_sides(dsn):
+    for batch in (None, BATCH):
+        assert compare(dsn, 50, batch, rounds=1).startswith(f"| {batch or 1} | ")
+
+
+@needs_server
+@pytest.mark.long
+def test_memory_stays_level_over_a_million_events(dsn):
+    program = f"from benchmarks.postgres import measure_memory; print(*measure_memory({dsn!r}, 1_000_000))"
+    output = subprocess.check_output([sys.executable, "-c", program], cwd=GUIDE.parents[1])
+    first, *_, last = map(float, output.split())
+    assert last - first < 5

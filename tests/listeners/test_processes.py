@@ -174,7 +174,7 @@ class Writer:
                 with suppress(ConnectionLost, NotReady, OperationTimedOut, OutcomeUnknown):
                     await conn.append("people", event, expected=expected)
                     self.written += 1
-                await trio.sleep(0.01)
+                await trio.sleep(0.03)
 
 
 def choose_faults(random, count):

@@ -1,6 +1,7 @@
 """What every transactional store promises: replicas, rebuilding, and errors of handlers."""
 
 import json
+from contextlib import suppress
 from math import inf
 
 import pytest
@@ -151,11 +152,8 @@ async def test_without_standby_a_checkpoint_that_another_has_moved_ends_the_list
     store = model.store()
 
     async def careless(event, db):
-        with trio.CancelScope() as scope:
-            try:
-                await model.insert(event, db)
-            except CheckpointError:
-                scope.cancel()
+        with suppress(CheckpointError):
+            await model.insert(event, db)
 
     async def overtake():
         await until(lambda: listener.status.state is ListenerState.LIVE)

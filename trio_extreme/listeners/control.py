@@ -82,7 +82,7 @@ class Control:
         """End a patch, and wait for that even if this is cancelled."""
         self.is_working = False
         self._idle.set()
-        with trio.CancelScope(shield=True):
-            while self._patch is not None:
-                self._patch.cancel()
+        while self._patch is not None:
+            self._patch.cancel()
+            with trio.CancelScope(shield=True):
                 await self.until_changed()

@@ -132,9 +132,10 @@ class Follower:
                     await self._run_until_stopped()
             except CheckpointMoved:
                 before = progress.stored
-                await progress.load(self.source.before_start)
-                if not progress.is_rivals(before, progress.stored) or progress.stored == self.source.rebuilt:
-                    logger.info("listener %r continues from a checkpoint that was reset", progress.name)
+                await progress.load(self.source.before_start)  # noqa: ASYNC120 - the next run finds it too
+                is_explained = progress.stored != before and not progress.is_rivals(before, progress.stored)
+                if is_explained or progress.stored == self.source.rebuilt:
+                    logger.info("listener %r continues from the stored checkpoint, which has changed", progress.name)
                     continue
                 if not self.standby:
                     raise

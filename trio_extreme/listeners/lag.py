@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from datetime import UTC, datetime
 from operator import attrgetter
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, TypeAlias
 
 import trio
 
@@ -26,6 +26,9 @@ _INTERVAL = 1.0
 
 _MAX_COUNTED = 100_000
 """The lag in the log at which counting stops: each event has to be read for it."""
+
+_Lists: TypeAlias = list[tuple[Any, Sequence[Event]]]
+"""The lists of events that were received and may not be handled yet, each with its last checkpoint."""
 
 
 class Measure(NamedTuple):
@@ -56,8 +59,7 @@ class Lag:
         self._source = source
         self._progress = progress
         self._subscription: CatchUpSubscription[Any] | None = None
-        # The lists of events that may not be handled yet, each with its last checkpoint.
-        self._lists: list[tuple[Any, Sequence[Event]]] = []
+        self._lists: _Lists = []
         # The number of events that were received, as `Progress.handled` counts.
         self._received = 0
         self._backlog: _Backlog | None = None
@@ -67,9 +69,10 @@ class Lag:
         """Note that the listener has a new subscription, or none."""
         self._subscription = subscription
         self._received = self._progress.handled
+        self._backlog = None
+        if subscription is not None:
+            self._lists = []
         self.stop_receiving()
-        if subscription is None:
-            self._backlog = None
 
     def stop_receiving(self) -> None:
         self.is_receiving = False
@@ -78,9 +81,7 @@ class Lag:
     def receive(self, events: Sequence[Event]) -> None:
         """Note that the listener begins to handle these events."""
         handled = self._handled
-        # After a new subscription, the same events come again.
-        last = events[-1].checkpoint
-        self._lists = [*(entry for entry in self._lists if handled < entry[0] < last), (last, events)]
+        self._lists = [*(entry for entry in self._lists if entry[0] > handled), (events[-1].checkpoint, events)]
         self._received += len(events)
 
     async def watch(self) -> None:
@@ -98,63 +99,68 @@ class Lag:
 
     def measure(self, *, is_live: bool) -> Measure:
         """Return what is left. `is_live` says that the subscription has caught up."""
-        handled, lists, subscription, backlog = self._handled, self._lists, self._subscription, self._valid_backlog()
+        # Each attribute is read once, because the listener's thread may replace it.
+        handled, lists, subscription, backlog = self._handled, self._lists, self._subscription, self._backlog
         buffered = None if subscription is None else subscription.statistics().lag
-        if buffered and self._source.filter is not None:
-            # If the server cannot filter, the buffer has other events too.
-            buffered = 0
-        counts = []
-        if backlog is not None:
-            counts.append(backlog.handled_at_end - self._progress.handled)
-        if buffered is not None and (is_live or (lists and self._source.stream != ALL)):
-            counts.append(buffered + self._received - self._progress.handled)
-        elif lists and self._source.stream != ALL and backlog is None:
-            counts.append(lists[-1][0] - handled)
-        events = max(0, *counts) if counts else None
+        oldest = _first_after(handled, lists, backlog)
+        if self._source.stream == ALL:
+            end, events = None, self._count_in_log(handled, buffered if is_live else None, backlog)
+        else:
+            end = _end_of_stream(lists, buffered, backlog)
+            first = handled + 1 if oldest is None else oldest.checkpoint
+            events = (buffered if is_live else None) if end is None else max(0, end - first + 1)
         if events == 0:
             return Measure(self._progress.last_handled, 0, 0.0) if self._source.conn.is_connected else Measure()
-        oldest = self._oldest(handled, lists, backlog)
-        return Measure(self._end(lists, buffered, backlog), events, None if oldest is None else _age(oldest))
+        # If the next event has not been seen yet, the one before it is about as old.
+        if oldest is None and backlog is not None:
+            oldest = backlog.first
+        if oldest is None and lists:
+            oldest = lists[-1][1][-1]
+        return Measure(end, events, None if oldest is None else _age(oldest))
 
     @property
     def _handled(self) -> Any:
         checkpoint = self._progress.checkpoint
         return self._source.beginning if checkpoint is None else checkpoint
 
-    def _end(self, lists: list[Any], buffered: int | None, backlog: _Backlog | None) -> int | None:
-        if self._source.stream == ALL:
-            return None
-        ends = [] if backlog is None else [backlog.end]
-        if lists:
-            ends.append(lists[-1][0] + (buffered or 0))
-        return max(ends, default=None)
+    def _count_in_log(self, handled: Position, pushed: int | None, backlog: _Backlog | None) -> int | None:
+        counts = []
+        if backlog is not None and handled < backlog.end:
+            counts.append(backlog.handled_at_end - self._progress.handled)
+        elif backlog is not None and self._subscription is None:
+            counts.append(0)
+        if pushed is not None:
+            # If the server cannot filter, it pushes other events too.
+            buffered = pushed if self._source.filter is None else 0
+            counts.append(buffered + self._received - self._progress.handled)
+        return max(0, *counts) if counts else None
 
-    @staticmethod
-    def _oldest(handled: Any, lists: list[tuple[Any, Sequence[Event]]], backlog: _Backlog | None) -> Event | None:
-        """Return the first event that is not handled, or the last one before it if that has not arrived yet."""
-        if backlog is not None and backlog.first is not None and backlog.first.checkpoint > handled:
-            return backlog.first
-        for last, events in lists:
-            if last > handled:
-                return events[bisect_right(events, handled, key=attrgetter("checkpoint"))]
-        return lists[-1][1][-1] if lists else None
-
-    def _valid_backlog(self) -> _Backlog | None:
-        backlog = self._backlog
-        if backlog is None or self._handled > backlog.end:
-            return None
-        # A waiting replica's checkpoint jumps, without counting the events in between.
-        return backlog if backlog.jumps == self._progress.jumps else None
-
-    async def _ask_server(self) -> None:  # noqa: ASYNC910 - the caller has slept
-        # A stream's events have numbers. Those of the log are counted, each of them once.
-        known = self._valid_backlog() if self._source.stream == ALL else None
-        if known is None:
-            known = _Backlog(None, self._handled, self._progress.handled, self._progress.jumps)
-        if known.handled_at_end - self._progress.handled < _MAX_COUNTED:
+    async def _ask_server(self) -> None:
+        known, progress = self._backlog, self._progress
+        # The events of the log are counted, each of them once, unless the checkpoint has jumped or is past them.
+        if self._source.stream != ALL or known is None or known.jumps != progress.jumps or self._handled > known.end:
+            known = _Backlog(None, self._handled, progress.handled, progress.jumps)
+        if known.handled_at_end - progress.handled < _MAX_COUNTED:
             ahead = await self._source.look_ahead(known.end)
             first = known.first or ahead.first
             self._backlog = _Backlog(first, ahead.end, known.handled_at_end + ahead.events, known.jumps)
+
+
+def _first_after(handled: Any, lists: _Lists, backlog: _Backlog | None) -> Event | None:
+    """Return the first event that is not handled, if it was seen."""
+    if backlog is not None and backlog.first is not None and backlog.first.checkpoint > handled:
+        return backlog.first
+    for last, events in lists:
+        if last > handled:
+            return events[bisect_right(events, handled, key=attrgetter("checkpoint"))]
+    return None
+
+
+def _end_of_stream(lists: _Lists, buffered: int | None, backlog: _Backlog | None) -> int | None:
+    ends = [] if backlog is None else [backlog.end]
+    if lists:
+        ends.append(lists[-1][0] + (buffered or 0))
+    return max(ends, default=None)
 
 
 def _age(event: Event) -> float | None:

@@ -40,7 +40,7 @@ def may_come_from_parking(event: Event) -> bool:
 def without_own_links(handle: Callable[..., Awaitable[object]], listener: str) -> Callable[..., Awaitable[object]]:
     """Return a handler, for events or lists of them, that leaves out the links that this listener has parked."""
 
-    async def handle_others(given: Any, *db: object) -> object:  # noqa: ASYNC910 - the delivery lets other tasks run
+    async def handle_others(given: Any, *db: object) -> object:
         if isinstance(given, list):
             others = [event for event in given if not is_parked_by(event, listener)]
             return await call_handler(handle, others, *db) if others else None

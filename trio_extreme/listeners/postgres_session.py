@@ -92,7 +92,9 @@ class _PostgresSession(Session):
         await self.load()
 
     async def close(self) -> None:
-        # Another listener of the store may be loading through this connection.
+        if self._turn.locked():
+            # Another listener of the store is loading through this connection, and the server may never answer.
+            self._connection.cut("the connection was closed")
         async with self._turn:
             self._connection.close()
 

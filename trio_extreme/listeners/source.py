@@ -143,7 +143,7 @@ class Source:
                 return await self._none_left_in_log(after, checkpoint)
             return await self._none_left_in_stream(after, checkpoint)
         except _OFFLINE:
-            return False  # noqa: ASYNC910 - the failed call was a checkpoint
+            return False
 
     async def look_ahead(self, after: int | Position) -> Ahead:
         """Count the events after a checkpoint: all of a stream, and the next few thousand of the log."""
@@ -152,7 +152,7 @@ class Source:
         try:
             first, last = await self._next_in_stream(after)
         except StreamNotFound:
-            return Ahead(None, 0, after)  # noqa: ASYNC910 - the failed call was a checkpoint
+            return Ahead(None, 0, after)
         return Ahead(None, 0, after) if first is None else Ahead(first, last - first.number + 1, last)
 
     async def _look_ahead_in_log(self, after: Position) -> Ahead:
@@ -180,7 +180,7 @@ class Source:
             first, last = await self._next_in_stream(handled)
         except StreamNotFound as error:
             # It was deleted, or this is a replica that does not have it yet.
-            return error.last_number is not None and error.last_number >= number  # noqa: ASYNC910 - the failed call was a checkpoint
+            return error.last_number is not None and error.last_number >= number
         return last >= number and (first is None or first.number > number)
 
     async def _none_left_in_log(self, handled: Position, position: Position) -> bool:

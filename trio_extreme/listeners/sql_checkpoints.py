@@ -96,13 +96,13 @@ class Session(ABC):
                 await self._run_own(self._finish)
         except Exception:
             # If the rollback finds the database lost, that may be why the handler failed.
-            await self._abort(db)
+            await self._abort(db)  # noqa: ASYNC120 - it is shielded
             if self._failure is None:
                 raise
         finally:
             if self._begun:
                 with suppress(CheckpointError):
-                    await self._abort(db)
+                    await self._abort(db)  # noqa: ASYNC102 - it is shielded
             db.end()
             self._in_block = False
         if self._failure is not None:

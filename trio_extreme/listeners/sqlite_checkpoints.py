@@ -137,7 +137,7 @@ class SqliteCheckpoints(SqlCheckpoints[SqliteTransaction]):
                 done = await work(db)
                 if not done:
                     raise RollBack
-        return done
+        return done  # noqa: ASYNC910 - `work` was awaited
 
     @asynccontextmanager
     async def _open(self, name: str) -> AsyncIterator[Session]:

@@ -111,7 +111,7 @@ class TransactionalProgress(Progress):
                 raise
             # Two replicas that both insert the first checkpoint make one of them fail.
             with suppress(DatabaseUnavailable):
-                await self.confirm()
+                await self.confirm()  # noqa: ASYNC120 - the next run meets the same error
             # `on_error` applies to any other class.
             msg = f"checkpoint {self.name!r} of {self._store}: the transaction failed with {type(error).__name__}"
             raise CheckpointError(msg) from error
@@ -124,5 +124,5 @@ class TransactionalProgress(Progress):
         return outcome
 
 
-async def _nothing(*_: object) -> None:  # noqa: ASYNC910 - its transaction waits
+async def _nothing(*_: object) -> None:
     """Handle nothing, in a transaction that only moves the checkpoint."""

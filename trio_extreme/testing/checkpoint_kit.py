@@ -144,10 +144,10 @@ async def _check_replicas(first: Checkpoints, second: Checkpoints) -> None:
             await _expect(second, "replicas", _OLD, ": a waiting replica does not see what the working one stores")
             has_name = await try_second()
             assert is_transactional or not has_name, "two replicas would both handle every event: both got the name"
-        with trio.move_on_after(_TAKEOVER_TIME):
-            while not has_name:
-                await trio.sleep(0.05)
-                has_name = await try_second()
+        deadline = trio.current_time() + _TAKEOVER_TIME
+        while not has_name and trio.current_time() < deadline:
+            await trio.sleep(0.05)
+            has_name = await try_second()
         assert has_name, "stand_by() did not get a name that the other replica has released"
         await second.store("replicas", _NEW)
         await _expect(first, "replicas", _NEW)
