@@ -23,7 +23,10 @@ PATIENT = ["-o", "faulthandler_timeout=1800"]
 ASYNC_RULES = [*range(100, 107), 109, 110, 113, 116, *range(118, 124), 900, 912]
 # Every public coroutine is a checkpoint. Tests, scripts and the helpers in these places need not be.
 CHECKPOINT_RULES = [910, 911]
-INTERNAL = re.compile(r"^(tests|benchmarks|examples)/|/(cli|browsing|gateway|grpc)/|/copying/(?!copier)")
+INTERNAL = re.compile(
+    r"^(tests|benchmarks|examples)/|/(cli|browsing|gateway|grpc)/|/copying/(?!copier)|/checkpoint_kit"
+    r"|/listeners/(control|follower|lag|parking|source|transactions|sql_|postgres_connection|group)"
+)
 
 
 @nox.session(python=PYTHONS)
@@ -138,10 +141,18 @@ def bench(session: nox.Session) -> None:
 
 @nox.session(python=LOWEST_PYTHON)
 def compare(session: nox.Session) -> None:
-    """The library beside other clients, each in an environment of its own; `-- --docs` writes the documentation's."""
+    """The library beside other clients, each in an environment of its own."""
     session.install(".[test]")
     install_peers(session)
     session.run("python", "-m", "benchmarks.compare", *session.posargs)
+
+
+@nox.session(python=LOWEST_PYTHON)
+def figures(session: nox.Session) -> None:
+    """Measure everything in docs/benchmarks.md again, and write the results there. The machine should be idle."""
+    session.install("-e", ".[test]")
+    install_peers(session)
+    session.run("python", "-m", "benchmarks.publish", *session.posargs)
 
 
 def install_peers(session: nox.Session) -> None:

@@ -21,18 +21,10 @@ import trio
 from google.protobuf.internal import api_implementation
 
 from benchmarks.cases import EVENTS, WORKS, Run, Way, Work
+from benchmarks.memory import settle_memory
 from benchmarks.peer import EVENT_SIZE, running_peer
 
 Seconds = dict[Run, list[float]]
-
-
-def _settle_memory() -> None:
-    """Bring the allocator to where it is in a program that once held something large.
-
-    Until then glibc gives the memory of each received chunk back to the system and faults it in again for the next.
-    That cost the bare loop a quarter of its speed in pages, or nothing, depending on what had run before.
-    """
-    bytes(16 * 1024 * 1024)
 
 
 def _measure(port: int, rounds: int, divisor: int) -> Seconds:
@@ -93,7 +85,7 @@ def _main() -> None:
     divisor = 10 if arguments.quick else 1
     environment = _environment()
     print(*(f"{key} {value}" for key, value in environment.items()), sep=", ")
-    _settle_memory()
+    settle_memory()
     with running_peer(EVENTS // divisor, EVENT_SIZE) as port:
         seconds = _measure(port, arguments.rounds, divisor)
     results = [_result(work, way, seconds, work.count // divisor) for work in WORKS for way in work.ways]

@@ -1,8 +1,8 @@
 """`python -m benchmarks.compare`: this library beside other clients of the protocol, in one run, interleaved.
 
-All of them talk to the same canned peer, in a process of its own, whose work is shown; the benchmarks that Extreme has
-talk to an embedded node. Each measurement is a process of its own too, so that its memory is its own, and in each round
-every client does every work, so that a slow spell of the machine meets all. Other clients are looked for under
+All of them talk to the same canned peer, in a process of its own; the benchmarks that Extreme has
+talk to an embedded node. Each client gets a new process for each work, so that its memory is its own; the library and
+the bare loop take turns in one. In each round every client does every work. Other clients are looked for under
 `build/peers`, where `nox -s compare` installs them; one that is not there has no figures.
 """
 
@@ -23,7 +23,7 @@ from google.protobuf.internal import api_implementation
 
 from benchmarks import report
 from benchmarks.peer import running
-from benchmarks.works import PUSHED, SIDES, SIZES, WORKS, Work
+from benchmarks.works import DOCUMENTED, OURS, PUSHED, SIDES, SIZES, WORKS, Work
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
@@ -36,15 +36,13 @@ _HERE = Path(__file__).parent / "sides"
 _PHOTON = PEERS / "photon" / "bin" / "python"
 _NODE_MODULES = PEERS / "node" / "node_modules"
 _NEEDS = {"photon": "python3.8, python3.9 or python3.10", "node": "npm"}
-_TICKS = os.sysconf("SC_CLK_TCK")
 _PATIENCE = 300
 """Seconds for one measurement."""
 
 
 def commands() -> dict[str, list[str]]:
-    """Return the command of each client that is installed."""
-    own = [sys.executable, "-m", "benchmarks.sides.ours"]
-    found = {side: [*own, side] for side in ("bare", "floor", "lists", "events")}
+    """Return the command of each other client that is installed."""
+    found = {}
     if _PHOTON.exists():
         found["photon"] = [str(_PHOTON), str(_HERE / "photon.py")]
     if _NODE_MODULES.exists():
@@ -84,44 +82,44 @@ def measure(
     works: Sequence[Work], sides: Sequence[str], sizes: Sequence[int], *, rounds: int, divisor: int
 ) -> Iterator[dict[str, Any]]:
     """One measurement after another."""
-    calls = commands()
     with Servers(divisor) as servers:
         for round_ in range(rounds):
             for size, work in [(size, work) for size in sizes for work in works if size in work.counts]:
-                for side in [side for side in work.sides if side in sides and side in calls]:
-                    count = work.counts[size] // divisor
-                    found = _run(calls[side], work, servers.find(work, size), count, size)
-                    print(f"round {round_ + 1}: {work.name}, {size} bytes, {side}: {_told(found)}", file=sys.stderr)
-                    yield {"work": work.name, "size": size, "side": side, "count": count, **found}
+                count = work.counts[size] // divisor
+                for measured, call in _calls([side for side in work.sides if side in sides]):
+                    found = _run(call, work, servers.find(work, size), count, size)
+                    by_side = found.pop("sides", {})
+                    for side in measured:
+                        run = {"work": work.name, "size": size, "side": side, "count": count, **found}
+                        run |= by_side.get(side, {})
+                        print(f"round {round_ + 1}: {work.name}, {size} bytes, {side}: {_told(run)}", file=sys.stderr)
+                        yield run
+
+
+def _calls(sides: Sequence[str]) -> Iterator[tuple[list[str], list[str]]]:
+    """Yield the commands that measure these sides, each after the sides that it measures."""
+    if ours := [side for side in sides if side in OURS]:
+        yield ours, [sys.executable, "-m", "benchmarks.sides.ours", ",".join(ours)]
+    yield from (([side], command) for side, command in commands().items() if side in sides)
 
 
 def _run(call: Sequence[str], work: Work, server: tuple[int, int], count: int, size: int) -> dict[str, Any]:
-    port, process = server
+    port, _ = server
     environment = os.environ | {"BENCHMARK_EVENT_SIZE": str(size), "NODE_PATH": str(_NODE_MODULES)}
     command = [*call, work.name, str(port), str(count), str(size)]
-    before = _processor_seconds(process)
     ran = subprocess.run(
         command, env=environment, cwd=ROOT, capture_output=True, text=True, timeout=_PATIENCE, check=False
     )
     if ran.returncode or not ran.stdout.strip():
         return {"failed": (ran.stderr or ran.stdout).strip().splitlines()[-1:]}
     found: dict[str, Any] = json.loads(ran.stdout.strip().splitlines()[-1])
-    return {**found, "server": round(_processor_seconds(process) - before, 3)}
+    return found
 
 
 def _told(found: dict[str, Any]) -> str:
     if "failed" in found:
         return f"failed: {found['failed']}"
     return f"{found['seconds']:.3f} s" if "seconds" in found else f"{len(found['pings'])} pings"
-
-
-def _processor_seconds(process: int) -> float:
-    """Return the processor time of a process, on Linux."""
-    try:
-        fields = Path(f"/proc/{process}/stat").read_text().rpartition(")")[2].split()
-    except OSError:
-        return 0.0
-    return (int(fields[11]) + int(fields[12])) / _TICKS
 
 
 def environment() -> dict[str, str]:
@@ -156,8 +154,12 @@ def _main() -> None:
     parser.add_argument("--sizes", nargs="*", type=int, choices=SIZES, default=SIZES)
     parser.add_argument("--quick", action="store_true", help="a fiftieth of the work, once: does it run at all")
     parser.add_argument("--out", type=Path, metavar="FOLDER", help=f"where to write (docs: {FIGURES})")
-    parser.add_argument("--docs", action="store_true", help="write the figures of the documentation")
+    parser.add_argument(
+        "--docs", action="store_true", help="measure the works of the documentation, and write its chart"
+    )
     arguments = parser.parse_args()
+    if arguments.docs:
+        arguments.works, arguments.sizes = DOCUMENTED, SIZES[:1]
     works = [work for work in WORKS if work.name in arguments.works]
     rounds, divisor = (1, 50) if arguments.quick else (arguments.rounds, 1)
     runs = list(measure(works, arguments.sides, arguments.sizes, rounds=rounds, divisor=divisor))

@@ -35,6 +35,11 @@ def settings(port: int) -> Settings:
     return Settings(host="127.0.0.1", port=port, username="admin", password="changeit")
 
 
+def _holding(port: int, events: int) -> Settings:
+    """Settings for a flood of live events: on a busy machine, more than the default buffer can wait."""
+    return settings(port).replace(live_buffer_events=events, live_buffer_bytes=2**30)
+
+
 async def _take(subscription: Subscription[Any], events: int) -> None:
     """Take this many events, one at a time."""
     numbers = size = 0
@@ -62,7 +67,7 @@ async def _take_lists(subscription: Subscription[Any], events: int) -> None:
 
 async def live_batches(port: int, events: int) -> float:
     """Live events, a list of those that came together at a time."""
-    async with open_connection(settings(port)) as conn:
+    async with open_connection(_holding(port, events)) as conn:
         began = time.perf_counter()
         async with conn.subscribe_live(STREAM) as subscription:
             await _take_lists(subscription, events)
@@ -71,7 +76,7 @@ async def live_batches(port: int, events: int) -> float:
 
 async def live_events(port: int, events: int) -> float:
     """Live events, one at a time."""
-    async with open_connection(settings(port)) as conn:
+    async with open_connection(_holding(port, events)) as conn:
         began = time.perf_counter()
         async with conn.subscribe_live(STREAM) as subscription:
             await _take(subscription, events)

@@ -21,6 +21,15 @@ EVENTS = 2_000
 SIZE = 1024 * 1024
 
 
+def settle_memory() -> None:
+    """Bring the allocator to where it is in a program that once held something large.
+
+    Until then glibc gives the memory of each received chunk back to the system and faults it in again for the next.
+    That cost the bare loop a quarter of its speed in pages, or nothing, depending on what had run before.
+    """
+    bytes(16 * 1024 * 1024)
+
+
 def peak_memory() -> int:
     """Return the peak resident memory of this process, on Linux.
 

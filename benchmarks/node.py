@@ -32,29 +32,26 @@ async def read_pages(port: int, events: int) -> float:
     return took
 
 
-WORKS = {f"appends of {BATCH} events": (append_batches, 0.5), f"pages of {PAGE_SIZE}": (read_pages, 0.7)}
-"""Each work with the ratio that is aimed at."""
+WORKS = {f"appends of {BATCH} events": append_batches, f"pages of {PAGE_SIZE}": read_pages}
 
 
 def _main() -> None:
     parser = argparse.ArgumentParser(prog="python -m benchmarks.node", description=__doc__)
-    parser.add_argument("--rounds", type=int, default=5, help="the best of this many counts (default %(default)s)")
+    parser.add_argument("--rounds", type=int, default=5, help="the median of this many counts (default %(default)s)")
     parser.add_argument("--events", type=int, default=50_000, help="in a round (default %(default)s)")
     arguments = parser.parse_args()
     seconds: dict[str, tuple[list[float], list[float]]] = {name: ([], []) for name in WORKS}
     with running_peer(arguments.events, EVENT_SIZE) as peer, running("benchmarks.serving") as (node, _):
         for number in range(arguments.rounds):
-            for name, (work, _) in WORKS.items():
+            for name, work in WORKS.items():
                 for port, results in zip((peer, node), seconds[name], strict=True):
                     results.append(trio.run(work, port, arguments.events))
             print(f"round {number + 1} of {arguments.rounds}", file=sys.stderr)
+    print("| | the node | relative to the peer |\n|---|--:|--:|")
     for name, (by_peer, by_node) in seconds.items():
-        ratio = min(by_peer) / min(by_node)
-        within = median(a / b for a, b in zip(by_peer, by_node, strict=True))
-        missed = "  missed" if ratio < WORKS[name][1] else ""
-        rate = arguments.events / min(by_node)
-        print(f"{name:24}{rate:12,.0f} events/s{ratio:8.2f}{within:8.2f}{missed}")
-    print("ratio: best round against the canned peer's best; then the median of those within each round")
+        ratios = [peer / node for peer, node in zip(by_peer, by_node, strict=True)]
+        spread = f"{min(ratios):.2f} to {max(ratios):.2f}"
+        print(f"| {name} | {arguments.events / median(by_node):,.0f} events/s | {median(ratios):.2f} ({spread}) |")
 
 
 if __name__ == "__main__":

@@ -8,20 +8,20 @@ from statistics import median, quantiles
 from typing import TYPE_CHECKING, Any
 from xml.sax.saxutils import escape
 
-from benchmarks.works import SIDES, SIZES, TARGETS, WORKS, Target, Work
+from benchmarks.works import OTHERS, SIDES, SIZES, WORKS, Work
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Sequence
+    from collections.abc import Iterable, Sequence
     from pathlib import Path
 
-NAMES = "figures.json", "figures.md", "figures.svg"
+NAMES = "figures.json", "figures.svg"
 
 _NOT_HERE = "not measured"
 _MEGABYTE = 1_000_000
 
 
 def figures(environment: dict[str, str], runs: Iterable[dict[str, Any]]) -> dict[str, Any]:
-    """The medians of all runs: for each client's work the rate, the memory, and the processor time."""
+    """Sum up all runs: for each client's work the rate in each round, and the memory."""
     by_key: dict[tuple[str, int, str], list[dict[str, Any]]] = defaultdict(list)
     for run in runs:
         by_key[run["work"], run["size"], run["side"]].append(run)
@@ -31,7 +31,7 @@ def figures(environment: dict[str, str], runs: Iterable[dict[str, Any]]) -> dict
 
 def _summary(key: tuple[str, int, str], runs: Sequence[dict[str, Any]]) -> dict[str, Any]:
     work, size, side = key
-    result: dict[str, Any] = {"work": work, "size": size, "side": side, "count": runs[0]["count"], "rounds": len(runs)}
+    result: dict[str, Any] = {"work": work, "size": size, "side": side}
     failed = [run["failed"] for run in runs if "failed" in run]
     if failed:
         return {**result, "failed": failed[0]}
@@ -40,10 +40,7 @@ def _summary(key: tuple[str, int, str], runs: Sequence[dict[str, Any]]) -> dict[
     if pings:
         hundredths = quantiles(pings, n=100, method="inclusive") if len(pings) > 1 else pings * 99
         return {**result, "milliseconds": [round(each, 1) for each in (hundredths[49], hundredths[98], max(pings))]}
-    rates = sorted(run["count"] / run["seconds"] for run in runs)
-    result["per_second"] = [round(rates[0]), round(median(rates)), round(rates[-1])]
-    result["server"] = round(median(run["server"] / run["seconds"] for run in runs), 2)
-    return result
+    return {**result, "per_second": [round(run["count"] / run["seconds"]) for run in runs]}
 
 
 class _Figures:
@@ -57,25 +54,27 @@ class _Figures:
         """One client's work, if it was measured."""
         return self._results.get((work, size, side))
 
+    def rates(self, work: str, size: int, side: str) -> list[int]:
+        """Return the rate in each round; none if it was not measured."""
+        rates: list[int] = (self.find(work, size, side) or {}).get("per_second", [])
+        return rates
+
     def rate(self, work: str, size: int, side: str) -> int | None:
         """Return the median rate, if it was measured."""
-        found = self.find(work, size, side)
-        rates: list[int] = (found or {}).get("per_second", [])
-        return rates[1] if rates else None
+        rates = self.rates(work, size, side)
+        return round(median(rates)) if rates else None
 
-    def ratio(self, work: str, size: int, side: str, against: str) -> float | None:
-        """Return one client's rate divided by another's, if both were measured."""
-        own, other = self.rate(work, size, side), self.rate(work, size, against)
-        return own / other if own and other else None
+    def works(self, size: int) -> list[Work]:
+        """Return the works that were measured with events of this size, except pings."""
+        names = {work for work, measured, _ in self._results if measured == size} - {"pings"}
+        return [work for work in WORKS if work.name in names]
 
 
 def table(figures: dict[str, Any]) -> str:
     """Return all tables in Markdown."""
     found = _Figures(figures)
-    parts = [_environment(found), _targets(found)]
-    parts += [_speeds(found, size) for size in SIZES]
-    parts += [_pings(found), _memory(found)]
-    return "\n\n".join(parts) + "\n"
+    parts = [_environment(found), *(_speeds(found, size) for size in SIZES), _pings(found), _memory(found)]
+    return "\n\n".join(part for part in parts if part) + "\n"
 
 
 def _environment(found: _Figures) -> str:
@@ -87,41 +86,33 @@ def _rows(header: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
     return "\n".join("| " + " | ".join(line) + " |" for line in lines)
 
 
-def _by_side(size: int, cell: Callable[[Work, str], str]) -> str:
-    rows = [
-        [work.title, *[cell(work, side) if side in work.sides else "" for side in SIDES]]
-        for work in WORKS
-        if size in work.counts and work.name != "pings"
-    ]
-    return _rows(["", *SIDES.values()], rows)
-
-
 def _speeds(found: _Figures, size: int) -> str:
     def cell(work: Work, side: str) -> str:
         result = found.find(work.name, size, side)
         if result is None or "failed" in result:
             return _NOT_HERE if result is None else "failed"
-        ratio = found.ratio(work.name, size, side, "bare")
-        return f"{result['per_second'][1]:,}" + (f" ({ratio:.2f})" if ratio and side != "bare" else "")
+        rates = found.rates(work.name, size, side)
+        bare = found.rates(work.name, size, "bare")
+        if side == "bare" or not bare:
+            return f"{median(rates):,.0f} {_spread(rates)}"
+        ratios = [own / baseline for own, baseline in zip(rates, bare, strict=True)]
+        return f"{median(ratios):.2f} {_spread(ratios)}"
 
+    rows = [
+        [work.title, *[cell(work, side) if side in work.sides else "" for side in SIDES]] for work in found.works(size)
+    ]
+    if not rows:
+        return ""
     return (
-        f"**Events or appends per second, with events of {size:,} bytes**, the median of the rounds; in brackets,"
-        f" relative to the bare loop.\n\n{_by_side(size, cell)}"
+        f"**Speed with events of {size:,} bytes.** The bare loop has events or appends per second, the others their"
+        " ratio to it in the same round. Each figure is the median of the rounds, with the largest deviation of a"
+        f" round.\n\n{_rows(['', *SIDES.values()], rows)}"
     )
 
 
-def _targets(found: _Figures) -> str:
-    header = ["", "of the bare loop", "over photon-pump", "aim", ""]
-    return "**Aims**, with events of 256 bytes.\n\n" + _rows(header, [_target(found, target) for target in TARGETS])
-
-
-def _target(found: _Figures, target: Target) -> list[str]:
-    of_bare, over_photon = (found.ratio(target.work, SIZES[0], target.side, other) for other in ("bare", "photon"))
-    verdict = "" if of_bare is None else "met" if of_bare >= target.least else "missed"
-    if verdict == "missed" and (floor := found.ratio(target.work, SIZES[0], "floor", "bare")):
-        verdict += f"; the floor reaches {floor:.2f}"
-    ratios = [_NOT_HERE if ratio is None else f"{ratio:.2f}" for ratio in (of_bare, over_photon)]
-    return [target.title, *ratios, f"{target.least:g}", verdict]
+def _spread(values: Sequence[float]) -> str:
+    middle = median(values)
+    return f"±{max(abs(value - middle) for value in values) / middle:.0%}"
 
 
 def _pings(found: _Figures) -> str:
@@ -130,6 +121,8 @@ def _pings(found: _Figures) -> str:
         result = found.find("pings", SIZES[0], side)
         if result is not None and "milliseconds" in result:
             rows.append([SIDES[side], *[f"{each:,.1f}" for each in result["milliseconds"]]])
+    if not rows:
+        return ""
     rows.append([SIDES["node"], "has none", "", ""])
     return (
         "**Milliseconds of a ping** while a live subscription on the same connection runs at full speed. The answer"
@@ -138,12 +131,14 @@ def _pings(found: _Figures) -> str:
 
 
 def _memory(found: _Figures) -> str:
-    def cell(work: Work, side: str) -> str:
-        result = found.find(work.name, SIZES[0], side)
-        return f"{result['memory'] / _MEGABYTE:.0f}" if result and "memory" in result else _NOT_HERE
+    def cell(side: str) -> str:
+        results = [found.find(work.name, SIZES[0], side) or {} for work in found.works(SIZES[0])]
+        peaks = [result["memory"] / _MEGABYTE for result in results if "memory" in result]
+        return f"{max(peaks):.0f}" if peaks else _NOT_HERE
 
-    return "**Megabytes of memory**, the peak of the whole process, with events of 256 bytes.\n\n" + _by_side(
-        SIZES[0], cell
+    header = ["", "trio_extreme", *(SIDES[side] for side in OTHERS)]
+    return "**Memory**, the highest peak of the whole process in these works.\n\n" + _rows(
+        header, [["megabytes", *map(cell, ["events", *OTHERS])]]
     )
 
 
@@ -201,7 +196,7 @@ def _bars(work: Work, rates: dict[str, int], y: int) -> str:
 
 
 def write(figures: dict[str, Any], folder: Path) -> None:
-    """Write the figures, the tables and the chart."""
+    """Write the figures and the chart."""
     folder.mkdir(parents=True, exist_ok=True)
-    for name, text in zip(NAMES, (json.dumps(figures, indent=1) + "\n", table(figures), picture(figures)), strict=True):
+    for name, text in zip(NAMES, (json.dumps(figures, indent=1) + "\n", picture(figures)), strict=True):
         (folder / name).write_text(text)

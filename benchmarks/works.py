@@ -1,4 +1,4 @@
-"""The works that are measured side by side, and their aims."""
+"""The works that are measured side by side."""
 
 from __future__ import annotations
 
@@ -17,6 +17,8 @@ SIDES = {
 }
 """The columns. "lists" and "events" are this library."""
 
+OURS = ("bare", "floor", "lists", "events")
+"""These are measured in one process."""
 OTHERS = ("photon", "node")
 _READERS = ("bare", "lists", "events", *OTHERS)
 _ONE_WAY = ("bare", "events", *OTHERS)
@@ -55,24 +57,5 @@ WORKS = (
          sides=("events", "photon", "node")),
 )  # fmt: skip
 
-
-@dataclass(frozen=True)
-class Target:
-    """The least ratio to the bare loop that is aimed at, with events of 256 bytes."""
-
-    title: str
-    work: str
-    side: str
-    least: float
-
-
-TARGETS = (
-    Target("`read_stream`, `async for`", "pages", "events", 0.65),
-    Target("`read_stream`, `pages()`", "pages", "lists", 0.85),
-    Target("catch-up, `async for`", "catch_up", "events", 0.65),
-    Target("live, `async for`", "live", "events", 0.75),
-    Target("live, `batches()`", "live", "lists", 0.95),
-    Target("100 appends at a time", "pipelined", "events", 0.75),
-    Target("appends in turn", "in_turn", "events", 0.8),
-    Target("group, `async for`, each acked", "group", "events", 0.65),
-)
+DOCUMENTED = ("pages", "catch_up", "live", "in_turn", "pipelined", "batches", "group")
+"""The works whose figures are in the documentation, with the first of `SIZES`."""

@@ -1,21 +1,26 @@
-"""One measurement of the library or a bare loop: `python -m benchmarks.sides.ours bare live 1113 100000 256`.
+"""Measurements of the library and the bare loop: `python -m benchmarks.sides.ours bare,events live 1113 100000 256`.
 
-The last argument is ignored: the imported modules read the event size from the environment.
+The ways take turns for `LEAST_SECONDS` each, on average. A machine's speed changes from second to second, so only
+short turns affect all ways alike. The last argument is ignored: the imported modules read the event size from the
+environment.
 """
 
 from __future__ import annotations
 
+import gc
 import json
 import sys
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import trio
 
 from benchmarks import bare, floor, library
-from benchmarks.memory import peak_memory
+from benchmarks.memory import peak_memory, settle_memory
 
 if TYPE_CHECKING:
     from benchmarks.cases import Run
+
+LEAST_SECONDS = 1.0
 
 WAYS: dict[str, dict[str, Run]] = {
     "bare": {
@@ -51,13 +56,27 @@ WAYS: dict[str, dict[str, Run]] = {
 }
 
 
+def _take_turns(ways: list[str], work: str, port: int, events: int) -> dict[str, dict[str, float]]:
+    """Return the seconds that each way took, and its number of events."""
+    seconds = dict.fromkeys(ways, 0.0)
+    turns = 0
+    while sum(seconds.values()) < LEAST_SECONDS * len(ways):
+        turns += 1
+        for way in ways:
+            gc.collect()
+            seconds[way] += trio.run(WAYS[way][work], port, events)
+    return {way: {"seconds": seconds[way], "count": turns * events} for way in ways}
+
+
 def _main() -> None:
-    way, work, port, events, _ = sys.argv[1:]
+    ways, work, port, events, _ = sys.argv[1:]
+    settle_memory()
+    results: dict[str, dict[str, Any]]
     if work == "pings":
-        result = {"pings": trio.run(library.ping_under_load, int(port), int(events))}
+        results = {ways: {"pings": trio.run(library.ping_under_load, int(port), int(events))}}
     else:
-        result = {"seconds": trio.run(WAYS[way][work], int(port), int(events))}
-    print(json.dumps({**result, "memory": peak_memory()}))
+        results = _take_turns(ways.split(","), work, int(port), int(events))
+    print(json.dumps({"sides": results, "memory": peak_memory()}))
 
 
 if __name__ == "__main__":

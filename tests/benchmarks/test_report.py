@@ -8,44 +8,35 @@ from xml.parsers.expat import ParserCreate
 
 import pytest
 
-from benchmarks import report
-from benchmarks.works import SIDES, SIZES, TARGETS, WORKS
+from benchmarks import publish, report
+from benchmarks.works import DOCUMENTED, SIDES, SIZES, WORKS
 
 ROOT = Path(__file__).parents[2]
 COMMITTED = ROOT / "docs" / "benchmarks"
 
 
 def run(work, side, seconds, **more):
-    found = {"count": 1000, "memory": 5e7, "seconds": seconds, "server": 0.1}
+    found = {"count": 1000, "memory": 5e7, "seconds": seconds}
     return {"work": work, "size": 256, "side": side, **found, **more}
 
 
 def test_the_committed_figures_come_from_one_run():
     figures = json.loads((COMMITTED / report.NAMES[0]).read_text())
-    assert (COMMITTED / report.NAMES[1]).read_text() == report.table(figures)
-    assert (COMMITTED / report.NAMES[2]).read_text() == report.picture(figures)
+    assert report.table(figures) in publish.PAGE.read_text()
+    assert (COMMITTED / report.NAMES[1]).read_text() == report.picture(figures)
 
 
 def test_all_of_it_was_measured():
     results = json.loads((COMMITTED / report.NAMES[0]).read_text())["results"]
     assert not [result for result in results if "failed" in result]
     measured = {(result["work"], result["size"], result["side"]) for result in results}
-    assert measured == {(work.name, size, side) for work in WORKS for size in work.counts for side in work.sides}
+    assert measured == {(work.name, SIZES[0], side) for work in WORKS if work.name in DOCUMENTED for side in work.sides}
 
 
-def test_of_some_rounds_the_slowest_the_median_and_the_fastest():
+def test_the_rate_of_each_round_is_kept():
     runs = [run("live", "events", seconds, memory=memory) for seconds, memory in ((1.0, 3e7), (4.0, 5e7), (2.0, 4e7))]
     (result,) = report.figures({}, runs)["results"]
-    assert result == {
-        "work": "live",
-        "size": 256,
-        "side": "events",
-        "count": 1000,
-        "rounds": 3,
-        "memory": 5e7,
-        "per_second": [250, 500, 1000],
-        "server": 0.05,
-    }
+    assert result == {"work": "live", "size": 256, "side": "events", "memory": 5e7, "per_second": [1000, 250, 500]}
 
 
 def test_of_pings_the_milliseconds():
@@ -56,21 +47,24 @@ def test_of_pings_the_milliseconds():
     assert "| async for | 51.0 | 100.0 | 101.0 |" in report.table({"environment": {}, "results": [result]})
 
 
-def test_met_missed_and_not_measured():
-    runs = [
-        run("live", "bare", 1.0),
-        run("live", "events", 1.25),
-        run("live", "photon", 20.0),
-        run("live", "lists", 2.0),
-        run("in_turn", "bare", 1.0),
-        run("in_turn", "floor", 2.0),
-        run("in_turn", "events", 4.0),
-    ]
-    table = report.table(report.figures({}, runs))
-    assert "| live, `async for` | 0.80 | 16.00 | 0.75 | met |" in table
-    assert "| live, `batches()` | 0.50 | 10.00 | 0.95 | missed |" in table
-    assert "| appends in turn | 0.25 | not measured | 0.8 | missed; the floor reaches 0.50 |" in table
-    assert "| live subscription | 1,000 |  | 500 (0.50) | 800 (0.80) | 50 (0.05) | not measured |" in table
+def test_ratios_are_taken_within_each_round():
+    seconds = {"bare": (1, 2, 1), "lists": (2, 4, 2), "events": (1.25, 2.5, 1)}
+    runs = [run("live", side, each) for side, rounds in seconds.items() for each in rounds]
+    row = "| live subscription | 1,000 ±50% |  | 0.50 ±0% | 0.80 ±25% | not measured | not measured |"
+    assert row in report.table(report.figures({}, runs))
+
+
+def test_the_output_of_each_command_replaces_the_old_figures():
+    def page(first, second):
+        return (
+            f"a\n<!-- output of: python -m benchmarks.one --rounds 2 -->\n{first}<!-- end of output -->\n"
+            f"b\n<!-- output of: python -m benchmarks.two -->\n{second}<!-- end of output -->\n"
+        )
+
+    outputs = {"benchmarks.one --rounds 2": "| a |\n", "benchmarks.two": "1.5 times\n"}
+    new = page("\n| a |\n\n", "\n```\n1.5 times\n```\n\n")
+    assert publish.with_outputs(page("old\n", ""), outputs.get) == new
+    assert publish.with_outputs(new, {}.get) == new
 
 
 def test_a_failed_measurement_is_shown():
@@ -91,13 +85,6 @@ def test_the_picture_is_an_image():
     parser.Parse(report.picture(figures), True)  # noqa: FBT003
     assert len(bars) == len(SIDES) + 3
     assert bars[-3:] == ["300", "150", "300"]
-
-
-def test_each_target_names_a_measurement():
-    names = {work.name: work for work in WORKS}
-    for target in TARGETS:
-        assert {target.side, "bare"} <= set(names[target.work].sides)
-        assert SIZES[0] in names[target.work].counts
 
 
 @pytest.mark.long

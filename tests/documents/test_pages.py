@@ -86,3 +86,9 @@ def anchors_of(page):
 def test_named_files_exist(page):
     for name in re.findall(r"`((?:\w+/)+[\w.]*)`", (ROOT / page).read_text()):
         assert (ROOT / name).exists() or (ROOT / "trio_extreme" / name).exists(), name
+
+
+@pytest.mark.parametrize("page", [*ROOT.glob("*.md"), *(ROOT / "docs").glob("*.md")], ids=lambda page: page.stem)
+def test_a_page_is_plain_markdown(page):
+    """A git host shows Sphinx's directives and roles as they are written."""
+    assert re.findall(r"^```\{.*|(?:^|\s)\{\w+\}`\w", page.read_text(), re.MULTILINE) == []

@@ -1,0 +1,61 @@
+"""`python -m benchmarks.publish`: runs the benchmarks that docs/benchmarks.md names, and writes their output there.
+
+The page marks the place of each output with two comments, the first of which has the command.
+"""
+
+from __future__ import annotations
+
+import argparse
+import re
+import shlex
+import subprocess
+import sys
+import time
+from collections.abc import Callable
+from pathlib import Path
+
+ROOT = Path(__file__).parents[1]
+PAGE = ROOT / "docs" / "benchmarks.md"
+_END = "<!-- end of output -->\n"
+_OUTPUT = re.compile(rf"(<!-- output of: python -m ([^\n]+) -->\n).*?{_END}", re.DOTALL)
+
+
+def with_outputs(page: str, run: Callable[[str], str | None]) -> str:
+    """Return the page with what `run` returns for each of its commands. None keeps the old output."""
+
+    def replace(marked: re.Match[str]) -> str:
+        output = run(marked[2])
+        if output is None:
+            return marked[0]
+        output = output.strip("\n")
+        is_markdown = re.search(r"^\|", output, re.MULTILINE)
+        block = output if is_markdown else f"```\n{output}\n```"
+        return f"{marked[1]}\n{block}\n\n{_END}"
+
+    return _OUTPUT.sub(replace, page)
+
+
+def _main() -> None:
+    parser = argparse.ArgumentParser(prog="python -m benchmarks.publish", description=__doc__)
+    parser.add_argument("words", nargs="*", help="run only the commands that contain one of these words")
+    words = parser.parse_args().words
+    failed = []
+
+    def run(command: str) -> str | None:
+        if words and not any(word in command for word in words):
+            return None
+        began = time.monotonic()
+        arguments = [sys.executable, "-m", *shlex.split(command)]
+        ran = subprocess.run(arguments, cwd=ROOT, stdout=subprocess.PIPE, text=True, check=False)
+        print(f"{command}: {time.monotonic() - began:.0f} s", file=sys.stderr)
+        if ran.returncode:
+            failed.append(command)
+        return None if ran.returncode else ran.stdout
+
+    PAGE.write_text(with_outputs(PAGE.read_text(), run))
+    if failed:
+        sys.exit(f"these failed, and keep their old figures: {', '.join(failed)}")
+
+
+if __name__ == "__main__":
+    _main()
