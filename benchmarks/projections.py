@@ -14,6 +14,7 @@ import time
 from collections.abc import Awaitable, Callable
 from functools import partial
 from pathlib import Path
+from statistics import median
 from tempfile import TemporaryDirectory
 from typing import NamedTuple
 
@@ -22,8 +23,7 @@ import trio
 from trio_extreme import Admin, Connection, NewEvent, open_admin, open_connection
 from trio_extreme.embedded import Node, open_node
 
-TARGET = 3.0
-"""How many times as long as `$by_category` the counting may take."""
+_RULER = "$by_category"
 PER_STREAM = 100
 _COUNT = ".when({$init: () => ({n: 0}), Placed: (state, event) => { state.n += event.body.count; }})"
 QUERIES = {"counting": f"fromAll(){_COUNT}", "counting for each stream": f"fromAll().foreachStream(){_COUNT}"}
@@ -86,7 +86,8 @@ async def _count(node: Node, admin: Admin, events: int) -> dict[str, Took]:
     return times
 
 
-async def measure(path: Path, events: int) -> Figures:
+async def measure(path: Path, events: int, *, grows: bool) -> Figures:
+    """Run one round with a new file. If the log `grows`, count once more at ten times its size."""
     streams = events // PER_STREAM
     async with (
         open_node(port=None, version="23.10", path=path, projections=True) as node,
@@ -96,32 +97,41 @@ async def measure(path: Path, events: int) -> Figures:
         for standard in await admin.projections():
             await admin.disable_projection(standard.name)
         await _write(conn, range(streams))
-        times = {"$by_category": await _time(node, partial(admin.enable_projection, "$by_category"))}
+        times = {_RULER: await _time(node, partial(admin.enable_projection, _RULER))}
         assert await conn.last_number("$ce-order") == events - 1
-        await admin.disable_projection("$by_category")
+        await admin.disable_projection(_RULER)
         times |= await _count(node, admin, events)
         memory = {events: _peak_memory()}
-        await _write(conn, range(streams, 10 * streams))
-        await _count(node, admin, 10 * events)
-        memory[10 * events] = _peak_memory()
+        if grows:
+            await _write(conn, range(streams, 10 * streams))
+            await _count(node, admin, 10 * events)
+            memory[10 * events] = _peak_memory()
     return Figures(times, memory)
+
+
+def _spread(values: list[float]) -> str:
+    return f"{median(values):.2f} ({min(values):.2f} to {max(values):.2f})"
 
 
 def _main() -> None:
     parser = argparse.ArgumentParser(prog="python -m benchmarks.projections", description=__doc__)
     parser.add_argument("--events", type=int, default=100_000, help="a multiple of 100 (default %(default)s)")
+    parser.add_argument("--rounds", type=int, default=3, help="(default %(default)s)")
+    parser.add_argument("--no-memory", action="store_true", help="leave out the log of ten times the size")
     arguments = parser.parse_args()
-    with TemporaryDirectory() as folder:
-        times, memory = trio.run(measure, Path(folder, "node.db"), arguments.events)
-    ruler = times["$by_category"]
-    for name, took in times.items():
-        ratios = took.wall / ruler.wall, took.processor / ruler.processor
-        missed = "  missed" if max(ratios) > TARGET else ""
-        print(
-            f"{name:26}{took.wall:6.2f} s ({ratios[0]:.2f}), processor {took.processor:.2f} s ({ratios[1]:.2f}){missed}"
-        )
-    for events, size in memory.items():
-        print(f"peak memory with {events:>9,} events: {size / 2**20:.0f} MiB")
+    rounds = []
+    for number in range(arguments.rounds):
+        with TemporaryDirectory() as folder:
+            grows = number == 0 and not arguments.no_memory
+            rounds.append(trio.run(partial(measure, Path(folder, "node.db"), arguments.events, grows=grows)))
+    print(f"| {arguments.events:,} events | time, relative to `{_RULER}` | processor time, likewise |\n|---|--:|--:|")
+    for name in QUERIES:
+        wall = [times[name].wall / times[_RULER].wall for times, _ in rounds]
+        processor = [times[name].processor / times[_RULER].processor for times, _ in rounds]
+        print(f"| {name} | {_spread(wall)} | {_spread(processor)} |")
+    if not arguments.no_memory:
+        peaks = [f"{size / 2**20:.0f} MiB with {events:,} events" for events, size in rounds[0].memory.items()]
+        print(f"\nPeak memory of node and engine: {', and '.join(peaks)}.")
 
 
 if __name__ == "__main__":

@@ -100,8 +100,7 @@ async def outcomes(version, protocol, user, *, projections):
 @pytest.mark.parametrize(
     ("version", "user", "projections"),
     [
-        ("23.10", None, True),
-        ("26.1", JANE, True),
+        ("26.1", None, True),
         *(
             pytest.param(version, user, projections, marks=pytest.mark.long)
             for version in ("22.10", "23.10", "26.1")
@@ -297,8 +296,7 @@ async def test_a_group_on_the_log_has_positions(protocol):
         details = await admin.group("$all", "start")
         assert (details.summary.checkpoint, details.parked) == (first, 1)
         assert details.summary.last_known >= last
-        found = [(await admin.group("$all", name)).settings.start_from for name in ("start", "end")]
-        assert found == [START, END]
+        assert [(await admin.group("$all", name)).settings.start_from for name in starts] == [START, END, last]
         await admin.replay_parked("$all", "start")
         await trio.sleep(1)
         assert (await admin.group("$all", "start")).parked == 0

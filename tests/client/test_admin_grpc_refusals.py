@@ -96,6 +96,22 @@ async def test_a_server_that_mixes_up_disable_and_abort_is_asked_over_http(nurse
     assert web.requests[-1].target == "/projection/p/command/disable"
 
 
+async def test_a_change_that_was_made_is_not_reported_as_lost(nursery):
+    server = GrpcServer(nursery, {"Projections/Create": Answer(), "Projections/Statistics": RESET})
+    async with open_admin(URL, connect=server.connect) as admin:
+        await admin.create_projection("p", "fromAll()", watch=0.05)
+    assert len(server.requests) > 2
+
+
+async def test_the_reset_follows_an_update_whose_answer_was_lost(nursery):
+    stopped = told({"name": "p", "status": "Stopped", "mode": "Continuous"})
+    old, new = told({"query": "fromAll()"}), told({"query": "fromStream('a')"})
+    server = WebServer(nursery, stopped, old, stopped, old, b"", new, stopped, b"")
+    async with open_admin("eventstore://db", connect=server.connect) as admin:
+        with pytest.raises(OutcomeUnknown, match=r"(?s)resetting projection 'p'.*was updated, but perhaps not reset"):
+            await admin.ensure_projection("p", "fromStream('a')", reset=True)
+
+
 async def test_a_projection_that_is_far_behind_is_watched_for_a_limited_time(nursery):
     details = {"name": "p", "status": "Running", "progress": 3}
     statistics = answer_with("Projections/Statistics", details=details)

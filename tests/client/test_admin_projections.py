@@ -75,6 +75,7 @@ async def test_ensure_creates_updates_and_otherwise_writes_nothing(node, admin, 
     assert await admin.projection_state("p") == {"n": 20}
 
 
+@pytest.mark.parametrize("admin", ["http", pytest.param("grpc", marks=pytest.mark.long)], indirect=True)
 async def test_replicas_that_deploy_at_once_make_one_change(admin, conn, order):
     async def deploy(query):
         outcomes = []

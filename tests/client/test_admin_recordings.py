@@ -7,7 +7,7 @@ from urllib.parse import parse_qs, urlsplit
 import pytest
 
 from tests.client.grpc_server import SILENCE, Answer, GrpcServer, answer_with
-from tests.embedded.projections.recorded import VERSIONS, load
+from tests.embedded.projections.recorded import VERSIONS, conversations, load
 from tests.support.web_server import WebServer, told
 from trio_extreme import (
     AccessDenied,
@@ -22,7 +22,7 @@ from trio_extreme import (
 from trio_extreme.grpc.messages import METHODS
 from trio_extreme.net.http import Response
 
-pytestmark = [pytest.mark.parametrize("version", VERSIONS), pytest.mark.usefixtures("autojump_clock")]
+pytestmark = pytest.mark.usefixtures("autojump_clock")
 
 URL = "esdb://admin:changeit@db:2113?tls=false"
 STOPPED = {"name": "p", "status": "Stopped", "mode": "Continuous", "position": "s: 1"}
@@ -73,7 +73,9 @@ def without_times(value):
     return json.loads(json.dumps(value), object_hook=lambda members: members | {"created": None})
 
 
-@pytest.mark.parametrize("name", ["access", "definition", "emit", "event", "faults", "output", "sources"])
+@pytest.mark.parametrize(
+    ("version", "name"), conversations("access", "definition", "emit", "event", "faults", "output", "sources")
+)
 async def test_calls_over_grpc(version, name, nursery):
     count = 0
     for first, answers, answer in recorded_calls(version, f"grpc_projection_{name}"):
@@ -101,7 +103,9 @@ async def test_calls_over_grpc(version, name, nursery):
     assert count >= 5
 
 
-async def test_the_stored_definition_decides_what_ensure_does(version, nursery):
+@pytest.mark.parametrize("version", VERSIONS)
+async def test_the_stored_definition_decides_what_ensure_does(version, nursery, monkeypatch):
+    monkeypatch.setattr("trio_extreme.client.administration.deploying._ROUNDS", 2)
     reads = [call for call in recorded_calls(version, "grpc_projection_definition") if "Read" in call[0]["method"]]
     query = next(
         line[">"]["options"]["query"]
@@ -123,6 +127,7 @@ async def test_the_stored_definition_decides_what_ensure_does(version, nursery):
     assert outcomes == ["unchanged", "updated", "updated", OperationTimedOut]
 
 
+@pytest.mark.parametrize("version", VERSIONS)
 async def test_calls_over_http(version, nursery):
     lines = load(version, "http_own_projection")
     query, stopped = lines[0]["body"], told(STOPPED)

@@ -32,7 +32,7 @@ from trio_extreme.errors import (
 )
 from trio_extreme.model.admin import ProjectionDetails, UserDetails
 from trio_extreme.model.groups import ConsumerStrategy, GroupConsumer, GroupDetails, GroupSummary, PersistentSettings
-from trio_extreme.model.values import END, START, Credentials, Position, utf8_size
+from trio_extreme.model.values import END, START, Credentials, Place, Position, utf8_size
 
 V = TypeVar("V")
 
@@ -260,7 +260,7 @@ def read_summary(document: Any) -> GroupSummary:
     )
 
 
-def _read_place(document: Any, name: str, old_name: str) -> Any:
+def _read_place(document: Any, name: str, old_name: str) -> int | Position | None:
     """Return an event number, or a position in `$all`. Newer servers send a text, and 0 under the old name for none."""
     if name not in document:
         number = member(document, old_name, int, -1)
@@ -295,7 +295,7 @@ def _read_consumer(document: Any) -> GroupConsumer:
     )
 
 
-def _read_start(document: Any) -> Any:
+def _read_start(document: Any) -> int | Place | Position:
     """Return `start_from`. Newer servers send a text, which is a position for a group on `$all`."""
     text = member(document, "startPosition", str, "") or str(member(document, "startFrom", int, 0))
     if text in ("-1", "C:-1/P:-1"):

@@ -22,7 +22,6 @@ from trio_extreme import (
 )
 from trio_extreme.embedded import open_node
 from trio_extreme.embedded.projections.own import engine
-from trio_extreme.embedded.projections.own.sources import PAGE
 from trio_extreme.testing.threaded import serve_event_store
 
 
@@ -37,8 +36,12 @@ def handling(code, source="fromStream('a')", init="{n: 0, seen: []}"):
 SEEN = "s.seen.push(e.sequenceNumber + '@' + e.streamId)"
 
 
+PAGE = 10
+
+
 @pytest.fixture
-async def node(autojump_clock):
+async def node(autojump_clock, monkeypatch):
+    monkeypatch.setattr("trio_extreme.embedded.projections.own.sources.PAGE", PAGE)
     async with open_node(port=None, version="23.10", projections=True) as node:
         yield node
 

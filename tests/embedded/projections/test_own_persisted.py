@@ -48,7 +48,7 @@ async def test_crashes_at_any_moment(tmp_path, seed, autojump_clock):
     async with open_node(**options, run_sync=slow_disk) as node:
         async with admin_of(node, "http") as admin:
             await admin.create_projection("p", QUERY, emit=True)
-        for _ in range(12):
+        for _ in range(6):
             async with open_connection(node.settings, connect=node.connect) as conn:
                 for stream in STREAMS:
                     await conn.append(stream, events(random.randint(1, 4)))

@@ -7,13 +7,13 @@ import pytest
 import trio
 
 from tests.conformance.pages import _WebClient, page_differences
-from tests.embedded.projections.recorded import VERSIONS, load
+from tests.embedded.projections.recorded import VERSIONS, conversations, load
 from tests.grpc import replay
 from tests.grpc.client import as_recorded, open_client
 from trio_extreme.embedded import open_node
 from trio_extreme.grpc.messages import streams
 
-pytestmark = [pytest.mark.parametrize("version", VERSIONS), pytest.mark.usefixtures("autojump_clock")]
+pytestmark = pytest.mark.usefixtures("autojump_clock")
 
 STANDARD = ("$streams", "$stream_by_category", "$by_category", "$by_event_type", "$by_correlation_id")
 IDS = {"19": "7", "21": "6", "22": "7", "23": "8"}
@@ -60,7 +60,7 @@ def prepare(line):
     return line
 
 
-@pytest.mark.parametrize("name", UNMATCHED)
+@pytest.mark.parametrize(("version", "name"), conversations(*UNMATCHED))
 async def test_the_node_answers_over_grpc_as_the_server_did(version, name, tmp_path):
     if name == "projections":
         lines = [{"append": "projections", "events": [{"data": "{}"}] * 3}, *replay.load(version, name)]
@@ -77,6 +77,7 @@ async def test_the_node_answers_over_grpc_as_the_server_did(version, name, tmp_p
     assert not unknown, "\n".join(unknown)
 
 
+@pytest.mark.parametrize("version", VERSIONS)
 async def test_the_node_answers_over_http_as_the_server_did(version):
     differences = []
     async with open_node(port=None, version=version, projections=True) as node:

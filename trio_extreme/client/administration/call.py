@@ -1,4 +1,4 @@
-"""What the protocols share during one call of an `Admin`: its user, and whether a change is in doubt."""
+"""The state of one call of an `Admin`, for both protocols: its user, and whether a change is in doubt."""
 
 from __future__ import annotations
 

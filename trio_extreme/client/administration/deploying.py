@@ -6,6 +6,7 @@ is refused, and an update to the query that is there already keeps the state and
 
 from __future__ import annotations
 
+from contextlib import suppress
 from random import Random
 from typing import Literal, TypeAlias, TypeVar
 
@@ -15,13 +16,18 @@ from trio_extreme.client.administration import projections
 from trio_extreme.client.administration.operation import Operation
 from trio_extreme.client.administration.sending import Sender
 from trio_extreme.errors import (
+    ConnectFailed,
+    ConnectionLost,
     InvalidArgument,
+    NotMaster,
+    NotReady,
     OperationTimedOut,
     OutcomeUnknown,
     ProjectionExists,
     ProjectionFaulted,
     ProjectionNotFound,
     ServerError,
+    TrioExtremeError,
     refuse,
 )
 from trio_extreme.model.admin import ProjectionDetails
@@ -35,6 +41,7 @@ _SPREAD = 0.5
 """Replicas that start together wait up to this many seconds before an update, so that one of them sees the other's."""
 _ROUNDS = 50
 _DONE = 100.0
+_UNANSWERED = (ConnectFailed, ConnectionLost, NotMaster, NotReady, OperationTimedOut)
 _AT_REST = ("Stopped", "Aborted", "Completed")
 
 
@@ -61,10 +68,13 @@ class Deployment:
         """Raise `ProjectionFaulted` if it faults before it has caught up, or the time is over."""
         end, pause = trio.current_time() + self._watch, _FIRST_POLL
         while True:
-            details = await self._send(projections.look_up(self._name))
-            _raise_fault(details)
-            has_caught_up = details.is_running and details.progress >= _DONE
-            if has_caught_up or details.status.startswith(_AT_REST) or trio.current_time() >= end:
+            # The change is made, and these errors would say that it is not.
+            with suppress(*_UNANSWERED):
+                details = await self._send(projections.look_up(self._name))
+                _raise_fault(details)
+                if (details.is_running and details.progress >= _DONE) or details.status.startswith(_AT_REST):
+                    return
+            if trio.current_time() >= end:
                 return
             await trio.sleep_until(min(end, trio.current_time() + pause))
             pause = min(2 * pause, _LONGEST_POLL)
@@ -117,16 +127,25 @@ class Deployment:
             await self._send(projections.update(self._name, query, emit=emit))
         except (OutcomeUnknown, ServerError):
             # If the update was made, a second call would find no difference, and so would not reset.
-            definition = await self._send(projections.read_definition(self._name))
+            definition = None
+            with suppress(TrioExtremeError):
+                definition = await self._send(projections.read_definition(self._name))
             if not self._is_as_wanted(definition, query, emit=emit, track=None):
                 raise
         if reset:
-            # A query that cannot be compiled must not cost the state.
+            await self._reset()
+        await self._watch_for_fault()
+
+    async def _reset(self) -> None:
+        try:
             details = await self._send(projections.look_up(self._name))
+            # A query that cannot be compiled must not cost the state.
             if details.status.startswith("Faulted/"):
                 _raise_fault(details)
             await self._send(projections.reset(self._name))
-        await self._watch_for_fault()
+        except TrioExtremeError as error:
+            error.add_note(f"projection {self._name!r} was updated, but perhaps not reset: call reset_projection()")
+            raise
 
     def _is_as_wanted(
         self, definition: projections.Definition | None, query: str, *, emit: bool, track: bool | None

@@ -81,7 +81,7 @@ class Leader(NamedTuple):
 
 
 class Gossip(NamedTuple):
-    """What a node knows of its cluster."""
+    """A node's view of its cluster."""
 
     #: None during an election, and if the node does not say.
     leader: Leader | None = None

@@ -30,7 +30,7 @@ class Nodes:
 
     def __init__(self, settings: Settings) -> None:
         self._settings = settings
-        # Whoever names a web interface of its own has a reason, such as a proxy that admits only some methods.
+        # Users name another web interface for a reason, such as a proxy that admits only some methods.
         names_web = bool(settings.http_host) or settings.http_port not in (settings.port, Settings.http_port)
         names_port = settings.is_cluster or settings.port != Settings.port
         self._uses_grpc = settings.grpc and names_port and not names_web and find_spec("hpack") is not None
@@ -41,7 +41,7 @@ class Nodes:
             self._named = [self._node(*settings.web_endpoint, web_tls_of(settings))]
         #: True if there may be another node to ask.
         self.are_several = len(self._named) > 1 or bool(self._name)
-        #: The node that answered the last call. The next call starts there, and does not wait for a dead node again.
+        #: The node of the last call. The next call starts there, and does not wait for a dead node again.
         self.preferred = self._named[0]
 
     def _node(self, host: str, port: int, tls: bool | ssl.SSLContext, name: str = "") -> Node:  # noqa: FBT001 - a setting

@@ -1,4 +1,4 @@
-"""What an `Admin` asks of a node, for both protocols."""
+"""The operations of an `Admin`: each has a form for HTTP and one for gRPC."""
 
 from __future__ import annotations
 

@@ -90,13 +90,11 @@ class Sender:
         not_done = _NOT_DONE if request.changes else (*_NOT_DONE, NotReady)
         search = _Search(self._nodes, partial(self._routes.is_ready, call))
         while node := await search.next():
+            self._nodes.preferred = node
             try:
-                result = await self._routes.run(call, node, operation)
+                return await self._routes.run(call, node, operation)
             except not_done as error:
                 search.errors.append(error)
-            else:
-                self._nodes.preferred = node
-                return result
         for failure in search.errors:
             if not isinstance(failure, ConnectFailed):
                 raise failure

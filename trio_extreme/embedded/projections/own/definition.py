@@ -1,4 +1,4 @@
-"""What a projection is to do: its query and options, the plan that the query describes, and how both are stored.
+"""A projection's query and options, the plan that the query describes, and how both are stored.
 
 As on servers, `$projections-$all` records which projections exist, and the last event of `$projections-NAME` is the
 definition of one. Clients read a projection's query there, because gRPC has no method for it.
@@ -45,7 +45,7 @@ class Mode(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """What a query reads and writes, as `runtime.js` reports it."""
+    """The sources and outputs of a query, as `runtime.js` reports it."""
 
     all: bool
     streams: Sequence[str]

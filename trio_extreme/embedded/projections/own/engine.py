@@ -50,9 +50,9 @@ class Answer(NamedTuple):
 
 
 def find_engine() -> Path | None:
-    """Return the folder that holds the engine's package, without importing it. None if it is not installed."""
-    spec = find_spec("quickjs")
-    return None if spec is None or spec.origin is None else Path(spec.origin).parents[1]
+    """Return the folder that holds the engine's module, without importing it. None if it is not installed."""
+    spec = find_spec("_quickjs")
+    return None if spec is None or spec.origin is None else Path(spec.origin).parent
 
 
 class Engine:
@@ -99,6 +99,7 @@ class Engine:
         await trio.lowlevel.checkpoint()
         if not self._is_running:
             return Answer([], "the node is not running")
+        request = f"{json.dumps([*program, order])}\n{json.dumps(argument)}\n".encode()
         if self._process is None or self._process.poll() is not None:
             self._stop()
             folder = find_engine()
@@ -108,7 +109,7 @@ class Engine:
                 self._process = _start(folder)
             except OSError as error:
                 return Answer([], f"the JavaScript engine cannot be started: {error}")
-        request = f"{json.dumps([*program, order])}\n{json.dumps(argument)}\n".encode()
+            request = f"{json.dumps(Path(__file__).with_name('runtime.js').read_text('utf-8'))}\n".encode() + request
         if isinstance(trio.lowlevel.current_clock(), MockClock):
             # That clock would jump while a thread waits.
             lines = _talk(self._process, request)

@@ -61,7 +61,7 @@ def stream_of(name: str, kind: str, partition: str = ROOT) -> str:
 
 
 class Progress:
-    """What a projection has done since its last checkpoint. Without `write`, it stores nothing."""
+    """A projection's work since its last checkpoint. Without `write`, it stores nothing."""
 
     def __init__(
         self, store: Store, name: str, signature: Signature, write: Callable[[Sequence[OwnEvent]], None] | None

@@ -27,7 +27,7 @@ _RESERVED = (META, STREAM, *PREFIXES)
 
 
 class Step(NamedTuple):
-    """What the engine has made of the next events: an outcome for each, and the error at the event after them."""
+    """The engine's outcome for each of the next events, and the error at the event after them."""
 
     partitions: Sequence[str | None]
     outcomes: Sequence[Any]

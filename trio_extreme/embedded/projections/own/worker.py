@@ -1,7 +1,8 @@
 """The program that runs queries, each in a context of the JavaScript engine. `engine` starts it, and nobody imports it.
 
-A context has the language and `runtime.js`, and nothing that leads outside. Each request is two lines on stdin: its
-head, and the argument of its order. Each answer is two lines on stdout: the error or null, and the results.
+A context has the language and `runtime.js`, and nothing that leads outside. The first line on stdin is that file. Then
+each request is two lines: its head, and the argument of its order. Each answer is two lines on stdout: the error or
+null, and the results.
 """
 
 from __future__ import annotations
@@ -9,8 +10,11 @@ from __future__ import annotations
 import faulthandler
 import json
 import sys
-from pathlib import Path
-from typing import Any
+
+# Importing `typing` would slow down the start.
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import Any
 
 
 class Program:
@@ -40,10 +44,11 @@ class Program:
 
 
 def serve(folder: str, seconds: float, memory: int, patience: float) -> None:
-    """Answer requests until stdin ends. `folder` holds the engine's package."""
+    """Answer requests until stdin ends. `folder` holds the engine's module."""
     sys.path.append(folder)
-    engine = __import__("quickjs")
-    runtime = Path(__file__).with_name("runtime.js").read_text("utf-8")
+    # The package `quickjs` only adds a pool of threads to this module, and takes three times as long to start.
+    engine = __import__("_quickjs")
+    runtime = json.loads(sys.stdin.buffer.readline())
     programs: dict[int, Program] = {}
     while head := sys.stdin.buffer.readline():
         number, query, order = json.loads(head)
