@@ -1,4 +1,4 @@
-"""The Trio client of Event Store's TCP protocol. `open_connection` is where to begin."""
+"""The Trio client of Event Store (KurrentDB), over TCP or gRPC. `open_connection` is where to begin."""
 
 from trio_extreme.client.admin import Admin, open_admin
 from trio_extreme.client.connection import Connection, open_connection
@@ -111,7 +111,7 @@ from trio_extreme.reading.persistent import PersistentSubscription
 from trio_extreme.reading.readers import Batches, LogReader, StreamReader
 from trio_extreme.reading.subscription import Subscription, WithNotices
 
-__version__ = "0.1.0"
+__version__ = "0.2.0"
 
 __all__ = [
     "ALL",
