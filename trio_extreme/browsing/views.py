@@ -160,7 +160,7 @@ class Views:
     async def _count_unhandled(self, details: GroupDetails) -> int | None:
         """Return how many events a group has still to handle, or None if its stream does not say."""
         summary = details.summary
-        if summary.stream == ALL:
+        if summary.stream == ALL or isinstance(summary.last_known, Position):
             return None
         try:
             last = await self._connection.last_number(summary.stream)

@@ -22,8 +22,9 @@ export async function showGroups(main, query, signal) {
 
 function describe({ stream, group, status, behind, inFlight, parked, consumers }) {
   const parkedIn = address("stream", { name: `$persistentsubscription-${stream}::${group}-parked` });
+  const source = stream === "$all" ? address("log") : address("stream", { name: stream });
   const cells = [
-    group, make("a", { href: address("stream", { name: stream }) }, stream), status, behind ?? "–", inFlight,
+    group, make("a", { href: source }, stream), status, behind ?? "–", inFlight,
     make("a", { href: parkedIn }, String(parked ?? "show")), consumers,
   ];
   return make("tr", {}, ...cells.map((cell) => make("td", {}, typeof cell === "number" ? cell.toLocaleString() : cell)));

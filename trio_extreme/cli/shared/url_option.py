@@ -19,7 +19,11 @@ from trio_extreme.model.settings import Settings
 
 PASSWORD = "TRIO_EXTREME_PASSWORD"  # noqa: S105 - the name of the variable
 
-WEB_EPILOG = "\n\b\nThis uses the web interface, on port 2113 unless --url has ?http_port=.\nWith an esdb:// URL it uses gRPC.\n"
+WEB_EPILOG = """
+\b
+This uses the web interface, on port 2113 unless --url has ?http_port=.
+With an esdb:// URL it uses gRPC.
+"""
 
 
 def parse_url(text: str) -> Settings:
