@@ -1,10 +1,12 @@
 """Exact statements of the documents that no test of a behaviour pins down."""
 
+from random import Random
+
 import pytest
 import trio
 
-from trio_extreme import OutcomeUnknown, Settings, open_connection
-from trio_extreme.embedded import open_node
+from trio_extreme import Credentials, NewEvent, OutcomeUnknown, Settings, open_connection
+from trio_extreme.embedded import User, open_node
 
 
 async def test_an_unanswered_scavenge_ends_after_attempt_timeout(autojump_clock):
@@ -22,3 +24,34 @@ async def test_an_unanswered_scavenge_ends_after_attempt_timeout(autojump_clock)
 def test_a_connection_string_can_choose_a_read_only_replica():
     """docs/settings.md."""
     assert Settings.from_url("GossipSeeds=a:2113;NodePreference=ReadOnlyReplica").mode == "replica"
+
+
+@pytest.mark.parametrize("version", ["4.1.1", "23.10", "26.1"])
+async def test_a_pushed_link_has_its_event_even_from_a_forbidden_stream(version, autojump_clock):
+    """docs/metadata.md."""
+    async with (
+        open_node(port=None, version=version, users={"jane": User("secret")}) as node,
+        open_connection(node.settings, connect=node.connect) as conn,
+        conn.subscribe_live("links", credentials=Credentials("jane", "secret")) as events,
+    ):
+        await conn.append("$secret", NewEvent("Hidden"))
+        await conn.append("links", NewEvent("$>", b"0@$secret"))
+        assert (await anext(events)).type == "Hidden"
+
+
+async def test_a_node_with_a_clock_and_a_seed_writes_the_same_log(autojump_clock):
+    """docs/embedded.md."""
+    event = NewEvent("Placed")
+
+    async def write_log():
+        async with (
+            open_node(port=None, projections=True, now=lambda: 1e9, random=Random(1)) as node,
+            open_connection(node.settings, connect=node.connect) as conn,
+        ):
+            await conn.append("order-1", event)
+            await node.wait_for_projections()
+            return [(each.stream, each.id, each.created, each.position) async for each in conn.read_all()]
+
+    first = await write_log()
+    assert len(first) > 1
+    assert await write_log() == first
