@@ -1,5 +1,6 @@
 """Handlers and stores that fail or are slow, and checkpoints that must not be taken over in silence."""
 
+import re
 import sqlite3
 from contextlib import asynccontextmanager
 
@@ -12,6 +13,7 @@ from tests.support.helpers import new_events
 from tests.support.listening import Seen, listen, run_for, running
 from trio_extreme import (
     ALL,
+    END,
     CheckpointError,
     Filter,
     InvalidArgument,
@@ -259,3 +261,19 @@ async def test_a_store_that_never_finds_the_old_checkpoint_ends_the_listener(con
     await conn.append("people", new_events(1))
     with pytest.raises(CheckpointError, match="was changed by another listener"):
         await listen(conn, model.insert, checkpoints=Forgetful(model.engine)).run()
+
+
+@always_both_protocols
+@pytest.mark.parametrize("start", ["END", "head"])
+async def test_the_end_of_the_log_is_stored_in_format_1_and_leaves_out_the_last_event(conn, path, start):
+    model = SqliteModel(path)
+    await conn.append("people", new_events(2))
+    store = model.store()
+    listener = listen(conn, model.insert, ALL, checkpoints=store, start=END if start == "END" else await conn.head())
+    async with running(listener):
+        await listener.pause()
+        assert re.fullmatch(r"C:\d+/P:\d+\+?@\$all", await store.load(ALL))
+    listener.resume()
+    async with running(listener):
+        await listener.reached(await conn.append("people", new_events(1)))
+    assert model.rows() == [2]

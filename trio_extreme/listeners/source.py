@@ -70,7 +70,9 @@ class Source:
     def before_start(self) -> int | Position | None:
         """The checkpoint just before `start`, or None if that is START or END."""
         if isinstance(self.start, Position):
-            return Position(self.start.commit, self.start.prepare, inclusive=True)
+            at = Position(self.start.commit, self.start.prepare)
+            # A start that lies past an event leaves that event out.
+            return at if self.start > at else Position(at.commit, at.prepare, inclusive=True)
         return self.start - 1 if isinstance(self.start, int) else None
 
     @property

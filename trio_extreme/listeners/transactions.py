@@ -104,7 +104,7 @@ class TransactionalProgress(Progress):
         except RollBack:
             return STOP
         except DatabaseUnavailable:
-            self._in_doubt = checkpoint
+            self._in_doubt = self._from_text(text)
             raise
         except Exception as error:
             if error is handlers_error or isinstance(error, CheckpointError):
