@@ -203,7 +203,7 @@ def long(session: nox.Session) -> None:
     """The long tests, and many more examples for the property tests. Half an hour at most, on two cores."""
     session.install("-e", ".[test]")
     chosen = "(long or hypothesis) and not postgres and not proxies"
-    options = ["-n", "2", "--durations=20", "--hypothesis-profile=long", *PATIENT]
+    options = ["-n", "2", "--durations=20", "--hypothesis-profile=long", "--ignore=tests/simulation", *PATIENT]
     session.run("pytest", "-m", chosen, *options, *session.posargs)
 
 
@@ -221,6 +221,7 @@ def coverage(session: nox.Session) -> None:
 def simulation(session: nox.Session) -> None:
     """An hour of simulated days on which everything breaks."""
     session.install("-e", ".[test]")
+    session.run("pytest", "-m", "long", "-n", "2", *PATIENT, "tests/simulation")
     session.run("python", "-m", "tests.simulation", "--minutes", "30", "--jobs", "2", "--at-least", "5000")
     session.run("python", "-m", "tests.simulation", "--minutes", "10", "--jobs", "2", "--persist")
     session.run("python", "-m", "tests.simulation", "--minutes", "5", "--jobs", "2", "--grpc")

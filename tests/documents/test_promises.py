@@ -26,8 +26,8 @@ def test_a_connection_string_can_choose_a_read_only_replica():
     assert Settings.from_url("GossipSeeds=a:2113;NodePreference=ReadOnlyReplica").mode == "replica"
 
 
-@pytest.mark.parametrize("version", ["4.1.1", "23.10", "26.1"])
-async def test_a_pushed_link_has_its_event_even_from_a_forbidden_stream(version, autojump_clock):
+@pytest.mark.parametrize(("version", "pushed"), [("4.1.1", "Hidden"), ("23.10", "Hidden"), ("26.1", "$>")])
+async def test_only_tcp_pushes_the_event_of_a_link_to_a_forbidden_stream(version, pushed, autojump_clock):
     """docs/metadata.md."""
     async with (
         open_node(port=None, version=version, users={"jane": User("secret")}) as node,
@@ -36,7 +36,7 @@ async def test_a_pushed_link_has_its_event_even_from_a_forbidden_stream(version,
     ):
         await conn.append("$secret", NewEvent("Hidden"))
         await conn.append("links", NewEvent("$>", b"0@$secret"))
-        assert (await anext(events)).type == "Hidden"
+        assert (await anext(events)).type == pushed
 
 
 async def test_a_node_with_a_clock_and_a_seed_writes_the_same_log(autojump_clock):
