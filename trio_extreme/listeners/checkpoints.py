@@ -362,7 +362,7 @@ def check_name(name: str) -> str:
 
 def to_text(checkpoint: int | Position, stream: str) -> str:
     """Return the text that is stored for an event number or a position."""
-    if isinstance(checkpoint, Position):
+    if stream == ALL and isinstance(checkpoint, Position):
         # As a checkpoint, a position just past an event means the same as that event's, which every release can read.
         checkpoint = Position(checkpoint.commit, checkpoint.prepare, checkpoint.inclusive)
     return f"{checkpoint}@{stream}"
