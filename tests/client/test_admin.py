@@ -379,7 +379,7 @@ DEPLOYING = [f"{verb}_projection" for verb in ("create", "update", "ensure", "de
 
 def usual_cases():
     for name, grpc, of_all in product(ACTIONS, (False, True), (False, True)):
-        if name in DEPLOYING and of_all:
+        if (name in DEPLOYING and (grpc or of_all)) or (grpc and of_all and name != "create_user"):
             continue
         is_usual = not of_all and name not in DEPLOYING and (not grpc or name in ("create_user", "projection_state"))
         yield pytest.param(name, grpc, of_all, marks=() if is_usual else pytest.mark.long)

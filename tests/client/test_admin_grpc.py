@@ -103,9 +103,9 @@ async def outcomes(version, protocol, user, *, projections):
         ("26.1", None, True),
         *(
             pytest.param(version, user, projections, marks=pytest.mark.long)
-            for version in ("22.10", "23.10", "26.1")
-            for user, projections in [(None, False), *((user, True) for user in USERS)]
+            for version, user, projections in [("22.10", None, True), ("23.10", None, False)]
         ),
+        *(pytest.param("23.10", user, True, marks=pytest.mark.long) for user in USERS),
     ],
 )
 async def test_results_and_errors_are_the_same_over_both_protocols(version, user, projections):

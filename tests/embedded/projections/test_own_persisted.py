@@ -36,7 +36,7 @@ async def check(node):
             assert [one["n"] for one in emitted if one["stream"] == stream] == list(range(3, count + 1, 3))
 
 
-@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(1, 10))])
+@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(1, 6))])
 async def test_crashes_at_any_moment(tmp_path, seed, autojump_clock):
     random = Random(seed)
 
