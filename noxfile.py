@@ -24,7 +24,7 @@ ASYNC_RULES = [*range(100, 107), 109, 110, 113, 116, *range(118, 124), 900, 912]
 # Every public coroutine is a checkpoint. Tests, scripts and the helpers in these places need not be.
 CHECKPOINT_RULES = [910, 911]
 INTERNAL = re.compile(
-    r"^(tests|benchmarks|examples)/|/(cli|browsing|gateway|grpc)/|/copying/(?!copier)|/checkpoint_kit"
+    r"^(tests|benchmarks|examples)/|/(cli|browsing|grpc)/|/copying/(?!copier)|/checkpoint_kit"
     r"|/listeners/(control|follower|lag|parking|source|transactions|sql_|postgres_connection|group)"
 )
 

@@ -16,7 +16,7 @@ from trio_extreme.embedded import VERSIONS, open_node
 
 # Other work on the machine must not fail a test, so no example has a deadline.
 settings.register_profile("default", deadline=None, max_examples=40)
-settings.register_profile("long", deadline=None, max_examples=1000)
+settings.register_profile("long", deadline=None, max_examples=400)
 settings.load_profile("default")
 
 

@@ -5,12 +5,12 @@ from tests.support.peer import Peer, open_to
 from trio_extreme import ANY
 from trio_extreme.embedded import VERSIONS
 
-OTHERS = [pytest.param(version, marks=pytest.mark.long) for version in [*VERSIONS, "26.1"] if version != "4.1.1"]
+OTHERS = [pytest.param(version, marks=pytest.mark.long) for version in VERSIONS if version not in ("4.1.1", "26.1")]
 
 
-@pytest.fixture(params=["4.1.1", *OTHERS])
+@pytest.fixture(params=["4.1.1", "26.1", *OTHERS])
 def version(request):
-    """Use one server by default, because tests/client/test_versions.py checks the differences between all of them."""
+    """Use one server of each protocol by default. tests/client/test_versions.py checks the differences between all."""
     return request.param
 
 

@@ -31,10 +31,12 @@ from trio_extreme import (
     CheckpointBeyondEnd,
     DropReason,
     InvalidArgument,
+    NewEvent,
     StreamDeleted,
     StreamMissing,
     SubscriptionDropped,
 )
+from trio_extreme.grpc.channel import WINDOW
 
 # --- on every kind of stream
 
@@ -159,9 +161,10 @@ async def test_a_slow_first_event_loses_nothing(conn, three_events):
         assert await take_items(events, 100) == list(range(3, 103))
 
 
-async def test_pages_come_at_the_consumers_pace(conn):
-    """One page is worked on and one is ahead: no more."""
-    await conn.append("people", new_events(1000))
+async def test_pages_come_at_the_consumers_pace(node, conn):
+    """One page is worked on and one is ahead: no more. Over gRPC, two windows of HTTP/2 can follow them."""
+    windows = 2 * WINDOW if node.settings.grpc else 0
+    await conn.append("people", [NewEvent("happened", bytes(windows // 400)) for _ in range(1000)])
     before = conn.statistics().bytes_received
     assert await read_numbers(conn, start=900) == list(range(900, 1000))
     event_size = (conn.statistics().bytes_received - before) / 100
@@ -171,7 +174,7 @@ async def test_pages_come_at_the_consumers_pace(conn):
         for number in range(1000):
             assert await take_slowly(events, 1, 0.01) == [number]
             now = conn.statistics()
-            assert now.bytes_received - before - heartbeats <= (number + 200) * event_size
+            assert now.bytes_received - before - heartbeats - windows <= (number + 200) * event_size
             assert (now.in_flight, now.subscriptions[0].buffered_events) == (0, 0)
         assert await take_items(events, 1) == [CaughtUp()]
 

@@ -29,9 +29,10 @@ async def test_a_wrong_password_is_refused(node):
 
 async def test_an_idle_connection_stays_open(conn):
     assert await conn.ping() >= 0
-    before = conn.statistics().frames_received
+    before = conn.statistics().bytes_received
     await trio.sleep(60)
-    assert conn.statistics().frames_received > before + 10
+    # More than ten heartbeats, of at least 17 bytes.
+    assert conn.statistics().bytes_received > before + 10 * 17
     await conn.ping()
 
 

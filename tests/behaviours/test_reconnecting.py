@@ -78,7 +78,9 @@ async def test_pending_calls_end_by_their_deadline(conn, node, nursery):
     event = NewEvent("happened")
     node.faults.drop_reply(Command.WRITE_EVENTS, kill=True)
     with node.faults.refuse():
-        append, read = Call(nursery, conn.append, "people", event), Call(nursery, conn.read_event, "people", 0)
+        append = Call(nursery, conn.append, "people", event)
+        await trio.testing.wait_all_tasks_blocked()
+        read = Call(nursery, conn.read_event, "people", 0)
         errors = await append.error(), await read.error()
         assert trio.current_time() == 30
     assert [type(error) for error in errors] == [OutcomeUnknown, OperationTimedOut]

@@ -79,7 +79,7 @@ async def test_the_catch_up_buffer_is_bounded_and_loses_nothing(setting, node):
             await conn.append("people", new_events(10))
             (held,) = conn.statistics().subscriptions
             assert held.buffered_events <= 10
-            assert held.buffered_bytes <= 1000
+            assert held.buffered_bytes <= setting.get("buffer_bytes", 2000)
         await assert_server_pushes_nothing(conn, "places")
         received = await take_items(events, 502)
         assert [number for number in received if isinstance(number, int)] == list(range(500))

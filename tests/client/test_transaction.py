@@ -28,6 +28,7 @@ from trio_extreme import (
 )
 from trio_extreme.client.connection import open_engine
 from trio_extreme.engine.engine import Engine
+from trio_extreme.tcp.transport import TcpTransport
 from trio_extreme.wire import schema
 from trio_extreme.wire.commands import Command
 
@@ -337,7 +338,9 @@ async def test_a_lost_commit_is_searched_back_to_the_start_of_the_transaction(nu
         return tx
 
     started = trio.current_time()
-    engine = Engine(AT_ONCE, Network(peer, second).connect, now=lambda: noon + trio.current_time() - started)
+    engine = Engine(
+        AT_ONCE, Network(peer, second).connect, TcpTransport(), now=lambda: noon + trio.current_time() - started
+    )
     async with open_engine(engine) as conn:
         call = Call(nursery, run)
         await peer.receive(COMMIT)

@@ -17,6 +17,7 @@ from tests.support.serving import OPS
 from trio_extreme import Connection, OutcomeUnknown, WriteResult
 from trio_extreme.client.connection import open_engine
 from trio_extreme.engine.engine import Engine
+from trio_extreme.tcp.transport import TcpTransport
 from trio_extreme.wire import schema
 from trio_extreme.wire.commands import Command
 
@@ -85,7 +86,7 @@ async def test_much_older_event_proves_that_the_append_is_missing(age, is_retrie
     """It must be five minutes older, because the server's clock may differ from ours."""
     last_event = stored([10], end=True)
     last_event.events[0].event.created_epoch = int((NOW + 1000 - age) * 1000)
-    engine = Engine(AT_ONCE, peer.connect, now=lambda: NOW + trio.current_time())
+    engine = Engine(AT_ONCE, peer.connect, TcpTransport(), now=lambda: NOW + trio.current_time())
     async with open_engine(engine) as conn:
         await trio.sleep(1000)
         append = Call(nursery, conn.append, "s", new_events(1))

@@ -21,7 +21,9 @@ from trio_extreme import (
     Settings,
     open_connection,
 )
-from trio_extreme.engine.nodes import MAX_GOSSIP, Discovery
+from trio_extreme.engine.nodes import Discovery
+from trio_extreme.operations.gossip import MAX_GOSSIP
+from trio_extreme.tcp.transport import TcpTransport
 
 pytestmark = pytest.mark.usefixtures("autojump_clock")
 
@@ -80,7 +82,7 @@ class Web:
 
 
 async def find(web, settings=SEEDS, seed=1):
-    found = await Discovery(settings, web.connect, Random(seed)).find()
+    found = await Discovery(settings, web.connect, Random(seed), TcpTransport()).find()
     return str(found.address)
 
 
@@ -272,7 +274,7 @@ async def test_discovery_can_be_cancelled(nursery):
     web = Web(nursery, {"s1": answer(THREE), "s2": None, "s3": answer(THREE)}, {"n2": Peer()})
     for seconds in (0, 0.5, 1.5):
         with trio.move_on_after(seconds) as scope:
-            await Discovery(SEEDS.replace(nodes=["s2", "s2"]), web.connect, Random(1)).find()
+            await Discovery(SEEDS.replace(nodes=["s2", "s2"]), web.connect, Random(1), TcpTransport()).find()
         assert scope.cancelled_caught
 
 

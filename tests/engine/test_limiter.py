@@ -4,20 +4,26 @@ import trio
 from hypothesis import given, settings, strategies as st
 
 from tests.support.lost import settle
+from trio_extreme.engine.codec import ANONYMOUS, ByOperation
 from trio_extreme.engine.limiter import RequestLimiter
 from trio_extreme.engine.pending import PendingRequest, State
 from trio_extreme.errors import ConnectionLost
 from trio_extreme.operations.node import Ping
+from trio_extreme.tcp.transport import TcpTransport
+from trio_extreme.wire.commands import Command
 
 
 class Sized(Ping):
     """A request whose frame has this many bytes."""
 
     def __init__(self, size):
-        self._size = size
+        self.size = size
 
-    def payload(self):
-        return bytes(self._size - 22)
+
+class SizingCodec(TcpTransport):
+    """Encodes only `Sized`."""
+
+    encoders = ByOperation({Sized: lambda ping: (Command.PING, bytes(ping.size - TcpTransport.overhead))})
 
 
 @settings(max_examples=50)
@@ -25,7 +31,7 @@ class Sized(Ping):
 async def test_limits_hold_and_every_request_gets_its_turn(sizes, choose):
     """Requests are sent, answered, cancelled or failed in any order. In the end all counts are zero."""
     limiter = RequestLimiter(max_in_flight=3, max_queued_bytes=1000)
-    requests = [PendingRequest(Sized(size), b"", 30, limiter) for size in sizes]
+    requests = [PendingRequest(Sized(size), ANONYMOUS, 30, limiter, SizingCodec()) for size in sizes]
     scopes = {request: trio.CancelScope() for request in requests}
 
     async def enter(request):
@@ -54,9 +60,9 @@ async def test_limits_hold_and_every_request_gets_its_turn(sizes, choose):
             elif what == "cancel":
                 scopes[request].cancel()
             elif request.state is State.WAITING:
-                request.queue(bytes(16))
+                request.queue(1, bytes(16))
                 request.send(0, 30)
             elif request.state is State.SENT:
-                request.deliver((4, 0, bytes(16), [b""]))
+                request.deliver((Command.PONG, b""))
             await settle()
     assert (limiter.in_flight, limiter.queued_bytes, len(limiter.waiting)) == (0, 0, 0)

@@ -219,8 +219,8 @@ async def test_cancelling_as_an_attempt_expires_leaves_nothing(kind, nursery, co
 async def test_answer_wins_over_a_simultaneous_timeout(nursery, conn, peer):
     """After a blocked event loop, the answer and the timeout are seen together. The answer wins."""
     append = Call(nursery, conn.append, "s", new_events(1))
-    request = await peer.receive()
+    await peer.receive()
     (pending,) = conn._engine.requests._requests
-    pending.deliver((WRITE_DONE, 0, request.correlation, [written().SerializeToString()]))
+    pending.deliver((WRITE_DONE, written().SerializeToString()))
     expire_attempts(conn)
     assert (await append.value()).last == 0

@@ -62,7 +62,8 @@ async def test_consumer_waits_until_the_server_has_loaded_its_groups(peer):
     peer.handlers[grouping.CONNECT] = after(5.5, confirm, ignore)
     peer.handlers[Command.UNSUBSCRIBE_FROM_STREAM] = ignore
     async with open_to(peer) as conn, conn.subscribe_persistent("s", "g"):
-        assert trio.current_time() <= 6.5
+        # The attempts wait longer and longer, so that a slow server can answer one.
+        assert trio.current_time() <= 1 + 1.5 + 2.25 + 3.375
 
 
 @pytest.mark.parametrize("exists", [False, True])

@@ -15,7 +15,7 @@ from tests.support.answers import Drop, NotHandled, confirm, confirmed, dropped
 from tests.support.helpers import assert_nothing_left
 from tests.support.lost import AT_ONCE, asked, lose, not_handled_by, open_over, settle
 from tests.support.peer import ANONYMOUS, Call, Peer, encode, open_to
-from trio_extreme.engine.mailbox import Mailbox
+from trio_extreme.engine.mailbox import Mailbox, Opened
 from trio_extreme.engine.pending import RETRY_DELAY
 from trio_extreme.operations.subscribing import Subscribe
 from trio_extreme.wire.commands import Command
@@ -34,7 +34,10 @@ class Subscription(NamedTuple):
 
     async def take(self):
         """Return the commands of the frames that came."""
-        return [command for command, _, _, bodies in await self.mailbox.take() for _ in bodies]
+        commands = []
+        for item in await self.mailbox.take():
+            commands += [APPEARED] * len(item) if isinstance(item, list) else [{Opened: CONFIRMATION}[type(item)]]
+        return commands
 
 
 async def subscribe(conn, *, lasting=True, stream="s"):

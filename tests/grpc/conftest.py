@@ -22,3 +22,9 @@ async def client(node):
     async with open_client(node) as client:
         await client.connection.ping()
         yield client
+
+
+@pytest.fixture
+def handlers(node):
+    """The node's handlers, for tests that replace one."""
+    return node._grpc._handlers

@@ -147,8 +147,7 @@ async def test_the_checkpoint_passes_events_that_are_filtered_out(conn, store, s
         head = await conn.head()
         await trio.testing.wait_all_tasks_blocked()
         # The checkpoint is also past the events that did not match.
-        assert store.stored[-1].endswith("+")
-        assert Position.parse(store.stored[-1]) >= seen.checkpoints[-1]
+        assert Position.parse(store.stored[-1]) > seen.checkpoints[-1]
         await conn.append("noise", new_events(1))
         await trio.testing.wait_all_tasks_blocked()
         status = listener.status

@@ -3,6 +3,7 @@
 from hypothesis import strategies as st
 
 from tests.support.answers import record
+from tests.tcp.coding import payload_of, read_answer
 from trio_extreme.model.filters import Filter
 from trio_extreme.model.values import Position
 from trio_extreme.wire import schema
@@ -31,9 +32,10 @@ class Log:
     def read(self, catch_up, count=100, *, filters=False):
         """The page that `catch_up` asks for, over the wire."""
         operation = catch_up.request(catch_up.next, count, by_server=filters)
-        start = Position(operation.request.commit_position, operation.request.prepare_position)
+        request = (schema.FilteredReadAllEvents if filters else schema.ReadAllEvents).FromString(payload_of(operation))
+        start = Position(request.commit_position, request.prepare_position)
         rest = [position for position in self.positions[: self.visible] if position >= start]
-        seen = rest[: operation.request.max_count]
+        seen = rest[: request.max_count]
         following = _after(seen[-1]) if seen else start
         kind = schema.FilteredReadAllEventsCompleted if filters else schema.ReadAllEventsCompleted
         done = kind(
@@ -42,8 +44,8 @@ class Log:
             next_prepare_position=following.prepare,
         )
         if filters:
-            done.is_end_of_stream = len(seen) < operation.request.max_count
-        return operation.read(done.SerializeToString())
+            done.is_end_of_stream = len(seen) < request.max_count
+        return read_answer(operation, done.SerializeToString())
 
     def send(self, *positions):
         """These records, each in a stream that matches or does not."""

@@ -7,6 +7,7 @@ from typing import NamedTuple
 import pytest
 from hypothesis import given, strategies as st
 
+from tests.tcp.coding import payload_of, read_answer
 from trio_extreme.errors import ProtocolError, StreamNotFound
 from trio_extreme.operations.append_lookup import MAX_BYTES, MAX_EVENTS, OLD_EVENTS, AppendLookup
 from trio_extreme.wire import schema
@@ -58,7 +59,7 @@ class Server:
     def answer(self, lookup, count=4096):
         """The next page, over the wire (docs/protocol.md, 3.5)."""
         operation = lookup.operation(count)
-        request = schema.ReadStreamEvents.FromString(operation.payload())
+        request = schema.ReadStreamEvents.FromString(payload_of(operation))
         self.asked.append(request)
         last = len(self.events) - 1
         start = last if request.from_event_number == -1 else request.from_event_number
@@ -75,7 +76,7 @@ class Server:
             last_event_number=last,
             is_end_of_stream=is_end,
         )
-        return operation.read(done.SerializeToString())
+        return read_answer(operation, done.SerializeToString())
 
     def search(self, lookup, count=4096):
         while not lookup.done:

@@ -5,6 +5,7 @@ from hypothesis import given, strategies as st
 
 from tests.operations.logs import LOGS, START, YES, Choices, Log, at, inclusive, positions_of, with_transaction
 from tests.support.answers import record
+from tests.tcp.coding import payload_of, read_answer
 from trio_extreme.model.events import Events, LogEvent
 from trio_extreme.model.values import Position
 from trio_extreme.operations.catch_up import FilteredCatchUpPosition, LogCatchUpPosition, StreamCatchUpPosition
@@ -33,7 +34,7 @@ class Stream:
 
     def read(self, position, count=100):
         operation = position.request(position.next, count)
-        request = operation.request
+        request = schema.ReadStreamEvents.FromString(payload_of(operation))
         first, end = request.from_event_number, request.from_event_number + request.max_count
         done = schema.ReadStreamEventsCompleted(
             events=[self._event(schema.ResolvedIndexedEvent, n) for n in self.numbers if first <= n < end],
@@ -42,7 +43,7 @@ class Stream:
             last_event_number=self.last,
             is_end_of_stream=end > self.last,
         )
-        return operation.read(done.SerializeToString())
+        return read_answer(operation, done.SerializeToString())
 
     def _event(self, kind, number):
         if not self._links:
@@ -125,8 +126,8 @@ def test_the_probe_shows_whether_a_position_is_past_the_end(checkpoint, ahead):
     end = schema.ReadAllEventsCompleted(
         commit_position=110, prepare_position=110, next_commit_position=110, next_prepare_position=110
     )
-    assert schema.ReadAllEvents.FromString(position.probe().payload()).require_master
-    page = position.probe().read(end.SerializeToString())
+    assert schema.ReadAllEvents.FromString(payload_of(position.probe())).require_master
+    page = read_answer(position.probe(), end.SerializeToString())
     assert position.ahead_of(page) == ((checkpoint, Position(110, 110)) if ahead else None)
 
 

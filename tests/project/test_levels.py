@@ -18,11 +18,10 @@ LEVELS = [
     ["errors"],
     ["model"],
     ["wire", "net"],
-    ["grpc"],
     ["messages"],
     ["operations"],
     ["engine"],
-    ["gateway"],
+    ["tcp", "grpc"],
     ["reading"],
     ["client"],
     ["listeners"],
@@ -39,7 +38,9 @@ PURE = {"errors", "model", "wire", "messages", "operations"}
 # The embedded node shares values, bytes and streams with the client and no logic, so that the two cannot agree on a
 # mistake.
 NODE = "embedded"
-NODE_MAY_IMPORT = {"errors", "model", "wire", "messages", "net", "grpc"}
+NODE_MAY_IMPORT = {"errors", "model", "wire", "messages", "net"}
+# Of `grpc/` it may use what both sides of a call need, and not the client's transport.
+BOTH_SIDES = {"grpc.calls", "grpc.frames", "grpc.http2", "grpc.messages"}
 MAY_IMPORT_NODE = {"testing", "cli"}
 ROOMS = {*DEPTHS, NODE}
 
@@ -55,6 +56,10 @@ def violations(module, imported_names):
             yield f"{module} imports by a relative name"
         elif top == "trio" and room in PURE:
             yield f"{module} is pure and imports trio"
+        elif (room == NODE or module in BOTH_SIDES) and ".".join(imported.split(".")[1:3]) in BOTH_SIDES:
+            continue
+        elif module in BOTH_SIDES and top == PACKAGE and target not in NODE_MAY_IMPORT:
+            yield f"{module} is shared with the node and may not import {imported}"
         # A name that is not a room is one of the public names.
         elif top == PACKAGE and not may_import(room, target if target in ROOMS else ""):
             yield f"{module} may not import {imported}"
@@ -132,6 +137,10 @@ def test_an_import_cycle_is_found():
         ("", "from trio_extreme import embedded", "may not import trio_extreme.embedded"),
         ("embedded.node", "from trio_extreme.operations import x", "may not import trio_extreme.operations"),
         ("embedded.node", "from trio_extreme.client.connection import x", "may not import trio_extreme.client"),
+        ("embedded.node", "from trio_extreme.grpc.reading import x", "may not import trio_extreme.grpc.reading"),
+        ("grpc.http2", "from trio_extreme.grpc.session import x", "is shared with the node"),
+        ("engine.engine", "from trio_extreme.tcp.session import x", "may not import trio_extreme.tcp"),
+        ("grpc.session", "from trio_extreme.tcp.session import x", "may not import trio_extreme.tcp"),
         ("client.connection", "from trio_extreme.cli import main", "may not import trio_extreme.cli"),
     ],
 )

@@ -264,10 +264,12 @@ async def test_leaving_just_as_the_answer_arrives_leaves_nothing_open(moment, nu
     async with open_to_each(peer) as conn:
         events = await conn.subscribe("s").__aenter__()
         waiting = Call(nursery, take_until, events, None)
-        request = await peer.advance_to(moment)
+        await peer.advance_to(moment)
         (pending,) = conn._engine.requests._requests
-        answer = (CONFIRMATION, confirmed(0)) if moment == "confirmation" else (READ_COMPLETED, page([0], 1))
-        pending.deliver((answer[0], 0, request.correlation, [answer[1].SerializeToString()]))
+        if moment == "confirmation":
+            pending.confirm((CONFIRMATION, confirmed(0).SerializeToString()))
+        else:
+            pending.deliver((READ_COMPLETED, page([0], 1).SerializeToString()))
         await events.__aexit__(None, None, None)
         assert (await waiting.error()).reason is DropReason.LEFT
         assert_nothing_left(conn)

@@ -2,9 +2,10 @@
 
 from hypothesis import given, strategies as st
 
-from tests.support.grouping import APPEARED, CONFIRMATION, confirmed, delivery
-from trio_extreme.errors import ProtocolError
+from tests.support.grouping import delivery
+from trio_extreme.engine.mailbox import Opened
 from trio_extreme.reading.persistent_buffer import PersistentBuffer
+from trio_extreme.tcp.transport import TcpTransport
 
 IN_FLIGHT = 4
 STEPS = ["push", "push", "push", "take", "take", "take all", "ack", "nak", "ack list", "connect", "interrupt"]
@@ -18,9 +19,8 @@ class Model:
             "s",
             2 * IN_FLIGHT,
             1_000_000,
-            b"",
+            TcpTransport(),
             on_overflow=self.overflow,
-            error_for=lambda *_: ProtocolError("explained"),
         )
         self.connections = 0
         #: The numbers of the events that were pushed through the current connection and not taken since.
@@ -41,13 +41,13 @@ class Model:
             self.connections += 1
             correlation = self.connections.to_bytes(16, "big")
             buffer.paused = False
-            buffer.opened((CONFIRMATION, 0, correlation, [confirmed().SerializeToString()]), again=False)
+            buffer.opened(Opened(1, correlation), again=False)
         elif step == "interrupt":
             buffer.interrupted()
             self.pushed.clear()
         elif step == "push" and buffer.connection is not None:
             self.pushed.add(number)
-            buffer.put((APPEARED, 0, bytes(16), [delivery(number).SerializeToString()]))
+            buffer.put([delivery(number).SerializeToString()])
         elif step in {"take", "take all"}:
             self.take(only_one=step == "take")
         elif step in {"ack", "nak"} and self.taken:
@@ -93,7 +93,7 @@ def test_the_sizes_are_those_of_the_events_that_nobody_took(sizes):
     model = Model()
     model.step("connect", 0)
     bodies = [delivery(number, data=bytes(size)).SerializeToString() for number, size in enumerate(sizes)]
-    model.buffer.put((APPEARED, 0, bytes(16), bodies))
+    model.buffer.put(bodies)
     for taken in range(len(bodies) + 1):
         assert (model.buffer.events, model.buffer.size) == (len(bodies) - taken, sum(map(len, bodies[taken:])))
         model.step("take", 0)

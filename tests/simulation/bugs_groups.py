@@ -7,9 +7,10 @@ from trio_extreme.embedded.groups.consumers import Consumer
 from trio_extreme.embedded.groups.group import Group
 from trio_extreme.embedded.network.connection import Connection as NodeConnection
 from trio_extreme.engine.requests import RequestManager
-from trio_extreme.operations import persistent
-from trio_extreme.operations.persistent import Connect, UnsentAcks
+from trio_extreme.operations.persistent import Connect
 from trio_extreme.reading.persistent_buffer import PersistentBuffer
+from trio_extreme.tcp import groups, session
+from trio_extreme.wire import schema
 
 # --- groups
 
@@ -17,26 +18,27 @@ from trio_extreme.reading.persistent_buffer import PersistentBuffer
 @bug
 def acked_by_the_targets_id():
     """The ack of an event that came by a link names the event, and not the link."""
-    columns = persistent._columns
+    columns = groups._columns
 
     def name_the_target(messages):
         _, numbers, records, links = columns(messages)
         ids = [record.event_id or link.event_id for record, link in zip(records, links, strict=True)]
         return ids, numbers, records, links
 
-    with patch.object(persistent, "_columns", name_the_target):
+    with patch.object(groups, "_columns", name_the_target):
         yield
 
 
 @bug
 def acked_with_the_groups_name():
     """An ack has the name of the group where the server wants the one that it confirmed."""
-    init = UnsentAcks.__init__
 
-    def name_the_group(self, subscription_id):
-        init(self, subscription_id.partition("::")[2])
+    def name_the_group(correlation, credentials, confirmation, settlements):
+        confirmed = schema.PersistentSubscriptionConfirmation.FromString(confirmation)
+        confirmed.subscription_id = confirmed.subscription_id.partition("::")[2]
+        return groups.encode_settlements(correlation, credentials, confirmed.SerializeToString(), settlements)
 
-    with patch.object(UnsentAcks, "__init__", name_the_group):
+    with patch.object(session, "encode_settlements", name_the_group):
         yield
 
 

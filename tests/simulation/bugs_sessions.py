@@ -8,23 +8,27 @@ import trio
 
 from tests.simulation.planting import bug
 from trio_extreme.engine import requests
-from trio_extreme.engine.outbox import Outbox
+from trio_extreme.engine.codec import ANONYMOUS
 from trio_extreme.engine.pending import PendingRequest, State
 from trio_extreme.engine.session import Session
+from trio_extreme.tcp.outbox import Outbox
+from trio_extreme.tcp.session import TcpSession
+from trio_extreme.wire.framing import FrameBuffer
 
 
 @bug
 def buffer_kept_across_sessions():
     """Half a frame of the last session stands before the first bytes of the next."""
-    init = Session.__init__
+    init = TcpSession.__init__
     buffers: dict[Any, Any] = {}
 
-    def keep(self, stream, settings, counters, *args, **options):
-        init(self, stream, settings, counters, *args, **options)
+    def keep(self, context, stream):
+        init(self, context, stream)
+        counters = context.counters
         # The counters are kept too, so that no other connection gets their id.
         self._buffer, _ = buffers.setdefault(id(counters), (self._buffer, counters))
 
-    with patch.object(Session, "__init__", keep):
+    with patch.object(TcpSession, "__init__", keep):
         yield
 
 
@@ -33,7 +37,9 @@ def heartbeats_behind_requests():
     """Urgent frames wait among the requests."""
 
     def put_last(self, frame):
-        self.put(SimpleNamespace(send=lambda now, timeout: frame, payload=b"", size=len(frame)))
+        ((command, _, correlation, payload),) = FrameBuffer().feed(frame)
+        fields = {"command": command, "correlation": correlation, "payload": bytes(payload), "size": len(frame)}
+        self.put(SimpleNamespace(send=lambda now, timeout: True, credentials=ANONYMOUS, **fields))
 
     with patch.object(Outbox, "put_urgent", put_last):
         yield
@@ -66,18 +72,18 @@ def limiter_leaks_on_cancellation():
 @bug
 def id_used_again():
     """An attempt has the correlation id of the one before, so that a late answer to that one finds it."""
-    submit = Session.submit
+    submit = TcpSession.submit
 
     def keep_id(self, request):
         before = request.correlation
-        if any(before):
+        if before and any(before):
             self._next_correlation, following = (lambda: before), self._next_correlation
             submit(self, request)
             self._next_correlation = following
         else:
             submit(self, request)
 
-    with patch.object(Session, "submit", keep_id):
+    with patch.object(TcpSession, "submit", keep_id):
         yield
 
 

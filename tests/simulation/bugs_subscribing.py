@@ -53,7 +53,7 @@ def buffered_counts_as_delivered():
     listen = CatchUpSubscription._listen
 
     async def listen_to_the_end(self):
-        if self._mailbox.ended and (messages := self._operation.read_pushed(_drain(self._mailbox))[0]):
+        if self._mailbox.ended and (messages := self._decode(self._operation, _drain(self._mailbox))[0]):
             self._position.take_pushed(messages)
         await listen(self)
 
@@ -67,7 +67,7 @@ def old_mailbox_delivered_too():
     listen = CatchUpSubscription._listen
 
     async def listen_to_the_end(self):
-        if self._mailbox.ended and (messages := self._operation.read_pushed(_drain(self._mailbox))[0]):
+        if self._mailbox.ended and (messages := self._decode(self._operation, _drain(self._mailbox))[0]):
             self._queue.append(Events(PushedEvent if self._stream else LogEvent, messages))
         await listen(self)
 
@@ -106,16 +106,16 @@ def caught_up_twice():
 @bug
 def tombstone_ends_the_log():
     """The tombstone of any stream ends a subscription to all of them."""
-    read_pushed = Subscribe.read_pushed
+    cut_at_tombstone = Subscribe.cut_at_tombstone
 
-    def end(self, batches):
-        messages, error = read_pushed(self, batches)
+    def end(self, pushed):
+        messages, error = cut_at_tombstone(self, pushed)
         for index, message in enumerate(messages):
             if message.event.event_type == TOMBSTONE_TYPE:
                 return messages[:index], StreamDeleted(self.stream)
         return messages, error
 
-    with patch.object(Subscribe, "read_pushed", end):
+    with patch.object(Subscribe, "cut_at_tombstone", end):
         yield
 
 
@@ -189,10 +189,10 @@ def deaf_after_reconnect():
 
 
 def _drain(mailbox):
-    """Return everything in a mailbox."""
-    batches: list[Any] = []
+    """Return the events in a mailbox, still encoded."""
+    items: list[Any] = []
     with suppress(trio.WouldBlock, trio.EndOfChannel):
         while True:
-            batches.append(mailbox._receive.receive_nowait())
+            items.append(mailbox._receive.receive_nowait())
     mailbox.events = mailbox.bytes = 0
-    return batches
+    return [body for item in items if isinstance(item, list) for body in item]

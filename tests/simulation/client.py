@@ -32,8 +32,8 @@ from trio_extreme import (
     WrongExpectedVersion,
 )
 from trio_extreme.client.connection import open_engine
-from trio_extreme.engine.engine import Engine, Translate
-from trio_extreme.gateway.gateway import open_gateway
+from trio_extreme.client.transports import transport_for
+from trio_extreme.engine.engine import Engine
 
 TRANSIENT_ERRORS = (ConnectionLost, OperationTimedOut, OutcomeUnknown, NotReady)
 """Errors that faults may cause. None may be raised after the faults have ended."""
@@ -73,12 +73,8 @@ class Client:
     async def connected(self, network: Network, random: Random, now: Callable[[], float]) -> AsyncIterator[Client]:
         leaves_at = inf
         try:
-            async with (
-                self._gateway(network) as translate,
-                open_engine(
-                    Engine(self.settings, network.connector(self.wire), rng=random, now=now, translate=translate)
-                ) as self.conn,
-            ):
+            engine = Engine(self.settings, network.connector(self.wire), transport_for(self.settings), random, now)
+            async with open_engine(engine) as self.conn:
                 self.wire.check_buffers = self._check_bounds
                 try:
                     yield self
@@ -89,14 +85,6 @@ class Client:
             took = trio.current_time() - leaves_at - self.stalls.between(leaves_at, trio.current_time())
             if took > self.settings.close_timeout + _TOLERANCE:
                 self.trace.problem(f"{self.name}: it took {took:.3f} s to leave")
-
-    @asynccontextmanager
-    async def _gateway(self, network: Network) -> AsyncIterator[Translate | None]:
-        if not self.settings.grpc:
-            yield None
-            return
-        async with open_gateway(secure=False) as translate:
-            yield network.translated(self.wire, translate)
 
     @property
     def bound(self) -> float:

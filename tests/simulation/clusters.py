@@ -20,6 +20,7 @@ from tests.soak.ledger import Ledger
 from tests.support.helpers import assert_nothing_left
 from trio_extreme import Connection, ConnectionLost
 from trio_extreme.client.connection import open_engine
+from trio_extreme.client.transports import transport_for
 from trio_extreme.embedded import Cluster, Node, open_cluster
 from trio_extreme.engine.engine import Engine
 
@@ -71,7 +72,9 @@ class _ClusterDay(Day):
             attempt_timeout=3,
             operation_timeout=20,
         )
-        engine = Engine(settings, self._connect, rng=self.random_source("client", of=mode), now=wall_clock)
+        engine = Engine(
+            settings, self._connect, transport_for(settings), rng=self.random_source("client", of=mode), now=wall_clock
+        )
         async with open_engine(engine) as conn:
             yield conn
 

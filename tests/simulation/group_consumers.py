@@ -164,7 +164,7 @@ class Worker(Workload):
 
     async def _ack(self, events: PersistentSubscription, event: PersistentEvent) -> None:
         self._team.handled.add(event.ack_id_bytes)
-        if events._buffer.connection is event.lease:
+        if events._buffer.connection is event.lease and self.client.wire.ends[-1].has_frames:
             self._settled.append((event.ack_id_bytes, self.client.wire.ends[-1]))
         await events.ack(event)
 

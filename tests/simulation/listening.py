@@ -33,6 +33,7 @@ from trio_extreme import (
     SqliteTransaction,
 )
 from trio_extreme.client.connection import open_engine
+from trio_extreme.client.transports import transport_for
 from trio_extreme.embedded import VERSIONS, open_node
 from trio_extreme.engine.engine import Engine
 from trio_extreme.listeners.checkpoints import run_inline
@@ -164,7 +165,9 @@ class _ListenersDay(Day):
         version = self.random_source("version").choice(list(VERSIONS))
         async with open_node(port=None, version=version, random=self.random_source("node"), now=wall_clock) as node:
             settings = node.settings.replace(reconnect_delay=0.05, max_reconnect_delay=1, attempt_timeout=3)
-            engine = Engine(settings, node.connect, rng=self.random_source("client"), now=wall_clock)
+            engine = Engine(
+                settings, node.connect, transport_for(settings), rng=self.random_source("client"), now=wall_clock
+            )
             async with open_engine(engine) as conn, trio.open_nursery() as nursery:
                 for run in self.runs:
                     nursery.start_soon(run.live, conn, self.random_source("deaths", of=run.name), self.trace)

@@ -17,9 +17,7 @@ from tests.simulation.frame_checker import FrameChecker
 from tests.simulation.network_faults import Fault, NetworkFaults, PlannedFault
 from tests.simulation.trace import Frame, FrameSplitter, Trace
 from trio_extreme.embedded.network.memory import memory_connection
-from trio_extreme.engine.engine import Translate
-from trio_extreme.gateway.session import GrpcSession
-from trio_extreme.net.transport import Address, Connect
+from trio_extreme.net.transport import Connect
 
 _READ_SIZE = 65_536
 
@@ -44,14 +42,6 @@ class Network:
             yield self._nursery
             self._nursery.cancel_scope.cancel()
 
-    def translated(self, wire: FrameChecker, translate: Translate) -> Translate:
-        """Record the frames of a client over gRPC, which are between its engine and what translates them."""
-
-        async def translated(stream: trio.abc.Stream, address: Address) -> trio.abc.Stream:
-            return ClientEnd(await translate(stream, address), stream.label, wire)
-
-        return translated
-
     def connector(self, wire: FrameChecker) -> Connect:
         """Return a client's `connect` function."""
 
@@ -65,7 +55,9 @@ class Network:
 
     async def _connect(self, wire: FrameChecker, faults: NetworkFaults, host: str, port: int) -> trio.abc.Stream:
         label = f"{wire.client}{len(wire.ends) + 1}"
-        wire.connecting(label)
+        # Over gRPC, a session has as many connections as it needs.
+        if port != HTTP_PORT:
+            wire.connecting(label)
         await self._delay_or_refuse(label, faults)
         stream = await self._node(host, port)
         link = Link(label, stream, wire, faults, self._trace, grpc=port == HTTP_PORT)
@@ -87,35 +79,29 @@ class Network:
 
 
 class ClientEnd(Wrapped):
-    """The client's end of a connection, which records sent and received data, if it is given a `wire`."""
+    """The client's end of a connection, which shows the `wire` its frames, if it has any."""
 
-    def __init__(self, inner: trio.abc.Stream, label: str, wire: FrameChecker | None) -> None:
+    def __init__(self, inner: trio.abc.Stream, label: str, wire: FrameChecker, *, has_frames: bool) -> None:
         super().__init__(inner)
         self.label = label
         self.was_reset = False
         self.is_closed = False
         self._wire = wire
         self._splitter = FrameSplitter()
-        if wire is not None:
-            wire.ends.append(self)
+        self.has_frames = has_frames
+        wire.ends.append(self)
 
     async def send_all(self, data: bytes | bytearray | memoryview) -> None:
-        if self._wire is not None:
-            frames = self._splitter.feed(bytes(data))
-            self._wire.sends(self.label, frames)
-            if isinstance(self.inner, GrpcSession):
-                # The node gets them as calls.
-                for frame in frames:
-                    self._wire.arrives(self.label, frame)
+        if self.has_frames:
+            self._wire.sends(self.label, self._splitter.feed(bytes(data)))
         self._check()
         await self.inner.send_all(data)
 
     async def receive_some(self, max_bytes: int | None = None) -> bytes | bytearray:
-        if self._wire is not None:
-            self._wire.asks_for_more()
+        self._wire.asks_for_more()
         chunk = await self.inner.receive_some(max_bytes)
         self._check()
-        if self._wire is not None:
+        if self.has_frames:
             self._wire.receives(bytes(chunk))
         return chunk
 
@@ -135,7 +121,7 @@ class Link:
         self, label: str, node: trio.abc.Stream, wire: FrameChecker, faults: NetworkFaults, trace: Trace, *, grpc: bool
     ) -> None:
         end, near = memory_connection(faults.capacity())
-        self.client_end = ClientEnd(end, label, None if grpc else wire)
+        self.client_end = ClientEnd(end, label, wire, has_frames=not grpc)
         self.has_frames = not grpc
         self._label = label
         self._wire = wire

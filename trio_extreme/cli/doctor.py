@@ -24,6 +24,7 @@ from trio_extreme.cli.shared.output import write_result
 from trio_extreme.cli.shared.target import Target, http_get
 from trio_extreme.cli.shared.url_option import url_argument
 from trio_extreme.client.connection import open_connection
+from trio_extreme.client.transports import transport_for
 from trio_extreme.engine.connecting import only_node, open_stream
 from trio_extreme.engine.nodes import Discovery
 from trio_extreme.errors import ConnectFailed, ConnectionLost, NotReady, ProtocolError, TrioExtremeError
@@ -87,7 +88,7 @@ class _Steps:
         self.node = only_node(settings)
 
     async def find_node(self) -> str:
-        found = await Discovery(self._settings, connect_tcp, Random()).find()  # noqa: S311 - breaks ties
+        found = await Discovery(self._settings, connect_tcp, Random(), transport_for(self._settings)).find()  # noqa: S311 - breaks ties
         self.node = found.address
         return f"a connection would be opened to {found.address} (mode {self._settings.mode!r})"
 
@@ -151,7 +152,7 @@ class _Steps:
     async def _ask_web_interface(self) -> tuple[str, str]:
         """Return the version and the state of the node."""
         settings = self._settings
-        discovery = Discovery(as_cluster(settings), connect_tcp, Random(0))  # noqa: S311 - there is only one
+        discovery = Discovery(as_cluster(settings), connect_tcp, Random(0), transport_for(settings))  # noqa: S311 - there is only one
         (asked, *_) = await discovery.seeds()
         host, port = asked.seed.host, asked.seed.port
         web = settings.replace(tls=asked.tls or None, grpc=False, connect_timeout=settings.gossip_timeout)

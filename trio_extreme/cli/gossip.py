@@ -11,6 +11,7 @@ from trio_extreme.cli.shared.options import json_option
 from trio_extreme.cli.shared.output import notice, wants_json, write_result, write_text
 from trio_extreme.cli.shared.target import PORT, Target
 from trio_extreme.cli.shared.url_option import url_argument
+from trio_extreme.client.transports import transport_for
 from trio_extreme.engine.nodes import Discovery
 from trio_extreme.errors import TrioExtremeError
 from trio_extreme.model.nodes import join_address
@@ -35,7 +36,7 @@ async def gossip(target: Target) -> None:
     a connection would be opened.
     """
     settings = as_cluster(target.settings)
-    discovery = Discovery(settings, connect_tcp, Random())  # noqa: S311 - the order in which nodes are asked
+    discovery = Discovery(settings, connect_tcp, Random(), transport_for(settings))  # noqa: S311 - the order in which nodes are asked
     answers = 0
     for asked in sorted(await discovery.seeds()):
         try:

@@ -13,6 +13,7 @@ import trio
 from google.protobuf.message import Message
 
 from trio_extreme.client.transaction import Transaction
+from trio_extreme.client.transports import transport_for
 from trio_extreme.engine.changes import ChangeIterator
 from trio_extreme.engine.engine import Engine
 from trio_extreme.engine.pipeline import Pipeline
@@ -103,18 +104,8 @@ async def open_connection(settings: Settings | str, *, connect: Connect | None =
     `trio.abc.Stream`, for example the `connect` of an embedded node.
     """
     settings, connect = check_opening(settings), connect or connect_tcp
-    if settings.grpc:
-        # Imported late, because it needs an optional dependency.
-        from trio_extreme.gateway.gateway import open_gateway  # noqa: PLC0415
-
-        async with (
-            open_gateway(secure=bool(settings.tls), deadline=settings.operation_timeout) as translate,
-            open_engine(Engine(settings, connect, translate=translate)) as connection,
-        ):
-            yield connection
-    else:
-        async with open_engine(Engine(settings, connect)) as connection:
-            yield connection
+    async with open_engine(Engine(settings, connect, transport_for(settings))) as connection:
+        yield connection
 
 
 @asynccontextmanager
@@ -668,12 +659,13 @@ class Connection:
     async def head(self, *, require_master: bool = False, credentials: Credentials | None = None) -> Position:
         """Return the position at the end of the log, where the next event of any stream will be.
 
-        The position is `inclusive`: `after=` with it does not skip that event. By default only `$admins` may ask;
+        It sorts after all events that are there, and before or at the next one: `start=` and `after=` with it begin
+        with that event. Over TCP it is `inclusive`, over gRPC `past` the last event. By default only `$admins` may ask;
         others get `AccessDenied`.
         """
         operation = ReadAll(_LOG_END, 1, backwards=False, resolve_links=False, require_master=require_master)
         page = await self._engine.requests.call(operation, credentials)
-        return Position(page.at.commit, page.at.prepare, inclusive=True)
+        return _including(page.at)
 
     # --- subscribing
 
@@ -764,7 +756,7 @@ class Connection:
         """
         validation.check_catch_up(start, after, on_ahead)
         if after is None:
-            first = replace(_log_position(start), inclusive=True)
+            first = _including(_log_position(start))
         else:
             first = validation.check_position("after", after, _CHECKPOINT.format("Position"))
         if filter is not None:
@@ -911,6 +903,11 @@ def check_opening(settings: Settings | str) -> Settings:
 def _is_same(metadata: StreamMetadata, other: StreamMetadata) -> bool:
     """Compare the JSON, because True equals 1 in Python and not in JSON."""
     return metadata.to_json() == other.to_json()
+
+
+def _including(position: Position) -> Position:
+    """Return the position with which `after=` begins where a read from this one would."""
+    return position if position.past else replace(position, inclusive=True)
 
 
 def _log_position(start: LogPlace) -> Position:

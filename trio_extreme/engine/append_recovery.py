@@ -15,8 +15,9 @@ from typing import Any, TypeVar
 
 import trio
 
+from trio_extreme.engine.codec import EncodedCredentials
+from trio_extreme.engine.current_session import CurrentSession
 from trio_extreme.engine.pending import ELECTION_TIMEOUT, RETRY_DELAY, UNCERTAIN, PendingRequest
-from trio_extreme.engine.session import CurrentSession
 from trio_extreme.errors import (
     ConnectionLost,
     FrameTooLarge,
@@ -120,7 +121,7 @@ class AppendRecovery:
         empty = Append(operation.lookup_stream, (), ANY, require_master=operation.require_master)
         return (await self._ask(empty, request.credentials, ELECTION_TIMEOUT)).last
 
-    async def _ask(self, operation: Operation[T], credentials: bytes, seconds: float) -> T:  # noqa: ASYNC910 - see `settle`
+    async def _ask(self, operation: Operation[T], credentials: EncodedCredentials, seconds: float) -> T:  # noqa: ASYNC910 - see `settle`
         """Repeat a request until it has an answer. The first attempt waits `seconds`. Raises if the session ends."""
         while session := self._current.session:
             if self._current.forwards:

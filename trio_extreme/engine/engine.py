@@ -1,4 +1,4 @@
-"""One connection to a server or cluster, over any number of TCP sessions: here a lost one is opened again.
+"""One connection to a server or cluster, over any number of sessions: here a lost one is opened again.
 
 `Engine.run` owns the session, and the session owns the socket. A new session first opens the lasting subscriptions,
 then sends the requests that have waited, in order, then new ones.
@@ -7,10 +7,9 @@ then sends the requests that have waited, in order, then new ones.
 from __future__ import annotations
 
 import logging
-import os
-import socket
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
+from functools import partial
 from math import inf
 from random import Random
 
@@ -18,12 +17,14 @@ import trio
 
 from trio_extreme.engine.changes import Changes
 from trio_extreme.engine.connecting import Backoff, ConnectAttempts, open_stream
+from trio_extreme.engine.current_session import CurrentSession
 from trio_extreme.engine.filter_support import FilterSupport
 from trio_extreme.engine.nodes import NodeSelector
 from trio_extreme.engine.pending import RETRY_DELAY
 from trio_extreme.engine.requests import RequestManager
-from trio_extreme.engine.session import CurrentSession, Session
+from trio_extreme.engine.session import Session, SessionContext
 from trio_extreme.engine.subscriptions import SubscriptionManager
+from trio_extreme.engine.transport import Transport
 from trio_extreme.errors import (
     BadRequest,
     ConnectFailed,
@@ -46,13 +47,11 @@ from trio_extreme.model.notices import (
     Statistics,
     SubscriptionStatistics,
 )
-from trio_extreme.model.settings import NARROW_VERSION, Settings
+from trio_extreme.model.settings import Settings
 from trio_extreme.net.nursery import open_plain_nursery
-from trio_extreme.net.transport import Address, Connect
-from trio_extreme.operations.base import TOKENS, RetryLater
-from trio_extreme.operations.node import Identify, Ping
-
-Translate = Callable[[trio.abc.Stream, Address], Awaitable[trio.abc.Stream]]
+from trio_extreme.net.transport import Connect
+from trio_extreme.operations.base import RetryLater
+from trio_extreme.operations.node import Ping
 
 logger = logging.getLogger("trio_extreme.connection")
 
@@ -69,8 +68,6 @@ _TEMPORARY = (ConnectionLost, ProtocolError, OperationTimedOut, BadRequest, Fram
 class Engine:
     """One connection. `run` serves it until `close`.
 
-    `translate` is for servers that speak another protocol: it turns an open stream into one that has our frames.
-
     It is deterministic if `rng` is seeded and `now`, which returns seconds since 1970, and the streams are.
     """
 
@@ -78,16 +75,16 @@ class Engine:
         self,
         settings: Settings,
         connect: Connect,
+        transport: Transport,
         rng: Random | None = None,
         now: Callable[[], float] = time.time,
-        translate: Translate | None = None,
     ) -> None:
         self.settings = settings
         self._connect = connect
-        self._translate = translate
+        self.transport = transport
         self._rng = rng or Random()  # noqa: S311 - for ids that must differ, and delays that should
-        self._nodes = NodeSelector(settings, connect, self._rng)
-        self.current = CurrentSession(self._nodes)
+        self._nodes = NodeSelector(settings, connect, self._rng, transport)
+        self.current = CurrentSession(self._nodes, transport)
         self.requests = RequestManager(settings, self.current, now)
         self.subscriptions = SubscriptionManager(self.requests, self.current)
         self.filter_support = FilterSupport(self.requests, self.current)
@@ -147,12 +144,14 @@ class Engine:
         with trio.CancelScope(deadline=deadline) as opening:
             address = await self._nodes.next()
             stream = await open_stream(self.settings, self._connect, address, is_first=not self.current.sessions)
-            if self._translate is not None:
-                stream = await self._translate(stream, address)
-            session = Session(stream, self.settings, self._counters, self._rng)
+            context = SessionContext(
+                self.settings, self.transport, self._counters, self._rng, self.current.sessions + 1
+            )
+            reopen = partial(open_stream, self.settings, self._connect, address, is_first=False)
+            session = self.transport.open_session(context, stream, address, reopen)
             async with open_plain_nursery() as nursery:
                 nursery.start_soon(session.run)
-                await self._handshake(session)
+                await session.greet(partial(self._check_credentials, session), self.requests.credentials)
                 opening.deadline = inf
                 self.current.connect(session, nursery)
                 # Subscriptions first, then the requests that have waited. New ones come after them.
@@ -172,31 +171,11 @@ class Engine:
             return session.cause or ConnectionLost("the connection is lost")
         raise ConnectionLost("there was neither a connection nor a refusal before the time was over")
 
-    async def _handshake(self, session: Session) -> None:
-        """Identify, then prove the default credentials with a ping: Authenticate has side effects (pitfall 13)."""
-        if self.settings.protocol_version != NARROW_VERSION:
-            # It also says that we read 64-bit numbers. Otherwise servers cut them to 32 bits (docs/protocol.md, 1.3).
-            name = self.settings.connection_name or f"{socket.gethostname()}:{os.getpid()}"
-            with trio.move_on_after(self.settings.identify_timeout):
-                if not await session.ask(Identify(name), b""):
-                    logger.info("the server is older than 3.9.4: it does not know IdentifyClient")
-        try:
-            with trio.fail_after(self.settings.attempt_timeout):
-                await self._check_credentials(session)
-        except trio.TooSlowError as error:
-            msg = "the peer accepts connections and answers nothing: is it the TCP port (1113), not HTTP's (2113)?"
-            raise OperationTimedOut(msg) from error
-        except (ConnectionLost, NotAuthenticated) as error:
-            if not self.settings.token:
-                raise
-            # A server without tokens reads a token's length as that of a user name. If the frame is too short for such
-            # a name, it hangs up; else it looks for the password further on (docs/protocol.md, 1.2).
-            if session.server_message:
-                raise TOKENS.missing() from error
-            msg = f"{error}; or it knows no {TOKENS.name}: servers have them since {TOKENS.since}"
-            raise type(error)(msg) from error
-
     async def _check_credentials(self, session: Session) -> None:
+        with trio.fail_after(self.settings.attempt_timeout):
+            await self._ping_until_accepted(session)
+
+    async def _ping_until_accepted(self, session: Session) -> None:
         """Ping with the default credentials until the server accepts them. Raises `NotAuthenticated` if it never does.
 
         A server that has just started ignores requests with credentials until it can check them, and then refuses them
@@ -238,7 +217,7 @@ class Engine:
         seconds = self.settings.close_timeout * (1 / 3 if hurry else 1)
         if session := self.current.alive:
             with trio.move_on_after(seconds, shield=True):
-                await session.outbox.flushed()
+                await session.flushed()
         self._scope.cancel()
 
     def _end(self, error: TrioExtremeError) -> None:
@@ -258,6 +237,8 @@ class Engine:
 
     @property
     def statistics(self) -> Statistics:
+        if session := self.current.alive:
+            session.update_counters()
         counters, limiter = self._counters, self.requests.limiter
         return Statistics(
             bytes_sent=counters.bytes_sent,

@@ -9,9 +9,9 @@ import logging
 
 import trio
 
+from trio_extreme.engine.current_session import CurrentSession
 from trio_extreme.engine.failures import Interrupted
 from trio_extreme.engine.requests import RequestManager
-from trio_extreme.engine.session import CurrentSession
 from trio_extreme.errors import ConnectionLost
 from trio_extreme.model.values import Credentials
 from trio_extreme.operations.filtering import CheckFilterSupport, ServerTraits
@@ -43,6 +43,11 @@ class FilterSupport:
     def skips_events(self) -> bool | None:
         """True if `$all` must be read with a filter that matches everything; None if unknown in this session."""
         return self._traits.skips_events if self._session == self._current.sessions else None
+
+    @property
+    def searches(self) -> bool:
+        """True if the last server that was asked lets a filtered subscription search the stored events."""
+        return self._traits.searches
 
     async def detect(self, credentials: Credentials | None, deadline: float) -> bool:
         """Return whether the server supports filters, as `find_traits` does."""

@@ -2,32 +2,53 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Hashable
 from contextlib import suppress
 from math import inf
-from typing import Protocol
+from typing import NamedTuple, Protocol, TypeAlias
 
 import trio
 
 from trio_extreme.errors import TrioExtremeError
-from trio_extreme.wire.framing import FrameBatch
+from trio_extreme.model.notices import CaughtUp
+from trio_extreme.model.values import Position
 
 MAX_TAKE = 4096
 
 
+class Opened(NamedTuple):
+    """The server has confirmed a subscription: in the session with this number, under this id."""
+
+    session: int
+    correlation: Hashable
+
+
+Mark: TypeAlias = Opened | Position | CaughtUp | TrioExtremeError
+"""What comes between events: a confirmation after a possible gap, the position up to which the server has searched, the
+end of the stored events, or the error that ends the subscription."""
+
+
 class Inbox(Protocol):
-    """Takes the frames that the server pushes to a subscription. The reader calls these methods, so they never wait."""
+    """Takes what the server pushes to a subscription. The reader calls these methods, so they never wait."""
 
     @property
     def ended(self) -> bool:
-        """True if it accepts no more frames."""
+        """True if it accepts nothing more."""
         ...
 
-    def opened(self, batch: FrameBatch, /, *, again: bool) -> None:
+    @property
+    def is_settled(self) -> bool:
+        """True if no ack or nak is still to come for the events that it got."""
+        ...
+
+    def opened(self, opened: Opened, /, *, again: bool) -> None:
         """The server has confirmed the subscription; `again` after an interruption."""
 
-    def put(self, batch: FrameBatch, /) -> None:
-        """Frames have arrived, all of one command."""
+    def put(self, bodies: list[bytes], /) -> None:
+        """Events have arrived. `Codec` decodes them."""
+
+    def mark(self, mark: Mark, /) -> None:
+        """Something else has arrived."""
 
     def interrupted(self) -> None:
         """The subscription has ended, and will be opened again."""
@@ -37,72 +58,93 @@ class Inbox(Protocol):
 
 
 class Mailbox:
-    """A memory channel of frame batches. The reader puts, and never waits; the consumer takes.
+    """A memory channel of lists of events, and marks. The reader puts, and never waits; the consumer takes.
 
     Above a bound nothing more is accepted, and `on_overflow` is called once. The consumer gets everything that arrived
     before the end, and only then the error.
     """
 
+    is_settled = True
+
     def __init__(self, max_events: int, max_bytes: int, on_overflow: Callable[[], None]) -> None:
         self._max_events = max_events
         self._max_bytes = max_bytes
         self._on_overflow = on_overflow
-        self._send, self._receive = trio.open_memory_channel["FrameBatch"](inf)
-        self._error: TrioExtremeError | None = None
-        self._ends_in_mark = False
+        self._send, self._receive = trio.open_memory_channel["list[bytes] | Mark"](inf)
+        self.error: TrioExtremeError | None = None
+        self._ends_in_gap = False
+        #: The session of the first confirmation.
+        self.session = 0
+        #: A mark counts as an event.
         self.events = 0
         self.bytes = 0
 
-    def put(self, batch: FrameBatch) -> None:
-        """Keep a batch for the consumer, unless the mailbox has ended."""
-        if self._error is not None:
+    def put(self, bodies: list[bytes]) -> None:
+        self._keep(bodies, len(bodies), sum(map(len, bodies)))
+
+    def mark(self, mark: Mark) -> None:
+        self._keep(mark, 1, 0)
+
+    def _keep(self, item: list[bytes] | Mark, events: int, size: int) -> None:
+        if self.error is not None:
             return
-        bodies = batch[3]
-        size = sum(map(len, bodies))
-        if self.events + len(bodies) > self._max_events or self.bytes + size > self._max_bytes:
+        if self.events + events > self._max_events or self.bytes + size > self._max_bytes:
             self._on_overflow()
             return
-        self.events += len(bodies)
+        self.events += events
         self.bytes += size
-        self._ends_in_mark = False
-        self._send.send_nowait(batch)
+        self._ends_in_gap = False
+        self._send.send_nowait(item)
 
-    def opened(self, batch: FrameBatch, *, again: bool) -> None:
+    def opened(self, opened: Opened, *, again: bool) -> None:
         """Keep a confirmation after an interruption, as the mark of a possible gap. Of several in a row, keep one."""
-        if again and not self._ends_in_mark:
-            self.put(batch)
-            self._ends_in_mark = True
+        if not again:
+            self.session = opened.session
+        elif not self._ends_in_gap:
+            self.mark(opened)
+            self._ends_in_gap = True
 
     def interrupted(self) -> None:
         """Nothing to do: the consumer still gets the events that arrived before the interruption."""
 
     @property
     def ended(self) -> bool:
-        return self._error is not None
+        return self.error is not None
 
     def end(self, error: TrioExtremeError) -> None:
         """Accept nothing more, and raise `error` in `take` once the mailbox is empty. The first error stays."""
-        if self._error is None:
-            self._error = error
+        if self.error is None:
+            self.error = error
             self._send.close()
 
-    async def take(self) -> list[FrameBatch]:
-        """Wait for frames, and return about `MAX_TAKE` of them at most. Raises the error of `end`.
+    async def take(self) -> list[list[bytes] | Mark]:
+        """Wait for items, and return those of about `MAX_TAKE` events at most. Raises the error of `end`.
 
-        Cancelling loses nothing. It takes everything at once. A consumer that took one batch at each turn would never
-        catch up with the reader, which adds one at each turn.
+        Events in a row are one list. Cancelling loses nothing. It takes everything at once: a consumer that took one
+        item at each turn would never catch up with the reader, which adds one at each turn.
         """
         try:
-            batches = [await self._receive.receive()]
+            item = await self._receive.receive()
         except trio.EndOfChannel:
-            assert self._error is not None
-            raise self._error.with_traceback(None) from self._error.__cause__
-        bodies = list(batches[0][3])
+            assert self.error is not None
+            raise self.error.with_traceback(None) from self.error.__cause__
+        items: list[list[bytes] | Mark] = []
+        events = 0
         with suppress(trio.WouldBlock, trio.EndOfChannel):
-            while len(bodies) < MAX_TAKE:
-                batches.append(self._receive.receive_nowait())
-                bodies += batches[-1][3]
-        self.events -= len(bodies)
-        self.bytes -= sum(map(len, bodies))
-        self._ends_in_mark = False
-        return batches
+            while True:
+                if not isinstance(item, list):
+                    events += 1
+                    items.append(item)
+                else:
+                    events += len(item)
+                    self.bytes -= sum(map(len, item))
+                    if items and isinstance(items[-1], list):
+                        items[-1] += item
+                    else:
+                        items.append(item)
+                if events >= MAX_TAKE:
+                    break
+                item = self._receive.receive_nowait()
+        self.events -= events
+        self._ends_in_gap = False
+        return items

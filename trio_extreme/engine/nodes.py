@@ -9,26 +9,24 @@ import logging
 import socket
 from collections.abc import Collection
 from contextlib import suppress
-from http import HTTPStatus
 from random import Random
 from typing import NamedTuple
 
 import trio
 
 from trio_extreme.engine.connecting import Backoff, only_node, os_error_text
+from trio_extreme.engine.transport import Transport
 from trio_extreme.errors import (
     CertificateRefused,
     ConnectionLost,
     InvalidArgument,
     NotMaster,
-    ProtocolError,
     TrioExtremeError,
 )
 from trio_extreme.model.nodes import Endpoint, Seed, join_address, map_endpoint
 from trio_extreme.model.settings import Settings, seeds_of, web_tls_of
-from trio_extreme.net.http import Request, exchange
 from trio_extreme.net.transport import Address, Connect, Tls, start_tls
-from trio_extreme.operations.gossip import TARGET, Member, choose, explain_no_choice, read_gossip, unknown_states
+from trio_extreme.operations.gossip import Member, choose, explain_no_choice, unknown_states
 
 logger = logging.getLogger("trio_extreme.connection")
 
@@ -39,9 +37,6 @@ MAX_REDIRECT_DELAY = 0.5
 """Seconds to wait at most before the next of several redirects, so that a new master is found soon."""
 
 _ALL_ADDRESSES = ("0.0.0.0", "::")  # noqa: S104 - to refuse them
-
-MAX_GOSSIP = 1024 * 1024
-"""Bytes of a gossip document; a node takes less than a thousand."""
 
 
 class NodeAddress(NamedTuple):
@@ -64,10 +59,10 @@ class Redirect(NamedTuple):
 class NodeSelector:
     """Chooses the node for each attempt of one connection."""
 
-    def __init__(self, settings: Settings, connect: Connect, rng: Random) -> None:
+    def __init__(self, settings: Settings, connect: Connect, rng: Random, transport: Transport) -> None:
         self._settings = settings
-        self._discovery = Discovery(settings, connect, rng)
-        self.is_cluster, self.is_grpc = settings.is_cluster, settings.grpc
+        self._discovery = Discovery(settings, connect, rng, transport)
+        self.is_cluster = settings.is_cluster
         #: The address of the present attempt or session; None during discovery.
         self.address: Address | None = None
         self._chosen: NodeAddress | None = None
@@ -163,9 +158,10 @@ class SeedAddress(NamedTuple):
 class Discovery:
     """Asks the seeds of a cluster for its nodes. Nothing is kept from one time to the next."""
 
-    def __init__(self, settings: Settings, connect: Connect, rng: Random) -> None:
+    def __init__(self, settings: Settings, connect: Connect, rng: Random, transport: Transport) -> None:
         self._settings = settings
         self._connect = connect
+        self._transport = transport
         self._rng = rng
 
     async def find(self, avoid: Collection[Endpoint] = ()) -> NodeAddress:
@@ -229,15 +225,18 @@ class Discovery:
     async def ask(self, address: SeedAddress) -> list[Member]:
         """Return the gossip of one seed. Raises the reason if there is none within `gossip_timeout`."""
         seed, name, tls = address
-        seconds = self._settings.gossip_timeout
+        settings = self._settings
+        seconds = settings.gossip_timeout
+        # A password that is meant for TLS does not go to a seed without it.
+        credentials = settings.credentials if tls or not settings.tls else None
         try:
             with trio.fail_after(seconds):
                 stream = await self._connect(seed.host, seed.port)
                 if tls:
-                    stream = await start_tls(stream, tls, name)
+                    stream = await start_tls(stream, tls, name, http2=settings.grpc)
                 try:
-                    request = Request("GET", TARGET, (("accept", "application/json"),))
-                    response = await exchange(stream, join_address(seed.host, seed.port), request, max_body=MAX_GOSSIP)
+                    authority = join_address(seed.host, seed.port)
+                    return await self._transport.read_gossip(stream, authority, credentials, secure=bool(tls))
                 finally:
                     await trio.aclose_forcefully(stream)
         except trio.TooSlowError as error:
@@ -248,12 +247,6 @@ class Discovery:
             raise ConnectionLost(msg) from error
         except OSError as error:
             raise ConnectionLost(f"nothing accepts connections there ({os_error_text(error)})") from error
-        if response.status != HTTPStatus.OK:
-            msg = f"it answers {response.status} to /gossip"
-            if response.status == HTTPStatus.UNAUTHORIZED:
-                msg += ": it is not open to everybody (OverrideAnonymousEndpointAccessForGossip)"
-            raise ProtocolError(msg)
-        return read_gossip(response.body, for_grpc=self._settings.grpc)
 
 
 def _web_port_of_single_node(settings: Settings) -> list[Seed]:

@@ -18,8 +18,8 @@ from typing import Any, TypeAlias
 import trio
 
 from trio_extreme.engine.append_recovery import AppendRecovery
+from trio_extreme.engine.current_session import CurrentSession
 from trio_extreme.engine.pending import UNCERTAIN, WAITING, PendingRequest
-from trio_extreme.engine.session import CurrentSession
 from trio_extreme.engine.write_order import WriteOrder
 from trio_extreme.operations.resending import Resend
 
@@ -197,7 +197,9 @@ class ChangeOrder:
             if not (queue.is_flowing and both_append and request.credentials == earlier.credentials):
                 return False
             # Over gRPC, `require_master` selects the call, and only one call keeps an order.
-            if self._current.forwards or operation.require_master is not earlier.operation.require_master:
+            if operation.require_master is not earlier.operation.require_master:
+                return False
+            if self._current.forwards or earlier.has_lost_call:
                 return False
             if not (operation.is_unconditional and earlier.operation.is_unconditional) and not (
                 operation.require_master is not False and self.write_order.is_known_kept(request.credentials)

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+from collections.abc import Hashable
 from enum import Enum
 from math import inf
-from typing import Generic, TypeVar
+from typing import Any, Generic, TypeVar
 
 import trio
 
+from trio_extreme.engine.codec import Answer, Codec, EncodedCredentials
 from trio_extreme.engine.failures import Interrupted, Moved, copy_error
 from trio_extreme.engine.limiter import RequestLimiter
 from trio_extreme.errors import (
@@ -17,17 +19,8 @@ from trio_extreme.errors import (
     WrongExpectedVersion,
 )
 from trio_extreme.operations.append_lookup import AppendLookup
-from trio_extreme.operations.base import Operation
+from trio_extreme.operations.base import Operation, RetryLater
 from trio_extreme.operations.resending import Resend
-from trio_extreme.wire.framing import (
-    HEADER_SIZE,
-    LENGTH_SIZE,
-    NO_CORRELATION,
-    SKIPPED,
-    FrameBatch,
-    encode_head,
-    too_large,
-)
 
 T = TypeVar("T")
 
@@ -39,8 +32,6 @@ RETRY_DELAY = 0.25
 
 ELECTION_TIMEOUT = 1.0
 """Seconds until a write is sent again that an election may have swallowed. Each further attempt waits twice as long."""
-
-_PREFIX_SIZE = LENGTH_SIZE + HEADER_SIZE
 
 
 class State(Enum):
@@ -86,22 +77,24 @@ class PendingRequest(Generic[T]):
     """
 
     max_losses: float = MAX_LOSSES
+    is_subscription = False
 
     def __init__(
         self,
         operation: Operation[T],
-        credentials: bytes,
+        credentials: EncodedCredentials,
         deadline: float,
         limiter: RequestLimiter,
+        codec: Codec,
         *,
         began: float = 0.0,
         is_page: bool = False,
     ) -> None:
         self.operation = operation
         self.credentials = credentials
-        self.payload = operation.payload()
-        #: Bytes of the frame.
-        self.size = _PREFIX_SIZE + len(credentials) + len(self.payload)
+        self.command, self.payload = codec.encoders[operation.__class__](operation)
+        #: Bytes on the wire.
+        self.size = codec.overhead + len(credentials.data) + len(self.payload)
         #: When the call ends, by Trio's clock.
         self.deadline = deadline
         #: When this attempt ends: earlier than `deadline` once it was sent.
@@ -114,7 +107,7 @@ class PendingRequest(Generic[T]):
         #: A page is not sent again by itself: the reader asks for a smaller one.
         self.is_page = is_page
         self.limiter = limiter
-        #: Set once there is an outcome: `answer` (a command and a payload), `error`, or the `value` from a search.
+        #: Set once there is an outcome: `answer`, `error`, or the `value` from a search.
         self.event = trio.Event()
         self.state = NEW
         #: Orders requests by their first attempt; 0 before that.
@@ -123,21 +116,25 @@ class PendingRequest(Generic[T]):
         self.ticket = 0
         #: The lowest number that its events can get, as far as this is known from earlier answers.
         self.floor = 0
-        self.correlation = NO_CORRELATION
-        self.answer: tuple[int, bytes] | None = None
+        #: The number of the session that has the present attempt, and its id there.
+        self.session = 0
+        self.correlation: Any = None
+        self.answer: Answer | None = None
         self.error: TrioExtremeError | None = None
         self.value: T | None = None
         #: An earlier attempt may have changed something, so an error does not mean that nothing happened.
         self.doubtful = False
         # An earlier attempt seemed ignored. An answer to a later one is reliable; without one the outcome is unknown.
         self._ignored = False
+        #: Its answer is that the call failed which it shared with others. Nothing may follow it until it is sent again.
+        self.has_lost_call = False
         #: An attempt was probably swallowed by an election.
         self.was_swallowed = False
         #: The refusal of a repeated attempt, until it is known whether an earlier one was executed.
         self.refusal: WrongExpectedVersion | None = None
         #: Counts the sessions in a row that ended while it was in flight, and while its events were searched for.
         self.losses = 0
-        self._lost_lookups = 0
+        self._lost_lookups = self._cuts = 0
 
     def _move(self, state: State) -> None:
         before, self.state = self.state, state
@@ -164,6 +161,7 @@ class PendingRequest(Generic[T]):
         if self.event.is_set():
             self.event = trio.Event()
             self.answer = self.error = self.value = None
+            self.has_lost_call = False
         self._move(state)
 
     def wait_again(self) -> None:
@@ -173,20 +171,21 @@ class PendingRequest(Generic[T]):
         """
         self.wait(UNCERTAIN if self.doubtful and self.operation.resend is Resend.LOOK_UP else WAITING)
 
-    def forward(self) -> None:
+    def forward(self, codec: Codec) -> None:
         """Let the follower that gets it pass it on to the leader."""
         self.operation.allow_forwarding()
-        self.payload = self.operation.payload()
+        self.command, self.payload = codec.encoders[type(self.operation)](self.operation)
 
-    def queue(self, correlation: bytes) -> None:
-        """A session's writer will send it under this id."""
+    def queue(self, session: int, correlation: Hashable) -> None:
+        """The writer of this session will send it under this id."""
+        self.session = session
         self.correlation = correlation
         self.state = QUEUED
 
-    def send(self, now: float, timeout: float) -> bytes:
-        """Mark it as sent, and return its frame up to the payload. Returns nothing if it must not be sent any more."""
+    def send(self, now: float, timeout: float) -> bool:
+        """Mark it as sent, and return True. Returns False if it must not be sent any more."""
         if self.state is not QUEUED:
-            return b""
+            return False
         self.state = SENT
         limiter = self.limiter
         limiter.queued_bytes -= self.size
@@ -197,7 +196,13 @@ class PendingRequest(Generic[T]):
                 timeout = self.attempt_timeout
             if now + timeout < self.deadline:
                 self.expires = now + timeout
-        return encode_head(self.operation.command, self.correlation, len(self.payload), self.credentials)
+        return True
+
+    def unsend(self) -> None:
+        """The peer has surely not seen it, and the session will send it again."""
+        if self.state is SENT:
+            self.expires = self.deadline
+            self._move(QUEUED)
 
     def set_deadline(self, deadline: float) -> None:
         """End the call at this time. A page that was requested ahead has no deadline until the reader needs it."""
@@ -206,13 +211,10 @@ class PendingRequest(Generic[T]):
 
     # --- outcomes
 
-    def deliver(self, batch: FrameBatch) -> None:
+    def deliver(self, answer: Answer) -> None:
         """Take the answer. A second one is ignored."""
-        command, _, _, bodies = batch
-        if command == SKIPPED:
-            self.fail(too_large(bodies[0]))
-        elif self.state is SENT:
-            self.answer = command, bodies[0]
+        if self.state is SENT:
+            self.answer = answer
             # The session survived this request.
             self.losses = 0
             self.state = DONE
@@ -261,9 +263,9 @@ class PendingRequest(Generic[T]):
 
     def expire(self, cause: TrioExtremeError) -> None:
         """The answer is overdue, but the session lives."""
-        if self.operation.ignored_after is None and self.attempt_timeout is not None:
+        if self.attempt_timeout is not None:
             # The server may only be slow.
-            self.attempt_timeout *= 2
+            self.attempt_timeout *= 2 if self.operation.ignored_after is None else 1.5
         self.retry(cause)
 
     def ignore(self) -> None:
@@ -293,11 +295,14 @@ class PendingRequest(Generic[T]):
             self.doubtful |= resend is not Resend.AGAIN
             self.wait(UNCERTAIN if resend is Resend.LOOK_UP else WAITING)
 
-    def postpone(self, *, executed: bool) -> bool:
-        """The server said "later", perhaps after it had executed the request. Return whether a retry is safe."""
-        self.doubtful |= executed
+    def postpone(self, later: RetryLater) -> bool:
+        """It has failed for now, perhaps after it was executed. Return whether a retry is safe."""
         resend = self.operation.resend
-        return resend is not Resend.STOP and not (executed and resend is Resend.NEVER)
+        self.doubtful |= later.executed and resend is not Resend.AGAIN
+        self._cuts += later.is_cut
+        if self._cuts > self.max_losses or resend is Resend.STOP:
+            return False
+        return not (later.executed and resend is Resend.NEVER)
 
     def doubt(self, refusal: WrongExpectedVersion | None = None) -> None:
         """An attempt may have been executed, even if this answer, the `refusal` of a repeated one, says otherwise."""
@@ -360,9 +365,9 @@ class PendingRequest(Generic[T]):
 class SessionRequest(PendingRequest[T]):
     """A request of the engine's own, which is meant for one session and fails with it."""
 
-    def __init__(self, operation: Operation[T], credentials: bytes) -> None:
+    def __init__(self, operation: Operation[T], credentials: EncodedCredentials, codec: Codec) -> None:
         # It does not count against the connection's limits.
-        super().__init__(operation, credentials, inf, RequestLimiter())
+        super().__init__(operation, credentials, inf, RequestLimiter(), codec)
 
     def lose(self, cause: TrioExtremeError) -> None:
         self.fail(cause)

@@ -6,21 +6,17 @@ from math import inf
 
 import trio
 
+from trio_extreme.engine.codec import Answer, Codec, EncodedCredentials
 from trio_extreme.engine.failures import Interrupted, copy_error
 from trio_extreme.engine.limiter import RequestLimiter
-from trio_extreme.engine.mailbox import Inbox
+from trio_extreme.engine.mailbox import Inbox, Mark, Opened
 from trio_extreme.engine.pending import DONE, OPEN, SENT, WAITING, PendingRequest, State
 from trio_extreme.errors import TrioExtremeError
 from trio_extreme.operations.subscribing import Confirmation, Subscribe, is_unsubscribed
-from trio_extreme.wire.commands import Command
-from trio_extreme.wire.framing import FrameBatch
-
-_DROPPED = int(Command.SUBSCRIPTION_DROPPED)
-_NOT_HANDLED = int(Command.NOT_HANDLED)
 
 
 class PendingSubscription(PendingRequest[Confirmation]):
-    """The request that opens a subscription. Frames pushed under its id go to the mailbox.
+    """The request that opens a subscription. What the server pushes goes to the mailbox.
 
     A lasting subscription is opened again if its session ends, or if the server ends it because it stops. Each later
     confirmation goes to the mailbox too, as the mark of a possible gap.
@@ -28,18 +24,20 @@ class PendingSubscription(PendingRequest[Confirmation]):
 
     operation: Subscribe
     max_losses = inf
+    is_subscription = True
 
     def __init__(
         self,
         operation: Subscribe,
-        credentials: bytes,
+        credentials: EncodedCredentials,
         deadline: float,
         limiter: RequestLimiter,
-        mailbox: Inbox,
+        codec: Codec,
         *,
+        mailbox: Inbox,
         lasting: bool,
     ) -> None:
-        super().__init__(operation, credentials, deadline, limiter)
+        super().__init__(operation, credentials, deadline, limiter, codec)
         self.mailbox = mailbox
         self.lasting = lasting
         #: Set when it has ended and is to be opened again.
@@ -56,36 +54,45 @@ class PendingSubscription(PendingRequest[Confirmation]):
         # The last attempt may have received events without a confirmation.
         self.mailbox.interrupted()
 
-    def deliver(self, batch: FrameBatch) -> None:
-        """Take a confirmation, a refusal, or pushed events. All of them can arrive in one chunk."""
-        command, flags, correlation, bodies = batch
-        if self.state is OPEN:
-            if command == _DROPPED and self.lasting and is_unsubscribed(bodies[0]):
-                self.drops += 1
-                self._interrupt(DONE)
-            elif command == _DROPPED:
-                self._move(DONE)
-                self.mailbox.put((command, flags, correlation, bodies[:1]))
-            elif command == _NOT_HANDLED and self.lasting:
-                # A server that stops answers acks so, and may end the subscription after several of these answers.
-                if not self.interrupted.is_set():
-                    self.drops += 1
-                    self._interrupt(OPEN)
-            elif command != self.operation.answer:
-                self.drops = 0
-                self.mailbox.put(batch)
-        elif self.state is not SENT:
-            return
-        elif command == self.operation.pushes:
-            self.mailbox.put(batch)
-        elif command == self.operation.answer:
-            self.answer = command, bodies[0]
+    def confirm(self, answer: Answer) -> None:
+        """Take the confirmation. A refusal goes to `deliver`."""
+        if self.state is SENT:
+            self.answer = answer
             self.losses = 0
             self._move(OPEN)
             self.event.set()
-            self.mailbox.opened(batch, again=self.was_open)
+            self.mailbox.opened(Opened(self.session, self.correlation), again=self.was_open)
+
+    def push(self, bodies: list[bytes]) -> None:
+        """Take events that are not decoded yet."""
+        if self.state is OPEN:
+            self.drops = 0
+            self.mailbox.put(bodies)
+        elif self.state is SENT and self.operation.pushes_early:
+            self.mailbox.put(bodies)
+
+    def mark(self, mark: Mark) -> None:
+        """Take something that the consumer finds between the events."""
+        if self.state is OPEN:
+            self.drops = 0
+            self.mailbox.mark(mark)
+
+    def drop(self, error: TrioExtremeError) -> None:
+        """The server has ended it."""
+        if self.state is not OPEN:
+            return
+        if self.lasting and is_unsubscribed(error):
+            self.drops += 1
+            self._interrupt(DONE)
         else:
-            super().deliver(batch)
+            self._move(DONE)
+            self.mailbox.mark(error)
+
+    def stall(self) -> None:
+        """The server still has this lasting subscription, but does not serve it any more."""
+        if not self.interrupted.is_set():
+            self.drops += 1
+            self._interrupt(OPEN)
 
     def _interrupt(self, state: State) -> None:
         """Have it opened again. If it stays OPEN, the server gets an unsubscribe first."""

@@ -76,9 +76,11 @@ class Pipeline:
         requests, window = self._requests, self._window
         credentials, session = requests.encode(self._credentials), requests.sessions
         for index in range(1, len(self._appends)):
+            if window and window[-1][1].has_lost_call:
+                break
             operation = self._appends[index]
             operation.resend = Resend.STOP
-            request = PendingRequest(operation, credentials, requests.deadline(), requests.limiter)
+            request = PendingRequest(operation, credentials, requests.deadline(), requests.limiter, requests.codec)
             window.append((index, request))
             self._bytes += request.size
             try:

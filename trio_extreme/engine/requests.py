@@ -14,7 +14,9 @@ from typing import Any, TypeVar
 
 import trio
 
-from trio_extreme.engine.failures import copy_error
+from trio_extreme.engine.codec import ANONYMOUS, EncodedCredentials
+from trio_extreme.engine.current_session import CurrentSession
+from trio_extreme.engine.failures import Interrupted, copy_error
 from trio_extreme.engine.limiter import RequestLimiter
 from trio_extreme.engine.order import ChangeOrder
 from trio_extreme.engine.pending import (
@@ -28,7 +30,6 @@ from trio_extreme.engine.pending import (
     WAITING,
     PendingRequest,
 )
-from trio_extreme.engine.session import CurrentSession
 from trio_extreme.errors import (
     FrameTooLarge,
     NotMaster,
@@ -41,12 +42,10 @@ from trio_extreme.errors import (
     WrongExpectedVersion,
 )
 from trio_extreme.model.settings import Settings
-from trio_extreme.model.values import Credentials
+from trio_extreme.model.values import Credentials, check_credentials
 from trio_extreme.operations.base import Operation, RetryLater
 from trio_extreme.operations.checks import CheckLeader, CheckOrder
 from trio_extreme.operations.resending import Resend
-from trio_extreme.wire.commands import HARMLESS
-from trio_extreme.wire.framing import LENGTH_SIZE, encode_credentials
 
 T = TypeVar("T")
 
@@ -68,7 +67,9 @@ class RequestManager:
     def __init__(self, settings: Settings, current: CurrentSession, now: Callable[[], float]) -> None:
         self.settings = settings
         self.limiter = RequestLimiter(settings.max_in_flight, settings.max_queued_bytes)
-        self.credentials = encode_credentials(settings.credentials) if settings.credentials else b""
+        self.codec = current.transport
+        self.credentials = ANONYMOUS
+        self.credentials = self.encode(settings.credentials)
         #: Once the connection has ended: the error of every request from then on.
         self.ended: TrioExtremeError | None = None
         #: The time of day, in seconds since 1970.
@@ -117,8 +118,8 @@ class RequestManager:
             began = 0.0
         elif began is None:
             began = self.now()
-        encoded = self.credentials if credentials is None else encode_credentials(credentials)
-        request = PendingRequest(operation, encoded, until, self.limiter, began=began, is_page=is_page)
+        encoded = self.credentials if credentials is None else self.encode(credentials)
+        request = PendingRequest(operation, encoded, until, self.limiter, self.codec, began=began, is_page=is_page)
         if until < self._wake:
             # Only a deadline from an earlier call is so near. Moving the scope's for every request would be expensive.
             self._wake = self._sleep_scope.deadline = until
@@ -153,12 +154,12 @@ class RequestManager:
         if require_master is False or self._current.forwards:
             await trio.lowlevel.checkpoint()
             return "a follower may pass them on to the leader in another order"
-        if self.settings.grpc:
+        if self.codec.keeps_order:
             await trio.lowlevel.checkpoint()
             return ""
-        user = credentials or self.settings.credentials
-        is_kept = await self.call(CheckOrder(user.login if user else ""), credentials)
-        self.order.write_order.note(self.encode(credentials), is_kept=is_kept)
+        encoded = self.encode(credentials)
+        is_kept = await self.call(CheckOrder(encoded.login), credentials)
+        self.order.write_order.note(encoded, is_kept=is_kept)
         return "" if is_kept else "over TCP, servers keep the order only for members of $admins"
 
     def begin(self, operation: Operation[T], credentials: Credentials | None) -> PendingRequest[T] | None:
@@ -166,7 +167,7 @@ class RequestManager:
 
         Pass the result to `finish` or `abandon`.
         """
-        request = PendingRequest(operation, self.encode(credentials), inf, self.limiter, is_page=True)
+        request = PendingRequest(operation, self.encode(credentials), inf, self.limiter, self.codec, is_page=True)
         if self._current.session is None or not self.limiter.acquire_nowait(request):
             return None
         self._requests[request] = None
@@ -185,12 +186,13 @@ class RequestManager:
         """Have a request sent as soon as there is room and a session. Raises if it is refused before that."""
         # A caller that is cancelled already sends nothing: at the next checkpoint the writer may be faster.
         await trio.lowlevel.checkpoint_if_cancelled()
-        if self.settings.read_only and request.operation.command not in HARMLESS:
+        if self.settings.read_only and not request.operation.is_harmless:
             self.check_writable()
         if self.ended is not None:
             raise copy_error(self.ended)
         limit = self.settings.max_frame_size
-        size = request.size - LENGTH_SIZE
+        # The limit is for a frame without its four bytes of length.
+        size = request.size - 4
         if size > limit:
             msg = f"the request has {size:,} bytes; the limit is {limit:,} (max_frame_size): append less at a time"
             raise FrameTooLarge(msg, size, limit)
@@ -225,9 +227,12 @@ class RequestManager:
         """When a call that begins at this moment is out of time."""
         return trio.current_time() + self.settings.operation_timeout
 
-    def encode(self, credentials: Credentials | None) -> bytes:
-        """Return credentials as a frame has them. None stands for those of the settings."""
-        return self.credentials if credentials is None else encode_credentials(credentials)
+    def encode(self, credentials: Credentials | None) -> EncodedCredentials:
+        """Return credentials as the transport sends them. None stands for those of the settings."""
+        if credentials is None:
+            return self.credentials
+        check_credentials(credentials)
+        return EncodedCredentials(credentials.login, self.codec.encode_credentials(credentials))
 
     def check_writable(self) -> None:
         """Raise `ReadOnly` if the settings forbid requests that change something."""
@@ -282,7 +287,7 @@ class RequestManager:
                 return request.value
             assert request.answer is not None
             try:
-                request.value = request.operation.decide(*request.answer)
+                request.value = self.codec.decide(request.operation, request.command, request.answer)
             except RetryLater as later:
                 await self._retry_later(request, later)
             except ServerError as refusal:
@@ -296,7 +301,7 @@ class RequestManager:
                     raise
             except ProtocolError as error:
                 # The answer is unreadable, so the request may or may not have been executed.
-                self._current.give_up(error, request.correlation)
+                self._current.give_up(error, request.session)
                 request.doubt()
                 raise request.failure(error) from error
             else:
@@ -304,7 +309,7 @@ class RequestManager:
 
     def _finds_master(self, request: PendingRequest[Any], refusal: NotMaster) -> bool:
         """Find a way to the master, and return whether the request is to be sent there."""
-        is_found = self._current.follow_master(refusal, request.operation, request.correlation)
+        is_found = self._current.follow_master(refusal, request.operation, request.session)
         return is_found and request.operation.resend is not Resend.STOP
 
     async def _explain_refusal(self, request: PendingRequest[T], refusal: ServerError) -> T:
@@ -323,8 +328,10 @@ class RequestManager:
 
     async def _retry_later(self, request: PendingRequest[Any], later: RetryLater) -> None:
         """Send a request again a little after an answer that says "later", if that is safe and there is time."""
-        is_safe = request.postpone(executed=later.executed)
+        is_safe = request.postpone(later)
         wake = trio.current_time() + RETRY_DELAY
+        if later.is_cut and request.is_page and not is_safe:
+            raise Interrupted(later.error)
         if wake >= request.deadline or not is_safe:
             raise request.failure(later.error)
         if request.ticket:

@@ -13,12 +13,12 @@ from math import inf
 
 import trio
 
+from trio_extreme.engine.current_session import CurrentSession
 from trio_extreme.engine.failures import copy_error
 from trio_extreme.engine.mailbox import Inbox
 from trio_extreme.engine.pending import RETRY_DELAY
 from trio_extreme.engine.pending_subscription import PendingSubscription
 from trio_extreme.engine.requests import RequestManager
-from trio_extreme.engine.session import CurrentSession
 from trio_extreme.errors import StreamDeleted, TrioExtremeError
 from trio_extreme.model.values import Credentials
 from trio_extreme.operations.subscribing import Confirmation, Subscribe
@@ -52,7 +52,9 @@ class SubscriptionManager:
         requests = self._requests
         deadline = requests.deadline() if deadline is None else deadline
         encoded = requests.encode(credentials)
-        request = PendingSubscription(operation, encoded, deadline, requests.limiter, mailbox, lasting=lasting)
+        request = PendingSubscription(
+            operation, encoded, deadline, requests.limiter, requests.codec, mailbox=mailbox, lasting=lasting
+        )
         try:
             await requests.enter(request)
             confirmation = await requests.answer(request)

@@ -6,11 +6,11 @@ from collections.abc import Callable
 
 import trio
 
-from trio_extreme.engine.session import CurrentSession
+from trio_extreme.engine.codec import EncodedCredentials
+from trio_extreme.engine.current_session import CurrentSession
 from trio_extreme.errors import TrioExtremeError
 from trio_extreme.operations.base import RetryLater
 from trio_extreme.operations.checks import CheckOrder
-from trio_extreme.wire.framing import decode_credentials
 
 MAX_USERS = 1024
 """How many users' results are kept."""
@@ -24,11 +24,11 @@ class WriteOrder:
         self._attempt_timeout = attempt_timeout
         self._on_kept = on_kept
         # False also while the server is being asked.
-        self._is_kept: dict[bytes, bool] = {}
+        self._is_kept: dict[EncodedCredentials, bool] = {}
 
-    def is_known_kept(self, credentials: bytes) -> bool:
+    def is_known_kept(self, credentials: EncodedCredentials) -> bool:
         """Return whether the order is known to be kept. The first call for a user asks the server."""
-        if self._current.is_grpc:
+        if self._current.transport.keeps_order:
             return True
         if credentials in self._is_kept:
             return self._is_kept[credentials]
@@ -37,17 +37,16 @@ class WriteOrder:
             self._current.begin(self._ask, credentials)
         return False
 
-    def note(self, credentials: bytes, *, is_kept: bool) -> None:
+    def note(self, credentials: EncodedCredentials, *, is_kept: bool) -> None:
         if len(self._is_kept) >= MAX_USERS:
             self._is_kept.clear()
         self._is_kept[credentials] = is_kept
 
-    async def _ask(self, credentials: bytes) -> None:  # noqa: ASYNC910 - a task that nobody waits for
-        login = decode_credentials(credentials, tokens=True)[0].login if credentials else ""
+    async def _ask(self, credentials: EncodedCredentials) -> None:  # noqa: ASYNC910 - a task that nobody waits for
         try:
             with trio.fail_after(self._attempt_timeout):
                 session = self._current.session
-                is_kept = session is not None and await session.ask(CheckOrder(login), credentials)
+                is_kept = session is not None and await session.ask(CheckOrder(credentials.login), credentials)
         except (RetryLater, trio.TooSlowError):
             # The next append that has to wait asks again.
             self._is_kept.pop(credentials, None)

@@ -55,6 +55,7 @@ _CLASSES: dict[str, Any] = {
 }
 streams = _CLASSES["streams.proto"]
 shared = _CLASSES["shared.proto"]
+views = _CLASSES["event_views.proto"]
 streams_v2 = _CLASSES["streams_v2.proto"]
 error_details = _CLASSES["error_details.proto"]
 server_errors = _CLASSES["server_errors.proto"]

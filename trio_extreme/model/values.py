@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 import warnings
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from enum import Enum, IntEnum
 from math import inf
 from typing import Final, Literal, TypeAlias, TypeGuard
@@ -52,7 +52,7 @@ class Place(Enum):
 START: Final = Place.START
 END: Final = Place.END
 
-_POSITION_TEXT = re.compile(r"C:(-?[0-9]{1,19})/P:(-?[0-9]{1,19})(\+?)")
+_POSITION_TEXT = re.compile(r"C:(-?[0-9]{1,19})/P:(-?[0-9]{1,19})(\+|/past|)")
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,11 +62,15 @@ class Position:
     `str(position)` gives a text to save, and `Position.parse` reads it. An `inclusive` position (its text ends in `+`)
     does not belong to an event that you have handled: the *next* event may be exactly there. So it sorts before an
     event at the same position, and `after=` starts with it.
+
+    Over gRPC, servers name only the positions of events, so the end of the log is given as `past` its last event (the
+    text ends in `/past`). Such a position sorts after that event, and a read that starts there leaves the event out.
     """
 
     commit: int
     prepare: int
     inclusive: bool = False
+    past: bool = field(default=False, kw_only=True)
 
     @classmethod
     def parse(cls, text: str) -> Position:
@@ -74,13 +78,17 @@ class Position:
         match = _POSITION_TEXT.fullmatch(text)
         if match is None or max(int(match[1]), int(match[2])) > MAX_NUMBER:
             raise InvalidArgument(f"position must look like 'C:1250/P:1250', not {text!r}")
-        return cls(int(match[1]), int(match[2]), bool(match[3]))
+        return cls(int(match[1]), int(match[2]), match[3] == "+", past=match[3] == "/past")
 
     def __str__(self) -> str:
-        return f"C:{self.commit}/P:{self.prepare}{'+' if self.inclusive else ''}"
+        return f"C:{self.commit}/P:{self.prepare}{'/past' if self.past else '+' * self.inclusive}"
 
-    def _key(self) -> tuple[int, int, bool]:
-        return self.commit, self.prepare, not self.inclusive
+    def __repr__(self) -> str:
+        past = ", past=True" if self.past else ""
+        return f"Position(commit={self.commit!r}, prepare={self.prepare!r}, inclusive={self.inclusive!r}{past})"
+
+    def _key(self) -> tuple[int, int, int]:
+        return self.commit, self.prepare, 1 if self.past else -self.inclusive
 
     def __lt__(self, other: object) -> bool:
         return self._key() < other._key() if isinstance(other, Position) else NotImplemented

@@ -16,7 +16,7 @@ from math import inf
 
 from trio_extreme.errors import StreamNotFound
 from trio_extreme.model.values import MAX_READ
-from trio_extreme.operations.reading import LAST, ReadStream, StreamPage
+from trio_extreme.operations.reading import LAST, SearchStream, StreamPage
 
 MAX_EVENTS = MAX_READ
 MAX_BYTES = 16 * 1024 * 1024
@@ -62,10 +62,10 @@ class AppendLookup:
         self._events = self._bytes = 0
         self.done = not self._missing
 
-    def operation(self, count: int, *, require_master: bool | None = True) -> ReadStream:
+    def operation(self, count: int, *, require_master: bool | None = True) -> SearchStream:
         """Make the request for the next `count` events at most."""
         most = count if self._floor else min(count, MAX_EVENTS - self._events)
-        return ReadStream(
+        return SearchStream(
             self._stream, self._next, most, backwards=True, resolve_links=False, require_master=require_master
         )
 

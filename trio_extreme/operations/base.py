@@ -1,25 +1,20 @@
-"""The base of all requests: command, payload, the meaning of each answer, and the retry rule.
+"""The base of all requests: what is asked, what may be concluded from an outcome, and the retry rule.
 
-Operations know nothing of connections. The engine handles correlation ids, credentials, deadlines and retries.
+Operations are plain data, and know neither connections nor protocols. `tcp/` and `grpc/` encode them and read their
+answers. The engine handles credentials, deadlines and retries.
 """
 
 from __future__ import annotations
 
-import re
-from abc import ABC, abstractmethod
 from collections.abc import Sequence
-from typing import Generic, NamedTuple, NoReturn, TypeVar
+from typing import Generic, NamedTuple, TypeVar
 from uuid import UUID
-
-from google.protobuf.message import Message
 
 from trio_extreme.errors import (
     AccessDenied,
-    BadRequest,
     NotAuthenticated,
     NotMaster,
     NotReady,
-    ProtocolError,
     ServerError,
     TrioExtremeError,
     Unsupported,
@@ -28,35 +23,31 @@ from trio_extreme.model.metadata import is_metastream, stream_of
 from trio_extreme.model.nodes import Endpoint, is_host, is_port
 from trio_extreme.model.values import ALL
 from trio_extreme.operations.resending import Resend
-from trio_extreme.wire import schema
-from trio_extreme.wire.commands import Command, command_name, decode_text, parse
+from trio_extreme.wire.commands import decode_text
 
 T = TypeVar("T")
 
-_Reason = schema.NotHandled.NotHandledReason
-
 
 class RetryLater(Exception):
-    """The server asks us to send the request again later.
+    """The request failed for a reason that may pass.
 
-    `executed` says whether the request may have been carried out. `error` is what to raise if no time is left.
+    `executed` says whether it may have been carried out, and `is_cut` that its call broke off, perhaps because of the
+    request itself. `error` is what to raise if it is not sent again.
     """
 
-    def __init__(self, error: TrioExtremeError, *, executed: bool) -> None:
+    def __init__(self, error: TrioExtremeError, *, executed: bool, is_cut: bool = False) -> None:
         super().__init__(error)
         self.error = error
         self.executed = executed
+        self.is_cut = is_cut
 
 
-class Operation(ABC, Generic[T]):
+class Operation(Generic[T]):
     """One request, answered by a `T`."""
 
-    command: int
-    #: The message to send, unless a subclass overrides `payload`.
-    request: Message
-    #: The command of the answer that `read` understands.
-    answer: int
     resend = Resend.AGAIN
+    #: True if it changes nothing, so that a read-only connection may send it.
+    is_harmless = False
     #: True if only the master may carry it out. None is the same, unless the master cannot be reached.
     require_master: bool | None = False
     #: True if a follower accepts it when `require_master` is False. It passes a write on to the master.
@@ -71,8 +62,8 @@ class Operation(ABC, Generic[T]):
     prompt = True
     #: A possible reason for a missing answer, which is added to the error.
     if_ignored = ""
-    #: Seconds without an answer after which the server has surely ignored the request, as it does with those about
-    #: groups until it has loaded them. It is then sent again, and no earlier attempt was executed.
+    #: Seconds without an answer after which a server has probably ignored the request, as it does with those about
+    #: groups until it has loaded them. It is then sent again.
     ignored_after: float | None = None
 
     @property
@@ -84,30 +75,10 @@ class Operation(ABC, Generic[T]):
         """Return the value if the events were found in `lookup_stream` under these numbers."""
         raise NotImplementedError
 
-    def payload(self) -> bytes:
-        """Encode the request. This is called once; a retry sends the same bytes."""
-        return self.request.SerializeToString()
-
     def allow_forwarding(self) -> None:
         """Accept any node for a request that would have preferred the master."""
         if self.can_be_forwarded and self.require_master is None:
             self.require_master = False
-            if request := getattr(self, "request", None):
-                request.require_master = False
-
-    def nudge(self) -> bytes | None:
-        """Encode the same request without its effect, if sending that makes servers answer a retry."""
-        return None
-
-    @abstractmethod
-    def read(self, payload: bytes) -> T:
-        """Decode the answer. Raises a `ServerError` for a refusal, `RetryLater`, or `ProtocolError` for garbage."""
-
-    def decide(self, command: int, payload: bytes) -> T:
-        """Decode whatever came back. Raises as `read` does, and for the refusals that any request can get."""
-        if command == self.answer:
-            return self.read(payload)
-        return self.refused(command, payload)
 
     def recover_value(self, refusal: ServerError) -> T:
         """Return the value if the refusal of a retry proves that an earlier attempt succeeded; else raise it."""
@@ -116,36 +87,6 @@ class Operation(ABC, Generic[T]):
     def is_conclusive(self, refusal: ServerError) -> bool:  # noqa: ARG002 - for subclasses
         """True if the refusal of a retry proves that no earlier attempt was executed."""
         return False
-
-    def refused(self, command: int, payload: bytes) -> T:
-        """Handle an answer whose command is not `answer`."""
-        if command == Command.NOT_HANDLED:
-            _raise_not_handled(parse(schema.NotHandled, payload))
-        if command == Command.NOT_AUTHENTICATED:
-            # The server's text says no more than this, and for a token it is a stack trace.
-            msg = "the server does not accept the credentials: check user name and password, or the token"
-            raise NotAuthenticated(msg)
-        if command == Command.BAD_REQUEST:
-            if is_unknown(self.command, payload):
-                name = f"the command {command_name(self.command)}"
-                raise (_FILTERS if self.command in _FILTERED else Feature(name, "3.9.4")).missing()
-            raise BadRequest(decode_text(payload))
-        raise ProtocolError(f"{command_name(command)} came as the answer to {command_name(self.command)}")
-
-
-def _raise_not_handled(answer: schema.NotHandled) -> NoReturn:
-    if answer.reason == _Reason.NotMaster:
-        master = parse(schema.NotHandled.MasterInfo, answer.additional_info)
-        plain = read_endpoint(master.external_tcp_address, master.external_tcp_port)
-        secure = read_endpoint(master.external_secure_tcp_address, master.external_secure_tcp_port)
-        known = plain or secure
-        where = f"which is {known[0]}:{known[1]}" if known else "and this node does not know its address"
-        raise NotMaster(f"this node is not the master (leader); only the master does this, {where}", plain, secure)
-    if answer.reason == _Reason.IsReadOnly:
-        raise NotMaster("this node is a read-only replica; connect to another to write", None)
-    busy = answer.reason == _Reason.TooBusy
-    msg = f"the node is {'too busy' if busy else 'not ready'}: it is starting, stopping, or has no master at the moment"
-    raise RetryLater(NotReady(msg), executed=False)
 
 
 def read_endpoint(host: object, port: object) -> Endpoint | None:
@@ -169,24 +110,7 @@ class Feature(NamedTuple):
 TOKENS = Feature("bearer tokens", "20.6.0")
 PINNED_BY_CORRELATION = Feature("the consumer strategy PinnedByCorrelation", "20.6.0")
 
-_FILTERS = Feature("filtered reads and subscriptions", "20.6.0")
-_FILTERED = (
-    Command.FILTERED_READ_ALL_EVENTS_FORWARD,
-    Command.FILTERED_READ_ALL_EVENTS_BACKWARD,
-    Command.FILTERED_SUBSCRIBE_TO_STREAM,
-)
-
-_UNKNOWN = re.compile(r"Could not unwrap network package for command ([0-9]{1,3})\.")
-
-
-def is_unknown(command: int, payload: bytes) -> bool:
-    """True if a BadRequest says that the server does not know this command.
-
-    Only then does its text have the command's number. If the server knows the command and dislikes the content, the
-    text has the name.
-    """
-    match = _UNKNOWN.match(decode_text(payload))
-    return match is not None and int(match[1]) == command
+FILTERS = Feature("filtered reads and subscriptions", "20.6.0")
 
 
 # --- errors that several operations share
@@ -225,6 +149,18 @@ def server_error(text: str) -> ServerError:
     return ServerError(f"the server answered with an error: {decode_text(text.encode())}")
 
 
-def unknown_result(message: str, result: int) -> ProtocolError:
-    """The error for a result code that no server sends."""
-    return ProtocolError(f"{message} with result {result}, which no server sends")
+def not_authenticated() -> NotAuthenticated:
+    # The server's text says no more than this, and for a token it is a stack trace.
+    return NotAuthenticated("the server does not accept the credentials: check user name and password, or the token")
+
+
+def not_master(plain: Endpoint | None, secure: Endpoint | None) -> NotMaster:
+    known = plain or secure
+    where = f"which is {known[0]}:{known[1]}" if known else "and this node does not know its address"
+    return NotMaster(f"this node is not the master (leader); only the master does this, {where}", plain, secure)
+
+
+def not_ready(*, is_busy: bool = False) -> RetryLater:
+    state = "too busy" if is_busy else "not ready"
+    msg = f"the node is {state}: it is starting, stopping, or has no master at the moment"
+    return RetryLater(NotReady(msg), executed=False)

@@ -12,14 +12,13 @@ from functools import partial
 from typing import Any, Generic, NamedTuple, TypeVar
 
 from trio_extreme.errors import ProtocolError, StreamNotFound
-from trio_extreme.model.events import Event, Events, LogEvent, PushedEvent
+from trio_extreme.model.events import Event, Events, LogEvent, Positioned, PushedEvent
 from trio_extreme.model.filters import Filter
 from trio_extreme.model.values import Position
 from trio_extreme.operations.base import Operation
 from trio_extreme.operations.filtering import LocalFilter, LogRequests, is_beyond
-from trio_extreme.operations.reading import LAST, LogPage, ReadAll, ReadStream, StreamPage
+from trio_extreme.operations.reading import LAST, LogPage, ProbeStream, ReadAll, ReadPage, ReadStream, StreamPage
 from trio_extreme.operations.subscribing import Confirmation
-from trio_extreme.wire.schema import ResolvedEvent
 
 E = TypeVar("E", bound=Event)
 P = TypeVar("P")
@@ -38,21 +37,35 @@ class CatchUpPosition(ABC, Generic[E, P]):
     #: The event number or position at which the next page begins.
     next: Any
     #: Makes the request for a page from its start and its size.
-    request: Callable[..., Operation[P]]
+    request: Callable[..., ReadPage[P]]
     #: Pushed events that wait until pages have brought what may be missing before them.
-    held_back: Sequence[ResolvedEvent] = ()
+    held_back: Sequence[Positioned] = ()
 
     @abstractmethod
     def take_page(self, page: P) -> Sequence[E]:
         """Move past a page, and return its new events."""
 
     @abstractmethod
-    def take_pushed(self, messages: Sequence[ResolvedEvent]) -> Pushed[E]:
+    def take_pushed(self, messages: Sequence[Positioned]) -> Pushed[E]:
         """Move past pushed events, and return the new ones. If there is a gap, it becomes the new target."""
+
+    def hold_back(self, messages: Sequence[Positioned]) -> None:
+        """Keep events that were pushed after a gap. Pages have to bring all up to the last of them."""
+        self.held_back = [*self.held_back, *messages]
+        self._aim_at(messages[-1])
+
+    @abstractmethod
+    def _aim_at(self, message: Positioned) -> None:
+        """Make this event the target."""
 
     @abstractmethod
     def set_target(self, confirmation: Confirmation) -> None:
         """Remember that the server pushes everything after this confirmation: all before it must be read."""
+
+    @property
+    @abstractmethod
+    def resume_after(self) -> int | Position:
+        """Where a subscription has to begin that leaves no gap."""
 
     @property
     @abstractmethod
@@ -63,9 +76,9 @@ class CatchUpPosition(ABC, Generic[E, P]):
     def stop_waiting_for_pages(self) -> Sequence[E]:
         """Return the events that were held back, because pages have ended before the target for a while."""
 
+    @abstractmethod
     def may_be_ahead(self, page: P) -> bool:
         """True if a page suggests that we are past the server's end."""
-        return self.ahead_of(page) is not None
 
     @abstractmethod
     def probe(self) -> Operation[P]:
@@ -106,7 +119,7 @@ class StreamCatchUpPosition(CatchUpPosition[Event, StreamPage]):
             self.held_back = ()
         return page.events
 
-    def take_pushed(self, messages: Sequence[ResolvedEvent]) -> Pushed[Event]:
+    def take_pushed(self, messages: Sequence[Positioned]) -> Pushed[Event]:
         """Compare the numbers, which show both repeated and missing events."""
         first, last = _number(messages[0]), _number(messages[-1])
         # Servers never send one number twice and leave out another, so the first and the last number are enough.
@@ -114,7 +127,7 @@ class StreamCatchUpPosition(CatchUpPosition[Event, StreamPage]):
             self.next = last + 1
             self._last_taken = last
             return Pushed(Events(PushedEvent, messages))
-        new: list[ResolvedEvent] = []
+        new: list[Positioned] = []
         for index, message in enumerate(messages):
             number = _checked(_number(message))
             if number > self.next:
@@ -127,10 +140,17 @@ class StreamCatchUpPosition(CatchUpPosition[Event, StreamPage]):
                 new.append(message)
         return Pushed(Events(PushedEvent, new))
 
+    def _aim_at(self, message: Positioned) -> None:
+        self._target = _number(message)
+
     def set_target(self, confirmation: Confirmation) -> None:
         assert confirmation.last_number is not None
         self._target = self._last_known = _checked(confirmation.last_number)
         self.held_back = ()
+
+    @property
+    def resume_after(self) -> int:
+        return self.next - 1
 
     @property
     def reached(self) -> bool:
@@ -145,8 +165,13 @@ class StreamCatchUpPosition(CatchUpPosition[Event, StreamPage]):
             self.next = self._last_taken + 1
         return Events(PushedEvent, new)
 
+    def may_be_ahead(self, page: StreamPage | StreamNotFound) -> bool:
+        if page.last_number is None:
+            return self._last_taken >= 0
+        return page.last_number < self._last_taken
+
     def probe(self) -> ReadStream:
-        return ReadStream(self._stream, LAST, 1, backwards=True, resolve_links=False, require_master=True)
+        return ProbeStream(self._stream, LAST, 1, backwards=True, resolve_links=False, require_master=True)
 
     def ahead_of(self, page: StreamPage | StreamNotFound) -> tuple[int, int | None] | None:
         last = page.last_number
@@ -196,7 +221,7 @@ class LogCatchUpPosition(CatchUpPosition[LogEvent, LogPage]):
             self.held_back = ()
         return events[known:] if known else events
 
-    def take_pushed(self, messages: Sequence[ResolvedEvent]) -> Pushed[LogEvent]:
+    def take_pushed(self, messages: Sequence[Positioned]) -> Pushed[LogEvent]:
         last = _position(messages[-1])
         if self._gap_possible:
             self._gap_possible = False
@@ -210,9 +235,16 @@ class LogCatchUpPosition(CatchUpPosition[LogEvent, LogPage]):
             self.after = self.next = last
         return Pushed(Events(LogEvent, messages[known:] if known else messages))
 
+    def _aim_at(self, message: Positioned) -> None:
+        self._read_up_to(_position(message))
+
     def set_target(self, confirmation: Confirmation) -> None:
         self._read_up_to(Position(confirmation.last_commit, confirmation.last_commit))
         self.held_back = ()
+
+    @property
+    def resume_after(self) -> Position:
+        return self.after
 
     def _read_up_to(self, target: Position) -> None:
         self._target = target
@@ -276,7 +308,7 @@ class FilteredCatchUpPosition(LogCatchUpPosition):
         self._unmatched = page.unmatched if events else self._unmatched + page.unmatched
         return events
 
-    def take_pushed(self, messages: Sequence[ResolvedEvent]) -> Pushed[LogEvent]:
+    def take_pushed(self, messages: Sequence[Positioned]) -> Pushed[LogEvent]:
         """Return the events that are new and match."""
         matching = messages if self.local_filter is None else self.local_filter(messages)
         taken = super().take_pushed(matching) if matching else Pushed[LogEvent](Events(LogEvent, ()))
@@ -300,25 +332,26 @@ class FilteredCatchUpPosition(LogCatchUpPosition):
         return False
 
     def _move_to(self, position: Position) -> None:
-        between = Position(position.commit, position.prepare, inclusive=True)
+        between = position if position.past else Position(position.commit, position.prepare, inclusive=True)
         if between > self.after:
             self.after = self.next = between
 
     def checkpoint(self, least: int = 0) -> Position | None:
         """Return `after` as a checkpoint if it is new, between events, and at least this many events did not match."""
-        if not self.after.inclusive or self.after == self._last_checkpoint or self._unmatched < least:
+        is_between = self.after.inclusive or self.after.past
+        if not is_between or self.after == self._last_checkpoint or self._unmatched < least:
             return None
         self._last_checkpoint = self.after
         self._unmatched = 0
         return self.after
 
 
-def _number(message: ResolvedEvent) -> int:
+def _number(message: Positioned) -> int:
     """Return the number of an event in the stream that was read: that of the link, if there is one."""
     return message.link.event_number if message.HasField("link") else message.event.event_number
 
 
-def _position(message: ResolvedEvent) -> Position:
+def _position(message: Positioned) -> Position:
     return Position(message.commit_position, message.prepare_position)
 
 

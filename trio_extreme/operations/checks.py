@@ -4,16 +4,15 @@ from __future__ import annotations
 
 from contextlib import suppress
 
-from trio_extreme.errors import AccessDenied, EventNotFound, StreamDeleted, StreamNotFound
+from trio_extreme.errors import EventNotFound, ServerError, StreamNotFound
+from trio_extreme.model.events import Event
 from trio_extreme.operations.base import Operation
-from trio_extreme.operations.reading import LAST, ReadEvent
-from trio_extreme.wire import schema
-from trio_extreme.wire.commands import Command
+from trio_extreme.operations.reading import LAST, ReadOne
 
 NO_GROUP = "trio-extreme-checks-for-a-leader"
 
 
-class CheckOrder(Operation[bool]):
+class CheckOrder(ReadOne[bool]):
     """Ask whether the server carries out the appends of a user in the order they were sent.
 
     Over TCP it does for members of `$admins`, and if it is insecure. For others it looks up the rights for each request
@@ -21,24 +20,17 @@ class CheckOrder(Operation[bool]):
     proves nothing, because system streams may be open to all. `login` is empty for a token, and for nobody.
     """
 
-    command = Command.READ_EVENT
-    answer = Command.READ_EVENT_COMPLETED
-
     def __init__(self, login: str) -> None:
+        super().__init__(f"$user-{login or 'admin'}", LAST, resolve_links=False, require_master=False)
         self._login = login
-        self._read = ReadEvent(f"$user-{login or 'admin'}", LAST, resolve_links=False, require_master=False)
-        self.request = self._read.request
 
-    def read(self, payload: bytes) -> bool:
-        try:
-            account = self._read.read(payload)
-        except (StreamNotFound, EventNotFound):
-            return True
-        except (AccessDenied, StreamDeleted):
-            return False
+    def value_of(self, event: Event) -> bool:
         with suppress(ValueError, TypeError, KeyError):
-            return bool(self._login) and "$admins" in account.json()["groups"]
+            return bool(self._login) and "$admins" in event.json()["groups"]
         return False
+
+    def value_without(self, error: ServerError) -> bool:
+        return isinstance(error, StreamNotFound | EventNotFound)
 
 
 class CheckLeader(Operation[None]):
@@ -48,15 +40,9 @@ class CheckLeader(Operation[None]):
     the right to read the stream.
     """
 
-    command = Command.CONNECT_TO_PERSISTENT_SUBSCRIPTION
-    answer = Command.SUBSCRIPTION_DROPPED
+    is_harmless = True
     require_master = None
     ignored_after = 1.0
 
     def __init__(self, stream: str) -> None:
-        self.request = schema.ConnectToPersistentSubscription(
-            subscription_id=NO_GROUP, event_stream_id=stream, allowed_in_flight_messages=1
-        )
-
-    def read(self, payload: bytes) -> None:
-        """Accept any reason."""
+        self.stream = stream

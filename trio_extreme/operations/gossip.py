@@ -16,6 +16,9 @@ from trio_extreme.model.nodes import Endpoint
 from trio_extreme.operations.base import read_endpoint
 
 TARGET = "/gossip?format=json"
+MAX_GOSSIP = 1024 * 1024
+"""Bytes of a gossip document; a node takes less than a thousand."""
+
 EXTERNAL_TCP = "EnableExternalTcp, off by default since 20.6"
 
 
@@ -68,8 +71,8 @@ class Member(NamedTuple):
         return self.secure if tls else self.plain
 
 
-def read_gossip(body: bytes, *, for_grpc: bool = False) -> list[Member]:
-    """Return the members in a document. With `for_grpc`, their endpoints are those of the web port.
+def read_gossip(body: bytes) -> list[Member]:
+    """Return the members in a document.
 
     Raises `ProtocolError` if it is no gossip; invalid members are left out.
     """
@@ -81,8 +84,7 @@ def read_gossip(body: bytes, *, for_grpc: bool = False) -> list[Member]:
     members = document.get("members") if isinstance(document, dict) else None
     if not isinstance(members, list):
         raise ProtocolError("the answer is JSON without a list of members")
-    found = [_read_member(member) for member in members if isinstance(member, dict)]
-    return [member._replace(plain=member.http, secure=member.http) for member in found] if for_grpc else found
+    return [_read_member(member) for member in members if isinstance(member, dict)]
 
 
 def _read_member(fields: dict[str, Any]) -> Member:

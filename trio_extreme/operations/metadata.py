@@ -2,65 +2,57 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import TypeVar
 
-from trio_extreme.errors import EventNotFound, InvalidArgument, StreamDeleted, StreamNotFound
+from trio_extreme.errors import EventNotFound, InvalidArgument, ServerError, StreamDeleted, StreamNotFound
 from trio_extreme.model.events import MAX_EVENT_SIZE, Event, NewEvent
 from trio_extreme.model.metadata import METADATA_TYPE, SETTINGS, DefaultAcl, StreamMetadata, metastream
-from trio_extreme.model.values import NO_STREAM, WriteResult
-from trio_extreme.operations.base import Operation
-from trio_extreme.operations.reading import LAST, ReadEvent
+from trio_extreme.model.values import NO_STREAM
+from trio_extreme.operations.reading import LAST, ReadOne
 from trio_extreme.operations.resending import Resend
 from trio_extreme.operations.writing import Append
-from trio_extreme.wire.commands import Command
 
 D = TypeVar("D")
 
 
-class _ReadDocument(Operation[D]):
-    """Read the last event of the stream `holder` as a document about `stream`."""
+class _ReadDocument(ReadOne[D]):
+    """Read the last event of the stream `holder` as a document about `owner`."""
 
-    command = Command.READ_EVENT
-    answer = Command.READ_EVENT_COMPLETED
-    can_be_forwarded = True
+    _empty: Callable[[], D]
 
-    def __init__(self, stream: str, holder: str, *, require_master: bool | None) -> None:
-        self._stream = stream
-        self._read = ReadEvent(holder, LAST, resolve_links=False, require_master=require_master is not False)
-        self.request = self._read.request
-        self.require_master = require_master
+    def __init__(self, owner: str, holder: str, *, require_master: bool | None) -> None:
+        super().__init__(holder, LAST, resolve_links=False, require_master=require_master)
+        self._owner = owner
 
-    def _last_event(self, payload: bytes) -> Event | None:
-        try:
-            return self._read.read(payload)
-        except (EventNotFound, StreamNotFound):
-            return None
-        except StreamDeleted:
-            raise StreamDeleted(self._stream) from None
+    def value_without(self, error: ServerError) -> D:
+        if isinstance(error, EventNotFound | StreamNotFound):
+            return self._empty()
+        raise StreamDeleted(self._owner) if isinstance(error, StreamDeleted) else error
 
 
 class ReadMetadata(_ReadDocument[StreamMetadata]):
     """Read the metadata of a stream."""
 
+    _empty = StreamMetadata
+
     def __init__(self, stream: str, *, require_master: bool | None) -> None:
         super().__init__(stream, metastream(stream), require_master=require_master)
 
-    def read(self, payload: bytes) -> StreamMetadata:
-        event = self._last_event(payload)
-        if event is None:
-            return StreamMetadata()
+    def value_of(self, event: Event) -> StreamMetadata:
         return StreamMetadata.parse(event.data, is_json=event.is_json, version=event.number)
 
 
 class ReadDefaultAcl(_ReadDocument[DefaultAcl]):
     """Read the default rights."""
 
+    _empty = DefaultAcl
+
     def __init__(self, *, require_master: bool | None) -> None:
         super().__init__(SETTINGS, SETTINGS, require_master=require_master)
 
-    def read(self, payload: bytes) -> DefaultAcl:
-        event = self._last_event(payload)
-        return DefaultAcl() if event is None else DefaultAcl.parse(event.data, version=event.number)
+    def value_of(self, event: Event) -> DefaultAcl:
+        return DefaultAcl.parse(event.data, version=event.number)
 
 
 class SetMetadata(Append):
@@ -74,11 +66,8 @@ class SetMetadata(Append):
         # the event proves nothing, because only the last event of a metastream can be read.
         self.resend = Resend.SAME_IDS if expected >= NO_STREAM else Resend.NEVER
 
-    def read(self, payload: bytes) -> WriteResult:
-        try:
-            return super().read(payload)
-        except StreamDeleted:
-            raise StreamDeleted(self._owner) from None
+    def deleted(self) -> StreamDeleted:
+        return StreamDeleted(self._owner)
 
 
 class SetDefaultAcl(Append):

@@ -3,24 +3,19 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import NamedTuple
+from typing import NamedTuple, Protocol, TypeVar
 
-from trio_extreme.errors import AccessDenied, EventNotFound, ProtocolError, ServerError, StreamDeleted, StreamNotFound
-from trio_extreme.model.events import Event, Events, LogEvent
-from trio_extreme.model.values import ALL, MAX_NUMBER, Position
-from trio_extreme.operations.base import Operation, right_denied, server_error, unknown_result
-from trio_extreme.wire import schema
-from trio_extreme.wire.commands import Command, decode_text, parse
+from trio_extreme.errors import AccessDenied, BadRequest, ServerError
+from trio_extreme.model.events import Event, Events, LogEvent, Positioned
+from trio_extreme.model.filters import Filter
+from trio_extreme.model.values import Position
+from trio_extreme.operations.base import Operation, right_denied
+from trio_extreme.wire.commands import decode_text
 
-_Event = schema.ReadEventCompleted.ReadEventResult
-_Stream = schema.ReadStreamEventsCompleted.ReadStreamResult
-_All = schema.ReadAllEventsCompleted.ReadAllResult
-_SUCCESS = _Stream.Success  # the same for all kinds of pages
-
-_POSITIONS = ("commit_position", "prepare_position", "next_commit_position", "next_prepare_position")
+T = TypeVar("T")
 
 LAST = -1
-"""On the wire: the last event, the end of a stream, the end of `$all`."""
+"""The last event, the end of a stream, the end of `$all`."""
 
 
 class StreamPage(NamedTuple):
@@ -53,163 +48,123 @@ class LogPage(NamedTuple):
     may_skip_events: bool = False
 
 
-class ReadEvent(Operation[Event]):
-    """Read one event by its number, or the last one with `LAST`."""
+class OpenRead(Protocol):
+    """A transport's read that the server keeps open between pages."""
 
-    command = Command.READ_EVENT
-    answer = Command.READ_EVENT_COMPLETED
-
-    def __init__(self, stream: str, number: int, *, resolve_links: bool, require_master: bool) -> None:
-        self._stream = stream
-        self._number = number
-        self._resolve_links = resolve_links
-        self.request = schema.ReadEvent(
-            event_stream_id=stream,
-            event_number=number,
-            resolve_link_tos=resolve_links,
-            require_master=require_master,
-        )
-
-    def read(self, payload: bytes) -> Event:
-        done = parse(schema.ReadEventCompleted, payload)
-        if done.result == _Event.Success and (done.event.event.event_type or done.event.link.event_type):
-            return Event(done.event)
-        # A success without an event means that a stream has no metadata (docs/protocol.md, 3.4).
-        if done.result in (_Event.NotFound, _Event.Success):
-            raise EventNotFound(self._stream, self._number)
-        if done.result == _Event.NoStream:
-            raise StreamNotFound(self._stream)
-        raise _refusal(done, self._stream, resolve_links=self._resolve_links)
+    def close(self) -> None:
+        """Stop the server, and drop what it has sent ahead."""
 
 
-class ReadStream(Operation[StreamPage]):
+class Cursor:
+    """Belongs to one reader, and lets a transport continue its read from page to page.
+
+    A transport with flow control may ignore the `count` of a request that has a cursor. It then returns at most
+    `page_size` and `left` events, and about `page_bytes`.
+    """
+
+    def __init__(self, page_size: int, page_bytes: int) -> None:
+        self.page_size = page_size
+        self.page_bytes = page_bytes
+        #: True if the reader goes on with new events, so that it needs the present end and not an earlier one.
+        self.follows = False
+        #: The number of events that the reader still wants.
+        self.left = page_size
+        self.read: OpenRead | None = None
+
+    def close(self) -> None:
+        if self.read is not None:
+            self.read.close()
+            self.read = None
+
+
+class ReadOne(Operation[T]):
+    """Read one event by its number, or the last one with `LAST`, and make a value of it."""
+
+    is_harmless = can_be_forwarded = True
+
+    def __init__(self, stream: str, number: int, *, resolve_links: bool, require_master: bool | None) -> None:
+        self.stream = stream
+        self.number = number
+        self.resolve_links = resolve_links
+        self.require_master = require_master
+
+    def value_of(self, event: Event) -> T:
+        raise NotImplementedError
+
+    def value_without(self, error: ServerError) -> T:
+        """Return the value if the event or its stream is missing, deleted or forbidden; else raise the error."""
+        raise error
+
+
+class ReadEvent(ReadOne[Event]):
+    """Read one event."""
+
+    def value_of(self, event: Event) -> Event:
+        return event
+
+
+class ReadPage(Operation[T]):
+    """Read at most `count` events."""
+
+    is_harmless = can_be_forwarded = True
+    cursor: Cursor | None = None
+
+
+class ReadStream(ReadPage[StreamPage]):
     """Read a page of a stream."""
-
-    can_be_forwarded = True
 
     def __init__(
         self, stream: str, start: int, count: int, *, backwards: bool, resolve_links: bool, require_master: bool | None
     ) -> None:
+        self.stream = stream
+        self.start = start
+        self.count = count
+        self.backwards = backwards
+        self.resolve_links = resolve_links
         self.require_master = require_master
-        self.command = Command.READ_STREAM_EVENTS_BACKWARD if backwards else Command.READ_STREAM_EVENTS_FORWARD
-        self.answer = self.command + 1
-        self._stream = stream
-        self._start = start
-        self._count = count
-        self._backwards = backwards
-        self._resolve_links = resolve_links
-        self.request = schema.ReadStreamEvents(
-            event_stream_id=stream,
-            from_event_number=start,
-            max_count=count,
-            resolve_link_tos=resolve_links,
-            require_master=require_master is not False,
-        )
-
-    def read(self, payload: bytes) -> StreamPage:
-        done = parse(schema.ReadStreamEventsCompleted, payload)
-        if done.result != _SUCCESS:
-            if done.result == _Stream.NoStream:
-                raise StreamNotFound(self._stream, done.last_event_number)
-            raise _refusal(done, self._stream, resolve_links=self._resolve_links)
-        following = done.next_event_number
-        if following == MAX_NUMBER and not done.events:
-            # `$tb` hides all events. Newer servers say themselves that the stream was soft-deleted. 3.9 sends this page
-            # and cannot read the next one.
-            raise StreamNotFound(self._stream, done.last_event_number)
-        _check_count(len(done.events), self._count)
-        if self._backwards:
-            progress = following >= 0 and (following < self._start or self._start == LAST)
-        else:
-            progress = following > self._start
-        if not progress and not done.is_end_of_stream:
-            raise no_progress(following)
-        events = Events(Event, done.events)
-        return StreamPage(events, following, done.is_end_of_stream, len(payload), done.last_event_number)
 
 
-def _refusal(
-    done: schema.ReadEventCompleted | schema.ReadStreamEventsCompleted, stream: str, *, resolve_links: bool
-) -> Exception:
-    results = _Event if isinstance(done, schema.ReadEventCompleted) else _Stream
-    if done.result == results.StreamDeleted:
-        return StreamDeleted(stream)
-    if done.result == results.AccessDenied:
-        return _read_denied(stream, resolve_links=resolve_links)
-    if done.result == results.Error:
-        return server_error(done.error)
-    return unknown_result("a read was answered", done.result)
+class SearchStream(ReadStream):
+    """The same for a user who may append. `StreamNotFound` has `last_number`, even if that takes another request."""
 
 
-class ReadAll(Operation[LogPage]):
-    """Read a page of `$all`."""
+class ProbeStream(ReadStream):
+    """The same for a reader. `StreamNotFound` says whether there never was an event, if that can be found out."""
 
+
+class ReadAll(ReadPage[LogPage]):
+    """Read a page of `$all`. Forwards from `LAST` it is empty, and says where the log ends."""
+
+    #: The filter that the server applies.
+    filter: Filter | None = None
     #: Selects the events to keep, if there is a filter and the server cannot apply it.
-    local_filter: Callable[[Sequence[schema.ResolvedEvent]], Sequence[schema.ResolvedEvent]] | None = None
+    local_filter: Callable[[Sequence[Positioned]], Sequence[Positioned]] | None = None
 
     def __init__(
         self, start: Position, count: int, *, backwards: bool, resolve_links: bool, require_master: bool
     ) -> None:
-        self.command = Command.READ_ALL_EVENTS_BACKWARD if backwards else Command.READ_ALL_EVENTS_FORWARD
-        self.answer = self.command + 1
-        self._start = start
-        self._count = count
-        self._backwards = backwards
-        self._resolve_links = resolve_links
-        self.request = schema.ReadAllEvents(
-            commit_position=start.commit,
-            prepare_position=start.prepare,
-            max_count=count,
-            resolve_link_tos=resolve_links,
-            require_master=require_master,
-        )
-
-    def read(self, payload: bytes) -> LogPage:
-        """Return the page. Only the last one is empty; there is no flag for the end (docs/protocol.md, pitfall 30)."""
-        done = parse(schema.ReadAllEventsCompleted, payload)
-        at, following = self._check(done)
-        earlier, later = (following, self._start) if self._backwards else (self._start, following)
-        if done.events and not (earlier < later or self._start.commit == LAST):
-            raise no_progress(following)
-        # Newer servers leave out fields that are zero, as one of these often is.
-        may_skip_events = all(map(done.HasField, _POSITIONS))
-        events = Events(LogEvent, done.events if self.local_filter is None else self.local_filter(done.events))
-        dropped = len(done.events) - len(events)
-        return LogPage(events, following, not done.events, len(payload), at, dropped, dropped, may_skip_events)
-
-    def _check(
-        self, done: schema.ReadAllEventsCompleted | schema.FilteredReadAllEventsCompleted
-    ) -> tuple[Position, Position]:
-        """Return where this page and the next one begin, or raise the error for a refusal."""
-        if done.result != _SUCCESS:
-            if done.result == _All.AccessDenied:
-                raise _read_denied(ALL, resolve_links=self._resolve_links)
-            if done.result == _All.Error:
-                # Servers take any bytes for an event, so their text speaks of a damaged log.
-                raise ServerError(
-                    f"the log cannot be read at {self._start}: is that the position of an event on this server? "
-                    f"A checkpoint from before a reset is not. It says: {decode_text(done.error.encode())}"
-                )
-            raise unknown_result("a read was answered", done.result)
-        _check_count(len(done.events), self._count)
-        at = Position(done.commit_position, done.prepare_position)
-        return at, Position(done.next_commit_position, done.next_prepare_position)
+        self.start = start
+        self.count = count
+        self.backwards = backwards
+        self.resolve_links = resolve_links
+        self.require_master = require_master
 
 
-def _read_denied(stream: str, *, resolve_links: bool) -> AccessDenied:
+def read_denied(stream: str, *, resolve_links: bool) -> AccessDenied:
     # Servers up to 5.0 refuse the whole page if the user may not read the target of a link.
     return right_denied(stream, "$r", ", or the target of a link in it" if resolve_links else "")
 
 
-def _check_count(received: int, count: int) -> None:
-    """Refuse a page with more events than were asked for, which could fill the memory."""
-    if received > count:
-        raise ProtocolError(f"the peer sent a page of {received:,} events, but {count:,} were requested")
+def unreadable_position(position: Position, text: str) -> ServerError:
+    # Servers take any bytes for an event, so their text speaks of a damaged log.
+    return ServerError(
+        f"the log cannot be read at {position}: is that the position of an event on this server? "
+        f"A checkpoint from before a reset is not. It says: {decode_text(text.encode())}"
+    )
 
 
-def no_progress(following: object) -> ProtocolError:
-    """The error for a page after which reading would continue where it began, for ever."""
-    return ProtocolError(f"the peer sent a page that continues at {following}, which is no progress")
+def unreadable_regex(regex: str) -> BadRequest:
+    return BadRequest(f"regex: the server cannot read the regular expression {regex!r}, which must be one of .NET")
 
 
 # --- how many events to ask for

@@ -4,6 +4,8 @@ It reads pages until one says that it is the last, subscribes, and reads on unti
 pages and the events that the server pushes. Then it is live, until it falls behind or the session ends: then it reads
 pages again, from the event after the last one that it handed out.
 
+Over gRPC a subscription can begin after the last event that was read, so there is nothing to read on.
+
 It takes a step only when the consumer waits. Until it is live, each step is an `Errand`, which survives if that wait is
 cancelled.
 """
@@ -18,21 +20,19 @@ import trio
 
 from trio_extreme.engine.engine import Engine
 from trio_extreme.engine.failures import Interrupted
-from trio_extreme.engine.mailbox import Mailbox
+from trio_extreme.engine.mailbox import Mailbox, Mark
 from trio_extreme.errors import (
     CheckpointBeyondEnd,
     ConnectionLost,
-    DropReason,
     FrameTooLarge,
     OperationTimedOut,
     ProtocolError,
     ServerError,
     StreamDeleted,
     StreamNotFound,
-    SubscriptionDropped,
     TrioExtremeError,
 )
-from trio_extreme.model.events import Event
+from trio_extreme.model.events import Event, Positioned
 from trio_extreme.model.notices import (
     AheadOfServer,
     CaughtUp,
@@ -43,10 +43,9 @@ from trio_extreme.model.notices import (
 )
 from trio_extreme.model.values import ALL, Credentials
 from trio_extreme.operations.catch_up import CatchUpPosition, LogCatchUpPosition
-from trio_extreme.operations.subscribing import Subscribe
+from trio_extreme.operations.subscribing import Subscribe, is_unsubscribed
 from trio_extreme.reading.paging import MAX_SUBSCRIPTION_LOSSES, LogPager, Pager
 from trio_extreme.reading.subscription import SingleSubscription, logger
-from trio_extreme.wire.framing import FrameBatch
 
 E = TypeVar("E", bound=Event)
 
@@ -129,6 +128,7 @@ class CatchUpSubscription(SingleSubscription[E]):
         else:
             self._pager = Pager(requests, position.request, self._credentials, self._page_size)
         self._pager.max_losses = MAX_SUBSCRIPTION_LOSSES
+        self._pager.cursor.follows = True
 
     def _stop(self, error: TrioExtremeError) -> None:
         if self._error is None:
@@ -151,6 +151,9 @@ class CatchUpSubscription(SingleSubscription[E]):
                 await self._listen()
             else:
                 await self._errand.run(self._catch_up)
+                if self._caught_up_reported and self._at_end and self._mailbox is None and self._error is None:
+                    # The consumer is told that it has caught up, so the subscription must not wait for it.
+                    self._errand.start(self._catch_up)
         except TrioExtremeError as error:
             # Events that came before it are handed out first.
             self._stop(error)
@@ -205,6 +208,8 @@ class CatchUpSubscription(SingleSubscription[E]):
         self._at_end = page.is_end
         if self._mailbox is not None and self._position.reached:
             self._go_live()
+        elif self._at_end and self._mailbox is None:
+            self._reached_end()
 
     def _accept_missing(self) -> None:
         """There is no stream. If it is created later, all of it is pushed."""
@@ -216,6 +221,18 @@ class CatchUpSubscription(SingleSubscription[E]):
             self._stop_waiting_for_pages()
         if self._mailbox is not None:
             self._go_live()
+        else:
+            self._reached_end()
+
+    def _reached_end(self) -> None:
+        """The stored events have ended. If the subscription will begin right here, none can be missing."""
+        if self._engine.transport.resumes:
+            self._report_caught_up()
+
+    def _report_caught_up(self) -> None:
+        if not self._caught_up_reported:
+            self._caught_up_reported = True
+            self._queue.append(CaughtUp())
 
     def _stop_waiting_for_pages(self) -> None:
         events = self._position.stop_waiting_for_pages()
@@ -243,6 +260,7 @@ class CatchUpSubscription(SingleSubscription[E]):
             self._unsubscribe()
 
         mailbox = Mailbox(self._engine.settings.buffer_events, self._engine.settings.buffer_bytes, overflow)
+        operation.after = self._position.resume_after
         confirmation = await self._open(operation, mailbox, lasting=False, deadline=inf)
         self._mailbox = mailbox
         self._report_reconnect()
@@ -259,49 +277,68 @@ class CatchUpSubscription(SingleSubscription[E]):
         assert self._mailbox is not None
         if self._mailbox.ended:
             # It has ended while pages were read. They will bring its events, and later ones.
+            if isinstance(self._mailbox.error, _Overflowed) and self._engine.transport.resumes:
+                self._fall_behind()
             self._reset()
             return
         self._live = True
         self._pager.drop()
-        if not self._caught_up_reported:
-            self._caught_up_reported = True
-            self._queue.append(CaughtUp())
+        self._report_caught_up()
 
     async def _listen(self) -> None:  # noqa: ASYNC910 - the mailbox waits, also after it has ended
         assert self._mailbox is not None
         try:
-            batches = await self._mailbox.take()
+            items = await self._mailbox.take()
         except Interrupted:
             self._interrupted = True
             self._reset()
         except _Overflowed:
+            self._fall_behind()
+        else:
+            self._accept_items(items, self._mailbox.session)
+
+    def _fall_behind(self) -> None:
+        if self._caught_up_reported:
             self._caught_up_reported = False
             self._queue.append(FellBehind())
-            self._reset()
-        else:
-            self._accept_pushed(batches)
+        self._reset()
 
-    def _accept_pushed(self, batches: Sequence[FrameBatch]) -> None:
-        messages, ending = self._operation.read_pushed(batches)
-        if messages:
-            self._backoff.reset()
-            self._missing_reported = False
-            events, gap = self._position.take_pushed(messages)
-            if events:
-                self._queue.append(events)
-            if gap:
-                self._fill_gap()
-        if ending is not None:
-            self._handle_end(ending, batches[0][2])
+    def _accept_items(self, items: Sequence[list[bytes] | Mark], session: int) -> None:
+        """Take what the server has pushed in this session."""
+        for item in items:
+            ending = item if isinstance(item, TrioExtremeError) else None
+            if isinstance(item, list):
+                messages, ending = self._decode(self._operation, item)
+                if messages and self._live:
+                    self._accept_pushed(messages)
+                elif messages:
+                    self._position.hold_back(messages)
+            elif ending is None and self._live:
+                self._accept_mark(item)
+            if ending is not None:
+                self._handle_end(ending, session)
+                break
+
+    def _accept_pushed(self, messages: Sequence[Positioned]) -> None:
+        self._backoff.reset()
+        self._missing_reported = False
+        events, gap = self._position.take_pushed(messages)
+        if events:
+            self._queue.append(events)
+        if gap:
+            self._fill_gap()
+
+    def _accept_mark(self, mark: Mark) -> None:
+        """Take a report of the server's progress, which only a filter needs."""
 
     def _fill_gap(self) -> None:
         """Read the events that are missing before those that were pushed. The subscription stays."""
         self._live = self._at_end = False
         self._waited = 0.0
 
-    def _handle_end(self, error: TrioExtremeError, correlation: bytes) -> None:
-        """The server has ended the subscription, or has sent a frame that is no event."""
-        if isinstance(error, SubscriptionDropped) and error.reason is DropReason.UNSUBSCRIBED:
+    def _handle_end(self, error: TrioExtremeError, session: int) -> None:
+        """The server has ended the subscription, or has sent something that is no event."""
+        if is_unsubscribed(error):
             # It does so when it stops. Continue in the next session, or here after a delay.
             self._interrupted = True
             self._pause = self._backoff.next()
@@ -309,7 +346,7 @@ class CatchUpSubscription(SingleSubscription[E]):
         else:
             self._stop(error)
         if isinstance(error, ProtocolError):
-            self._engine.current.give_up(error, correlation)
+            self._engine.current.give_up(error, session)
 
     # --- a checkpoint beyond the server's end
 
@@ -322,7 +359,12 @@ class CatchUpSubscription(SingleSubscription[E]):
         # A page that was requested in an earlier session says nothing about this one.
         if self._end_checked or not self._pager.is_fresh:
             return  # noqa: ASYNC910 - as above
-        ahead = await self._ask_master(after_election=False) if self._position.may_be_ahead(page) else None
+        if self._position.may_be_ahead(page):
+            await self._check_master_end()
+        self._end_checked = True
+
+    async def _check_master_end(self) -> None:
+        ahead = await self._ask_master(after_election=False)
         if ahead is not None and self._engine.requests.may_elect:
             ahead = await self._ask_master(after_election=True)
         if ahead is not None:
@@ -335,7 +377,6 @@ class CatchUpSubscription(SingleSubscription[E]):
                 error,
             )
             self._queue.append(AheadOfServer(*ahead))
-        self._end_checked = True
 
     async def _ask_master(self, *, after_election: bool) -> tuple[Any, Any] | None:
         """Return our checkpoint and the master's last one, if ours is beyond it."""

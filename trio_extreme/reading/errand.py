@@ -30,19 +30,24 @@ class Errand(Generic[T]):
         """True if a step was started, and `run` has not returned its outcome yet."""
         return self._done is not None
 
+    def start(self, step: Callable[[], Awaitable[T]]) -> None:
+        """Start `step` without waiting for it, unless the connection has ended. None may be pending."""
+        nursery = self._requests.nursery
+        if nursery is not None and self._requests.ended is None:
+            self._scope, self._done = trio.CancelScope(), trio.Event()
+            nursery.start_soon(self._work, step, self._scope, self._done)
+
     async def run(self, step: Callable[[], Awaitable[T]]) -> T | None:
         """Start `step` unless one is pending, and return or raise its outcome. Return None if the step was cancelled.
 
         Cancelling this call does not affect the step. Only one task at a time may wait.
         """
         if self._done is None:
-            nursery = self._requests.nursery
-            if nursery is None or self._requests.ended is not None:
-                # The connection has no tasks any more, and the step raises the reason.
-                return await step()
             await trio.lowlevel.checkpoint_if_cancelled()
-            self._scope, self._done = trio.CancelScope(), trio.Event()
-            nursery.start_soon(self._work, step, self._scope, self._done)
+            self.start(step)
+        if self._done is None:
+            # The connection has no tasks any more, and the step raises the reason.
+            return await step()
         await self._done.wait()
         value, error = self._value, self._error
         self._scope = self._done = self._value = self._error = None

@@ -6,6 +6,7 @@ requested from the server that we are connected to by then.
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Sequence
 from contextlib import suppress
 from math import inf
@@ -13,21 +14,18 @@ from typing import Any
 
 import trio
 
-from trio_extreme.errors import InvalidArgument, ProtocolError, Unsupported
-from trio_extreme.model.events import LogEvent
-from trio_extreme.model.notices import Checkpoint
-from trio_extreme.model.values import MAX_READ, Position
+from trio_extreme.engine.mailbox import Mark
+from trio_extreme.errors import InvalidArgument, Unsupported
+from trio_extreme.model.events import LogEvent, Positioned
+from trio_extreme.model.notices import CaughtUp, Checkpoint
+from trio_extreme.model.values import Position
 from trio_extreme.operations.catch_up import FilteredCatchUpPosition
-from trio_extreme.operations.filtering import CHECKPOINT_INTERVAL, SubscribeFiltered, read_checkpoint
+from trio_extreme.operations.filtering import CHECKPOINT_INTERVAL, SubscribeFiltered
 from trio_extreme.operations.reading import LogPage
 from trio_extreme.operations.subscribing import Subscribe
 from trio_extreme.reading.catch_up import CatchUpSubscription
 from trio_extreme.reading.paging import LogPager
 from trio_extreme.reading.readers import LogReader
-from trio_extreme.wire.commands import Command
-from trio_extreme.wire.framing import FrameBatch
-
-_CHECKPOINT = int(Command.CHECKPOINT_REACHED)
 
 
 class FilteredPager(LogPager):
@@ -43,16 +41,19 @@ class FilteredPager(LogPager):
     def _sends_filter(self) -> bool:
         return bool(self._support.known)
 
-    async def _fetch(self, start: int | Position, deadline: float, limit: int) -> Any:  # noqa: ARG002 - see the class
+    def _examines(self, limit: int) -> int:  # noqa: ARG002 - see the class
+        return self._sizer.count
+
+    async def _fetch(self, start: int | Position, deadline: float, limit: int) -> Any:
         if self._ahead is None and self._support.known is None:
             await self._support.detect(self._credentials, deadline)
-        return await super()._fetch(start, deadline, MAX_READ)
+        return await super()._fetch(start, deadline, limit)
 
-    async def fetch_ahead(self, start: int | Position, limit: int = MAX_READ) -> None:  # noqa: ARG002 - see the class
+    async def fetch_ahead(self, start: int | Position, limit: int = sys.maxsize) -> None:
         """Request the next page if it is known who filters. An error of the filter is left to `fetch`."""
         if self._support.known is not None:
             with suppress(InvalidArgument):
-                await super().fetch_ahead(start)
+                await super().fetch_ahead(start, limit)
                 return
         await trio.lowlevel.cancel_shielded_checkpoint()
 
@@ -73,15 +74,40 @@ class FilteredSubscription(CatchUpSubscription[LogEvent]):
     _log_pager = FilteredPager
     # Set if a checkpoint of the server has to wait until pages have been read up to it.
     _checkpoint_due = False
+    # True while matches come faster than they are consumed, so that pages suit better than a subscription.
+    _is_dense = False
 
     @property
     def _filtered(self) -> FilteredCatchUpPosition:
         assert isinstance(self._position, FilteredCatchUpPosition)
         return self._position
 
+    @property
+    def _server_searches(self) -> bool:
+        return self._engine.filter_support.searches
+
+    async def _read(self) -> None:
+        """Read a page, or leave the stored events to a subscription: over gRPC, only that reports its progress."""
+        support = self._engine.filter_support
+        if support.known is None:
+            await support.detect(self._credentials, inf)
+        if self._is_dense or not support.searches:
+            await super()._read()
+            return
+        self._report_reconnect()
+        if not self._end_checked and self._filtered.after.commit:
+            await self._check_master_end()
+        self._reset()
+        self._end_checked = self._at_end = True
+
     def _accept(self, page: Any) -> None:
         super()._accept(page)
+        self._is_dense = self._is_dense and bool(page.events) and not page.is_end
         self._report_checkpoint(CHECKPOINT_INTERVAL)
+
+    def _fall_behind(self) -> None:
+        self._is_dense = True
+        super()._fall_behind()
 
     def _report_checkpoint(self, least: int) -> None:
         """Report how far we have searched, if that is at least this many events after the last report."""
@@ -103,28 +129,39 @@ class FilteredSubscription(CatchUpSubscription[LogEvent]):
         except Unsupported:
             support.mark_unsupported()
 
-    def _go_live(self) -> None:
-        assert self._mailbox is not None
-        if not self._mailbox.ended and (self._checkpoint_due or not self._caught_up_reported):
+    def _report_caught_up(self) -> None:
+        if not self._server_searches:
+            self._report_end()
+
+    def _report_end(self) -> None:
+        if self._checkpoint_due or not self._caught_up_reported:
             self._checkpoint_due = False
             self._report_checkpoint(0)
-        super()._go_live()
+        super()._report_caught_up()
 
-    def _accept_pushed(self, batches: Sequence[FrameBatch]) -> None:
-        events = [batch for batch in batches if batch[0] != _CHECKPOINT]
-        if events:
-            super()._accept_pushed(events)
-            self._report_checkpoint(CHECKPOINT_INTERVAL)
-        if not self._live or len(events) == len(batches):
-            return
-        # The server reports how far it has searched. The last report includes the earlier ones.
-        _, _, correlation, checkpoints = [batch for batch in batches if batch[0] == _CHECKPOINT][-1]
-        try:
-            position = read_checkpoint(checkpoints[-1])
-        except ProtocolError as error:
-            self._handle_end(error, correlation)
-            return
-        if self._filtered.skip_to(position):
-            self._checkpoint_due = True
-            self._fill_gap()
-        self._report_checkpoint(0)
+    def _accept_items(self, items: Sequence[list[bytes] | Mark], session: int) -> None:
+        """Take only the server's last checkpoint, after the events: it includes the earlier ones."""
+        kept: list[list[bytes] | Mark] = []
+        last: list[Position] = []
+        for item in items:
+            if isinstance(item, Position):
+                last = [item]
+            elif isinstance(item, list):
+                kept.append(item)
+            else:
+                kept += [*last, item]
+                last = []
+        super()._accept_items([*kept, *last], session)
+
+    def _accept_pushed(self, messages: Sequence[Positioned]) -> None:
+        super()._accept_pushed(messages)
+        self._report_checkpoint(CHECKPOINT_INTERVAL)
+
+    def _accept_mark(self, mark: Mark) -> None:
+        if isinstance(mark, CaughtUp):
+            self._report_end()
+        elif isinstance(mark, Position):
+            if self._filtered.skip_to(mark):
+                self._checkpoint_due = True
+                self._fill_gap()
+            self._report_checkpoint(0)

@@ -2,22 +2,18 @@
 
 from __future__ import annotations
 
-from itertools import groupby
 from typing import TypeVar
 
 from trio_extreme.engine.engine import Engine
-from trio_extreme.engine.mailbox import Mailbox
+from trio_extreme.engine.mailbox import Mailbox, Opened
 from trio_extreme.errors import DropReason, ProtocolError, StreamDeleted, SubscriptionDropped, TrioExtremeError
 from trio_extreme.model.events import Events, PushedEvent
 from trio_extreme.model.notices import Reconnected, StreamMissing, SubscriptionStatistics
 from trio_extreme.model.values import Credentials
 from trio_extreme.operations.subscribing import Subscribe
 from trio_extreme.reading.subscription import SingleSubscription
-from trio_extreme.wire.commands import Command
 
 E = TypeVar("E", bound=PushedEvent)
-
-_CONFIRMATION = Command.SUBSCRIPTION_CONFIRMATION
 
 
 class LiveSubscription(SingleSubscription[E]):
@@ -37,6 +33,8 @@ class LiveSubscription(SingleSubscription[E]):
         settings = engine.settings
         self._mailbox = Mailbox(settings.live_buffer_events, settings.live_buffer_bytes, self._overflow)
         self._missing = False
+        # The session of the events that come next, if that is not the first one.
+        self._session = 0
 
     @property
     def missing(self) -> bool:
@@ -69,22 +67,23 @@ class LiveSubscription(SingleSubscription[E]):
 
     async def _advance(self) -> None:
         try:
-            batches = await self._mailbox.take()
+            items = await self._mailbox.take()
         except TrioExtremeError as error:
             self._error = error
             return  # noqa: ASYNC910 - `take` has waited
-        for is_confirmation, group in groupby(batches, lambda batch: batch[0] == _CONFIRMATION):
-            if is_confirmation:
+        for item in items:
+            ending = item if isinstance(item, TrioExtremeError) else None
+            if isinstance(item, list):
+                messages, ending = self._decode(self._operation, item)
+                if messages:
+                    self._queue.append(Events(self._event_class, messages))
+            elif isinstance(item, Opened):
+                self._session = item.session
                 self._queue.append(Reconnected(gap_possible=True))
-                continue
-            frames = list(group)
-            messages, ending = self._operation.read_pushed(frames)
-            if messages:
-                self._queue.append(Events(self._event_class, messages))
             if ending is not None:
                 # The events before it are handed out first. Nothing after it counts.
                 self._error = ending
                 self._stop(ending)
                 if isinstance(ending, ProtocolError):
-                    self._engine.current.give_up(ending, frames[0][2])
+                    self._engine.current.give_up(ending, self._session or self._mailbox.session)
                 break

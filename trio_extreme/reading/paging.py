@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, TypeAlias
@@ -14,11 +15,10 @@ from trio_extreme.engine.filter_support import FilterSupport
 from trio_extreme.engine.pending import PendingRequest
 from trio_extreme.engine.requests import RequestManager
 from trio_extreme.errors import ConnectionLost, FrameTooLarge, StreamNotFound, Unsupported
-from trio_extreme.model.values import MAX_READ, Credentials, Position
-from trio_extreme.operations.base import Operation
-from trio_extreme.operations.reading import PAGE_BYTES, PageSizer
+from trio_extreme.model.values import Credentials, Position
+from trio_extreme.operations.reading import PAGE_BYTES, Cursor, PageSizer, ReadPage
 
-MakeRequest: TypeAlias = Callable[..., Operation[Any]]
+MakeRequest: TypeAlias = Callable[..., ReadPage[Any]]
 """Makes the request for a page from its start and its size. In `$all` it also takes `by_server`: who filters."""
 
 MAX_READER_LOSSES, MAX_SUBSCRIPTION_LOSSES = 2, 10
@@ -29,8 +29,8 @@ raises an error. A subscription gets more attempts, because it is meant to survi
 class Pager:
     """Fetches pages, and retries with smaller ones.
 
-    It can request the next page early. It needs no closing: that request is dropped when it is collected. So it must
-    not be part of a reference cycle: `request` must not refer to the pager's owner.
+    It can request the next page early. It needs no closing: that request and its cursor are dropped when it is
+    collected. So it must not be part of a reference cycle: `request` must not refer to the pager's owner.
 
     If a page is too large to receive, is overdue, or its session dies, a quarter of its events are requested next: a
     server may fail each time it has to send the large page. `max_losses` sessions in a row may die over a single event.
@@ -43,18 +43,21 @@ class Pager:
         self._requests = requests
         self._request = request
         self._credentials = credentials
-        self._sizer = PageSizer(page_size, min(PAGE_BYTES, requests.settings.max_frame_size // 2))
+        page_bytes = min(PAGE_BYTES, requests.settings.max_frame_size // 2)
+        self._sizer = PageSizer(page_size, page_bytes)
+        self.cursor = Cursor(page_size, page_bytes)
+        self._trio: trio.lowlevel.TrioToken | None = None
         self._ahead: PendingRequest[Any] | None = None
         self._requested = 0
         self._session = 0
 
     def __del__(self) -> None:
-        if self._ahead is not None:
+        if self._trio is not None and (self._ahead is not None or self.cursor.read is not None):
             # This can run at any moment, and in any thread.
             with suppress(trio.RunFinishedError):
-                self._trio.run_sync_soon(self._requests.abandon, self._ahead)
+                self._trio.run_sync_soon(_release, self._requests, self._ahead, self.cursor)
 
-    async def fetch(self, start: int | Position, deadline: float, limit: int = MAX_READ) -> Any:
+    async def fetch(self, start: int | Position, deadline: float, limit: int = sys.maxsize) -> Any:
         """Return the next page: the one that `fetch_ahead` requested, or a new one. Raises what a read raises."""
         losses = 0
         while True:
@@ -84,26 +87,34 @@ class Pager:
         """Adjust the size of the next page to this one."""
         self._sizer.learn(len(page.events), page.size)
 
-    def _operation(self, start: int | Position, count: int) -> Operation[Any]:
+    def _operation(self, start: int | Position, count: int) -> ReadPage[Any]:
         return self._request(start, count)
+
+    def _examines(self, limit: int) -> int:
+        """Return how many events the next page examines if the reader wants this many more."""
+        return min(limit, self._sizer.count)
+
+    def _next_operation(self, start: int | Position, limit: int) -> ReadPage[Any]:
+        self._trio = self._trio or trio.lowlevel.current_trio_token()
+        self._requested = self._examines(limit)
+        operation = self._operation(start, self._requested)
+        operation.cursor, self.cursor.left = self.cursor, limit
+        return operation
 
     async def _fetch(self, start: int | Position, deadline: float, limit: int) -> Any:
         ahead, self._ahead = self._ahead, None
         if ahead is not None:
             return await self._requests.finish(ahead, deadline)
-        self._requested = min(limit, self._sizer.count)
-        operation = self._operation(start, self._requested)
+        operation = self._next_operation(start, limit)
         try:
             return await self._requests.call(operation, self._credentials, deadline=deadline, is_page=True)
         finally:
             self._session = self._requests.sessions
 
-    async def fetch_ahead(self, start: int | Position, limit: int = MAX_READ) -> None:
+    async def fetch_ahead(self, start: int | Position, limit: int = sys.maxsize) -> None:
         """Request the next page, so that it arrives while the current one is processed."""
-        self._requested = min(limit, self._sizer.count)
         self._session = self._requests.sessions
-        self._trio = trio.lowlevel.current_trio_token()
-        self._ahead = self._requests.begin(self._operation(start, self._requested), self._credentials)
+        self._ahead = self._requests.begin(self._next_operation(start, limit), self._credentials)
         # Let the writer send it: a loop whose body never waits would keep it from running. Twice, because trio runs the
         # tasks of a turn in random order. Shielded, because cancelling here would lose the current page.
         await cancel_shielded_checkpoint()
@@ -115,10 +126,15 @@ class Pager:
         return self._session == self._requests.sessions
 
     def drop(self) -> None:
-        """Forget the page that was requested ahead."""
-        if self._ahead is not None:
-            self._requests.abandon(self._ahead)
-            self._ahead = None
+        """Forget the page that was requested ahead, and what the server has sent beyond it."""
+        _release(self._requests, self._ahead, self.cursor)
+        self._ahead = None
+
+
+def _release(requests: RequestManager, ahead: PendingRequest[Any] | None, cursor: Cursor) -> None:
+    if ahead is not None:
+        requests.abandon(ahead)
+    cursor.close()
 
 
 class LogPager(Pager):
@@ -144,7 +160,7 @@ class LogPager(Pager):
     def _sends_filter(self) -> bool:
         return bool(self._support.skips_events)
 
-    def _operation(self, start: int | Position, count: int) -> Operation[Any]:
+    def _operation(self, start: int | Position, count: int) -> ReadPage[Any]:
         self._sent_filter = self._sends_filter()
         return self._request(start, count, by_server=self._sent_filter)
 

@@ -70,9 +70,8 @@ class PersistentSubscription(Subscription[PersistentEvent]):
             stream,
             2 * in_flight,
             engine.settings.buffer_bytes,
-            engine.requests.encode(credentials),
+            engine.transport,
             on_overflow=self._leave_group,
-            error_for=Connect(stream, group, in_flight).error_for,
         )
         # True while a task waits for a new connection to the group.
         self._reconnecting = False
@@ -387,7 +386,7 @@ class PersistentSubscription(Subscription[PersistentEvent]):
             session = self._engine.current.alive
             # The buffer is told first that a session has ended, so it has no connection then.
             assert session is not None
-            session.outbox.put_joined(connection.frames)
+            session.acknowledge(connection.opened.correlation, connection.take_unsent)
         connection.unsent.add(ids, nak)
 
     async def _slow_down(self) -> None:  # noqa: ASYNC910 - only after a while

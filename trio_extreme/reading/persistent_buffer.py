@@ -12,22 +12,21 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from operator import length_hint
 from typing import Any
 from uuid import UUID
 
 import trio
 
+from trio_extreme.engine.codec import Codec
+from trio_extreme.engine.mailbox import Mark, Opened
 from trio_extreme.errors import ProtocolError, StreamDeleted, TrioExtremeError
 from trio_extreme.model.events import PersistentEvent
 from trio_extreme.model.notices import Notice, Reconnected
-from trio_extreme.operations.persistent import GroupEvents, UnsentAcks, parse_group_events
+from trio_extreme.operations.persistent import GroupEvents, Settlement, UnsentAcks
 from trio_extreme.operations.subscribing import TOMBSTONE_NUMBERS, is_tombstone
-from trio_extreme.wire import schema
-from trio_extreme.wire.commands import PARSE_ERRORS, Command
-from trio_extreme.wire.framing import FrameBatch, encode_frame
 
-_PUSHED = int(Command.PERSISTENT_SUBSCRIPTION_STREAM_EVENT_APPEARED)
 _NOTHING = GroupEvents(None, (), (), (), (), ())
 _LEAST_TOMBSTONE = min(TOMBSTONE_NUMBERS)
 
@@ -35,29 +34,24 @@ _LEAST_TOMBSTONE = min(TOMBSTONE_NUMBERS)
 class GroupConnection:
     """One confirmed connection to a group: the events that came through it, and the acks and naks to send."""
 
-    def __init__(
-        self, subscription: object, correlation: bytes, subscription_id: str, credentials: bytes, max_events: int
-    ) -> None:
+    def __init__(self, subscription: object, opened: Opened, max_events: int) -> None:
         #: The same object for all connections of one subscription.
         self.subscription = subscription
-        # Acks are sent with the correlation id and the credentials of the request that was confirmed.
-        self._correlation = correlation
-        self._credentials = credentials
+        self.opened = opened
         self._max_events = max_events
         #: The events that were decoded, and neither acked nor nacked since. Each delivery of an event has a bytes
         #: object of its own for its id; the values are those of the latest deliveries.
         self.held: dict[bytes, bytes] = {}
         #: The deliveries that were nacked, in the same form.
         self.nacked: dict[bytes, bytes] = {}
-        self.unsent = UnsentAcks(subscription_id)
+        self.unsent = UnsentAcks()
         #: Tasks that wait until the unsent acks are sent.
         self.sent = trio.lowlevel.ParkingLot()
 
-    def frames(self) -> list[bytes]:
-        """Return the frames of all acks and naks that are unsent, and forget these."""
-        messages = self.unsent.take()
+    def take_unsent(self) -> list[Settlement]:
+        """Return all acks and naks that are unsent, and forget them."""
         self.sent.unpark_all()
-        return [encode_frame(command, self._correlation, payload, self._credentials) for command, payload in messages]
+        return self.unsent.take()
 
     def remember(self, deliveries: dict[bytes, bytes], ids: Sequence[bytes]) -> None:
         """Add to `held` or `nacked`, and forget the oldest above the limit: the server has stopped waiting for them."""
@@ -69,8 +63,7 @@ class GroupConnection:
 class PersistentBuffer:
     """The events of a group that no task has taken yet.
 
-    The session's reader puts frames in, and never waits. A task that takes events decodes them, many at a time.
-    `error_for` returns the error for a frame that is no event, which ends the subscription after the events before it.
+    The session's reader puts encoded events in, and never waits. A task that takes events decodes them, many at a time.
     """
 
     def __init__(
@@ -78,17 +71,15 @@ class PersistentBuffer:
         stream: str,
         max_events: int,
         max_bytes: int,
-        credentials: bytes,
+        codec: Codec,
         *,
         on_overflow: Callable[[], None],
-        error_for: Callable[[int, bytes], TrioExtremeError],
     ) -> None:
         self._stream = stream
         self.max_events = max_events
         self._max_bytes = max_bytes
-        self._credentials = credentials
+        self._codec = codec
         self._on_overflow = on_overflow
-        self._error_for = error_for
         #: The tasks that wait for events, or for any other change.
         self.waiting = trio.lowlevel.ParkingLot()
         #: Recognises the events of this subscription. Events can outlive it, and must not keep more than this alive.
@@ -119,6 +110,12 @@ class PersistentBuffer:
         return self.paused or self.error is not None
 
     @property
+    def is_settled(self) -> bool:
+        """True if every event that has arrived was acked or nacked, and that was sent."""
+        connection = self.connection
+        return connection is None or not (self._bodies or connection.held or connection.unsent.count)
+
+    @property
     def events(self) -> int:
         """The number of buffered events."""
         return len(self._bodies) + length_hint(self._remaining)
@@ -144,39 +141,35 @@ class PersistentBuffer:
 
     # --- called by the session's reader
 
-    def opened(self, batch: FrameBatch, *, again: bool) -> None:
+    def opened(self, opened: Opened, *, again: bool) -> None:
         """Start with a new connection, which the group has confirmed."""
-        try:
-            confirmed = schema.PersistentSubscriptionConfirmation.FromString(batch[3][0])
-        except PARSE_ERRORS:
-            # The task that waits for the confirmation finds the same error, and ends the session.
-            return
-        self.connection = GroupConnection(
-            self.identity, batch[2], confirmed.subscription_id, self._credentials, self.max_events
-        )
+        self.connection = GroupConnection(self.identity, opened, self.max_events)
         if again and not self.notices:
             self.notices.append(Reconnected(gap_possible=False))
         self.waiting.unpark_all()
 
-    def put(self, batch: FrameBatch) -> None:
-        """Buffer pushed frames. Everything after a frame that is no event is dropped."""
+    def put(self, bodies: list[bytes]) -> None:
+        """Buffer pushed events. Those after an error are dropped."""
         if self.paused or self.error is not None or self._ending is not None:
             return
-        command, _, _, bodies = batch
         self.waiting.unpark(count=len(bodies))
-        if command != _PUSHED:
-            self._ending = self._error_for(command, bodies[0])
-            return
         self._bodies += bodies
         self._size += sum(map(len, bodies))
         if self._is_full():
             # The group may have delivered the same events again and again. The latest copy of each is enough.
-            events = parse_group_events(self.connection, self._bodies)
-            if events is not None:
+            with suppress(ProtocolError):
+                events = GroupEvents(self.connection, *self._codec.decode_group_events(self._bodies))
                 self._bodies = [self._bodies[index] for index in events.latest_deliveries()]
                 self._size = sum(map(len, self._bodies))
             if self._is_full():
                 self._on_overflow()
+
+    def mark(self, mark: Mark) -> None:
+        """End the subscription with this error, after the events before it."""
+        assert isinstance(mark, TrioExtremeError)
+        if not self.ended and self._ending is None:
+            self._ending = mark
+            self.waiting.unpark()
 
     def _is_full(self) -> bool:
         # A single event is accepted at any size. Otherwise it could never be delivered.
@@ -231,9 +224,10 @@ class PersistentBuffer:
         del self._bodies[:limit]
         sizes = list(map(len, bodies))
         self._size -= sum(sizes)
-        events = parse_group_events(connection, bodies)
-        if events is None:
-            self._drop_frames(ProtocolError("a pushed frame is no PersistentSubscriptionStreamEventAppeared"))
+        try:
+            events = GroupEvents(connection, *self._codec.decode_group_events(bodies))
+        except ProtocolError as error:
+            self._drop_frames(error)
             return
         if max(events.numbers) >= _LEAST_TOMBSTONE:
             for index, event in enumerate(events):

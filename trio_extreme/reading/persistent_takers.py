@@ -108,7 +108,7 @@ class Surroundings:
         #: The task has this as its `_cancel_status` whenever it is in exactly these scopes.
         self.status: Any = self.task._cancel_status  # noqa: SLF001 - see the class
         self._scopes: list[trio.CancelScope] = []
-        status = self.status
+        status: Any = self.status
         while status is not None:
             self._scopes.append(status._scope)  # noqa: SLF001 - see the class
             status = status.parent

@@ -184,6 +184,8 @@ class Reader(ListIterator[E]):
                 events = events[: self._left]
                 self._done = True
             self._left -= len(events)
+            if self._done:
+                self._pager.drop()
             if self._reads_ahead and not self._done:
                 await self._pager.fetch_ahead(self._next, self._left)
             # Many loops look at a few events only. After a whole page, the loop will probably continue.

@@ -15,7 +15,7 @@ from trio_extreme.engine.engine import Engine
 from trio_extreme.engine.failures import copy_error
 from trio_extreme.engine.mailbox import Inbox
 from trio_extreme.errors import ConnectFailed, ConnectionClosed, DropReason, SubscriptionDropped, TrioExtremeError
-from trio_extreme.model.events import Event
+from trio_extreme.model.events import Event, Positioned
 from trio_extreme.model.notices import CaughtUp, FellBehind, Notice, Reconnected, SubscriptionStatistics
 from trio_extreme.model.values import Credentials
 from trio_extreme.operations.subscribing import Confirmation, Subscribe
@@ -218,6 +218,14 @@ class SingleSubscription(ListIterator[E], Subscription[E]):
                 raise copy_error(self._error)
             await self._advance()
         raise StopAsyncIteration
+
+    def _decode(
+        self, operation: Subscribe, bodies: Sequence[bytes]
+    ) -> tuple[Sequence[Positioned], TrioExtremeError | None]:
+        """Return pushed events, and the error that ends the subscription after them, if there is one."""
+        messages, error = self._engine.transport.decode_events(bodies)
+        messages, deleted = operation.cut_at_tombstone(messages)
+        return messages, deleted or error
 
     def _log_notice(self, notice: Notice) -> None:
         if isinstance(notice, CaughtUp):

@@ -6,6 +6,7 @@ from datetime import UTC, datetime, timedelta
 from typing import overload
 from uuid import UUID
 
+from trio_extreme.engine.mailbox import Opened
 from trio_extreme.errors import InvalidArgument
 from trio_extreme.model.events import LINK_TYPE, YEAR_1, YEAR_1970, Event, LogEvent, NewEvent, PersistentEvent
 from trio_extreme.model.values import Position
@@ -90,7 +91,7 @@ def recorded(
         offsets = {"commit_position": position.commit, "prepare_position": position.prepare}
         return LogEvent(ResolvedEvent(event=event, link=through, **offsets))
     if retry_count is not None:
-        connection, acked = GroupConnection(object(), b"", "", b"", 0), event if through is None else through
+        connection, acked = GroupConnection(object(), Opened(0, None), 0), event if through is None else through
         return PersistentEvent(connection, acked.event_id, acked.event_number, event, through, retry_count)
     return Event(ResolvedIndexedEvent(event=event, link=through))
 

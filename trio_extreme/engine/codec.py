@@ -1,0 +1,70 @@
+"""The half of a transport that needs no connection: how requests are encoded, and what answers mean."""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any, NamedTuple, TypeAlias, TypeVar
+
+from trio_extreme.errors import ProtocolError
+from trio_extreme.model.events import Positioned
+from trio_extreme.model.values import Credentials
+from trio_extreme.operations.base import Operation
+from trio_extreme.operations.persistent import GroupColumns
+
+T = TypeVar("T")
+V = TypeVar("V")
+
+Encoder: TypeAlias = Callable[[Any], tuple[int, bytes]]
+"""Returns the transport's code for the kind of a request, and its bytes. Raises if the protocol cannot express it."""
+
+Answer: TypeAlias = tuple[Any, Any]
+"""What a session delivers. Only its codec looks inside."""
+
+
+class EncodedCredentials(NamedTuple):
+    """Credentials as a transport sends them. `login` is empty for a token, and both are for nobody."""
+
+    login: str
+    data: bytes
+
+    def __repr__(self) -> str:
+        return f"<credentials of {self.login!r}>"
+
+
+ANONYMOUS = EncodedCredentials("", b"")
+
+
+class ByOperation(dict[type, V]):
+    """A table by the class of an operation. A class without an entry has that of its nearest base class."""
+
+    def __missing__(self, kind: type) -> V:
+        self[kind] = next(self[base] for base in kind.__mro__[1:] if base in self)
+        return self[kind]
+
+
+class Codec(ABC):
+    """Encodes and decodes. Callers do both in their own tasks, so that the reader only waits for the network."""
+
+    encoders: Mapping[type, Encoder]
+    #: Bytes that a request has besides its credentials and its payload.
+    overhead = 0
+
+    @abstractmethod
+    def encode_credentials(self, credentials: Credentials) -> bytes:
+        """Return the bytes that go with each request of this user."""
+
+    @abstractmethod
+    def decide(self, operation: Operation[T], command: int, answer: Answer) -> T:
+        """Return the value of an answer to the request that was encoded with this `command`.
+
+        Raises a `ServerError` for a refusal, `RetryLater`, or `ProtocolError` for garbage.
+        """
+
+    @abstractmethod
+    def decode_events(self, bodies: Sequence[bytes]) -> tuple[Sequence[Positioned], ProtocolError | None]:
+        """Return pushed events up to the first that cannot be decoded, and the error if there is one."""
+
+    @abstractmethod
+    def decode_group_events(self, bodies: Sequence[bytes]) -> GroupColumns:
+        """Return the events that a group has pushed. Raises `ProtocolError`."""

@@ -1,0 +1,116 @@
+"""The session that is in use at the moment, and the way from it to the master."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from typing import Any, TypeVarTuple
+
+import trio
+
+from trio_extreme.engine.nodes import NodeSelector
+from trio_extreme.engine.pending import PendingRequest
+from trio_extreme.engine.session import Session
+from trio_extreme.engine.transport import Transport
+from trio_extreme.errors import NotMaster, ProtocolError
+from trio_extreme.operations.base import Operation
+
+Ts = TypeVarTuple("Ts")
+
+
+class CurrentSession:
+    """The session that is in use, if there is one. Requests, subscriptions and searches go through it.
+
+    Tasks that are started here end with their session.
+    """
+
+    def __init__(self, nodes: NodeSelector, transport: Transport) -> None:
+        self._nodes = nodes
+        self.transport = transport
+        self._session: Session | None = None
+        self._nursery: trio.Nursery | None = None
+        #: True from a redirect to another node until the next session begins.
+        self.is_left = False
+        #: True if the node passes writes on, because the master that it names cannot be reached.
+        self.forwards = False
+        #: The number of sessions so far.
+        self.sessions = 0
+
+    def connect(self, session: Session, nursery: trio.Nursery) -> None:
+        """Use this session. Its tasks run in this nursery."""
+        self._session = session
+        self._nursery = nursery
+        self.is_left = self.forwards = False
+        self.sessions += 1
+
+    def disconnect(self) -> None:
+        """Keep nothing of a session that has ended."""
+        self._session = self._nursery = None
+
+    @property
+    def session(self) -> Session | None:
+        """The session for new requests: it has not ended, and is not being left."""
+        return None if self.is_left else self.alive
+
+    @property
+    def alive(self) -> Session | None:
+        """The session, if it has not ended. While it is being left it still gets answers."""
+        session = self._session
+        return session if session is not None and session.cause is None else None
+
+    @property
+    def may_elect(self) -> bool:
+        """True if the server may be electing a leader: it is a cluster, or something has happened to it before."""
+        return self._nodes.is_cluster or self.sessions > 1
+
+    def begin(self, function: Callable[[*Ts], Awaitable[Any]], *args: *Ts) -> None:
+        """Start a task that ends with the session. There must be one."""
+        # The nursery of an ended session may be closed already.
+        assert self.session is not None
+        assert self._nursery is not None
+        self._nursery.start_soon(function, *args)
+
+    def send(self, request: PendingRequest[Any]) -> bool:
+        """Send a request now, and return True. Without a session it keeps waiting, and the next one sends it."""
+        session = self._session
+        # The same as `session`, in fewer steps.
+        if session is None or session.cause is not None or self.is_left:
+            return False
+        if self.forwards and request.operation.require_master is None:
+            request.forward(self.transport)
+        session.submit(request)
+        if request.was_swallowed:
+            session.nudge(request)
+        return True
+
+    def forget(self, request: PendingRequest[Any]) -> None:
+        if self._session is not None:
+            self._session.forget(request)
+
+    def give_up(self, error: ProtocolError, number: int | None = None) -> None:
+        """End the session, because the peer's bytes make no sense.
+
+        If they came in the session with this number, only that one ends: a consumer may look at them so
+        late that the present one has nothing to do with them.
+        """
+        session = self._session
+        if session is not None and number in (None, session.number):
+            session.end(error)
+
+    def follow_master(self, refusal: NotMaster, operation: Operation[Any], number: int | None = None) -> bool:
+        """Find a way to the master after this refusal of a request; return whether to send the request again.
+
+        Nothing is left if the refusal came in an earlier session, by its `number`. Requests that are under way still
+        get their answers for `LAST_ANSWERS` seconds. The others are sent again as after a lost connection.
+        """
+        nodes, session = self._nodes, self.session
+        # With a single address, a caller who insists on the master wants to know whether this node is it.
+        if not nodes.follows or not (nodes.is_cluster or operation.require_master is None):
+            return False
+        if session is None or number not in (None, session.number):
+            return True
+        if nodes.leave_for_master(refusal):
+            self.begin(session.leave)
+            self.is_left = True
+            return True
+        self.forwards = True
+        return operation.can_be_forwarded

@@ -1,0 +1,229 @@
+"""The consumer of a group over gRPC.
+
+Its acks are the body of its call, which proxies limit. So before that is full it takes no more events, waits until
+those it has are acked or nacked, and joins the group again. The group sends the events that it did not take once more,
+without counting a retry, and the user sees each of them once.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from math import inf
+from typing import Any
+
+import trio
+
+from trio_extreme.engine.pending_subscription import PendingSubscription
+from trio_extreme.errors import AccessDenied, GroupNotFound, TooManyConsumers
+from trio_extreme.grpc.calls import CallCut, CallFailed, CallNotProcessed, ChannelLost, prefixed
+from trio_extreme.grpc.channel import Channel
+from trio_extreme.grpc.client_call import ClientCall
+from trio_extreme.grpc.events import name_stream, set_id, split_events
+from trio_extreme.grpc.exchange import MAX_BODY, Exchange
+from trio_extreme.grpc.groups import group_exists
+from trio_extreme.grpc.messages import METHODS
+from trio_extreme.grpc.reading import find_last_number
+from trio_extreme.grpc.refusals import hides_its_cause
+from trio_extreme.grpc.subscribing import MIN_STAY, SHORT_LIFE
+from trio_extreme.operations.checks import NO_GROUP, CheckLeader
+from trio_extreme.operations.persistent import Connect, Settlement
+from trio_extreme.operations.subscribing import Confirmation
+
+METHOD = "PersistentSubscriptions/Read"
+_Request = METHODS[METHOD].request
+
+DRAIN_TIME = 10.0
+"""Seconds to wait for the last acks of a full call. After that, the group delivers their events again."""
+
+DISCONNECT_LAG = 0.5
+"""Seconds in which a server may still count a consumer that has just left."""
+
+PROXY_LAG = 0.05
+"""Seconds for a proxy to pass on the last acks. It answers pings itself."""
+
+_ACK_SIZE = 64
+"""Bytes of an ack that is sent alone, with room to spare."""
+
+
+async def consume(exchange: Exchange, operation: Connect) -> None:
+    """Join the group, pass on its events and send the acks, until the server ends that."""
+    try:
+        await Consumer(exchange, operation).run()
+    except AccessDenied:
+        raise operation.denied() from None
+    except CallFailed as failure:
+        stream, group = operation.stream, operation.group
+        is_full = failure.exception == "maximum-subscribers-reached"
+        is_missing = failure.exception == "persistent-subscription-does-not-exist"
+        if failure.exception == "access-denied":
+            raise operation.denied() from None
+        if hides_its_cause(failure, stream, group):
+            is_full = bool(await group_exists(exchange, stream, group))
+            is_missing = not is_full
+        if is_full or is_missing:
+            raise (TooManyConsumers if is_full else GroupNotFound)(stream, group) from None
+        raise
+
+
+async def check_leader(exchange: Exchange, check: CheckLeader) -> None:
+    call = exchange.call(METHOD, _join_request(Connect(check.stream, NO_GROUP, 1)), end=False)
+    try:
+        await call.receive()
+    except CallFailed as failure:
+        is_missing = failure.exception == "persistent-subscription-does-not-exist"
+        if not (is_missing or hides_its_cause(failure, check.stream)):
+            raise
+
+
+def _join_request(operation: Connect) -> Any:
+    options = {"group_name": operation.group, "buffer_size": operation.in_flight, "uuid_option": {"structured": {}}}
+    return _Request(options=name_stream(operation.stream) | options)
+
+
+class Consumer:
+    """One consumer, over one call after another."""
+
+    def __init__(self, exchange: Exchange, operation: Connect) -> None:
+        assert isinstance(exchange.request, PendingSubscription)
+        self._exchange = exchange
+        self._request = exchange.request
+        self._operation = operation
+        # The acks of all events in flight must still fit, and a nak with a long reason.
+        self._full_at = max(MAX_BODY // 8, MAX_BODY * 7 // 8 - operation.in_flight * _ACK_SIZE)
+        self._call: ClientCall
+        self._subscription_id = b""
+        self._has_acked = False
+        # The time by which a full call is left; infinite while it takes events.
+        self._drain_until = inf
+        self._changed = trio.Event()
+
+    async def run(self) -> None:
+        """Return when the server ends the subscription, or its events must be delivered again."""
+        exchange = self._exchange
+        # A consumer of this connection that is still leaving would get the next events.
+        await exchange.session.wound_up()
+        call = exchange.call(METHOD, _join_request(self._operation), end=False)
+        last_number = await find_last_number(exchange, self._operation.stream)
+        first = await self._join(call)
+        exchange.acknowledge = self._acknowledge
+        self._request.confirm((Confirmation(-1, last_number), None))
+        while await self._serve(first):
+            await exchange.session.wound_up()
+            try:
+                first = await self._join(exchange.call(METHOD, _join_request(self._operation), end=False))
+            except CallFailed:
+                # The engine tries again, and knows which refusals may pass.
+                return
+
+    async def _join(self, call: ClientCall) -> list[bytes]:
+        """Wait for the group's confirmation, and return the first messages."""
+        exchange, attempts = self._exchange, 1
+        patience = trio.current_time() + DISCONNECT_LAG
+        messages: list[bytes] = []
+        while True:
+            try:
+                messages = await call.receive()
+                break
+            except CallNotProcessed:
+                if not exchange.may_call_again(attempts):
+                    raise
+                attempts += 1
+            except CallFailed as failure:
+                if failure.exception != "maximum-subscribers-reached" or trio.current_time() > patience:
+                    raise
+                await trio.sleep(DISCONNECT_LAG / 10)
+            exchange.close(call)
+            call = exchange.call(METHOD, _join_request(self._operation), end=False)
+        if not messages:
+            raise CallCut("the call ended without a confirmation")
+        for item in split_events(messages):
+            if isinstance(item, bytes):
+                confirmation = call.method.response.FromString(item).subscription_confirmation
+                self._subscription_id = confirmation.subscription_id.encode()
+        self._call, self._has_acked, self._drain_until = call, False, inf
+        return messages
+
+    async def _serve(self, first: list[bytes]) -> bool:
+        """Pass events on until the call ends or is left. Return whether to go on with another, unnoticed."""
+        call, began = self._call, trio.current_time()
+        self._exchange.release(call)
+        try:
+            self._push(first)
+            call.on_receive = self._receive
+            self._receive()
+            while not call.is_done and trio.current_time() < self._drain_until:
+                is_due = self._drain_until < inf or (call.is_retiring and trio.current_time() >= began + MIN_STAY)
+                if is_due and self._request.mailbox.is_settled:
+                    return True
+                self._changed = trio.Event()
+                is_early = call.is_retiring and not is_due
+                with trio.move_on_at(began + MIN_STAY if is_early else self._drain_until):
+                    await self._changed.wait()
+            if type(call.error) is CallCut and trio.current_time() >= began + SHORT_LIFE:
+                # A proxy ends a call that is silent for long.
+                return self._request.mailbox.is_settled
+            if call.error is not None:
+                raise call.error
+            return False
+        finally:
+            self._leave(call)
+
+    def _receive(self) -> None:
+        self._push(self._call.take_nowait())
+        if self._call.is_done or self._call.is_retiring:
+            self._changed.set()
+
+    def _push(self, messages: list[bytes]) -> None:
+        self._exchange.session.count(received=len(messages))
+        if self._drain_until == inf and not self._exchange.scope.cancel_called:
+            for item in split_events(messages):
+                if isinstance(item, list):
+                    self._request.push(item)
+
+    def _acknowledge(self, take: Callable[[], list[Settlement]]) -> None:
+        self._has_acked = True
+        self._call.send_later(partial(self._make_acks, take))
+
+    def _make_acks(self, take: Callable[[], list[Settlement]]) -> bytes:
+        messages = [self._encode(settlement) for settlement in take()]
+        self._exchange.session.count(sent=len(messages))
+        data = b"".join(messages)
+        if self._drain_until == inf and self._call.bytes_sent + len(data) >= self._full_at:
+            self._drain_until = trio.current_time() + DRAIN_TIME
+        if self._drain_until < inf or self._call.is_retiring:
+            self._changed.set()
+        return data
+
+    def _encode(self, settlement: Settlement) -> bytes:
+        (ids, nak), message = settlement, _Request()
+        content = message.ack if nak is None else message.nack
+        content.id = self._subscription_id
+        if nak is not None:
+            content.action, content.reason = nak
+        add = content.ids.add
+        for event_id in ids:
+            set_id(add(), event_id)
+        return prefixed(message)
+
+    def _leave(self, call: ClientCall) -> None:
+        call.on_receive = None
+        if call.is_done or not self._has_acked:
+            call.cancel()
+        else:
+            self._exchange.session.wind_up(
+                partial(_leave_after_acks, self._exchange.session.channel, call), is_awaited=True
+            )
+
+
+async def _leave_after_acks(channel: Channel, call: ClientCall) -> None:
+    """Cancel a call once the server has its acks. The end of a call discards those that have not arrived."""
+    try:
+        with suppress(ChannelLost):
+            await channel.flushed()
+            await channel.ping()
+        if call.headers.get("server", "Kestrel") != "Kestrel":
+            await trio.sleep(PROXY_LAG)
+    finally:
+        call.cancel()

@@ -1,0 +1,270 @@
+"""A read of a stream or of the log that continues from page to page.
+
+The first call asks for one page, so a short read is one round trip and brings the stream's last number. Later calls ask
+for more and more. HTTP/2 makes the server wait when it is a window ahead, so a slow reader needs no more memory.
+"""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from bisect import bisect_left
+from collections.abc import Sequence
+from itertools import accumulate
+from typing import Any
+
+from trio_extreme.errors import ProtocolError
+from trio_extreme.grpc.calls import CallCut, CallFailed, CallNotProcessed
+from trio_extreme.grpc.client_call import ClientCall
+from trio_extreme.grpc.events import decode_all, number_of, position_of, split_events, stream_at
+from trio_extreme.grpc.exchange import Carrier, Exchange
+from trio_extreme.grpc.messages import streams
+from trio_extreme.model.events import Positioned
+from trio_extreme.model.filters import Filter
+from trio_extreme.model.values import MAX_NUMBER, Position
+from trio_extreme.operations.reading import LAST, ReadAll, ReadStream
+
+GROWTH = 8
+LONG_READ = 100
+"""After this many events, or two pages, each call asks for `GROWTH` times as many as were read."""
+
+SEARCH_WINDOW = 1000
+"""Events that the server examines at a time for a filter."""
+
+LOG_END = Position(LAST, LAST)
+
+
+class OpenRead(ABC):
+    """The events that have arrived and were not taken, and the call that brings more."""
+
+    def __init__(self, session: Carrier, operation: ReadStream | ReadAll) -> None:
+        self.session = session
+        self._backwards = operation.backwards
+        self._leader = operation.require_master is not False
+        self._options: dict[str, Any] = {
+            "read_direction": int(operation.backwards),
+            "resolve_links": operation.resolve_links,
+            "uuid_option": {"structured": {}},
+            "control_option": {"compatibility": 1},
+        }
+        #: Where the next page begins.
+        self.start: Any = operation.start
+        self.bodies: list[bytes] = []
+        self._size = 0
+        #: True if no event follows those that have arrived.
+        self.is_end = False
+        #: The stream's last number, as the server last reported it; and whether it said that there is no stream.
+        self.last_number: int | None = None
+        self.is_missing = False
+        self._call: ClientCall | None = None
+        self._limit = self._received = self._taken = 0
+        self._is_stale = False
+        # What the call had received when a wait began that has not returned.
+        self._waits_since: int | None = None
+
+    def close(self) -> None:
+        if self._call is not None:
+            self._call.cancel()
+            self._call = None
+
+    @property
+    def is_stalled(self) -> bool:
+        """True if the last wait was given up without a single byte."""
+        return self._call is not None and self._call.bytes_received == self._waits_since
+
+    def distrust_end(self) -> None:
+        """Ask again at the end if the server has reached it already: more may have been written since."""
+        self._is_stale = self._call is not None and self._call.is_done
+        self.is_end = False
+
+    async def fill(self, exchange: Exchange, count: int, max_bytes: int, left: int) -> None:
+        """Wait for `count` events, `max_bytes` or the end. The reader wants `left` in all. Cancelling loses none."""
+        attempts = 1
+        if self._call is not None:
+            self._waits_since = self._call.bytes_received
+        while not self._has_page(count, max_bytes):
+            call = self._call or await self._open(exchange, count, left)
+            try:
+                messages = await call.receive()
+            except (CallFailed, CallCut, CallNotProcessed) as error:
+                self._call = None
+                if self.bodies:
+                    # The next page meets the error again, if it is one of the read.
+                    return
+                is_unprocessed = isinstance(error, CallNotProcessed) and exchange.may_call_again(attempts)
+                # A proxy ends a call that has waited long for its reader.
+                if not is_unprocessed and not (isinstance(error, CallCut) and self._received):
+                    raise
+                attempts += 1
+            else:
+                self._add(messages)
+
+    def take(self, count: int, max_bytes: int) -> tuple[Sequence[Positioned], int]:
+        """Return the events of the next page, and their bytes."""
+        self._waits_since = None
+        sizes = list(accumulate(map(len, self.bodies[:count])))
+        count = min(len(sizes), bisect_left(sizes, max_bytes) + 1)
+        if not count:
+            return (), 0
+        events = decode_all(self.bodies[:count])
+        del self.bodies[:count]
+        self._size -= sizes[count - 1]
+        self._taken += count
+        self.start = self._after(events[-1])
+        return events, sizes[count - 1]
+
+    def _has_page(self, count: int, max_bytes: int) -> bool:
+        if self.is_end or self._size >= max_bytes:
+            return True
+        # If the call ends with this page, its end is worth waiting for: it may save another call.
+        beyond = self._limit - self._received + len(self.bodies) - count
+        return len(self.bodies) >= count and (self._call is None or beyond > 1)
+
+    async def _open(self, exchange: Exchange, count: int, left: int) -> ClientCall:
+        start = self._after(decode_all(self.bodies[-1:])[0]) if self.bodies else self.start
+        wanted = self._taken * GROWTH if self._taken >= min(LONG_READ, 2 * count) else count
+        where, limit = await self._locate(exchange, start, wanted, left - len(self.bodies))
+        message = streams.ReadReq(options=self._options | where | {"count": min(limit, MAX_NUMBER)})
+        self._call = exchange.call("Streams/Read", message, leader=self._leader)
+        exchange.release(self._call)
+        self._limit, self._received, self._is_stale, self._waits_since = limit, 0, False, 0
+        return self._call
+
+    def _add(self, messages: list[bytes]) -> None:
+        if not messages:
+            self._call = None
+            self.is_end = not self._is_stale and (self._received < self._limit or self._has_last_event())
+        self.session.count(received=len(messages))
+        for item in split_events(messages):
+            if isinstance(item, list):
+                self._received += len(item)
+                if self._received > self._limit:
+                    raise ProtocolError(f"the peer sent more than the {self._limit:,} events that were requested")
+                bodies = self._without_passed(item)
+                self.bodies += bodies
+                self._size += sum(map(len, bodies))
+                continue
+            response = streams.ReadResp.FromString(item)
+            if response.HasField("last_stream_position"):
+                self.last_number = response.last_stream_position
+            elif response.HasField("stream_not_found"):
+                self.is_missing = True
+                self._is_stale = False
+
+    @abstractmethod
+    async def _locate(self, exchange: Exchange, start: Any, wanted: int, left: int) -> tuple[dict[str, Any], int]:
+        """Return the options of a call that reads from `start`, and its limit."""
+
+    @abstractmethod
+    def _after(self, event: Positioned) -> Any:
+        """Return the start of the page that follows this event."""
+
+    def _has_last_event(self) -> bool:
+        """True if the call has reached its limit and the end at once."""
+        return False
+
+    def _without_passed(self, bodies: list[bytes]) -> list[bytes]:
+        return bodies
+
+
+class StreamRead(OpenRead):
+    """A read of a stream."""
+
+    def __init__(self, session: Carrier, operation: ReadStream) -> None:
+        super().__init__(session, operation)
+        self._stream = operation.stream
+
+    async def _locate(self, exchange: Exchange, start: int, wanted: int, left: int) -> tuple[dict[str, Any], int]:  # noqa: ARG002
+        return {"stream": stream_at(self._stream, start, otherwise="end"), "no_filter": {}}, min(wanted, left)
+
+    def _after(self, event: Positioned) -> int:
+        following = number_of(event) + (-1 if self._backwards else 1)
+        if following < 0:
+            # To a server, -1 would mean the other end.
+            self.is_end = True
+        return following
+
+    def _has_last_event(self) -> bool:
+        following = self._after(decode_all(self.bodies[-1:])[0]) if self.bodies else self.start
+        if self._backwards:
+            return following < 0
+        return self.last_number is not None and following > self.last_number
+
+
+class LogRead(OpenRead):
+    """A read of the log."""
+
+    def __init__(self, session: Carrier, operation: ReadAll) -> None:
+        super().__init__(session, operation)
+        self._options |= encode_filter(operation.filter, SEARCH_WINDOW)
+        # The call begins before its first event, until one on the right side of this position has come.
+        self._boundary: Position | None = None
+        #: The end of the log before a filtered search began, if the reader wants to know how far it has come.
+        self.searched: Position | None = None
+
+    async def _locate(self, exchange: Exchange, start: Position, wanted: int, left: int) -> tuple[dict[str, Any], int]:
+        start = real_position(start)
+        self._boundary = start if start.past else None
+        # One more shows whether the log ends with the page.
+        limit = min(wanted + 1, left)
+        if start.past and self._backwards:
+            following = await read_log_now(exchange, start, backwards=False, leader=self._leader)
+            start = LOG_END if following is None else position_of(following)
+        elif start.past:
+            limit += 1
+        return {"all": encode_position(start)}, limit
+
+    def _after(self, event: Positioned) -> Position:
+        return position_of(event, past=not self._backwards)
+
+    def _without_passed(self, bodies: list[bytes]) -> list[bytes]:
+        while self._boundary is not None and bodies:
+            if (position_of(decode_all(bodies[:1])[0]) < self._boundary) == self._backwards:
+                self._boundary = None
+            else:
+                bodies = bodies[1:]
+        return bodies
+
+
+async def read_log_now(
+    exchange: Exchange, start: Position, *, backwards: bool, leader: bool = False
+) -> Positioned | None:
+    """Return the first event that a read of the log finds from here."""
+    operation = ReadAll(start, 1, backwards=backwards, resolve_links=False, require_master=leader)
+    read = LogRead(exchange.session, operation)
+    try:
+        await read.fill(exchange, 1, MAX_NUMBER, 1)
+        events, _ = read.take(1, MAX_NUMBER)
+    finally:
+        read.close()
+    return events[0] if events else None
+
+
+async def find_end(exchange: Exchange, *, leader: bool = False) -> Position:
+    """Return the position past the last event of the log."""
+    last = await read_log_now(exchange, LOG_END, backwards=True, leader=leader)
+    return Position(0, 0, inclusive=True) if last is None else position_of(last, past=True)
+
+
+def real_position(position: Position) -> Position:
+    """Return the position that servers know for one of release 0.1, which wrote C:100/P:101 for "past C:100/P:100"."""
+    if 0 <= position.commit < position.prepare:
+        return Position(position.commit, position.commit, past=True)
+    return position
+
+
+def encode_position(position: Position) -> dict[str, Any]:
+    if position.commit < 0:
+        return {"end": {}}
+    if not (position.commit or position.prepare or position.past):
+        return {"start": {}}
+    return {"position": {"commit_position": int(position.commit), "prepare_position": int(position.prepare)}}
+
+
+def encode_filter(filter: Filter | None, interval: int) -> dict[str, Any]:
+    """Return the option for a filter. A subscription gets a checkpoint after about `interval` events."""
+    if filter is None:
+        return {"no_filter": {}}
+    by = "stream_identifier" if filter.by == "stream" else "event_type"
+    expression = {"prefix": filter.prefixes} if filter.regex is None else {"regex": filter.regex}
+    window = min(interval, SEARCH_WINDOW)
+    return {"filter": {by: expression, "max": window, "checkpointIntervalMultiplier": interval // window}}

@@ -1,0 +1,140 @@
+"""The calls that are made for one request."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Coroutine
+from typing import Any, NamedTuple, Protocol, TypeVar
+
+import trio
+from google.protobuf.message import Message
+
+from trio_extreme.engine.codec import EncodedCredentials
+from trio_extreme.engine.pending import DONE, PendingRequest
+from trio_extreme.grpc.calls import CallNotProcessed, prefixed
+from trio_extreme.grpc.channel import Channel
+from trio_extreme.grpc.client_call import ClientCall
+from trio_extreme.grpc.messages import METHODS
+from trio_extreme.model.settings import Settings
+from trio_extreme.operations.base import Operation
+from trio_extreme.operations.persistent import Settlement
+
+T = TypeVar("T")
+
+MAX_BODY = 1000 * 1024
+"""Bytes that are sent in one call, unless a single message has more. By default nginx cuts a call after 1 MiB."""
+
+MAX_UNPROCESSED = 5
+"""How often in a row a call that the peer has not looked at is made again at once."""
+
+
+class Features(NamedTuple):
+    """A server's version, such as (23, 10), and its methods, such as "streams/batchappend". Empty if unknown."""
+
+    version: tuple[int, ...] = ()
+    methods: frozenset[str] = frozenset()
+
+
+class Carrier(Protocol):
+    """The session, as the functions for each operation use it."""
+
+    channel: Channel
+    settings: Settings
+    requests: dict[Any, PendingRequest[Any]]
+
+    def call(self, name: str, credentials: EncodedCredentials, *, leader: bool) -> ClientCall:
+        """Return a new call of this method. `leader` requires the leader."""
+        ...
+
+    async def ask(self, operation: Operation[T], credentials: EncodedCredentials) -> T:
+        """Return the value of another request."""
+        ...
+
+    async def features(self, credentials: EncodedCredentials) -> Features:
+        """Return what the server says of itself."""
+        ...
+
+    def finish(self, correlation: int, value: object, error: Exception | None) -> None:
+        """Give the request with this id its outcome."""
+
+    def wind_up(self, work: Callable[[], Coroutine[Any, Any, None]], *, is_awaited: bool) -> None:
+        """Do the last work on a call in a task of the session. `wound_up` waits for it if it `is_awaited`."""
+
+    async def wound_up(self) -> None:
+        """Wait for that work."""
+
+    def count(self, *, sent: int = 0, received: int = 0) -> None:
+        """Add messages to the statistics."""
+
+
+class Exchange:
+    """One attempt of a request, which a function carries out in a task of its own. Its calls end with it."""
+
+    def __init__(self, session: Carrier, request: PendingRequest[Any]) -> None:
+        self.session = session
+        self.request = request
+        self.correlation: int = request.correlation
+        self.credentials = request.credentials
+        self.scope = trio.CancelScope()
+        #: The consumer of a group sends acks and naks with this.
+        self.acknowledge: Callable[[Callable[[], list[Settlement]]], None] | None = None
+        self._calls: set[ClientCall] = set()
+
+    def call(self, name: str, message: Message, *, leader: bool = False, end: bool = True) -> ClientCall:
+        """Begin a call with this message. The request counts as sent when the writer takes it."""
+        call = self.session.call(name, self.credentials, leader=leader)
+        self._calls.add(call)
+
+        def make() -> bytes:
+            if self.request.state is DONE and call in self._calls:
+                self.cancel()
+                return b""
+            self.mark_sent()
+            self.session.count(sent=1)
+            return prefixed(message)
+
+        call.send_later(make, end=end)
+        return call
+
+    def mark_sent(self) -> None:
+        if self.request.correlation == self.correlation:
+            self.request.send(trio.current_time(), self.session.settings.attempt_timeout)
+
+    async def ask(self, name: str, *, leader: bool = False, **fields: Any) -> Any:
+        """Return the answer of a call with one message each way. Raises the call's error, and `DecodeError`."""
+        method = METHODS[name]
+        message, attempts = method.request(**fields), 1
+        while True:
+            call, answer = self.call(name, message, leader=leader), b""
+            try:
+                while messages := await call.receive():
+                    answer = messages[-1]
+            except CallNotProcessed:
+                if not self.may_call_again(attempts):
+                    raise
+                attempts += 1
+            else:
+                self.session.count(received=1)
+                return method.response.FromString(answer)
+            finally:
+                self.close(call)
+
+    def may_call_again(self, attempts: int) -> bool:
+        """True if a call that the peer has not looked at this many times should be made again at once."""
+        return attempts < MAX_UNPROCESSED and self.session.channel.error is None
+
+    def release(self, call: ClientCall) -> None:
+        """Let a call outlive this exchange."""
+        self._calls.discard(call)
+
+    def close(self, call: ClientCall) -> None:
+        self._calls.discard(call)
+        call.cancel()
+
+    def cancel(self) -> None:
+        """End the task and the calls. What the writer has not taken is never sent."""
+        self.scope.cancel()
+        self.close_calls()
+
+    def close_calls(self) -> None:
+        while self._calls:
+            self._calls.pop().cancel()

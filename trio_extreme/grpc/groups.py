@@ -1,0 +1,80 @@
+"""Creating, updating and deleting groups over gRPC."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from trio_extreme.errors import InvalidArgument
+from trio_extreme.grpc.calls import CallFailed, Status
+from trio_extreme.grpc.events import name_stream, stream_at
+from trio_extreme.grpc.exchange import Exchange
+from trio_extreme.grpc.refusals import hides_its_cause, reason_of
+from trio_extreme.model.groups import ConsumerStrategy, PersistentSettings
+from trio_extreme.model.values import END, START
+from trio_extreme.operations.persistent import ChangeGroup, ConfigureGroup, CreateGroup, UpdateGroup
+
+_CONFLICTS = ("persistent-subscription-exists", "persistent-subscription-does-not-exist")
+
+
+def check_update(update: UpdateGroup) -> tuple[int, bytes]:
+    """Refuse a strategy that the message has no value for: the server would switch to DispatchToSingle."""
+    if update.settings.named_consumer_strategy is ConsumerStrategy.PINNED_BY_CORRELATION:
+        raise InvalidArgument(
+            "settings: over gRPC, servers cannot update a group with named_consumer_strategy=PINNED_BY_CORRELATION; "
+            "delete the group and create it again"
+        )
+    return 0, b""
+
+
+async def change_group(exchange: Exchange, change: ChangeGroup) -> bool:
+    options: dict[str, Any] = name_stream(change.stream) | {"group_name": change.group}
+    if isinstance(change, ConfigureGroup):
+        start: Any = change.settings.start_from
+        options["stream"] = stream_at(change.stream, -1 if start is END else 0 if start is START else start, "end")
+        options["settings"] = _encode_settings(change.settings)
+    if isinstance(change, CreateGroup):
+        options["settings"]["consumer_strategy"] = change.settings.named_consumer_strategy.value
+    try:
+        await exchange.ask(f"PersistentSubscriptions/{change.verb.title()}", options=options)
+    except CallFailed as failure:
+        if failure.exception in _CONFLICTS:
+            return change.conflict(reason_of(failure))
+        if failure.exception == "access-denied":
+            raise change.denied() from None
+        is_of_settings = failure.status == Status.UNKNOWN and failure.http_status is None
+        if failure.exception == "persistent-subscription-failed" or is_of_settings:
+            raise change.failed(reason_of(failure)) from None
+        if not hides_its_cause(failure, change.stream, change.group):
+            raise
+    else:
+        return True
+    if await group_exists(exchange, change.stream, change.group) in (None, isinstance(change, CreateGroup)):
+        return change.conflict("")
+    raise change.failed("it cannot give its reason for such a name; probably it does not accept the settings")
+
+
+async def group_exists(exchange: Exchange, stream: str, group: str) -> bool | None:
+    """Return whether there is such a group, for a name that errors cannot have. None if the server does not say."""
+    try:
+        await exchange.ask("PersistentSubscriptions/GetInfo", options=name_stream(stream) | {"group_name": group})
+    except CallFailed as failure:
+        return False if hides_its_cause(failure, stream, group) or failure.exception in _CONFLICTS else None
+    return True
+
+
+def _encode_settings(settings: PersistentSettings) -> dict[str, Any]:
+    strategy = settings.named_consumer_strategy
+    return {
+        "resolve_links": settings.resolve_link_tos,
+        "extra_statistics": settings.record_statistics,
+        "message_timeout_ms": round(settings.message_timeout * 1000),
+        "max_retry_count": settings.max_retry_count,
+        "checkpoint_after_ms": round(settings.checkpoint_after_time * 1000),
+        "min_checkpoint_count": settings.checkpoint_min_count,
+        "max_checkpoint_count": settings.checkpoint_max_count,
+        "max_subscriber_count": settings.subscriber_max_count,
+        "live_buffer_size": settings.live_buffer_size,
+        "read_batch_size": settings.read_batch_size,
+        "history_buffer_size": settings.buffer_size,
+        "named_consumer_strategy": None if strategy is ConsumerStrategy.PINNED_BY_CORRELATION else strategy.value,
+    }

@@ -1,0 +1,57 @@
+"""Requests about the node over gRPC: ping, gossip, what it can do, and scavenging."""
+
+from __future__ import annotations
+
+import re
+from typing import Any
+
+from trio_extreme.grpc.calls import CallFailed
+from trio_extreme.grpc.exchange import Exchange, Features
+from trio_extreme.model.values import ScavengeResult, ScavengeStatus
+from trio_extreme.operations.base import read_endpoint
+from trio_extreme.operations.filtering import CheckFilterSupport, ServerTraits
+from trio_extreme.operations.gossip import Member
+from trio_extreme.operations.node import Ping, Scavenge
+
+SAYS_CAUGHT_UP = (23, 10)
+"""The first version whose subscriptions say when they have sent all stored events."""
+
+_VERSION = re.compile(r"([0-9]{1,4})\.([0-9]{1,4})")
+
+
+async def ping(exchange: Exchange, _: Ping) -> None:
+    """Read the gossip, which everybody may. Servers check the credentials of every call."""
+    await exchange.ask("Gossip/Read")
+
+
+async def check_filter_support(exchange: Exchange, _: CheckFilterSupport) -> ServerTraits:
+    features = await exchange.session.features(exchange.credentials)
+    return ServerTraits(filters=True, skips_events=False, searches=features.version >= SAYS_CAUGHT_UP)
+
+
+async def scavenge(exchange: Exchange, operation: Scavenge) -> ScavengeResult:
+    try:
+        answer = await exchange.ask("Operations/StartScavenge", options={"thread_count": 1})
+    except CallFailed as failure:
+        if failure.exception == "access-denied":
+            raise operation.denied() from None
+        raise
+    status = ScavengeStatus.IN_PROGRESS if answer.scavenge_result == answer.InProgress else ScavengeStatus.STARTED
+    return ScavengeResult(status, scavenge_id=answer.scavenge_id or None)
+
+
+def read_features(answer: Any) -> Features:
+    match = _VERSION.match(answer.event_store_server_version)
+    methods = frozenset(f"{each.service_name.rpartition('.')[2]}/{each.method_name}".lower() for each in answer.methods)
+    return Features(tuple(map(int, match.groups())) if match else (), methods)
+
+
+def read_members(answer: Any) -> list[Member]:
+    """Return the members in a `ClusterInfo`. Each has one port for everything."""
+    members = []
+    for member in answer.members:
+        states = member.DESCRIPTOR.enum_types_by_name["VNodeState"].values_by_number
+        state = states[member.state].name if member.state in states else f"state {member.state}"
+        endpoint = read_endpoint(member.http_end_point.address, member.http_end_point.port)
+        members.append(Member(state, member.is_alive, endpoint, endpoint, endpoint))
+    return members

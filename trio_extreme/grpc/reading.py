@@ -1,0 +1,222 @@
+"""Reads of events and pages over gRPC."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import NoReturn, TypeVar
+
+import trio
+
+from trio_extreme.errors import AccessDenied, EventNotFound, ServerError, StreamDeleted, StreamNotFound
+from trio_extreme.grpc.calls import CallFailed, Status
+from trio_extreme.grpc.cursor import LogRead, OpenRead, StreamRead, find_end, read_log_now
+from trio_extreme.grpc.events import number_of
+from trio_extreme.grpc.exchange import Exchange
+from trio_extreme.grpc.refusals import hides_its_cause, reason_of
+from trio_extreme.grpc.streams import ask_for_last_number
+from trio_extreme.model.events import Event, Events, LogEvent, Positioned
+from trio_extreme.model.filters import Filter
+from trio_extreme.model.metadata import is_metastream
+from trio_extreme.model.values import ALL, MAX_NUMBER, NO_STREAM, Position
+from trio_extreme.operations.base import server_error
+from trio_extreme.operations.metadata import ReadMetadata
+from trio_extreme.operations.reading import (
+    LAST,
+    PAGE_BYTES,
+    LogPage,
+    ProbeStream,
+    ReadAll,
+    ReadOne,
+    ReadStream,
+    SearchStream,
+    StreamPage,
+    read_denied,
+    unreadable_position,
+    unreadable_regex,
+)
+
+T = TypeVar("T")
+R = TypeVar("R", StreamRead, LogRead)
+
+PATIENCE = 1.0
+"""Seconds after which a page is returned as it is. With a filter it may be empty: the server is still searching."""
+
+_BEYOND_THE_END = MAX_NUMBER // 2
+
+
+async def read_one(exchange: Exchange, read: ReadOne[T]) -> T:
+    is_last = read.number == LAST
+    page = ReadStream(
+        read.stream,
+        read.number,
+        1,
+        backwards=is_last,
+        resolve_links=read.resolve_links,
+        require_master=read.require_master,
+    )
+    try:
+        events, _, _ = await _read_events(exchange, page)
+    except (StreamNotFound, StreamDeleted, AccessDenied) as error:
+        return read.value_without(error)
+    if events and (is_last or number_of(events[0]) == read.number):
+        return read.value_of(Event(events[0]))
+    return read.value_without(EventNotFound(read.stream, read.number))
+
+
+async def read_stream_page(exchange: Exchange, operation: ReadStream) -> StreamPage:
+    events, size, read = await _read_events(exchange, operation)
+    if operation.backwards and operation.start == LAST and events and read.last_number is None:
+        read.last_number = number_of(events[0])
+    if read.last_number is None and not read.is_end:
+        # The page is full before its call has ended, and only that says where the stream ends.
+        beyond = ReadStream(
+            operation.stream, _BEYOND_THE_END, 1, backwards=False, resolve_links=False, require_master=False
+        )
+        with suppress(StreamNotFound, StreamDeleted):
+            read.last_number = (await _read_events(exchange, beyond))[2].last_number
+    last = NO_STREAM.value if read.last_number is None else read.last_number
+    if events:
+        last = read.last_number = max(last, number_of(events[0]), number_of(events[-1]))
+    following = read.start if events else LAST if operation.backwards else max(operation.start, last + 1)
+    return StreamPage(Events(Event, events), following, read.is_end and not read.bodies, size, last)
+
+
+async def search_stream(exchange: Exchange, search: SearchStream) -> StreamPage:
+    with suppress(StreamNotFound):
+        return await read_stream_page(exchange, search)
+    hidden = await ask_for_last_number(exchange, search.stream, require_master=search.require_master)
+    if hidden != NO_STREAM:
+        # The stream may also have been created just now.
+        with suppress(StreamNotFound):
+            return await read_stream_page(exchange, search)
+    raise StreamNotFound(search.stream, hidden)
+
+
+async def probe_stream(exchange: Exchange, probe: ProbeStream) -> StreamPage:
+    with suppress(StreamNotFound):
+        return await read_stream_page(exchange, probe)
+    # A soft delete shows in the metadata. Without the right to read that, a warning too many is the smaller harm.
+    with suppress(AccessDenied):
+        if not is_metastream(probe.stream):
+            metadata = await read_one(exchange, ReadMetadata(probe.stream, require_master=probe.require_master))
+            if metadata.truncate_before == MAX_NUMBER:
+                raise StreamNotFound(probe.stream)
+    raise StreamNotFound(probe.stream, NO_STREAM.value)
+
+
+async def find_last_number(exchange: Exchange, stream: str) -> int:
+    """Return the number of a stream's last event, or -1 if it has none. Raises `StreamDeleted` and `AccessDenied`."""
+    last = ReadStream(stream, LAST, 1, backwards=True, resolve_links=False, require_master=False)
+    try:
+        return (await read_stream_page(exchange, last)).last_number
+    except StreamNotFound:
+        return NO_STREAM.value
+
+
+async def _read_events(exchange: Exchange, operation: ReadStream) -> tuple[Sequence[Positioned], int, StreamRead]:
+    read = _resume(exchange, operation, StreamRead) or StreamRead(exchange.session, operation)
+    try:
+        events, size = await _take_page(exchange, operation, read)
+    except CallFailed as failure:
+        if failure.exception == "access-denied":
+            raise read_denied(operation.stream, resolve_links=operation.resolve_links) from None
+        await raise_if_deleted(exchange, operation.stream, failure)
+    if read.is_missing:
+        # Reads do not say whether it had events before a soft delete.
+        raise StreamNotFound(operation.stream)
+    return events, size, read
+
+
+async def raise_if_deleted(exchange: Exchange, stream: str, failure: CallFailed) -> NoReturn:
+    """Raise `StreamDeleted` if that is why a read or a subscription has failed, and else the failure."""
+    if failure.exception == "stream-deleted":
+        raise StreamDeleted(stream) from None
+    if not hides_its_cause(failure, stream):
+        raise failure
+    # This is the only error of a read that names the stream. A user who may write can make sure.
+    if not exchange.session.settings.read_only:
+        with suppress(AccessDenied):
+            await ask_for_last_number(exchange, stream)
+            raise server_error(reason_of(failure))
+    raise StreamDeleted(stream) from None
+
+
+# --- the log
+
+
+async def read_log_page(exchange: Exchange, operation: ReadAll) -> LogPage:
+    start, is_leader = operation.start, bool(operation.require_master)
+    try:
+        if start.commit == LAST and not operation.backwards:
+            end = await find_end(exchange, leader=is_leader)
+            return LogPage(Events(LogEvent, ()), end, is_end=True, size=0, at=end)
+        read = _resume(exchange, operation, LogRead)
+        if read is None:
+            read = LogRead(exchange.session, operation)
+            if operation.filter is not None and operation.cursor is not None and operation.cursor.follows:
+                read.searched = await find_end(exchange, leader=is_leader)
+        events, size = await _take_page(exchange, operation, read, may_be_empty=operation.filter is not None)
+    except CallFailed as failure:
+        if failure.exception == "access-denied":
+            raise read_denied(ALL, resolve_links=operation.resolve_links) from None
+        raise await explain_log_failure(exchange, failure, start, operation.filter) from None
+    is_end = read.is_end and not read.bodies
+    following = max(read.start, read.searched) if is_end and read.searched else read.start
+    return LogPage(Events(LogEvent, events), following, is_end, size, start)
+
+
+async def explain_log_failure(
+    exchange: Exchange, failure: CallFailed, start: Position | None, filter: Filter | None
+) -> ServerError | CallFailed:
+    """Return the error for an invalid position or regular expression, or else the failure."""
+    if failure.http_status is not None or failure.status not in (Status.UNKNOWN, Status.INVALID_ARGUMENT):
+        return failure
+    if start is not None and ("ReadAllResult" in failure.details or "invalid position" in failure.details):
+        return unreadable_position(start, failure.details)
+    if failure.status != Status.UNKNOWN:
+        return failure
+    # Older servers say no more than that their handler has failed.
+    if start is not None:
+        try:
+            await read_log_now(exchange, start, backwards=False)
+        except CallFailed as other:
+            return unreadable_position(start, other.details) if other.status == Status.UNKNOWN else other
+    return failure if filter is None or filter.regex is None else unreadable_regex(filter.regex)
+
+
+# --- pages
+
+
+def _resume(exchange: Exchange, operation: ReadStream | ReadAll, kind: type[R]) -> R | None:
+    """Return the read in the reader's cursor if it continues at this page."""
+    cursor = operation.cursor
+    if cursor is None:
+        return None
+    read = cursor.read
+    if isinstance(read, kind) and read.session is exchange.session and read.start == operation.start:
+        if cursor.follows:
+            read.distrust_end()
+        if not (read.is_stalled or read.is_missing):
+            return read
+    cursor.close()
+    return None
+
+
+async def _take_page(
+    exchange: Exchange, operation: ReadStream | ReadAll, read: OpenRead, *, may_be_empty: bool = False
+) -> tuple[Sequence[Positioned], int]:
+    cursor = operation.cursor
+    if cursor is None:
+        try:
+            await read.fill(exchange, operation.count, PAGE_BYTES, operation.count)
+            return read.take(operation.count, MAX_NUMBER)
+        finally:
+            read.close()
+    cursor.read = read
+    count = min(cursor.page_size, cursor.left)
+    while True:
+        with trio.move_on_after(PATIENCE):
+            await read.fill(exchange, count, cursor.page_bytes, cursor.left)
+        if read.bodies or read.is_end or may_be_empty:
+            return read.take(count, cursor.page_bytes)

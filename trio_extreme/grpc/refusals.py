@@ -1,0 +1,86 @@
+"""What the end of a call means for any request: refused, not carried out for now, or in doubt.
+
+A change is reported as refused only if it surely was. A timeout, a reset and most errors of a proxy leave that open.
+"""
+
+from __future__ import annotations
+
+from http import HTTPStatus
+from typing import Any
+
+from trio_extreme.errors import BadRequest, ConnectionLost, FrameTooLarge, NotReady, TrioExtremeError, Unsupported
+from trio_extreme.grpc.calls import CallCut, CallFailed, CallNotProcessed, MessageTooLarge, Status
+from trio_extreme.operations.base import (
+    Operation,
+    RetryLater,
+    access_denied,
+    not_authenticated,
+    not_master,
+    not_ready,
+    read_endpoint,
+    server_error,
+)
+from trio_extreme.wire.commands import decode_text
+
+CALL_ERRORS = (CallFailed, CallCut, CallNotProcessed)
+
+_REFUSED = (Status.INVALID_ARGUMENT, Status.PERMISSION_DENIED, Status.RESOURCE_EXHAUSTED)
+_REFUSED_BY_HTTP = (400, 403, 404, 405, 413, 415, 431)
+_MAX_PORT_DIGITS = 5
+
+
+def explain(error: CallFailed | CallCut | CallNotProcessed, operation: Operation[Any]) -> RetryLater | TrioExtremeError:
+    """Return what to raise for the end of a call that its operation has no error of its own for."""
+    text = decode_text(str(error).encode())
+    if isinstance(error, MessageTooLarge):
+        msg = f"a message of {error.size:,} bytes arrived; the limit is {error.limit:,} (max_frame_size)"
+        return FrameTooLarge(msg, error.size, error.limit)
+    if isinstance(error, CallNotProcessed):
+        return RetryLater(NotReady(f"the peer does not accept the call: {text}"), executed=False)
+    if isinstance(error, CallCut):
+        return cut_off(text)
+    if refusal := find_refusal(error):
+        return refusal
+    if error.status in (Status.UNAVAILABLE, Status.DEADLINE_EXCEEDED):
+        return RetryLater(NotReady(f"the server did not answer the call: {text}"), executed=True)
+    return server_error(text) if operation.is_harmless else RetryLater(server_error(text), executed=True)
+
+
+def cut_off(reason: str) -> RetryLater:
+    return RetryLater(ConnectionLost(f"the call broke off: {reason}"), executed=True, is_cut=True)
+
+
+def find_refusal(failure: CallFailed) -> RetryLater | TrioExtremeError | None:  # noqa: PLR0911 - one for each kind
+    """Return what to raise if the request was surely not carried out, and else None."""
+    text = reason_of(failure)
+    if failure.status == Status.UNAUTHENTICATED:
+        return not_authenticated()
+    if failure.http_status == HTTPStatus.REQUEST_ENTITY_TOO_LARGE:
+        remedy = "append less at a time, or raise its limit (in nginx, client_max_body_size)"
+        return BadRequest(f"a proxy refuses the request as too large ({text}): {remedy}")
+    if failure.http_status is not None:
+        is_refused = failure.http_status in _REFUSED_BY_HTTP
+        return BadRequest(f"the call was refused, perhaps by a proxy: {text}") if is_refused else None
+    if failure.exception == "not-leader":
+        port = failure.trailers.get("leader-endpoint-port", "")
+        is_number = port.isdecimal() and len(port) <= _MAX_PORT_DIGITS
+        leader = read_endpoint(failure.trailers.get("leader-endpoint-host"), int(port) if is_number else None)
+        return not_master(leader, leader)
+    if text.startswith("Server Is "):
+        return not_ready(is_busy="Busy" in text)
+    if failure.status == Status.UNIMPLEMENTED:
+        return Unsupported("this gRPC method", "21.10")
+    if failure.exception == "access-denied":
+        return access_denied("do this")
+    return BadRequest(text) if failure.exception or failure.status in _REFUSED else None
+
+
+def reason_of(failure: CallFailed) -> str:
+    """Return the peer's text, made safe to print."""
+    return decode_text(failure.details.encode())
+
+
+def hides_its_cause(failure: CallFailed, *names: str) -> bool:
+    """True if a server could not send its error, because one of these names cannot be the value of a trailer."""
+    is_sendable = all(name.isascii() and name.isprintable() for name in names)
+    return failure.http_status == HTTPStatus.INTERNAL_SERVER_ERROR and not is_sendable

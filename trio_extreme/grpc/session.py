@@ -1,0 +1,253 @@
+"""One connection to a gRPC server. Each request has calls of its own, and fails alone.
+
+Appends go to the open call of their user. Any other request is a function in a task of the session, which makes its
+calls and returns the value. The session ends only if the channel does, or the server is silent.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Coroutine, Hashable, Mapping
+from contextlib import suppress
+from math import inf
+from string import punctuation
+from typing import Any, TypeAlias
+from urllib.parse import quote
+
+import trio
+from google.protobuf.message import DecodeError
+
+from trio_extreme.engine.codec import EncodedCredentials
+from trio_extreme.engine.pending import OPEN, SENT, PendingRequest
+from trio_extreme.engine.pending_subscription import PendingSubscription
+from trio_extreme.engine.session import Session, SessionContext
+from trio_extreme.errors import FrameTooLarge, OperationTimedOut, ProtocolError, TrioExtremeError
+from trio_extreme.grpc.appends import MAX_AGE, AppendCalls
+from trio_extreme.grpc.calls import CallFailed, Status
+from trio_extreme.grpc.channel import Channel
+from trio_extreme.grpc.client_call import ClientCall
+from trio_extreme.grpc.exchange import Exchange, Features
+from trio_extreme.grpc.node import read_features
+from trio_extreme.grpc.refusals import CALL_ERRORS, explain
+from trio_extreme.net.nursery import open_plain_nursery
+from trio_extreme.operations.base import Operation, RetryLater
+from trio_extreme.operations.persistent import Settlement
+
+Handler: TypeAlias = Callable[[Exchange, Any], Awaitable[Any]]
+"""Carries out an operation, and returns its value. For a subscription it returns when the server ends that."""
+
+
+class AskFeatures(Operation[Features]):
+    """Ask the server for its version and its methods."""
+
+    is_harmless = True
+
+
+async def ask_features(exchange: Exchange, _: AskFeatures) -> Features:
+    try:
+        return read_features(await exchange.ask("ServerFeatures/GetSupportedMethods"))
+    except CallFailed as failure:
+        if failure.status not in (Status.UNIMPLEMENTED, Status.PERMISSION_DENIED):
+            raise
+        return Features()
+
+
+class GrpcSession(Session):
+    """A session over a channel, which has as many HTTP/2 connections as its calls need."""
+
+    def __init__(self, context: SessionContext, channel: Channel, handlers: Mapping[type, Handler]) -> None:
+        super().__init__(context)
+        self.channel = channel
+        self._handlers = handlers
+        self._headers = {"connection-name": quote(self.connection_name.strip(), safe=f" {punctuation}")}
+        self._last_id = 0
+        self._exchanges: dict[Hashable, list[Exchange]] = {}
+        self._appends: dict[tuple[EncodedCredentials, bool], AppendCalls] = {}
+        self._features: Features | None = None
+        self._nursery: trio.Nursery
+        self._has_started = trio.Event()
+        self._winding_up: set[trio.Event] = set()
+        self._counted = (0, 0)
+
+    async def greet(self, check_credentials: Callable[[], Awaitable[None]], credentials: EncodedCredentials) -> None:
+        """Check the credentials, and ask for the server's features in the same round trip."""
+
+        async def prefetch_features() -> None:
+            with trio.move_on_after(self.settings.identify_timeout), suppress(RetryLater, TrioExtremeError):
+                await self.features(credentials)
+
+        await self._has_started.wait()
+        try:
+            async with open_plain_nursery() as nursery:
+                nursery.start_soon(prefetch_features)
+                await check_credentials()
+        except trio.TooSlowError as error:
+            msg = "the peer accepts connections and answers no gRPC call: is it the HTTP port (2113), not TCP's (1113)?"
+            raise OperationTimedOut(msg) from error
+
+    # --- for the engine
+
+    def submit(self, request: PendingRequest[Any]) -> None:
+        correlation = self._last_id = self._last_id + 1
+        request.queue(self.number, correlation)
+        self.requests[correlation] = request
+        if not request.operation.is_append:
+            self._start(request)
+            return
+        key = request.credentials, request.operation.require_master is not False
+        if key not in self._appends:
+            self._appends[key] = AppendCalls(self, key[0], leader=key[1])
+        self._appends[key].put(correlation)
+
+    def repeat(self, request: PendingRequest[Any]) -> None:
+        request.queue(self.number, request.correlation)
+        self._start(request)
+
+    def forget(self, request: PendingRequest[Any]) -> None:
+        correlation = request.correlation
+        if self.requests.get(correlation) is not request:
+            return
+        del self.requests[correlation]
+        self._cancel_exchanges(correlation)
+        if appends := self._appends.get((request.credentials, request.operation.require_master is not False)):
+            appends.forget(correlation)
+
+    def acknowledge(self, correlation: Hashable, take: Callable[[], list[Settlement]]) -> None:
+        for exchange in self._exchanges.get(correlation, ()):
+            if exchange.acknowledge is not None:
+                exchange.acknowledge(take)
+
+    async def flushed(self) -> None:
+        # The tasks of consumers that were just cancelled begin to leave in this time.
+        await self.channel.flushed()
+        await trio.lowlevel.checkpoint()
+        await self.wound_up()
+        await self.channel.flushed()
+
+    def update_counters(self) -> None:
+        sent, received = self.channel.bytes_sent, self.channel.bytes_received
+        self._counters.bytes_sent += sent - self._counted[0]
+        self._counters.bytes_received += received - self._counted[1]
+        self._counted = sent, received
+
+    # --- for the functions that carry out operations
+
+    def call(self, name: str, credentials: EncodedCredentials, *, leader: bool) -> ClientCall:
+        headers = self._headers.copy()
+        if credentials.data:
+            headers["authorization"] = credentials.data.decode()
+        if leader:
+            headers["requires-leader"] = "true"
+        return self.channel.call(name, headers)
+
+    async def features(self, credentials: EncodedCredentials) -> Features:
+        if self._features is None:
+            self._features = await self.ask(AskFeatures(), credentials)
+        return self._features
+
+    def finish(self, correlation: int, value: object, error: Exception | None) -> None:
+        request = self.requests.pop(correlation, None)
+        if request is None:
+            return
+        if request.state is OPEN:
+            assert isinstance(request, PendingSubscription)
+            request.drop(error if isinstance(error, TrioExtremeError) else request.operation.dropped())
+            return
+        if request.state is not SENT:
+            # It has an outcome without having left.
+            request.send(0.0, inf)
+        request.deliver((value, error))
+
+    def wind_up(self, work: Callable[[], Coroutine[Any, Any, None]], *, is_awaited: bool) -> None:
+        async def run() -> None:
+            with trio.move_on_after(self.settings.attempt_timeout):
+                await work()
+            self._winding_up.discard(done)
+            done.set()
+
+        done = trio.Event()
+        if self.cause is None:
+            self._nursery.start_soon(run)
+            if is_awaited:
+                self._winding_up.add(done)
+
+    async def wound_up(self) -> None:
+        # A consumer that has just been cancelled begins to leave at its next turn.
+        await trio.lowlevel.checkpoint()
+        for done in tuple(self._winding_up):
+            await done.wait()
+
+    def count(self, *, sent: int = 0, received: int = 0) -> None:
+        self._counters.frames_sent += sent
+        self._counters.frames_received += received
+
+    # --- tasks
+
+    def _start(self, request: PendingRequest[Any]) -> None:
+        exchange = Exchange(self, request)
+        self._exchanges.setdefault(request.correlation, []).append(exchange)
+        self._nursery.start_soon(self._carry_out, exchange)
+
+    def _cancel_exchanges(self, correlation: Hashable) -> None:
+        for exchange in self._exchanges.pop(correlation, ()):
+            exchange.cancel()
+
+    async def _carry_out(self, exchange: Exchange) -> None:
+        request, operation = exchange.request, exchange.request.operation
+        if exchange.scope.cancel_called:
+            return
+        if operation.is_harmless:
+            exchange.mark_sent()
+        value = None
+        error: Exception | None = None
+        with exchange.scope:
+            try:
+                value = await self._handlers[operation.__class__](exchange, operation)
+            except CALL_ERRORS as ending:
+                error = explain(ending, operation)
+                if request.state is OPEN and not isinstance(error, FrameTooLarge):
+                    # The engine subscribes again, and then learns whether the refusal lasts.
+                    error = None
+            except DecodeError:
+                error = ProtocolError("the peer answered with a message that cannot be decoded")
+            except (RetryLater, TrioExtremeError) as refusal:
+                error = refusal
+            finally:
+                exchange.close_calls()
+        # If the channel has ended, the end of the session decides for all requests.
+        if not exchange.scope.cancel_called and (error is None or self.channel.error is None):
+            if value is None and error is None and isinstance(request, PendingSubscription):
+                error = RetryLater(request.operation.dropped(), executed=False)
+            self._exchanges[exchange.correlation].remove(exchange)
+            self._cancel_exchanges(exchange.correlation)
+            self.finish(exchange.correlation, value, error)
+
+    async def _serve(self, nursery: trio.Nursery) -> None:
+        self._nursery = nursery
+        nursery.start_soon(self._close_idle_calls)
+        self._has_started.set()
+        await self.channel.run()
+        self.end(self._lost(str(self.channel.error), self.channel.error))
+
+    async def _close_idle_calls(self) -> None:
+        while True:
+            await trio.sleep(MAX_AGE)
+            self._appends = {key: calls for key, calls in self._appends.items() if not calls.close_if_idle()}
+
+    def end(self, cause: TrioExtremeError) -> None:
+        super().end(cause)
+        self._has_started.set()
+        for correlation in tuple(self._exchanges):
+            self._cancel_exchanges(correlation)
+        for done in self._winding_up:
+            done.set()
+
+    async def _close(self) -> None:
+        """The channel has closed its streams already."""
+        self.update_counters()
+
+    @property
+    def _heard_at(self) -> float:
+        return self.channel.heard_at
+
+    def _send_heartbeat(self) -> None:
+        self.channel.send_ping()

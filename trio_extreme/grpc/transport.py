@@ -1,0 +1,136 @@
+"""gRPC as the engine's transport: which function carries out each operation."""
+
+from __future__ import annotations
+
+from base64 import b64encode
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Any, NoReturn, TypeVar
+
+import trio
+
+from trio_extreme.engine.codec import Answer, ByOperation, Encoder
+from trio_extreme.engine.failures import copy_error
+from trio_extreme.engine.session import SessionContext
+from trio_extreme.engine.transport import Transport
+from trio_extreme.errors import ConnectionLost, ProtocolError, TrioExtremeError
+from trio_extreme.grpc import appends, consuming, events, execute, groups, node, reading, streams, subscribing
+from trio_extreme.grpc.calls import CallCut, CallFailed, CallNotProcessed, Status
+from trio_extreme.grpc.channel import Channel
+from trio_extreme.grpc.messages import shared
+from trio_extreme.grpc.refusals import reason_of
+from trio_extreme.grpc.session import AskFeatures, GrpcSession, Handler, ask_features
+from trio_extreme.model.events import Positioned
+from trio_extreme.model.values import Credentials
+from trio_extreme.net.nursery import open_plain_nursery
+from trio_extreme.net.transport import Address
+from trio_extreme.operations.base import Operation
+from trio_extreme.operations.checks import CheckLeader
+from trio_extreme.operations.filtering import CheckFilterSupport
+from trio_extreme.operations.gossip import MAX_GOSSIP, Member
+from trio_extreme.operations.node import Ping, Raw, Scavenge
+from trio_extreme.operations.persistent import ChangeGroup, Connect, GroupColumns, UpdateGroup
+from trio_extreme.operations.reading import ProbeStream, ReadAll, ReadOne, ReadStream, SearchStream
+from trio_extreme.operations.subscribing import Subscribe
+from trio_extreme.operations.writing import Append, Delete
+
+T = TypeVar("T")
+
+HANDLERS = ByOperation[Handler](
+    {
+        Delete: streams.delete_stream,
+        ReadOne: reading.read_one,
+        ReadStream: reading.read_stream_page,
+        SearchStream: reading.search_stream,
+        ProbeStream: reading.probe_stream,
+        ReadAll: reading.read_log_page,
+        Subscribe: subscribing.subscribe,
+        ChangeGroup: groups.change_group,
+        Connect: consuming.consume,
+        CheckLeader: consuming.check_leader,
+        CheckFilterSupport: node.check_filter_support,
+        AskFeatures: ask_features,
+        Ping: node.ping,
+        Scavenge: node.scavenge,
+        Raw: execute.execute,
+    }
+)
+"""Appends have no entry, because a task for each would cost more than the append."""
+
+
+class GrpcTransport(Transport):
+    """The protocol of servers from 20.6."""
+
+    keeps_order = resumes = True
+    # The prefix and the correlation id of an append, at most.
+    overhead = 24
+    # The other operations are encoded by their functions.
+    encoders = ByOperation[Encoder](
+        {
+            Append: appends.encode_append,
+            UpdateGroup: groups.check_update,
+            Raw: lambda raw: (0, raw.message.SerializeToString()),
+            Operation: lambda _: (0, b""),
+        }
+    )
+
+    def encode_credentials(self, credentials: Credentials) -> bytes:
+        """Return the value of the header `authorization`."""
+        if credentials.token:
+            return f"Bearer {credentials.token}".encode()
+        return b"Basic " + b64encode(f"{credentials.login}:{credentials.password}".encode())
+
+    def decide(self, operation: Operation[T], command: int, answer: Answer) -> T:  # noqa: ARG002 - there are no commands
+        value: Any
+        value, error = answer
+        if error is not None:
+            # Several appends may share an error, and each traceback grows.
+            raise (copy_error(error) if isinstance(error, TrioExtremeError) else error.with_traceback(None))
+        result: T = appends.read_answer(operation, value) if operation.is_append else value  # type: ignore[arg-type, assignment]
+        return result
+
+    def decode_events(self, bodies: Sequence[bytes]) -> tuple[Sequence[Positioned], ProtocolError | None]:
+        return events.decode_events(bodies)
+
+    def decode_group_events(self, bodies: Sequence[bytes]) -> GroupColumns:
+        return events.decode_group_events(bodies)
+
+    def open_session(
+        self,
+        context: SessionContext,
+        stream: trio.abc.Stream,
+        address: Address,
+        reopen: Callable[[], Awaitable[trio.abc.Stream]],
+    ) -> GrpcSession:
+        settings = context.settings
+        channel = Channel(stream, reopen, str(address), secure=bool(settings.tls), max_message=settings.max_frame_size)
+        return GrpcSession(context, channel, HANDLERS)
+
+    async def read_gossip(
+        self, stream: trio.abc.Stream, authority: str, credentials: Credentials | None, *, secure: bool
+    ) -> list[Member]:
+        channel = Channel(stream, _refuse_to_reopen, authority, secure=secure, max_message=MAX_GOSSIP)
+        async with open_plain_nursery() as nursery:
+            await nursery.start(channel.run)
+            try:
+                return node.read_members(await self._ask_for_gossip(channel, credentials))
+            except CallFailed as failure:
+                raise ProtocolError(f"it answers Gossip/Read with: {reason_of(failure)}") from None
+            except (CallCut, CallNotProcessed) as error:
+                raise ConnectionLost(str(channel.error or error)) from None
+            finally:
+                nursery.cancel_scope.cancel()
+
+    async def _ask_for_gossip(self, channel: Channel, credentials: Credentials | None) -> Any:
+        """Ask as the user, and else as nobody: a new cluster has no users, and a wrong password has a better error."""
+        if credentials is not None:
+            try:
+                headers = {"authorization": self.encode_credentials(credentials).decode()}
+                return await channel.ask("Gossip/Read", shared.Empty(), headers)
+            except CallFailed as failure:
+                if failure.status not in (Status.UNAUTHENTICATED, Status.UNAVAILABLE):
+                    raise
+        return await channel.ask("Gossip/Read", shared.Empty(), {})
+
+
+async def _refuse_to_reopen() -> NoReturn:
+    raise ConnectionLost("the node is closing its connections")

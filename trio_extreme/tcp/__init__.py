@@ -1,0 +1,1 @@
+"""The TCP protocol: one socket, its frames, and how each operation is encoded and answered."""
