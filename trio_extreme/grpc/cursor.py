@@ -58,7 +58,7 @@ class OpenRead(ABC):
         self._call: ClientCall | None = None
         self._limit = self._received = self._taken = 0
         self._is_stale = False
-        # What the call had received when a wait began that has not returned.
+        # What the call had received when a page was requested that has not been taken.
         self._waits_since: int | None = None
 
     def close(self) -> None:
@@ -67,9 +67,19 @@ class OpenRead(ABC):
             self._call = None
 
     @property
+    def bytes_received(self) -> int:
+        """The bytes that the current call has brought."""
+        return 0 if self._call is None else self._call.bytes_received
+
+    @property
     def is_stalled(self) -> bool:
-        """True if the last wait was given up without a single byte."""
+        """True if the last page was given up without a single byte."""
         return self._call is not None and self._call.bytes_received == self._waits_since
+
+    def begin_page(self) -> None:
+        """Note how much has arrived, for `is_stalled`."""
+        if self._call is not None:
+            self._waits_since = self._call.bytes_received
 
     def distrust_end(self) -> None:
         """Ask again at the end if the server has reached it already: more may have been written since."""
@@ -79,8 +89,6 @@ class OpenRead(ABC):
     async def fill(self, exchange: Exchange, count: int, max_bytes: int, left: int) -> None:
         """Wait for `count` events, `max_bytes` or the end. The reader wants `left` in all. Cancelling loses none."""
         attempts = 1
-        if self._call is not None:
-            self._waits_since = self._call.bytes_received
         while not self._has_page(count, max_bytes):
             call = self._call or await self._open(exchange, count, left)
             try:

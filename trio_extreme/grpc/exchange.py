@@ -99,6 +99,11 @@ class Exchange:
         if self.request.correlation == self.correlation:
             self.request.send(trio.current_time(), self.session.settings.attempt_timeout)
 
+    def extend_attempt(self) -> None:
+        """Give the attempt its whole time again, because its answer is arriving. The deadline of the call stays."""
+        request, expires = self.request, trio.current_time() + self.session.settings.attempt_timeout
+        request.expires = min(max(request.expires, expires), request.deadline)
+
     async def ask(self, name: str, *, leader: bool = False, **fields: Any) -> Any:
         """Return the answer of a call with one message each way. Raises the call's error, and `DecodeError`."""
         method = METHODS[name]

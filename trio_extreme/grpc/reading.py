@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from contextlib import suppress
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, suppress
 from typing import NoReturn, TypeVar
 
 import trio
@@ -65,16 +65,8 @@ async def read_one(exchange: Exchange, read: ReadOne[T]) -> T:
 
 
 async def read_stream_page(exchange: Exchange, operation: ReadStream) -> StreamPage:
-    events, size, read = await _read_events(exchange, operation)
-    if operation.backwards and operation.start == LAST and events and read.last_number is None:
-        read.last_number = number_of(events[0])
-    if read.last_number is None and not read.is_end:
-        # The page is full before its call has ended, and only that says where the stream ends.
-        beyond = ReadStream(
-            operation.stream, _BEYOND_THE_END, 1, backwards=False, resolve_links=False, require_master=False
-        )
-        with suppress(StreamNotFound, StreamDeleted):
-            read.last_number = (await _read_events(exchange, beyond))[2].last_number
+    begins_with_last = operation.backwards and operation.start == LAST
+    events, size, read = await _read_events(exchange, operation, needs_last_number=not begins_with_last)
     last = NO_STREAM.value if read.last_number is None else read.last_number
     if events:
         last = read.last_number = max(last, number_of(events[0]), number_of(events[-1]))
@@ -114,10 +106,17 @@ async def find_last_number(exchange: Exchange, stream: str) -> int:
         return NO_STREAM.value
 
 
-async def _read_events(exchange: Exchange, operation: ReadStream) -> tuple[Sequence[Positioned], int, StreamRead]:
+async def _read_events(
+    exchange: Exchange, operation: ReadStream, *, needs_last_number: bool = False
+) -> tuple[Sequence[Positioned], int, StreamRead]:
     read = _resume(exchange, operation, StreamRead) or StreamRead(exchange.session, operation)
     try:
-        events, size = await _take_page(exchange, operation, read)
+        with _reading(operation, read):
+            limits = await _wait_for_page(exchange, operation, read)
+            # Before the events are taken, so that a timeout leaves them in the cursor.
+            if needs_last_number and read.last_number is None and not read.is_end:
+                read.last_number = await _ask_for_end(exchange, operation.stream)
+            events, size = read.take(*limits)
     except CallFailed as failure:
         if failure.exception == "access-denied":
             raise read_denied(operation.stream, resolve_links=operation.resolve_links) from None
@@ -126,6 +125,16 @@ async def _read_events(exchange: Exchange, operation: ReadStream) -> tuple[Seque
         # Reads do not say whether it had events before a soft delete.
         raise StreamNotFound(operation.stream)
     return events, size, read
+
+
+async def _ask_for_end(exchange: Exchange, stream: str) -> int | None:
+    """Return the last number, for a page that is full before its call has ended. A call names it only at its end."""
+    beyond = ReadStream(stream, _BEYOND_THE_END, 1, backwards=False, resolve_links=False, require_master=False)
+    try:
+        _, _, read = await _read_events(exchange, beyond)
+    except (StreamNotFound, StreamDeleted):
+        return None
+    return read.last_number
 
 
 async def raise_if_deleted(exchange: Exchange, stream: str, failure: CallFailed) -> NoReturn:
@@ -156,7 +165,9 @@ async def read_log_page(exchange: Exchange, operation: ReadAll) -> LogPage:
             read = LogRead(exchange.session, operation)
             if operation.filter is not None and operation.cursor is not None and operation.cursor.follows:
                 read.searched = await find_end(exchange, leader=is_leader)
-        events, size = await _take_page(exchange, operation, read, may_be_empty=operation.filter is not None)
+        with _reading(operation, read):
+            limits = await _wait_for_page(exchange, operation, read, may_be_empty=operation.filter is not None)
+            events, size = read.take(*limits)
     except CallFailed as failure:
         if failure.exception == "access-denied":
             raise read_denied(ALL, resolve_links=operation.resolve_links) from None
@@ -203,20 +214,33 @@ def _resume(exchange: Exchange, operation: ReadStream | ReadAll, kind: type[R]) 
     return None
 
 
-async def _take_page(
+@contextmanager
+def _reading(operation: ReadStream | ReadAll, read: OpenRead) -> Iterator[None]:
+    """Leave the read in the reader's cursor, whatever happens to this page. Without a cursor, close it afterwards."""
+    read.begin_page()
+    if operation.cursor is not None:
+        operation.cursor.read = read
+    try:
+        yield
+    finally:
+        if operation.cursor is None:
+            read.close()
+
+
+async def _wait_for_page(
     exchange: Exchange, operation: ReadStream | ReadAll, read: OpenRead, *, may_be_empty: bool = False
-) -> tuple[Sequence[Positioned], int]:
+) -> tuple[int, int]:
+    """Wait until a page can be taken, and return its limits in events and bytes."""
     cursor = operation.cursor
     if cursor is None:
-        try:
-            await read.fill(exchange, operation.count, PAGE_BYTES, operation.count)
-            return read.take(operation.count, MAX_NUMBER)
-        finally:
-            read.close()
-    cursor.read = read
-    count = min(cursor.page_size, cursor.left)
+        count, max_bytes, left = operation.count, PAGE_BYTES, operation.count
+    else:
+        count, max_bytes, left = min(cursor.page_size, cursor.left), cursor.page_bytes, cursor.left
     while True:
-        with trio.move_on_after(PATIENCE):
-            await read.fill(exchange, count, cursor.page_bytes, cursor.left)
-        if read.bodies or read.is_end or may_be_empty:
-            return read.take(count, cursor.page_bytes)
+        received = read.bytes_received
+        with trio.move_on_after(PATIENCE) as waiting:
+            await read.fill(exchange, count, max_bytes, left)
+        if not waiting.cancelled_caught or (cursor is not None and (read.bodies or may_be_empty)):
+            return count, MAX_NUMBER if cursor is None else max_bytes
+        if read.bytes_received != received:
+            exchange.extend_attempt()
