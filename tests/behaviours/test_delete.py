@@ -4,7 +4,7 @@ import pytest
 
 from tests.behaviours.consuming import read_numbers
 from tests.support.helpers import new_events
-from trio_extreme import ANY, StreamDeleted, StreamNotFound
+from trio_extreme import ANY, NO_STREAM, StreamDeleted, StreamNotFound, WrongExpectedVersion
 
 
 async def assert_missing(conn):
@@ -52,3 +52,14 @@ async def test_a_hard_deleted_stream_refuses_everything(conn, before, expected):
         with pytest.raises(StreamDeleted) as info:
             await call()
         assert info.value.stream == "people"
+
+
+@pytest.mark.parametrize("hard", [False, True])
+async def test_a_delete_with_a_wrong_number_deletes_nothing(conn, three_events, hard):
+    for expected in (NO_STREAM, 1, 3):
+        with pytest.raises(WrongExpectedVersion):
+            await conn.delete_stream("people", expected=expected, hard=hard)
+    assert await conn.last_number("people") == 2
+    await conn.delete_stream("people", expected=2, hard=hard)
+    with pytest.raises(StreamDeleted if hard else StreamNotFound):
+        await conn.read_event("people", 0)

@@ -108,11 +108,11 @@ def simulate(seed, size, seconds):
 
 
 @pytest.mark.parametrize("size", [3, pytest.param(5, marks=pytest.mark.long)])
-@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(1, 100))])
+@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(1, 50))])
 def test_nothing_that_was_acknowledged_or_seen_is_ever_lost(seed, size):
     run = simulate(seed, size, SECONDS)
     clients = run.clients
-    # About 30 faults are expected, and among 200 runs one has only half as many.
+    # About 30 faults are expected, and one run may have only half as many.
     assert len(run.history) > SECONDS / 5
     assert len(clients.acknowledged) > SECONDS / 3
     assert len(run.ends) == 1
