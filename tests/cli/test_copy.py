@@ -7,7 +7,7 @@ from unittest.mock import AsyncMock
 import pytest
 
 from tests.cli.shell import InThread, run
-from trio_extreme import Admin, NewEvent
+from trio_extreme import Admin, NewEvent, ProjectionsNotRunning, ServerError
 
 
 @pytest.fixture
@@ -61,9 +61,7 @@ def test_a_function_can_change_events(copy, server, servers, tmp_path, monkeypat
     (tmp_path / "moved.py").write_text("def change(event): return None if event.type == 'seen' else event")
     server.append("people", NewEvent("born"), NewEvent("seen"), NewEvent("died"))
     result = copy("--exit-at-end", "--map", "moved:change")
-    assert result.err == (
-        "events that are left out shift the numbers of later events in their streams\n2 events copied\n"
-    )
+    assert result.err == "stream 'people' is renumbered: its events have other numbers on the target\n2 events copied\n"
     assert run("read people --format", "%n %t ", "--url", servers[1]).out == "0 born 1 died "
     assert copy("--check", "--map", "moved:change").code == 0
 
@@ -79,3 +77,33 @@ def test_a_lost_connection_is_reported_once(servers, server):
         server.restart()
         command.wait_for("connecting again in")
         assert command.interrupt().err.count("connecting again in") == 1
+
+
+def test_a_refusal_names_its_remedy(cli, copy, server, servers):
+    copy("--cut-over")
+    server.append("people", NewEvent("born"))
+    copy("--cut-over", "--keep-order")
+    server.append("people", NewEvent("seen"))
+    cli("copy --cut-over", *servers[::-1]).assert_fails(1, "swap them back", "--merge")
+    assert cli("copy --cut-over --merge --unordered", *servers[::-1]).code == 0
+
+
+@pytest.mark.parametrize("server_options", [{"version": "23.10", "projections": True}])
+@pytest.mark.parametrize("lists_users", [True, False], ids=["secure", "insecure"])
+def test_what_is_off_or_disabled_is_listed(admin, server, servers, monkeypatch, lists_users):
+    admin("user create former --group $admins --password-stdin", stdin="sesame")
+    admin("user disable former")
+    admin("projection disable $streams")
+    server.append("$projections-$by_category", NewEvent.json("$ProjectionUpdated", {"query": "last\r\n_"}))
+    server.append("$projections-totals", NewEvent.json("$ProjectionUpdated", {"query": "fromAll()"}))
+    names = ["$by_category", "$streams", "totals"]
+    listed = [SimpleNamespace(name=name, is_running=name == "$by_category") for name in names]
+    monkeypatch.setattr(Admin, "projections", AsyncMock(side_effect=[listed, ProjectionsNotRunning()]))
+    if not lists_users:
+        monkeypatch.setattr(Admin, "users", AsyncMock(side_effect=ServerError("404")))
+    said = admin("copy --cut-over", *servers).err
+    for command in ("user create former --group '$admins'", "user disable former", "projection enable '$by_category'"):
+        assert f"  trio-extreme {command} --url '{servers[1]}'\n" in said
+    assert "$by_category is configured otherwise: 'last\\r\\n_' on the source" in said
+    assert "name=totals&type=JS&emit=no&enabled=no" in said
+    assert "$streams" not in said

@@ -121,7 +121,7 @@ def test_a_repeated_id_is_imported_once(cli):
 def test_large_events_go_in_smaller_batches(cli, monkeypatch):
     monkeypatch.setattr(import_, "BATCH_BYTES", 5)
     sizes = [1, 2, 2, 9, 4, 1, 1]
-    items = [import_._Event("s", NewEvent("x", b"x" * size), None) for size in sizes]
+    items = [import_.InputEvent("s", NewEvent("x", b"x" * size), None) for size in sizes]
     batches = [[len(item.event.data) for item in batch] for batch in import_._batches(items)]
     assert batches == [[1, 2, 2], [9], [4, 1], [1]]
     assert cli("import", stdin=lines(20)).code == 0

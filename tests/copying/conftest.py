@@ -1,47 +1,88 @@
 """Two servers, and connections to them."""
 
-from typing import NamedTuple
+import time
+from dataclasses import dataclass, field
 
 import pytest
+import trio
 
 from trio_extreme import Connection, find_differences, open_connection, open_copier
 from trio_extreme.embedded import Node, open_node
 
 
-class Servers(NamedTuple):
+class Clock:
+    """The time of the old server, which can be set back."""
+
+    days_ago = 0
+
+    def __call__(self):
+        return time.time() - self.days_ago * 86400
+
+
+@dataclass
+class Servers:
     old: Connection
     new: Connection
     old_node: Node
     new_node: Node
+    old_clock: Clock
+    notices: list[str] = field(default_factory=list)
 
-    async def copy(self, *, back=False, **options):
-        """Copy everything that is there."""
+    def open(self, *, back=False, **options):
         source, target = (self.new, self.old) if back else (self.old, self.new)
-        async with open_copier(source, target, **options) as copier:
+        return open_copier(source, target, on_notice=self.notices.append, **options)
+
+    async def copy(self, **options):
+        """Copy everything that is there."""
+        async with self.open(**options) as copier:
             await copier.caught_up()
             return copier.status
 
-    async def differences(self, **options):
-        return await find_differences(self.old, self.new, **options)
+    async def cut_over(self, **options):
+        async with self.open(**options) as copier:
+            uncopied = await copier.cut_over()
+        # For projections.
+        await trio.sleep(1)
+        return uncopied
+
+    async def differences(self, *, back=False, **options):
+        source, target = (self.new, self.old) if back else (self.old, self.new)
+        return await find_differences(source, target, **options)
 
     async def numbers(self, stream):
         """The numbers and types of the events of a stream on the new server."""
         reader = self.new.read_stream(stream, missing_ok=True, resolve_links=False)
         return [(event.number, event.type) async for event in reader]
 
+    def said(self, text):
+        return any(text in notice for notice in self.notices)
+
 
 @pytest.fixture
-async def servers(version, autojump_clock):
+async def servers(version, projections, autojump_clock):
+    clock = Clock()
     async with (
-        open_node(port=None) as old_node,
-        open_node(version=version, port=None) as new_node,
+        open_node(port=None, projections=projections, now=clock) as old_node,
+        open_node(version=version, port=None, projections=projections) as new_node,
         open_connection(old_node.settings, connect=old_node.connect) as old,
         open_connection(new_node.connection_string, connect=new_node.connect) as new,
     ):
-        yield Servers(old, new, old_node, new_node)
+        yield Servers(old, new, old_node, new_node, clock)
 
 
-@pytest.fixture(params=["4.1.1", "26.1"])
+@pytest.fixture
+async def third(servers):
+    """A connection to one more server."""
+    async with open_node(port=None) as node, open_connection(node.settings, connect=node.connect) as conn:
+        yield conn
+
+
+@pytest.fixture
+def projections():
+    return False
+
+
+@pytest.fixture(params=["4.1.1", pytest.param("26.1", marks=pytest.mark.long)])
 def version(request):
-    """The version of the new server, which is used over gRPC if it offers that."""
+    """The version of the new server, which is used over gRPC if it offers that. That takes four times as long."""
     return request.param

@@ -5,6 +5,7 @@ import json
 import pytest
 import trio
 
+from tests.copying.helpers import events
 from trio_extreme import (
     ANY,
     NO_STREAM,
@@ -20,11 +21,7 @@ from trio_extreme import (
     StreamNotFound,
     open_copier,
 )
-from trio_extreme.copying.numbers import PROGRESS
-
-
-def events(*kinds):
-    return [NewEvent(kind) for kind in kinds]
+from trio_extreme.copying.record import PROGRESS
 
 
 async def test_events_are_copied_unchanged(servers):
@@ -73,14 +70,14 @@ async def test_two_copies_at_once_write_each_event_once(servers):
     assert [number for number, _ in await servers.numbers("s0")] == list(range(50))
 
 
-async def test_a_scavenged_stream_is_renumbered_with_its_links_and_truncation(servers):
+async def test_a_scavenged_stream_can_be_renumbered_with_its_links_and_truncation(servers):
     await servers.old.append("s", events(*"abcdef"))
     await servers.old.set_metadata("s", StreamMetadata(truncate_before=3))
     await servers.old.scavenge()
     await trio.sleep(1)
     await servers.old.append("links", [NewEvent("$>", b"4@s"), NewEvent("$>", b"1@s"), NewEvent("$>", b"odd")])
     await servers.old.set_metadata("s", StreamMetadata(truncate_before=4, custom={"k": 1}))
-    await servers.copy()
+    await servers.copy(renumber=True)
     assert await servers.numbers("s") == [(1, "e"), (2, "f")]
     assert (await servers.new.get_metadata("s")) == StreamMetadata(truncate_before=1, custom={"k": 1})
     found = [event async for event in servers.new.read_stream("links")]
@@ -90,26 +87,26 @@ async def test_a_scavenged_stream_is_renumbered_with_its_links_and_truncation(se
     # The next copy, which knows only what the target has.
     await servers.old.append("s", events("g"))
     await servers.old.append("links", NewEvent("$>", b"6@s"))
-    await servers.copy()
+    await servers.copy(renumber=True)
     assert await servers.numbers("s") == [(1, "e"), (2, "f"), (3, "g")]
     assert (await servers.new.read_event("links", 3)).type == "g"
     assert await servers.differences() == []
 
 
-async def test_everything_can_be_copied_back(servers):
+async def test_renumbered_streams_can_be_copied_back(servers):
     await servers.old.append("whole", events("a"))
     await servers.old.append("cut", events(*"abcdef"))
     await servers.old.set_metadata("cut", StreamMetadata(truncate_before=3))
     await servers.old.scavenge()
     await trio.sleep(1)
-    await servers.copy()
+    await servers.copy(renumber=True)
     await servers.new.append("cut", events("g"))
     await servers.new.append("whole", events("b"))
     await servers.copy(back=True)
     assert [event.number async for event in servers.old.read_stream("cut")] == [3, 4, 5, 6]
     assert await servers.differences() == []
     await servers.old.append("cut", events("h"))
-    await servers.copy()
+    await servers.copy(renumber=True)
     assert await servers.differences() == []
     assert (await servers.numbers("cut"))[-2:] == [(3, "g"), (4, "h")]
 
@@ -192,14 +189,6 @@ async def test_origin_is_added_to_metadata(servers):
     assert [json.loads(metadata)["origin"]["number"] for metadata in found[:3]] == [0, 1, 2]
     assert found[3:] == kept[3:]
     assert await servers.differences() == []
-
-
-async def test_the_order_of_the_log_can_be_kept(servers):
-    for number in range(20):
-        await servers.old.append(f"s{number % 3}", events(str(number)))
-    await servers.copy(keep_order=True)
-    found = [event.type async for event in servers.new.read_all() if event.stream.startswith("s")]
-    assert found == [str(number) for number in range(20)]
 
 
 @pytest.mark.parametrize(
@@ -321,7 +310,7 @@ async def test_a_link_to_a_lost_event_never_leads_to_the_one_that_takes_its_numb
     if how == "scavenged":
         await servers.old.set_metadata("s", StreamMetadata(truncate_before=2))
         await servers.old.scavenge()
-    await servers.copy(keep_order=True, **options)
+    await servers.copy(renumber=True, **options)
     assert not (await servers.new.read_event("links", 0)).resolved
     assert await servers.differences(**options) == []
 
@@ -340,10 +329,10 @@ async def test_a_dead_link_is_no_difference_before_its_gap_is_recorded(servers):
 async def test_links_to_future_and_hidden_events_keep_their_numbers(servers):
     await servers.old.append("hidden", events(*"ab"))
     await servers.old.set_metadata("hidden", StreamMetadata(max_count=1))
-    await servers.copy()
+    await servers.copy(renumber=True)
     links = [b"0@hidden", b"2@hidden", b"0@later", b"0@never", b"0@$ce-s"]
     await servers.old.append("links", [NewEvent("$>", data) for data in links])
     await servers.old.append("later", events("a"))
-    await servers.copy(keep_order=True)
+    await servers.copy(renumber=True)
     assert [event.data async for event in servers.new.read_stream("links", resolve_links=False)] == links
     assert await servers.differences() == []

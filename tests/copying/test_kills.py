@@ -6,6 +6,7 @@ from random import Random
 import pytest
 import trio
 
+from tests.copying.helpers import shown
 from trio_extreme import ANY, Acl, NewEvent, StreamMetadata, TrioExtremeError, open_connection
 from trio_extreme.copying import find_differences, open_copier
 from trio_extreme.embedded import open_node
@@ -18,7 +19,6 @@ class Programs:
 
     def __init__(self, random):
         self._random = random
-        self.may_scavenge = True
         self._streams = [f"stream-{number}" for number in range(12)]
 
     async def run(self, conn):
@@ -49,8 +49,7 @@ class Programs:
         elif what < 0.95:
             await conn.delete_stream(stream, expected=ANY)
         elif what < 0.97:
-            if self.may_scavenge:
-                await conn.scavenge()
+            await conn.scavenge()
         elif what < 0.98:
             await conn.delete_stream(stream, expected=ANY, hard=True)
             self._streams[self._streams.index(stream)] = f"{stream}-again"
@@ -68,6 +67,7 @@ async def copy(source, target, *, to_end=False):
         await copier.caught_up()
         differences = await find_differences(old, new)
         assert not differences, differences
+        assert await shown(old) == await shown(new)
 
 
 @pytest.mark.parametrize("version", ["4.1.1", "26.1"])
@@ -78,17 +78,13 @@ async def test_nothing_is_lost_doubled_or_reordered(version, kills, seed):
     random = Random(seed)
     async with open_node(port=None) as source, open_node(version=version, port=None) as target:
         async with open_connection(source.settings, connect=source.connect) as conn, trio.open_nursery() as nursery:
-            programs = [Programs(random) for _ in range(3)]
-            for program in programs:
-                nursery.start_soon(program.run, conn)
+            for _ in range(3):
+                nursery.start_soon(Programs(random).run, conn)
             while kills > 0:
                 for node in (source, target):
                     # Without latency, a mock clock only ever interrupts a copy that is idle.
                     node.faults.delay(random.choice((0.003, 0.01, 0.04)))
                 count = random.choice((1, 1, 2))
-                for program in programs:
-                    # Killing one of two copies during a scavenge is a known limit: docs/moving.md.
-                    program.may_scavenge = count == 1
                 async with trio.open_nursery() as copies:
                     for _ in range(count):
                         copies.start_soon(copy, source, target)

@@ -3,10 +3,30 @@
 import pytest
 import trio
 
-from trio_extreme import ANY, NewEvent, StreamMetadata
-from trio_extreme.copying.numbers import PROGRESS, find_numbers
-from trio_extreme.copying.selection import Selection
-from trio_extreme.copying.writer import Writer
+from tests.copying.helpers import events, log, scavenge, shown
+from trio_extreme import ANY, NewEvent, StreamMetadata, open_connection, open_copier
+
+
+@pytest.fixture
+def overtake(servers):
+    """Run a copy that stands still before its first call of `method` on a stream, until `meanwhile` has returned."""
+
+    async def run(meanwhile, method, stream, **options):
+        node = servers.new_node
+        async with open_connection(node.connection_string, connect=node.connect) as slow:
+            call, waited = getattr(slow, method), []
+
+            async def late(first, *args, **more):
+                if not waited and (first if isinstance(first, str) else first[0].stream) == stream:
+                    waited.append(await meanwhile())
+                return await call(first, *args, **more)
+
+            setattr(slow, method, late)
+            async with open_copier(servers.old, slow, **options) as copier:
+                await copier.caught_up()
+            assert waited
+
+    return run
 
 
 async def test_a_soft_deleted_stream_is_not_written_again(servers):
@@ -18,36 +38,55 @@ async def test_a_soft_deleted_stream_is_not_written_again(servers):
     await servers.old.append("s", [NewEvent("a"), NewEvent("b")])
     await servers.old.delete_stream("s", expected=ANY)
     await servers.copy()
-    await servers.new.delete_stream(PROGRESS, expected=ANY)
-    await servers.new.scavenge()
-    await trio.sleep(5)
+    await servers.new.delete_stream("$copy-progress", expected=ANY)
+    await scavenge(servers.new)
     before = await ids()
     servers.new_node.faults.restart()
     await servers.copy()
     assert await ids() == before
 
 
-@pytest.mark.parametrize("first", ["early", "late"])
+@pytest.mark.parametrize("renumber", [False, True])
 @pytest.mark.parametrize("limit", [StreamMetadata(truncate_before=4), StreamMetadata(max_count=2)], ids=["tb", "count"])
-async def test_two_copies_agree_if_the_source_was_scavenged_between_their_reads(servers, limit, first):
-    async def prepare():
-        selection = Selection(None, None, origin=False)
-        writer = Writer(servers.old, servers.new, await find_numbers(servers.old, servers.new), selection, None)
-        (changes,) = selection.group([event async for event in servers.old.read_all()])
-        await writer.assign_numbers(changes)
-        return writer, changes
+async def test_two_copies_agree_if_the_source_was_scavenged_between_their_reads(servers, overtake, limit, renumber):
+    async def scavenge_and_copy():
+        await scavenge(servers.old)
+        await servers.copy(renumber=renumber)
 
-    await servers.old.append("s", [NewEvent(name) for name in "abcdef"])
+    await servers.old.append("s", events(*"abcdef"))
     await servers.old.set_metadata("s", limit)
-    early = await prepare()
-    await servers.old.scavenge()
-    late = await prepare()
-    for writer, changes in (early, late) if first == "early" else (late, early):
-        await writer.write(changes)
+    await overtake(scavenge_and_copy, "append_many", "s", renumber=renumber)
     await servers.old.append("s", NewEvent("g"))
-    await servers.copy()
-    written = "".join([event.type async for event in servers.new.read_all() if event.stream == "s"])
-    assert written == ("abcdefg" if first == "early" else "efg")
+    await servers.copy(renumber=renumber)
+    assert (await servers.numbers("s"))[-2:] == ([(1, "f"), (2, "g")] if renumber else [(5, "f"), (6, "g")])
+    assert await servers.differences() == []
+
+
+@pytest.mark.parametrize(("renumber", "method"), [(False, "append"), (True, "append_many")])
+async def test_a_gap_gives_way_to_the_events_that_another_copy_still_had(servers, overtake, renumber, method):
+    early = events(*"abcdef")
+    await servers.old.append("s", early)
+    await servers.old.update_metadata("s", truncate_before=4)
+    await scavenge(servers.old)
+
+    async def append_early():
+        await servers.new.append("s", early[:3] if not renumber else early, expected=-1)
+
+    await overtake(append_early, method, "s" if renumber else "$$s", renumber=renumber)
+    assert await shown(servers.new) == await shown(servers.old)
+    assert await servers.differences() == []
+
+
+async def test_a_slow_copy_does_not_revive_a_stream_that_another_has_filled_and_deleted(servers, overtake):
+    async def scavenge_and_copy():
+        await scavenge(servers.old)
+        await servers.copy()
+
+    await servers.old.append("before", events("a"))
+    await servers.old.append("s", events(*"abc"))
+    await servers.old.delete_stream("s", expected=ANY)
+    await overtake(scavenge_and_copy, "append_many", "before")
+    assert [number for stream, number, _ in await log(servers.new) if stream == "s"] == [0, 1, 2]
     assert await servers.differences() == []
 
 
@@ -57,22 +96,17 @@ async def test_a_stream_is_copied_whole_if_the_source_has_hard_deleted_it_furthe
         await servers.old.append(stream, NewEvent("a"))
     await servers.old.append("t", NewEvent("b"))
     await servers.old.delete_stream("s", expected=ANY, hard=True)
-    await servers.copy(keep_order=True)
+    await servers.copy()
     assert await servers.differences() == []
 
 
-async def test_a_slow_copy_does_not_delete_a_stream_that_has_come_back(servers, monkeypatch):
-    delete = Writer._delete
-
-    async def overtaken(writer, changes):
-        monkeypatch.undo()
+async def test_a_slow_copy_does_not_delete_a_stream_that_has_come_back(servers, overtake):
+    async def recreate_and_copy():
         await servers.old.append("s", NewEvent("b"))
         await servers.copy()
-        await delete(writer, changes)
-        assert await servers.numbers("s") == [(1, "b")]
 
     await servers.old.append("s", NewEvent("a"))
     await servers.old.delete_stream("s", expected=ANY)
-    monkeypatch.setattr(Writer, "_delete", overtaken)
-    await servers.copy()
+    await overtake(recreate_and_copy, "append_many", "$$s")
+    await trio.sleep(1)
     assert await servers.numbers("s") == [(1, "b")]

@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-import math
 from collections.abc import Sequence
-from contextlib import suppress
 from typing import Any
 
 import click
 
+from trio_extreme.cli.moving.log_export import BackupLines, Visibility
 from trio_extreme.cli.shared.errors import CommandFailed
 from trio_extreme.cli.shared.event_json import to_exact_line
 from trio_extreme.cli.shared.from_option import check_direction, check_start, find_start, from_option
@@ -18,9 +17,7 @@ from trio_extreme.cli.shared.progress_bar import progress_bar
 from trio_extreme.cli.shared.target import Target, connect
 from trio_extreme.cli.shared.url_option import url_option
 from trio_extreme.client.connection import Connection
-from trio_extreme.errors import StreamDeleted
 from trio_extreme.model.values import ALL
-from trio_extreme.net.nursery import open_plain_nursery
 
 _EPILOG = """\
 \b
@@ -31,6 +28,9 @@ Keys of a line: stream, number, id, type, is_json (whether the writer marked it 
 created (UTC), data for JSON that fits in a line, data_text for other text,
 data_base64 for bytes; and metadata (or null), metadata_text, metadata_base64 in the
 same way. Every byte is kept.
+
+All of '$all' is a backup for `import --restore`. Its lines have a position too, and
+those of streams named $export-hidden-… say where deleted streams ended.
 """
 
 
@@ -96,15 +96,8 @@ async def _export_streams(conn: Connection, streams: Sequence[str], start: Any, 
 async def _export_log(conn: Connection, start: Any, count: int | None, *, exclude_system: bool) -> None:
     exported = hidden = 0
     end = await conn.head()
-    # For each stream, the number of the first event that can still be read in it.
-    first_visible: dict[str, float] = {}
-
-    async def find_first_visible(stream: str) -> None:
-        first_visible[stream] = math.inf
-        with suppress(StreamDeleted):
-            async for event in conn.read_stream(stream, count=1, resolve_links=False, missing_ok=True):
-                first_visible[stream] = event.number
-
+    visibility = Visibility(conn)
+    backup = None if exclude_system or count is not None else BackupLines(conn, visibility, end)
     with progress_bar(ALL, end.commit, hidden=stdout_is_terminal()) as show_progress:
         begin: Any = await find_start(conn, ALL, start)
         async with conn.read_all(start=begin) as reader:
@@ -112,16 +105,20 @@ async def _export_log(conn: Connection, start: Any, count: int | None, *, exclud
                 wanted = [event for event in page if event.position < end]
                 if exclude_system:
                     wanted = [event for event in wanted if not event.stream.startswith("$")]
-                async with open_plain_nursery() as nursery:
-                    for stream in {event.stream for event in wanted if event.stream not in first_visible}:
-                        nursery.start_soon(find_first_visible, stream)
-                visible = [event for event in wanted if event.number >= first_visible[event.stream]]
+                new_streams = await visibility.look_up(wanted)
+                visible = [event for event in wanted if visibility.shows(event)]
                 hidden += len(wanted) - len(visible)
                 events = visible if count is None else visible[: count - exported]
-                await write(b"".join(map(to_exact_line, events)))
+                if backup is None:
+                    await write(b"".join(map(to_exact_line, events)))
+                else:
+                    await backup.watch(new_streams)
+                    await write(b"".join(line for event in wanted for line in backup.of(event)))
                 exported += len(events)
                 show_progress(page[-1].position.commit)
                 if page[-1].position >= end or exported == count:
                     break
+    if backup is not None:
+        await write(backup.rest())
     skipped = f", {hidden:,} deleted or truncated ones skipped" if hidden else ""
     notice(f"{counted(exported, 'event')} of the log exported{skipped}")

@@ -6,90 +6,167 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import groupby
-from typing import NamedTuple
+from sys import intern
 
 import click
 
+from trio_extreme.cli.moving.backups import restore
+from trio_extreme.cli.moving.truncation import InputEvent, Truncations
 from trio_extreme.cli.shared.append_once import OnceWriter
 from trio_extreme.cli.shared.event_json import parse_event
 from trio_extreme.cli.shared.input import open_input
 from trio_extreme.cli.shared.options import batch_option, expected_option, json_option, parse_stream
-from trio_extreme.cli.shared.output import counted, notice, write_result
+from trio_extreme.cli.shared.output import counted, is_given, notice, write_result
 from trio_extreme.cli.shared.progress_bar import progress_bar
 from trio_extreme.cli.shared.target import Target, connect
 from trio_extreme.cli.shared.url_option import url_option
+from trio_extreme.copying.backup import HIDDEN
+from trio_extreme.copying.emitted import is_emitted
+from trio_extreme.copying.selection import Selection
+from trio_extreme.copying.servers import Server
 from trio_extreme.errors import InvalidArgument
 from trio_extreme.model.events import LINK_TYPE, NewEvent
+from trio_extreme.model.metadata import stream_of
 from trio_extreme.operations.validation import check_stream
 
 BATCH_BYTES = 1024 * 1024
 """Bytes of data that are appended at once. A larger event is appended alone."""
+
+_COPIED = Selection()
+_NAMED = 10
+"""Streams that a notice names."""
 
 _HINT = "the same command after correcting that line: events that are already there are skipped"
 _EPILOG = """\
 \b
   trio-extreme export people > people.jsonl
   trio-extreme import people.jsonl --stream people-copy
+  trio-extreme import backup.jsonl --restore
 
 Keys of an input object: as for `append`, but it needs an id, and a stream unless
 there is --stream.
 
 Keys of an output line, one for each stream: stream, imported (how many events were
 appended), present (how many were already there), first and last (the numbers of the
-appended events, or null).
+appended events, or null). With --restore there is one line, as for `copy`.
 """
-
-
-class _Event(NamedTuple):
-    """An event of the input, its stream, and the number that it had."""
-
-    stream: str
-    event: NewEvent
-    number: object
 
 
 @click.command("import", short_help="Append exported events, each once.", epilog=_EPILOG)
 @click.argument("file", type=click.Path(exists=True, dir_okay=False, allow_dash=True), required=False)
 @click.option("--stream", type=parse_stream, metavar="STREAM", help="Append all events to this stream.")
 @expected_option("Where each stream must be before the first event of the input. Only the input may follow there.")
+@click.option("--restore", "is_restore", is_flag=True, help="Keep numbers, deletions and groups, as `copy` does.")
+@click.option("--emitted", is_flag=True, help="Also import the streams that projections have written.")
+@click.option("--renumber", is_flag=True, help="With --restore: write no placeholders for missing events.")
+@click.option("--merge", is_flag=True, help="With --restore: accept a server that has events from elsewhere.")
 @batch_option
 @json_option
 @url_option
-async def import_(target: Target, *, file: str | None, stream: str | None, expected: int, batch: int) -> None:
+async def import_(
+    target: Target,
+    *,
+    file: str | None,
+    stream: str | None,
+    expected: int,
+    batch: int,
+    is_restore: bool,
+    emitted: bool,
+    renumber: bool,
+    merge: bool,
+) -> None:
     """Append the events that `trio-extreme export` printed, from FILE or standard input, in their order.
 
     Each event is appended once, recognised by its id: events that are already in the stream are skipped. So you can
     repeat an interrupted import. Others can write to the same streams meanwhile.
 
-    The server assigns new event numbers and times. Everything else stays as it was exported.
+    The server assigns new times, and without --restore new event numbers. Everything else stays as it was exported.
+    What servers and their projections have written is left out, unless there is --stream.
     """
+    for name in ("stream", "expected", "batch") if is_restore else ("renumber", "merge"):
+        if is_given(name):
+            raise click.UsageError(f"--{name} {'does not go with' if is_restore else 'needs'} --restore.")
+    if is_restore:
+        await restore(target, file, renumber=renumber, emitted=emitted, merge=merge)
+    else:
+        await _import(target, file, _Lines(stream, emitted), expected, batch)
+
+
+async def _import(target: Target, file: str | None, lines: _Lines, expected: int, batch: int) -> None:
     with open_input(file) as source:
         async with connect(target) as conn:
             importer = _Importer(partial(OnceWriter, conn, expected=expected, grpc=target.settings.grpc))
+            truncations = Truncations(Server(conn, require_master=True))
 
-            async def write_events(events: Sequence[_Event]) -> None:
-                for of_one_stream in _batches(events):
-                    await importer.write(of_one_stream)
+            async def write_events(events: Sequence[InputEvent | None]) -> None:
+                for of_one_stream in _batches([event for event in events if event is not None]):
+                    for ready in [of_one_stream] if lines.stream else await truncations.pass_on(of_one_stream):
+                        await importer.write(ready)
                 show_progress(importer.seen if source.size is None else source.bytes_read)
 
             try:
                 with progress_bar("importing", source.size, percent=source.size is not None) as show_progress:
-                    await source.parse_in_batches(batch, partial(_parse, stream=stream), write_events, _HINT)
+                    await source.parse_in_batches(batch, lines.parse, write_events, _HINT)
+                for ready in await truncations.rest():
+                    await importer.write(ready)
             finally:
-                importer.report(is_renamed=stream is not None)
+                importer.report(is_renamed=lines.stream is not None)
+                lines.report()
     for name, writer in importer.writers.items():
         keys = {"stream": name, "imported": writer.written, "present": writer.present}
         await write_result(keys | {"first": writer.first, "last": writer.last})
 
 
-def _parse(text: str, stream: str | None) -> _Event:
-    event, members = parse_event(text)
-    if members.get("id") is None:
-        raise InvalidArgument('it has no "id", which is needed to import it only once; `append` accepts it')
-    stream = stream or members.get("stream")
-    if stream is None:
-        raise InvalidArgument('it has no "stream", and there is no --stream')
-    return _Event(check_stream(stream), event, members.get("number"))
+@dataclass
+class _Lines:
+    """Parses the lines of the input, and leaves out what `copy` leaves out. `stream` replaces that of all events."""
+
+    stream: str | None
+    includes_emitted: bool
+    _of_servers: set[str] = field(default_factory=set)
+    # For each stream, whether it began with an emitted event.
+    _is_emitted: dict[str, bool] = field(default_factory=dict)
+    # The numbers that an id had in a stream.
+    _numbers: dict[tuple[str, bytes], tuple[object, ...]] = field(default_factory=dict)
+
+    def parse(self, text: str) -> InputEvent | None:
+        event, members = parse_event(text)
+        if members.get("id") is None:
+            raise InvalidArgument('it has no "id", which is needed to import it only once; `append` accepts it')
+        stream = self.stream or members.get("stream")
+        if stream is None:
+            raise InvalidArgument('it has no "stream", and there is no --stream')
+        origin, number = intern(str(members.get("stream"))), members.get("number")
+        if origin.startswith(HIDDEN) or (self.stream is None and self._leaves_out(check_stream(stream), event)):
+            return None
+        return InputEvent(stream, event, number, self._count_repeats(origin, event, number))
+
+    def _leaves_out(self, stream: str, event: NewEvent) -> bool:
+        if not _COPIED.includes(stream_of(stream)):
+            self._of_servers.add(stream_of(stream))
+            return True
+        is_output = not self.includes_emitted and is_emitted(event)
+        return self._is_emitted.setdefault(stream, is_output) and is_output
+
+    def _count_repeats(self, stream: str, event: NewEvent, number: object) -> int:
+        """Return how many events with this id came before. Lines with the same number, or none, are the same event."""
+        if number is None:
+            return 0
+        numbers = self._numbers.get((stream, event.id_bytes), ())
+        if number in numbers:
+            return numbers.index(number)
+        self._numbers[stream, event.id_bytes] = (*numbers, number)
+        return len(numbers)
+
+    def report(self) -> None:
+        emitted = {stream for stream, is_output in self._is_emitted.items() if is_output}
+        for streams, whose, option in (
+            (self._of_servers, "servers", "--stream"),
+            (emitted, "projections", "--emitted"),
+        ):
+            if streams:
+                names = ", ".join(map(repr, sorted(streams)[:_NAMED])) + (", …" if len(streams) > _NAMED else "")
+                notice(f"{counted(len(streams), 'stream')} left out that {whose} write ({names}); see {option}")
 
 
 @dataclass
@@ -103,16 +180,16 @@ class _Importer:
     # The notice about the first event that got another number.
     _renumbered: str = ""
 
-    async def write(self, batch: Sequence[_Event]) -> None:
+    async def write(self, batch: Sequence[InputEvent]) -> None:
         stream = batch[0].stream
         if stream not in self.writers:
             self.writers[stream] = self.make_writer(stream)
-        old_numbers = {item.event.id_bytes: item.number for item in batch}
-        appended = await self.writers[stream].write([item.event for item in batch])
+        old_numbers = {item.event: item.number for item in batch}
+        appended = await self.writers[stream].write([item.event for item in batch], [item.repeat for item in batch])
         self.seen += len(batch)
         for number, event in appended.items():
             self._links += event.type == LINK_TYPE
-            old = old_numbers[event.id_bytes]
+            old = old_numbers[event]
             if isinstance(old, int) and old != number and not self._renumbered:
                 self._renumbered = f"the server assigned new numbers: event {old} is now event {number} of {stream}"
 
@@ -127,10 +204,10 @@ class _Importer:
             notice(f"{counted(self._links, 'link')} imported, which may now point to other events")
 
 
-def _batches(events: Sequence[_Event]) -> Iterator[list[_Event]]:
+def _batches(events: Sequence[InputEvent]) -> Iterator[list[InputEvent]]:
     """Yield the events in their order, in lists that can be appended at once: of one stream, and not too large."""
     for _, group in groupby(events, lambda item: item.stream):
-        batch: list[_Event] = []
+        batch: list[InputEvent] = []
         total = 0
         for item in group:
             size = len(item.event.data) + len(item.event.metadata)

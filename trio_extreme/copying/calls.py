@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import AsyncIterable, Awaitable, Callable, Collection
+from collections.abc import AsyncIterable, Awaitable, Callable, Collection, Iterator
 from typing import ParamSpec, TypeVar
 
 import trio
@@ -11,7 +11,6 @@ import trio
 from trio_extreme.client.connection import Connection
 from trio_extreme.errors import (
     ConnectionLost,
-    EventNotFound,
     NotMaster,
     NotReady,
     OperationTimedOut,
@@ -19,8 +18,7 @@ from trio_extreme.errors import (
     StreamNotFound,
     WrongExpectedVersion,
 )
-from trio_extreme.model.events import Event
-from trio_extreme.model.values import END, MAX_NARROW_NUMBER, NO_STREAM
+from trio_extreme.model.values import MAX_NARROW_NUMBER, NO_STREAM
 from trio_extreme.net.nursery import open_plain_nursery
 
 T = TypeVar("T")
@@ -40,16 +38,23 @@ _TOO_HIGH = MAX_NARROW_NUMBER - 2
 """An event number that no stream reaches. The last two have a meaning on servers up to 3.9."""
 
 
+def delays() -> Iterator[float]:
+    """Yield the seconds to wait before each further attempt, without end."""
+    delay = _FIRST_DELAY
+    while True:
+        yield delay
+        delay = min(delay * 2, _LONGEST_DELAY)
+
+
 async def retry(call: Callable[P, Awaitable[T]], *args: P.args, **options: P.kwargs) -> T:
     """Repeat a call until a server answers it. It must be safe to repeat: a read, or a write that expects a number."""
-    delay = _FIRST_DELAY
+    waits = delays()
     while True:
         try:
             return await call(*args, **options)
         except NO_ANSWER as error:
             logger.info("%s; trying again", error)
-        await trio.sleep(delay)
-        delay = min(delay * 2, _LONGEST_DELAY)
+        await trio.sleep(next(waits))
 
 
 async def read_events(read: Callable[P, AsyncIterable[T]], *args: P.args, **options: P.kwargs) -> list[T]:
@@ -80,14 +85,6 @@ async def run_concurrently(work: Callable[[T], Awaitable[object]], items: Collec
             nursery.start_soon(run)
     if errors:
         raise errors[0]
-
-
-async def last_event(conn: Connection, stream: str) -> Event | None:
-    """Return the last event of a stream, or None if there is none to be seen. Raises `StreamDeleted`."""
-    try:
-        return await retry(conn.read_event, stream, END, resolve_links=False)
-    except (EventNotFound, StreamNotFound):
-        return None
 
 
 async def ask_last_number(conn: Connection, stream: str) -> int | None:

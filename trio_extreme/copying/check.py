@@ -1,20 +1,26 @@
-"""`find_differences`: compare two servers, stream by stream."""
+"""`find_differences`: compare two servers: their streams, the order of their logs, and their groups."""
 
 from __future__ import annotations
 
-from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 
 from trio_extreme.client.connection import Connection
-from trio_extreme.copying.calls import last_event, retry, run_concurrently
-from trio_extreme.copying.links import Links
-from trio_extreme.copying.numbers import Numbers, find_numbers, is_soft_delete
-from trio_extreme.copying.selection import Change, CopiedEvent, Selection, metadata_stream_of, without_origin
-from trio_extreme.errors import StreamDeleted
-from trio_extreme.model.events import LINK_TYPE, Event
+from trio_extreme.copying.admission import SAME_SERVER
+from trio_extreme.copying.calls import run_concurrently
+from trio_extreme.copying.comparing import StreamComparison
+from trio_extreme.copying.emitted import EmittedStreams
+from trio_extreme.copying.groups import Group, find_start, read_groups
+from trio_extreme.copying.links import parse_link
+from trio_extreme.copying.order import find_overtaken
+from trio_extreme.copying.pair import Pair, find_pair, is_same_server
+from trio_extreme.copying.parked import has_parked, needs_parked, translate_parked
+from trio_extreme.copying.placing import translate_start
+from trio_extreme.copying.selection import Change, Selection
+from trio_extreme.errors import CheckpointError
+from trio_extreme.model.events import LINK_TYPE
 from trio_extreme.model.filters import Filter
-from trio_extreme.model.metadata import SETTINGS, stream_of
-from trio_extreme.model.values import ALL, NO_STREAM
+from trio_extreme.model.metadata import stream_of
+from trio_extreme.model.values import ALL
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,84 +44,89 @@ async def find_differences(
 ) -> list[Difference]:
     """Compare all streams that a copy includes, and return the first difference of each, at most this many.
 
+    It compares events with their numbers, metadata, groups, and the order of the log unless the copy has given that up.
     `filter` and `change` are those of the copy. Both servers must be at rest, because what is written meanwhile may
-    count as a difference. If the source has lost the beginning of a stream, the target may still have it.
+    count as a difference.
     """
-    selection = Selection(filter, change, origin=False)
-    comparison = _Comparison(source, target, selection, await find_numbers(source, target))
+    pair = await find_pair(source, target)
+    if await is_same_server(pair.source, pair.target):
+        return [Difference(ALL, SAME_SERVER)]
+    selection = Selection(filter, change)
+    found = await _compare_streams(pair, selection, most)
+    if len(found) < most:
+        found = await _compare_groups(pair, selection) | found
+    if len(found) < most and pair.is_ordered:
+        found = await find_overtaken(pair.source, pair.target, selection.includes_events, most) | found
+    return [Difference(stream, found[stream]) for stream in sorted(found)[:most]]
+
+
+async def _compare_streams(pair: Pair, selection: Selection, most: int) -> dict[str, str]:
+    comparison = StreamComparison(pair, selection)
+    has_emitted = any(entry.emitted for entry in pair.entries)
     # Hashes, because the names of a million streams would take twice the memory.
     seen: set[int] = set()
-    for conn in (source, target):
-        async for page in conn.read_all().pages():
+    for side in (pair.source, pair.target):
+        emitted = EmittedStreams(side)
+        async for page in side.log():
+            if side is pair.target or not has_emitted:
+                await emitted.learn(page, selection.includes)
             streams = set(map(stream_of, {event.stream for event in page}))
             new = [stream for stream in streams if hash(stream) not in seen and selection.includes(stream)]
             seen.update(map(hash, new))
-            await run_concurrently(comparison.compare, new)
-            if len(comparison.differences) >= most:
-                break
-    return sorted(comparison.differences, key=lambda one: one.stream)[:most]
+            await run_concurrently(comparison.compare, [stream for stream in new if stream not in emitted])
+            if len(comparison.found) >= most:
+                return comparison.found
+    await comparison.find_revived()
+    return comparison.found
 
 
-@dataclass
-class _Comparison:
-    source: Connection
-    target: Connection
-    selection: Selection
-    numbers: Numbers
-    differences: list[Difference] = field(default_factory=list)
-
-    async def compare(self, stream: str) -> None:
-        if text := await retry(self._first_difference, stream):
-            self.differences.append(Difference(stream, text))
-
-    async def _first_difference(self, stream: str) -> str:
-        metadata = {}
-        for side, conn in (("source", self.source), ("target", self.target)):
-            with suppress(StreamDeleted):
-                metadata[side] = await last_event(conn, metadata_stream_of(stream))
-        if len(metadata) == 1:
-            return f"it is hard-deleted on the {'target' if 'source' in metadata else 'source'} only"
-        if not metadata:
-            return ""
-        original, copy = metadata.values()
-        if is_soft_delete(copy) if original is None else is_soft_delete(original):
-            # If its events were gone from the source, there was nothing to delete on the target.
-            is_same = copy is None or is_soft_delete(copy)
-        else:
-            wanted = b"" if original is None else await self.numbers.translate_metadata(stream, original)
-            is_same = wanted == (b"" if copy is None else copy.data)
-        if not is_same:
-            return "its metadata differs"
-        return "" if stream in (SETTINGS, ALL) else await self._compare_events(stream)
-
-    async def _compare_events(self, stream: str) -> str:
-        """Compare from the end, because the source may have lost the beginning since it was copied."""
-        original, copy = (
-            conn.read_stream(stream, backwards=True, missing_ok=True, resolve_links=False)
-            for conn in (self.source, self.target)
-        )
-        found = await anext(copy, None)
-        first = None
-        links = Links(self.source, self.target, self.numbers, self.selection)
-        async for event in original:
-            first = event.number
-            wanted = self.selection.convert(event)
-            if wanted is None:
-                continue
-            if found is None or found.id_bytes != wanted.id_bytes:
-                return f"event {event.number} is not on the target"
-            if wanted.type == LINK_TYPE:
-                if not await links.is_translation(wanted.data, found.data):
-                    return f"event {event.number} links to another event on the target"
-                wanted.replace_data(found.data)
-            if not _is_same(found, wanted):
-                return f"event {event.number} has another content on the target"
-            found = await anext(copy, None)
-        has_beginning = original.last_number == NO_STREAM if first is None else first == 0
-        return f"event {found.number} of the target is not on the source" if found and has_beginning else ""
+async def _compare_groups(pair: Pair, selection: Selection) -> dict[str, str]:
+    copies = await read_groups(pair.target)
+    found: dict[str, str] = {}
+    for key, group in (await read_groups(pair.source)).items():
+        if group.stream.startswith("$") or selection.includes(group.stream):
+            try:
+                text = await _compare_group(pair, group, copies.get(key))
+            except CheckpointError as error:
+                text = f"cannot be compared: {error}"
+            if text:
+                found.setdefault(group.stream, f"group {group.name!r} {text}")
+    return found
 
 
-def _is_same(found: Event, wanted: CopiedEvent) -> bool:
-    if (found.type, found.data, found.is_json) != (wanted.type, wanted.data, wanted.is_json):
+async def _compare_group(pair: Pair, group: Group, copy: Group | None) -> str:
+    if copy is None:
+        return "is not on the target"
+    if group.settings is None:
+        return ""
+    if not copy.has_settings_of(group):
+        return "has other settings on the target"
+    wanted, start = await translate_start(pair, group), await find_start(pair.target, copy)
+    if await _has_events(pair, group.stream, range(start, wanted)):
+        return "would repeat events on the target"
+    if await _has_events(pair, group.stream, range(wanted, start)):
+        return "would skip events on the target"
+    return "" if await _has_same_parked(pair, group.own_stream("parked")) else "has other parked events on the target"
+
+
+async def _has_same_parked(pair: Pair, stream: str) -> bool:
+    """Compare the parked events that are copied at the cut-over. The others are compared like any stream."""
+    if Selection().includes(stream) or not await needs_parked(pair, stream):
+        return True
+    return await has_parked(pair.target, stream, await translate_parked(pair, stream))
+
+
+async def _has_events(pair: Pair, stream: str, numbers: range) -> bool:
+    """Return whether the target shows an event with one of these numbers, other than a link that leads nowhere."""
+    if not numbers:
         return False
-    return found.metadata == wanted.metadata or without_origin(found.metadata) == (wanted.metadata.rstrip() or b"{}")
+    async for page in pair.target.pages(stream, numbers.start):
+        for event in page:
+            if event.number not in numbers:
+                return False
+            if event.type != LINK_TYPE:
+                return True
+            link = parse_link(event.data)
+            if link and not link[0].startswith("$$") and await pair.target.event(*link):
+                return True
+    return False

@@ -1,8 +1,7 @@
 """`open_copier`: copy everything that programs have written to a server to another one, and then follow it.
 
-The source's log is copied in parts, one after another. While one part is written, with its streams side by side, the
-next one is read. A checkpoint is stored on the target about once a second. Events after the checkpoint are written
-again by the next copy, which changes nothing (see `writer`).
+The source's log is copied in parts, one after another. While one part is written, the next one is read. A checkpoint is
+stored on the target about once a second. Events after the checkpoint are found there by the next copy (see `writer`).
 """
 
 from __future__ import annotations
@@ -11,31 +10,33 @@ from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime
-from itertools import groupby
 
 import trio
 
 from trio_extreme.client.connection import Connection
-from trio_extreme.copying.calls import NO_ANSWER, logger, read_events, retry, run_concurrently
-from trio_extreme.copying.groups import UncopiedGroup, copy_groups
-from trio_extreme.copying.numbers import PROGRESS, find_numbers
+from trio_extreme.copying.admission import Admission
+from trio_extreme.copying.calls import logger, retry, run_concurrently
+from trio_extreme.copying.emitted import EmittedStreams
+from trio_extreme.copying.groups import read_groups
+from trio_extreme.copying.lists import EMITTED, EXPIRING, NamedStreams
+from trio_extreme.copying.placing import Placing, UncopiedGroup
+from trio_extreme.copying.record import Mark
 from trio_extreme.copying.selection import Change, Selection
+from trio_extreme.copying.servers import LOG_PAGE, Source
 from trio_extreme.copying.writer import Writer
-from trio_extreme.errors import CopyStopped
-from trio_extreme.model.events import LogEvent, NewEvent
+from trio_extreme.model.events import LogEvent
 from trio_extreme.model.filters import Filter
-from trio_extreme.model.metadata import StreamMetadata, stream_of
-from trio_extreme.model.values import ANY, Position
+from trio_extreme.model.values import Position
 from trio_extreme.net.nursery import open_plain_nursery
 
-_MAX_CHECKPOINTS = 100
-"""Events that `PROGRESS` keeps. Copies of different selections share it."""
-
-_PAGE_EVENTS, _PART_PAGES = 4000, 8
-"""The size of a part. Pages of large events have fewer, to stay near 1 MiB. Up to two parts are in memory."""
+_PART_PAGES = 8
+"""The size of a part. Up to two parts are in memory."""
 
 _CHECKPOINT_INTERVAL = 1.0
-"""Seconds between two events in `PROGRESS`."""
+"""Seconds between two checkpoints."""
+
+_LEFT_OUT = "stream {} is left out, because a projection has emitted it; create the projection, or use --emitted"
+_INCLUDED = "stream {} is copied although a projection has emitted it; that projection cannot run on the target"
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,15 +55,22 @@ class Copier:
     """A copy that is running. `open_copier` makes it."""
 
     def __init__(self, writer: Writer, position: Position | None, *, keep_order: bool) -> None:
-        self._writer = writer
-        self._source, self._target = writer.source, writer.target
-        self._selection = writer.selection
         self._keep_order = keep_order
+        self._writer = writer
+        self._pair, self._entry, self._selection = writer.pair, writer.entry, writer.selection
+        self._source, self._target = self._pair.source, self._pair.target
+        self._notice = writer.notice
+        sentence = _INCLUDED if self._entry.emitted else _LEFT_OUT
+        self._named_emitted = NamedStreams(self._target, EMITTED, sentence, self._notice)
+        self._emitted = EmittedStreams(self._source, self._named_emitted.add)
+        if not self._entry.emitted:
+            self._selection.emitted = self._emitted
         self._put, self._pages = trio.open_memory_channel[Sequence[LogEvent]](_PART_PAGES)
-        self._last: LogEvent | None = None
+        # The last event that is copied, until it is stored as the checkpoint.
+        self._unsaved: LogEvent | None = None
         self._oldest_unwritten: LogEvent | None = None
         self._position = position
-        self._saved_at = 0.0
+        self._saving = trio.Lock()
         self._progressed = trio.lowlevel.ParkingLot()
 
     @property
@@ -75,78 +83,82 @@ class Copier:
 
     async def caught_up(self) -> None:
         """Wait until everything is copied that the source has at this moment."""
-        for last in await read_events(self._source.read_all, backwards=True, count=1):
+        if last := await self._source.last_in_log():
             while self._position is None or self._position < last.position:
                 await self._progressed.park()
-        if self._last is not None:
-            await self._save_checkpoint(self._last)
+        await self._save_checkpoint()
 
     async def copy_groups(self) -> list[UncopiedGroup]:
-        """Create the groups of all copied streams, or update them, to start where they are on the source.
+        """Catch up, and create or update the source's groups on the target, to continue where they are.
 
-        The last event that a group has handled comes once more. Once a group on the target has a checkpoint, it
-        continues from there. Return the groups that have to be created by hand, because their streams are not copied:
-        for each its stream, its name, and its settings, or None if they are some that this library would refuse.
+        The last event that a group has handled comes once more. A group that is further on the target stays there.
+        Return the groups that are not placed, because the target does not have their streams: for each its stream, its
+        name, and its settings, or None if they are some that this library would refuse.
         """
-        return await copy_groups(self._source, self._target, self._writer.numbers, self._selection.includes)
+        # In this order, so that the target has all events that the groups have handled.
+        groups = await read_groups(self._source)
+        await self.caught_up()
+        return await Placing(self._pair, self._selection, self._notice).place(list(groups.values()))
+
+    async def cut_over(self) -> list[UncopiedGroup]:
+        """Make the target ready for programs, once they have stopped on the source. It can be repeated.
+
+        It copies the rest, hides the events that have expired since they were copied, and does `copy_groups`, whose
+        result it returns. Notices name the renumbered and the emitted streams, and say if the target needs a scavenge.
+        """
+        uncopied = await self.copy_groups()
+        async for page in self._target.pages(EXPIRING):
+            await run_concurrently(self._writer.metadata.hide_expired, {event.data.decode() for event in page})
+        await self._writer.renumbered.tell_all()
+        await self._named_emitted.tell_all()
+        if self._entry.has_placeholders:
+            self._notice(
+                "the target has hidden placeholders; scavenge it, because a program that replaces the metadata of "
+                "their streams would uncover them"
+            )
+        return uncopied
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Copy until this is cancelled."""
+        async for names in self._target.pages(EMITTED):
+            for name in names:
+                self._emitted.add(name.data.decode())
         task_status.started()
         async with open_plain_nursery() as nursery:
-            nursery.start_soon(self._read)
+            nursery.start_soon(self._source.follow, self._position, self._put)
+            nursery.start_soon(self._save_regularly)
             while True:
                 events = list(await self._pages.receive())
                 self._oldest_unwritten = events[0]
                 with suppress(trio.WouldBlock):
-                    while len(events) < _PAGE_EVENTS * _PART_PAGES:
+                    while len(events) < LOG_PAGE * _PART_PAGES:
                         events += self._pages.receive_nowait()
-                # The streams of one step are written concurrently.
-                runs = (run for _, run in groupby(events, lambda event: stream_of(event.stream)))
-                for step in runs if self._keep_order else [events]:
-                    changes = self._selection.group(step)
-                    await run_concurrently(self._writer.assign_numbers, changes)
-                    # Links last, because they need the numbers of the other events.
-                    await run_concurrently(self._writer.write, [one for one in changes if not one.has_links])
-                    await run_concurrently(self._writer.write, [one for one in changes if one.has_links])
-                self._last = events[-1]
-                self._position = self._last.position
-                if trio.current_time() >= self._saved_at + _CHECKPOINT_INTERVAL:
-                    await self._save_checkpoint(self._last)
+                await self._emitted.learn(events, self._selection.includes)
+                await self._writer.write(events, keep_order=self._keep_order)
+                self._unsaved, self._position = events[-1], events[-1].position
                 if not self._pages.statistics().current_buffer_used:
                     self._oldest_unwritten = None
                 self._progressed.unpark_all()
 
-    async def _read(self) -> None:
-        after = self._position
+    async def _save_regularly(self) -> None:
         while True:
-            try:
-                async with self._source.subscribe_all(after=after, on_ahead="raise", page_size=_PAGE_EVENTS) as log:
-                    async for events in log.batches():
-                        await self._put.send(events)
-                        after = events[-1].position
-            except NO_ANSWER as error:
-                logger.info("%s; reading on", error)
+            while self._unsaved is None:
+                await self._progressed.park()
+            await self._save_checkpoint()
+            await trio.sleep(_CHECKPOINT_INTERVAL)
 
-    async def _save_checkpoint(self, last: LogEvent) -> None:
-        self._saved_at = trio.current_time()
-        where = {"position": str(last.position), "id": str(last.id), "selection": str(self._selection)}
-        await retry(self._target.append, PROGRESS, NewEvent.json("CopyProgress", where), expected=ANY)
-
-
-async def _load_checkpoint(source: Connection, target: Connection, selection: Selection) -> Position | None:
-    """Return where the last copy of this selection was. Raises `CopyStopped` if that had another source."""
-    for saved in await read_events(target.read_stream, PROGRESS, backwards=True, missing_ok=True, require_master=True):
-        checkpoint = saved.json()
-        if checkpoint["selection"] == str(selection):
-            position = Position.parse(checkpoint["position"])
-            for event in await read_events(source.read_all, start=position, count=1):
-                if event.position == position and str(event.id) != checkpoint["id"]:
-                    msg = f"the target was filled from another server; to start again, delete its stream {PROGRESS!r}"
-                    raise CopyStopped(msg, PROGRESS)
-            return position
-    await retry(target.set_metadata, PROGRESS, StreamMetadata(max_count=_MAX_CHECKPOINTS))
-    return None
+    async def _save_checkpoint(self) -> None:
+        async with self._saving:
+            if (last := self._unsaved) is None:
+                return
+            entry = self._entry
+            if entry.first is None and (first := await self._source.event_at(None)):
+                entry.first = Mark.of(first)
+            newest = await self._target.last_in_log()
+            entry.last, entry.target_position = Mark.of(last), newest.position if newest else None
+            await self._pair.record.save(entry)
+            if self._unsaved is last:
+                self._unsaved = None
 
 
 @asynccontextmanager
@@ -157,26 +169,60 @@ async def open_copier(
     filter: Filter | None = None,
     change: Change | None = None,
     origin: bool = False,
-    keep_order: bool = False,
+    keep_order: bool = True,
+    renumber: bool = False,
+    emitted: bool = False,
+    merge: bool = False,
     on_too_large: Callable[[str], object] | None = None,
+    on_notice: Callable[[str], object] | None = None,
 ) -> AsyncIterator[Copier]:
     """Copy from one server to another while the block runs.
 
-    It first copies what is there and then what is written, each event once, with its id and its number. Servers may
-    stop and start meanwhile. The next copy continues where this one was, on any machine. Leaving the block ends it at
-    once. If it cannot continue, the block is cancelled and raises `CopyStopped`, or the error of the server.
+    It first copies what is there and then what is written, each event once, with its id and its number, in the order of
+    the log. Servers may stop and start meanwhile. The next copy continues where this one was, on any machine. Leaving
+    the block ends it at once. If it cannot continue, the block is cancelled and raises `CopyStopped`, or the error of
+    the server.
+
+    Before anything is written, it raises `CopyStopped` for a target that is the source itself, was filled from another
+    source or with other options, or has changes that the copy would overwrite or hide.
 
     - `filter` selects events by their stream or type. `change` gets each event and returns it, a `NewEvent` with other
       content, or None to leave it out. What is left out shifts the numbers of later events.
     - `origin` adds an event's old number, position and time to its metadata, as `origin`.
-    - `keep_order` keeps the order of the whole log, by appending one event after another. That is slow. Otherwise only
-      the events of each stream are in order.
+    - `keep_order=False` keeps only the order in each stream, which is faster if there are few streams.
+    - `renumber` writes no placeholders for events that the source has lost. Later events move up instead.
+    - `emitted` also copies the streams that projections have written. Those projections cannot run on the target then.
+    - `merge` accepts a target that has events from elsewhere, as long as no stream has other events than the source's.
     - `on_too_large` gets a sentence about each event that the target refuses because of its size. Without it, such an
       event ends the copy.
+    - `on_notice` gets a sentence about everything else that you should know, such as a renumbered stream. By default
+      these are logged as warnings.
     """
-    selection = Selection(filter, change, origin=origin)
-    writer = Writer(source, target, await find_numbers(source, target), selection, on_too_large)
-    copier = Copier(writer, await _load_checkpoint(source, target, selection), keep_order=keep_order)
+    admission = Admission(
+        selection=Selection(filter, change, origin=origin),
+        keep_order=keep_order,
+        renumber=renumber,
+        emitted=emitted,
+        merge=merge,
+        notice=on_notice or logger.warning,
+    )
+    async with open_admitted(source, target, admission, on_too_large) as copier:
+        yield copier
+
+
+@asynccontextmanager
+async def open_admitted(
+    source: Connection | Source, target: Connection, admission: Admission, on_too_large: Callable[[str], object] | None
+) -> AsyncIterator[Copier]:
+    """Run a copy from a server or a backup, if it is admitted."""
+    pair, entry = await admission.admit(source, target)
+    if admission.keep_order and not await retry(target.keeps_order):
+        admission.notice(
+            "the target does not keep the order of this user's appends, so they go one at a time; "
+            "a member of $admins, gRPC or --unordered is faster"
+        )
+    writer = Writer(pair, entry, admission.selection, on_too_large=on_too_large, notice=admission.notice)
+    copier = Copier(writer, await pair.source.resume_after(entry.last), keep_order=admission.keep_order)
     async with open_plain_nursery() as nursery:
         await nursery.start(copier.run)
         yield copier

@@ -1,22 +1,18 @@
-"""Copying groups: their settings, and where they are in their streams. Parked events are copied like other streams.
+"""Reads groups: their settings, and where they are in their streams.
 
-Both are read from the streams in which servers store them, because not every server has a web interface.
+Both come from the streams in which servers store them, because a backup has no web interface, and not every server.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, TypeAlias
+from typing import Any, NamedTuple
 
-from trio_extreme.client.connection import Connection
-from trio_extreme.copying.calls import last_event, retry
-from trio_extreme.copying.numbers import Numbers
+from trio_extreme.copying.servers import Source
 from trio_extreme.errors import InvalidArgument
+from trio_extreme.model.events import Event
 from trio_extreme.model.groups import PersistentSettings
 from trio_extreme.model.values import ALL, END
-
-UncopiedGroup: TypeAlias = tuple[str, str, PersistentSettings | None]
-"""The stream and name of a group, and its settings unless they are some that this library would refuse."""
 
 _CONFIGURATION = "$persistentSubscriptionConfig"
 """The stream whose last event has the settings of all groups."""
@@ -38,33 +34,84 @@ _SETTINGS: dict[str, tuple[str, Callable[[Any], Any]]] = {
 """The keys of the settings there, and how to convert their values. Servers leave out zeros."""
 
 
-async def copy_groups(
-    source: Connection, target: Connection, numbers: Numbers, includes: Callable[[str], bool]
-) -> list[UncopiedGroup]:
-    """Create or update all groups of streams that are copied. Return the others."""
-    stored = await last_event(source, _CONFIGURATION)
-    uncopied: list[UncopiedGroup] = []
-    for entry in stored.json()["entries"] if stored else ():
-        stream, group = entry["stream"], entry["group"]
-        try:
-            # Groups of the whole log start at a position, which means nothing on another server.
-            settings = None if stream == ALL else _read_settings(entry)
-        except InvalidArgument:
-            settings = None
-        if settings is None or not includes(stream):
-            uncopied.append((stream, group, settings))
-            continue
-        checkpoint = await last_event(source, f"$persistentsubscription-{stream}::{group}-checkpoint")
-        # A checkpoint is the last event that the group has handled, except on 3.9, where it is the next one.
-        start = settings.start_from if checkpoint is None else int(checkpoint.json())
-        if isinstance(start, int):
-            settings = settings.replace(start_from=await numbers.find_next(stream, start))
-        await retry(target.ensure_persistent, stream, group, settings, update=True)
-    return uncopied
+class Group(NamedTuple):
+    """A group as one side has stored it."""
+
+    stream: str
+    name: str
+    #: None if this library would refuse them.
+    settings: PersistentSettings | None
+    #: The last event that it has handled, except on 3.9, where it is the next one.
+    checkpoint: int | None = None
+
+    def __str__(self) -> str:
+        return f"group {self.name!r} of {self.stream!r}"
+
+    def own_stream(self, kind: str) -> str:
+        """Return the name of the stream with its "checkpoint", or with its "parked" events."""
+        return f"$persistentsubscription-{self.stream}::{self.name}-{kind}"
+
+    @property
+    def stored_start(self) -> int | None:
+        """The first event that it may still have to deliver, or None if that depends on when it was created."""
+        if self.checkpoint is not None:
+            return self.checkpoint
+        start = self.settings and self.settings.start_from
+        return start if isinstance(start, int) else None
+
+    def has_settings_of(self, other: Group) -> bool:
+        """Return whether both have the same settings, wherever they start."""
+        ours, theirs = (one.settings and one.settings.replace(start_from=END) for one in (self, other))
+        return ours == theirs
 
 
-def _read_settings(entry: dict[str, Any]) -> PersistentSettings:
+async def read_groups(side: Source) -> dict[tuple[str, str], Group]:
+    """Return all groups, by their streams and names."""
+    groups = {}
+    for entry in _entries(await side.last_event(_CONFIGURATION)):
+        group = Group(entry["stream"], entry["group"], _read_settings(entry))
+        if group.settings is not None:
+            for checkpoint in await side.read(group.own_stream("checkpoint"), None, 1, backwards=True):
+                group = group._replace(checkpoint=max(0, int(checkpoint.json())))
+        groups[group.stream, group.name] = group
+    return groups
+
+
+async def find_start(side: Source, group: Group) -> int:
+    """Return the number of the first event that a group may still have to deliver.
+
+    A group that began at the end of its stream has stored no number until its first checkpoint. Then the log shows
+    which events came after its creation. If the creation is scavenged, the oldest record of the group counts.
+    """
+    if group.stored_start is not None:
+        return group.stored_start
+    last = await side.last_number(group.stream)
+    start = lowest = 0 if last is None else last + 1
+    async for page in side.log(backwards=True):
+        for event in page:
+            stream = event.stream
+            if stream == group.stream:
+                lowest = min(lowest, event.number)
+            elif stream == _CONFIGURATION:
+                if (group.stream, group.name) not in {(entry["stream"], entry["group"]) for entry in _entries(event)}:
+                    return start
+                start = lowest
+                if event.number == 0:
+                    return start
+    return start
+
+
+def _entries(configuration: Event | None) -> list[dict[str, Any]]:
+    return [] if configuration is None else configuration.json()["entries"]
+
+
+def _read_settings(entry: dict[str, Any]) -> PersistentSettings | None:
+    if entry["stream"] == ALL:
+        return None
     # From 22.6 on it is a text.
     start = int(entry.get("startPosition", entry.get("startFrom", 0)))
     values = {name: convert(entry.get(key, 0)) for name, (key, convert) in _SETTINGS.items()}
-    return PersistentSettings(**values, start_from=END if start < 0 else start)
+    try:
+        return PersistentSettings(**values, start_from=END if start < 0 else start)
+    except InvalidArgument:
+        return None

@@ -3,36 +3,48 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Container, Iterable
 from dataclasses import dataclass, field
+from functools import partial
 from typing import TypeAlias
 
-from trio_extreme.copying.numbers import Assignment
+from trio_extreme.copying.emitted import is_emitted
+from trio_extreme.copying.placeholders import PLACEHOLDER_TYPE
 from trio_extreme.errors import CopyStopped
-from trio_extreme.model.events import LINK_TYPE, Event, LogEvent, NewEvent
+from trio_extreme.model.events import TOMBSTONE_TYPE, Event, LogEvent, NewEvent, RecordedEvent
 from trio_extreme.model.filters import Filter
-from trio_extreme.model.metadata import SETTINGS, metastream, stream_of
-from trio_extreme.model.values import ALL
-from trio_extreme.operations.subscribing import is_tombstone
+from trio_extreme.model.metadata import SETTINGS, StreamMetadata, metastream, stream_of
+from trio_extreme.model.values import ALL, MAX_NARROW_NUMBER, MAX_NUMBER
 
 Change: TypeAlias = Callable[[Event], Event | NewEvent | None]
 
-_PARKED = ("$persistentsubscription-", "-parked")
+_GROUPS, _PARKED = "$persistentsubscription-", "-parked"
 """The beginning and the end of the name of a stream with a group's parked events."""
 
 
 class CopiedEvent(NewEvent):
-    """An event of the source as it is appended to the target, with the same id."""
+    """An event of the source on its way to the target, with the same id."""
 
-    __slots__ = ()
+    __slots__ = ("at", "is_done", "missing", "original", "rank", "stream", "untranslated")
 
-    def __init__(self, event: Event | NewEvent, id_bytes: bytes) -> None:
+    def __init__(self, content: Event | NewEvent, original: Event, stream: str, rank: int = 0) -> None:
         # Without the checks of the base class: a server has accepted it before.
-        self.type = event.type  # type: ignore[misc]
-        self.data = event.data  # type: ignore[misc]
-        self.metadata = event.metadata  # type: ignore[misc]
-        self.is_json = event.is_json  # type: ignore[misc]
-        self.id_bytes = id_bytes  # type: ignore[misc]
+        self.type = content.type  # type: ignore[misc]
+        self.data = content.data  # type: ignore[misc]
+        self.metadata = content.metadata  # type: ignore[misc]
+        self.is_json = content.is_json  # type: ignore[misc]
+        self.id_bytes = original.id_bytes  # type: ignore[misc]
+        self.original = original
+        #: The data before a link is translated.
+        self.untranslated = content.data
+        self.stream = stream
+        #: Its index in its part of the log.
+        self.rank = rank
+        #: Its number on the target, and how many placeholders have to be written before it.
+        self.at = original.number
+        self.missing = 0
+        #: True once it is on the target, or left out.
+        self.is_done = False
 
     def replace_data(self, data: bytes) -> None:
         self.data = data  # type: ignore[misc]
@@ -43,82 +55,114 @@ class Changes:
     """The changes to one stream in a part of the log."""
 
     stream: str
-    metadata_stream: str
-    numbers: list[int] = field(default_factory=list)
     events: list[CopiedEvent] = field(default_factory=list)
-    #: The last event of `metadata_stream` in this part.
-    new_metadata: LogEvent | None = None
-    #: The numbers on the target, once they are known.
-    assigned: Assignment | None = None
-    has_links: bool = False
-    #: True after a hard delete.
-    is_deleted: bool = False
+    #: The last metadata, and the last that is no soft delete.
+    metadata: CopiedEvent | None = None
+    living_metadata: Event | None = None
+    tombstone: CopiedEvent | None = None
 
 
 class Selection:
     """Chooses events of the source and converts them.
 
     `filter` and `change` leave events out; `change` can also replace their content. With `origin`, the metadata says
-    where an event was before.
+    where an event was before. Of the streams in `emitted`, metadata and emitted events are left out.
     """
 
-    def __init__(self, filter: Filter | None, change: Change | None, *, origin: bool) -> None:
+    def __init__(self, filter: Filter | None = None, change: Change | None = None, *, origin: bool = False) -> None:
+        self.emitted: Container[str] = ()
         self._filter = filter
         self._matches = filter.chooser() if filter else None
         self._by_stream = filter is not None and filter.by == "stream"
         self._change = change
         self._origin = origin
-        self._is_plain = not (filter or change or origin)
+        #: True if it may leave out some events of a stream.
+        self.leaves_out = change is not None or (filter is not None and not self._by_stream)
 
     def __str__(self) -> str:
         """Describe the options that make the target differ from the source."""
-        change = getattr(self._change, "__qualname__", repr(self._change)) if self._change else ""
+        change = _name_of(self._change) if self._change else ""
         return " ".join(str(part) for part in (self._filter, change, self._origin and "origin") if part)
 
     def includes(self, stream: str) -> bool:
-        """Return whether anything of a stream is copied."""
+        """Return whether a stream is one of those that are copied from the log."""
         if stream.startswith("$"):
-            is_parked = stream.startswith(_PARKED[0]) and stream.endswith(_PARKED[1])
+            # Parked events of projected streams are translated at the cut-over.
+            is_parked = stream.startswith(_GROUPS) and stream.endswith(_PARKED) and not stream.startswith(f"{_GROUPS}$")
             return stream in (SETTINGS, ALL) or is_parked
         return not (self._by_stream and self._matches) or self._matches(stream)
+
+    def includes_events(self, stream: str) -> bool:
+        """Return whether the events of a stream are copied as events, unlike metadata and default rights."""
+        return stream != SETTINGS and self.includes(stream)
 
     def group(self, events: Iterable[LogEvent]) -> list[Changes]:
         """Sort events by stream, without those that are not copied."""
         found: dict[str, Changes | None] = {}
-        for event in events:
+        for rank, event in enumerate(events):
             name = event.stream
             if name not in found:
                 stream = stream_of(name)
                 found[name] = None
                 if self.includes(stream) and name in (stream, metadata_stream_of(stream)):
-                    found[name] = found[stream] = found.get(stream) or Changes(stream, metadata_stream_of(stream))
+                    found[name] = found[stream] = found.get(stream) or Changes(stream)
             changes = found[name]
             if changes is None:
                 continue
-            if name == changes.metadata_stream:
-                changes.new_metadata = event
-            elif is_tombstone(event.number, event.type):
-                changes.is_deleted = True
-            elif new := self.convert(event):
-                changes.numbers.append(event.number)
+            if name != changes.stream or name == SETTINGS:
+                self._add_metadata(changes, event, rank)
+            elif is_tombstone(event):
+                changes.tombstone = CopiedEvent(event, event, name, rank)
+            elif new := self.convert(event, changes.stream, rank):
                 changes.events.append(new)
-                changes.has_links = changes.has_links or new.type == LINK_TYPE
         return [changes for name, changes in found.items() if changes and name == changes.stream]
 
-    def convert(self, event: Event) -> CopiedEvent | None:
-        """Return an event as it is on the target, or None if it is left out."""
-        if self._is_plain or event.stream.startswith(_PARKED[0]):
+    def _add_metadata(self, changes: Changes, event: LogEvent, rank: int) -> None:
+        if changes.stream not in self.emitted:
+            changes.metadata = CopiedEvent(event, event, event.stream, rank)
+            if not is_soft_delete(event):
+                changes.living_metadata = event
+
+    def convert(self, event: Event, stream: str, rank: int = 0) -> CopiedEvent | None:
+        """Return an event of this stream as it is on the target, or None if it is left out."""
+        if stream in self.emitted and is_emitted(event):
+            return None
+        if not (self.leaves_out or self._origin) or stream.startswith(_GROUPS):
             # Parked events are links that the server wrote. Filters and changes are meant for the events of programs.
-            return CopiedEvent(event, event.id_bytes)
+            return CopiedEvent(event, event, stream, rank)
+        if event.type == PLACEHOLDER_TYPE:
+            return None if self.leaves_out else CopiedEvent(event, event, stream, rank)
         if self._matches and not self._by_stream and not self._matches(event.type):
             return None
         changed = _apply(self._change, event) if self._change else event
         if changed is None:
             return None
-        new = CopiedEvent(changed, event.id_bytes)
+        new = CopiedEvent(changed, event, stream, rank)
         if self._origin:
             _add_origin(new, event)
         return new
+
+
+def is_tombstone(event: RecordedEvent) -> bool:
+    """Return whether an event of the log is a hard delete. Up to 3.9, servers have smaller numbers."""
+    return event.type == TOMBSTONE_TYPE and event.number in (MAX_NUMBER, MAX_NARROW_NUMBER)
+
+
+def is_soft_delete(event: RecordedEvent | NewEvent | None) -> bool:
+    """Return whether metadata deletes its stream. Up to 3.9, servers write the largest number that they know."""
+    return parse_metadata(event).truncate_before in (MAX_NUMBER, MAX_NARROW_NUMBER)
+
+
+def parse_metadata(event: RecordedEvent | NewEvent | None) -> StreamMetadata:
+    """Return the metadata in an event as servers understand it."""
+    return StreamMetadata() if event is None else StreamMetadata.parse(event.data, is_json=event.is_json)
+
+
+def _name_of(change: Callable[..., object]) -> str:
+    """Return a name for a function that is the same in every run."""
+    if isinstance(change, partial):
+        return _name_of(change.func)
+    return getattr(change, "__qualname__", type(change).__qualname__)
 
 
 def metadata_stream_of(stream: str) -> str:

@@ -1,226 +1,213 @@
-"""Writes the changes to one stream to the target: its events, its metadata and its deletion.
+"""Writes a part of the source's log to the target.
 
-Each append expects the number before its first event. So nothing is written twice, even by two copies: events
-that are there already are recognised by their ids.
+First each of its streams is prepared, side by side: the events get their numbers, and the stream its metadata and the
+placeholders in front. Then the events go through the pipeline, each expecting the number before its own. So nothing is
+written twice, even by two copies.
 
-Metadata is different, because servers write some themselves when a deleted stream comes back. Only the last one counts,
-so the target gets what the source has today. It is read after what the target has, and written only if that has not
-changed since. So the older metadata never wins.
+After a refusal or a lost connection, all that is left of the part is prepared again from what the target has. If the
+connection sent the appends again by itself, some would overtake others.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from contextlib import suppress
-from dataclasses import dataclass
 from functools import partial
+from operator import attrgetter
 
-from trio_extreme.client.connection import Connection
-from trio_extreme.copying.calls import last_event, last_number, read_events, retry
+import trio
+
+from trio_extreme.copying.appending import Appender, TooLarge
+from trio_extreme.copying.assigning import Assigner
+from trio_extreme.copying.calls import NO_ANSWER, delays, logger, run_concurrently
 from trio_extreme.copying.links import Links
-from trio_extreme.copying.numbers import Assignment, Gap, Numbers, is_soft_delete
-from trio_extreme.copying.selection import Changes, CopiedEvent, Selection
-from trio_extreme.errors import BadRequest, CopyStopped, FrameTooLarge, StreamDeleted, WrongExpectedVersion
-from trio_extreme.model.events import LINK_TYPE
-from trio_extreme.model.values import ANY, NO_STREAM
+from trio_extreme.copying.lists import RENUMBERED, NamedStreams
+from trio_extreme.copying.metadata import MetadataWriter
+from trio_extreme.copying.pair import Pair
+from trio_extreme.copying.placeholders import PLACEHOLDER_TYPE, append_placeholders
+from trio_extreme.copying.record import Entry
+from trio_extreme.copying.selection import Changes, CopiedEvent, Selection, is_soft_delete
+from trio_extreme.errors import CopyStopped, StreamDeleted, WrongExpectedVersion
+from trio_extreme.model.events import LINK_TYPE, LogEvent
 
-BATCH_EVENTS = 500
-BATCH_BYTES = 1_000_000
-"""The size of an append. gRPC servers before 25.1 take 1 MiB."""
+_RENUMBERED = "stream {} is renumbered: its events have other numbers on the target"
 
 
-@dataclass
 class Writer:
-    """Writes changes to the target. Those of one stream must come one after another, in the order of the log.
+    """Writes the parts of the log, one after another.
 
     `on_too_large` gets a sentence about each event that the target refuses because of its size, which is then left out.
     Without it, the first one stops the copy.
     """
 
-    source: Connection
-    target: Connection
-    numbers: Numbers
-    selection: Selection
-    on_too_large: Callable[[str], object] | None
-    #: The number of events that are known to be on the target.
-    events: int = 0
+    def __init__(
+        self,
+        pair: Pair,
+        entry: Entry,
+        selection: Selection,
+        *,
+        on_too_large: Callable[[str], object] | None,
+        notice: Callable[[str], object],
+    ) -> None:
+        self.renumbered = NamedStreams(pair.target, RENUMBERED, _RENUMBERED, notice)
+        self.metadata = MetadataWriter(pair, entry)
+        self.pair = pair
+        self.entry = entry
+        self.selection = selection
+        self._on_too_large = on_too_large
+        self.notice = notice
+        self._assigner = Assigner(pair, selection, self.renumbered, fills=not (entry.renumber or selection.leaves_out))
+        self._links = Links(pair, selection)
+        self._appender = Appender(pair.source, pair.target, verifies_order=False)
+        self._finished = 0
+        # The events of the current part that count for `events`, and its soft deletes.
+        self._counted: set[CopiedEvent] = set()
+        self._deletes: dict[str, CopiedEvent] = {}
 
-    async def assign_numbers(self, changes: Changes) -> None:
-        """Find out where the events go. Links need this of all streams before the first event is written."""
-        changes.assigned = None
-        if changes.numbers:
-            with suppress(StreamDeleted):
-                changes.assigned = await self.numbers.assign(changes.stream, changes.numbers)
+    @property
+    def events(self) -> int:
+        """The number of events that are known to be on the target."""
+        return self._finished + sum(event.is_done for event in self._counted)
 
-    async def write(self, changes: Changes) -> None:
+    async def write(self, part: Sequence[LogEvent], *, keep_order: bool) -> None:
         """Write all changes that are not there yet. Raises `CopyStopped`."""
-        try:
-            if changes.is_deleted:
-                await retry(self.target.delete_stream, changes.stream, expected=ANY, hard=True)
-            elif changes.numbers and changes.assigned is None:
-                await self._check_deleted(changes.stream)
-            else:
-                await self._write(changes)
-        except StreamDeleted:
-            await self._check_deleted(changes.stream)
-
-    async def _write(self, changes: Changes) -> None:
-        if changes.has_links:
-            links = Links(self.source, self.target, self.numbers, self.selection)
-            for event in changes.events:
-                if event.type == LINK_TYPE:
-                    event.replace_data(await links.translate(event.data))
-        own_gaps = list(changes.assigned.gaps) if changes.assigned else []
-        # Metadata first, so that the events are never readable without their ACL.
-        is_deleted = (changes.new_metadata or own_gaps) and await self._copy_metadata(changes)
-        while changes.assigned is not None and not await self._append_all(changes, changes.assigned):
-            await self._assign_again(changes, own_gaps)
-            is_deleted = await self._copy_metadata(changes)
-        if is_deleted:
-            await self._delete(changes)
-
-    async def _assign_again(self, changes: Changes, own_gaps: list[Gap]) -> None:
-        """Number the remaining events after the numbering may have changed, and withdraw gaps that were filled."""
-        stream = changes.stream
-        while True:
-            self.numbers.forget(stream)
-            await self.assign_numbers(changes)
-            if changes.assigned is None:
-                return
-            own_gaps[:] = sorted(gap for gap in (*own_gaps, *changes.assigned.gaps) if gap.first >= changes.numbers[0])
-            if not own_gaps or own_gaps[0].at > changes.assigned.last:
-                return
-            event = changes.events[changes.numbers.index(own_gaps[0].first)]
-            with suppress(WrongExpectedVersion):
-                # This succeeds only if that very event is there. Unlike a read, it works for hidden events too.
-                await retry(self.target.append, stream, event, expected=own_gaps[0].at - 1)
-                return
-            await self.numbers.withdraw(stream, own_gaps)
-            own_gaps.clear()
-
-    async def _check_deleted(self, stream: str) -> None:
-        """Raise `CopyStopped` unless the source's stream is hard-deleted like the target's, only later in the log."""
-        try:
-            await last_event(self.source, stream)
-        except StreamDeleted:
-            return
-        raise CopyStopped(f"stream {stream!r} was hard-deleted on the target, and has events on the source", stream)
-
-    # --- events
-
-    async def _append_all(self, changes: Changes, assigned: Assignment) -> bool:
-        """Append what is missing. Return False, and keep only the remaining events, if these must be numbered again."""
-        stream, events = changes.stream, changes.events
-        index, limit, last = 0, BATCH_EVENTS, assigned.last
-        while index < len(events):
-            at = assigned.numbers[index]
-            if at is None:
-                index += 1
-                continue
-            batch = _next_batch(events, assigned.numbers, index, limit)
-            if last >= at:
-                batch = batch[: last - at + 1]
-                await self._compare(stream, batch, at)
-            else:
-                try:
-                    await retry(self.target.append, stream, batch, expected=at - 1)
-                except WrongExpectedVersion:
-                    await self._check_length(stream, at)
-                    del changes.events[:index], changes.numbers[:index]
-                    return False
-                except (BadRequest, FrameTooLarge) as error:
-                    limit = len(batch) // 2
-                    if limit:
-                        continue
-                    await self._leave_out(changes, index, error)
-                    return False
-                limit, last = BATCH_EVENTS, at + len(batch) - 1
-            index += len(batch)
-            self.events += len(batch)
-        return True
-
-    async def _check_length(self, stream: str, at: int) -> None:
-        """Raise `CopyStopped` if event `at` was refused because the target's stream ends too early."""
-        last = await last_number(self.target, stream)
-        if last < at - 1:
-            msg = f"stream {stream!r} has lost events on the target: it should have event {at - 1}, and ends at {last}"
-            raise CopyStopped(msg, stream)
-
-    async def _leave_out(self, changes: Changes, index: int, error: Exception) -> None:
-        """Report an event that is too large, and drop it and all before it, which are written."""
-        event, stream = changes.events[index], changes.stream
-        size = len(event.data) + len(event.metadata)
-        text = f"the target does not take event {changes.numbers[index]} of stream {stream!r}, {size:,} bytes: {error}"
-        if self.on_too_large is None:
-            raise CopyStopped(text, stream) from error
-        self.on_too_large(text)
-        await self.numbers.leave_out(stream, changes.numbers[index])
-        del changes.events[: index + 1], changes.numbers[: index + 1]
-
-    async def _compare(self, stream: str, batch: Sequence[CopiedEvent], at: int) -> None:
-        """Raise `CopyStopped` if the target has other events in place of these. Hidden ones cannot be compared."""
-        read = partial(self.target.read_stream, missing_ok=True, resolve_links=False, require_master=True)
-        for event in await read_events(read, stream, start=at, count=len(batch)):
-            if event.number < at + len(batch) and event.id_bytes != batch[event.number - at].id_bytes:
-                msg = f"event {event.number} of stream {stream!r} on the target is not the source's"
-                raise CopyStopped(f"{msg}: somebody else has written there", stream)
-
-    # --- metadata
-
-    async def _copy_metadata(self, changes: Changes) -> bool:
-        """Give the target the metadata that the source has.
-
-        Return True, and do nothing, if that is a soft delete in this part of the log: its events come first.
-        """
-        new = changes.new_metadata
-        while True:
-            current = await last_event(self.target, changes.metadata_stream)
+        streams = self.selection.group(part)
+        self._counted = {event for one in streams for event in one.events if event.type != PLACEHOLDER_TYPE}
+        self._assigner.begin_part()
+        verifies_order = keep_order and self.entry.ordered
+        self._appender = Appender(self.pair.source, self.pair.target, verifies_order, self._appender.batch_bytes)
+        for delay in delays():
             try:
-                wanted = await last_event(self.source, changes.metadata_stream)
-            except StreamDeleted:
-                # The hard delete comes later in the log. Leaving out events until then would shift the numbers.
-                wanted = None
-            if new is not None and (wanted is None or wanted.number < new.number):
-                # The source may be a follower that is late.
-                wanted = new
-            if wanted is None:
-                return False
-            if is_soft_delete(wanted):
-                if new is None or is_soft_delete(new) or is_soft_delete(current):
-                    return new is not None and new.id_bytes == wanted.id_bytes
-                # The delete comes later in the log. Until then the stream needs the rights that it had.
-                wanted = new
-            event = CopiedEvent(wanted, wanted.id_bytes)
-            event.replace_data(await self.numbers.translate_metadata(changes.stream, wanted))
-            if current is not None and (current.id_bytes, current.data) == (event.id_bytes, event.data):
-                return False
-            expected = NO_STREAM if current is None else current.number
-            with suppress(WrongExpectedVersion):
-                await retry(self.target.append, changes.metadata_stream, event, expected=expected)
-                if not is_soft_delete(current):
-                    return False
-                # The stream is back, for which the server has written metadata of its own after ours.
+                await self._attempt(streams, keep_order=keep_order)
+                break
+            except TooLarge as error:
+                await self._make_smaller(error)
+            except (*NO_ANSWER, WrongExpectedVersion, StreamDeleted) as error:
+                logger.info("%s; continuing after what the target has", error)
+                await trio.sleep(delay)
+            self._assigner.forget()
+            await self.pair.numbers.refresh()
+        self._finished, self._counted = self._finished + len(self._counted), set()
 
-    async def _delete(self, changes: Changes) -> None:
-        """Soft-delete a stream, unless it has come back on the source."""
-        # In this order: if the source's stream is still deleted, `last` includes no event that came after the delete.
-        last = await last_number(self.target, changes.stream)
-        is_due = await self._copy_metadata(changes)
-        if is_due and not is_soft_delete(await last_event(self.target, changes.metadata_stream)):
-            with suppress(WrongExpectedVersion):
-                await retry(self.target.delete_stream, changes.stream, expected=last)
-            # The delete may have replaced newer metadata from another copy.
-            await self._copy_metadata(changes)
+    async def _attempt(self, streams: Sequence[Changes], *, keep_order: bool) -> None:
+        self._deletes.clear()
+        await run_concurrently(self._prepare, streams)
+        # Links need the numbers of all streams.
+        linking = [one for one in streams if any(event.type == LINK_TYPE for event in one.events)]
+        if self.pair.numbers.has_gaps or not self._assigner.fills:
+            await run_concurrently(self._translate_links, linking)
+        if keep_order:
+            steps = [step for one in streams for step in self._steps(one)]
+            await self._appender.send(sorted(steps, key=attrgetter("rank")))
+        else:
+            names = {one.stream for one in linking}
+            for group in ([one for one in streams if one.stream not in names], linking):
+                await run_concurrently(partial(self._appender.send, in_batches=True), list(map(self._steps, group)))
+        await run_concurrently(self.metadata.confirm_delete, self._appender.deleted)
+
+    def _steps(self, changes: Changes) -> list[CopiedEvent]:
+        deletes = (self._deletes.get(changes.stream), changes.tombstone)
+        return [*changes.events, *(delete for delete in deletes if delete is not None)]
+
+    async def _prepare(self, changes: Changes) -> None:
+        changes.events = [event for event in changes.events if not event.is_done]
+        if changes.tombstone is not None and changes.tombstone.is_done:
+            changes.metadata = changes.tombstone = None
+        try:
+            needs_metadata = await self._find_missing(changes)
+            await self._hide_and_fill(changes, needs_metadata=needs_metadata)
+            if changes.tombstone is not None and await self.pair.target.is_hard_deleted(changes.stream):
+                changes.tombstone = None
+        except StreamDeleted:
+            if not await self.pair.source.is_hard_deleted(changes.stream):
+                raise hard_deleted(changes.stream) from None
+            self._counted.difference_update(changes.events)
+            changes.events, changes.metadata, changes.tombstone = [], None, None
+
+    async def _find_missing(self, changes: Changes) -> bool:
+        """Keep only the events that the target lacks. Return whether its metadata may not fit them."""
+        if not changes.events:
+            return False
+        stream = changes.stream
+        assigned = await self._assigner.assign(stream, changes.events)
+        for event in assigned.left_out:
+            await self._accept_left_out(event)
+        for event in changes.events:
+            event.is_done |= event.at <= assigned.last
+        changes.events = [event for event in changes.events if not event.is_done]
+        if changes.events and not self._assigner.fills:
+            # Another copy may number these events differently if the source is scavenged.
+            first = await self.pair.source.first_event(stream)
+            if first is None or first.number >= max(1, changes.events[0].original.number):
+                self._appender.contested.add(stream)
+        return assigned.needs_metadata
+
+    async def _hide_and_fill(self, changes: Changes, *, needs_metadata: bool) -> None:
+        """Write the metadata first, so that neither placeholders nor events without their ACL are ever readable."""
+        stream = changes.stream
+        ends = (event.at + (event.type == PLACEHOLDER_TYPE) for event in changes.events if _needs_hiding(event))
+        hidden = max(ends, default=0)
+        if hidden:
+            await self._note_placeholders()
+        if hidden or needs_metadata or changes.metadata is not None:
+            if delete := await self.metadata.copy(changes, hidden):
+                self._deletes[stream] = delete
+            if changes.metadata is not None and is_soft_delete(changes.metadata):
+                self._appender.deleted.add(stream)
+                self._assigner.forget(stream)
+        if changes.events and (first := changes.events[0]).missing:
+            await append_placeholders(self.pair.target.conn, stream, range(first.at - first.missing, first.at))
+            first.missing = 0
+
+    async def _note_placeholders(self) -> None:
+        if not self.entry.has_placeholders:
+            self.entry.has_placeholders = True
+            await self.pair.record.save(self.entry)
+
+    async def _translate_links(self, changes: Changes) -> None:
+        def is_settled(stream: str, number: int) -> bool:
+            return self._assigner.fills or self._assigner.has_passed(stream, number)
+
+        for event in changes.events:
+            if event.type == LINK_TYPE:
+                event.replace_data(await self._links.translate(event.untranslated, is_settled))
+
+    async def _accept_left_out(self, event: CopiedEvent) -> None:
+        """Pass over an event that has no number on the target. Raise `CopyStopped` if it should be there."""
+        stream, number = event.stream, event.original.number
+        if await self.pair.source.event(stream, number) is not None:
+            text = f"an earlier copy has left out event {number} of stream {stream!r}, and given its number away"
+            if self._on_too_large is None and not (self.pair.opposite and self.pair.opposite.leaves_out):
+                raise CopyStopped(f"{text}; use the options of that copy, or copy to an empty server", stream)
+            self.notice(text)
+        self._drop(event)
+
+    async def _make_smaller(self, error: TooLarge) -> None:
+        """Use smaller appends from now on, or leave out an event that is too large by itself."""
+        size = sum(len(event.data) + len(event.metadata) for event in error.events)
+        event = error.events[0]
+        if len(error.events) > 1:
+            self._appender.batch_bytes = size // 2 - 1
+            return
+        name = f"event {event.original.number} of stream {event.stream!r}"
+        text = f"the target does not take {name}, {size:,} bytes: {error}"
+        if self._on_too_large is None:
+            raise CopyStopped(text, event.stream) from error
+        self._on_too_large(text)
+        self.entry.leaves_out = True
+        await self._assigner.leave_out(event)
+        self._drop(event)
+
+    def _drop(self, event: CopiedEvent) -> None:
+        event.is_done = True
+        self._counted.discard(event)
 
 
-def _next_batch(
-    events: Sequence[CopiedEvent], assigned: Sequence[int | None], start: int, limit: int
-) -> Sequence[CopiedEvent]:
-    """Return the events from `start` on that can be appended together, because their numbers are adjacent."""
-    at, size = assigned[start], 0
-    assert at is not None
-    for end in range(start, min(start + limit, len(events))):
-        size += len(events[end].data) + len(events[end].metadata)
-        if end > start and (assigned[end] != at + end - start or size > BATCH_BYTES):
-            return events[start:end]
-    return events[start : start + limit]
+def _needs_hiding(event: CopiedEvent) -> bool:
+    """Return whether an event follows placeholders, or is one from a source that was itself a target."""
+    return event.missing > 0 or event.type == PLACEHOLDER_TYPE
+
+
+def hard_deleted(stream: str) -> CopyStopped:
+    """Return the error for a stream that only the target has deleted for ever."""
+    problem = f"stream {stream!r} was hard-deleted on the target, and has events on the source"
+    return CopyStopped(f"{problem}; copy to an empty server, or leave the stream out with --filter-streams", stream)

@@ -9,6 +9,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Sequence
 
 from trio_extreme.cli.shared.errors import CommandFailed
@@ -44,14 +45,16 @@ class OnceWriter:
         # The number of the first visible event, and where the numbers of a soft-deleted stream continue.
         self._first_visible: int | None = None
         self._deleted_at: int = NO_STREAM
-        # The ids of all events that are there, and with `_base` of those that have not been in the input yet.
-        self._known: set[bytes] = set()
+        # How often each id is there, and with `_base` the ids that have not been in the input yet.
+        self._known: Counter[bytes] = Counter()
         self._foreign: set[bytes] = set()
         # None until the first event has come.
         self._first_was_there: bool | None = None
 
-    async def write(self, events: Sequence[NewEvent]) -> dict[int, NewEvent]:
+    async def write(self, events: Sequence[NewEvent], repeats: Sequence[int] = ()) -> dict[int, NewEvent]:
         """Append the events that are missing, and return them by their event numbers.
+
+        If different events share an id, `repeats` says for each how many of them come before it.
 
         Raises `WrongExpectedVersion` if the stream is not where it was expected, and `CommandFailed` if its beginning
         is gone. If this is cancelled, the events may have been appended.
@@ -61,8 +64,10 @@ class OnceWriter:
             self._first_was_there = events[0].id_bytes in self._known
         self._foreign.difference_update(event.id_bytes for event in events)
         appended: dict[int, NewEvent] = {}
-        while missing := {event.id_bytes: event for event in events if event.id_bytes not in self._known}:
-            appended = await self._append(list(missing.values()))
+        keys = zip((event.id_bytes for event in events), repeats or [0] * len(events), strict=True)
+        distinct = dict(zip(keys, events, strict=True))
+        while missing := [event for (id_bytes, repeat), event in distinct.items() if self._known[id_bytes] <= repeat]:
+            appended = await self._append(missing)
         self.present += len(events) - len(appended)
         return appended
 

@@ -1,0 +1,233 @@
+"""Groups and listeners continue on the target where they were on the source."""
+
+import pytest
+import trio
+
+from tests.copying.helpers import EAGER, consume, events, read, scavenge
+from trio_extreme import (
+    ALL,
+    ANY,
+    CheckpointError,
+    FileCheckpoints,
+    Filter,
+    InvalidArgument,
+    Listener,
+    MemoryCheckpoints,
+    NewEvent,
+    Position,
+    SqliteCheckpoints,
+    open_admin,
+)
+from trio_extreme.copying import move_checkpoints, translate_checkpoint
+
+PARKED = "$persistentsubscription-$ce-order::g-parked"
+
+
+@pytest.fixture
+def projections():
+    return True
+
+
+async def place(conn, kinds):
+    """Append an order event for each letter, to three streams in turn."""
+    for kind in kinds:
+        await conn.append(f"order-{ord(kind) % 3}", NewEvent(kind))
+    await trio.sleep(1)
+
+
+async def lose_orders(conn):
+    """Make the source's category longer than the target's will be."""
+    await conn.append("order-gone", events(*"xxx"))
+    await trio.sleep(1)
+    await conn.delete_stream("order-gone", expected=ANY, hard=True)
+    await scavenge(conn)
+
+
+def letters(delivered):
+    return "".join(event.type for event in delivered if len(event.type) == 1)
+
+
+async def listen(conn, stream, checkpoints, **options):
+    got = []
+
+    async def handle(event, *_):
+        got.append(event)
+
+    with trio.move_on_after(5):
+        await Listener(conn, stream, handle, checkpoints=checkpoints, **options).run()
+    return letters(got)
+
+
+# --- groups
+
+
+@pytest.mark.parametrize("stream", ["order-1", "$ce-order"])
+async def test_a_group_without_a_checkpoint_keeps_its_waiting_events(servers, stream):
+    await place(servers.old, "a")
+    await servers.old.create_persistent(stream, "g", EAGER.replace(resolve_link_tos=True))
+    await place(servers.old, "d")
+    await servers.old.create_persistent("later", "g")
+    await place(servers.old, "g")
+    assert await servers.cut_over() == []
+    assert await servers.differences() == []
+    assert letters(await consume(servers.new, stream, "g")) == "dg"
+
+
+@pytest.mark.parametrize("stream", ["order-1", "$ce-order"])
+async def test_a_group_continues_there_and_back(servers, stream):
+    await lose_orders(servers.old)
+    await servers.old.create_persistent(stream, "g", EAGER.replace(resolve_link_tos=True))
+    await place(servers.old, "ad")
+    await servers.cut_over()
+    await place(servers.old, "gj")
+    await consume(servers.old, stream, "g", count=3)
+    await servers.cut_over()
+    await place(servers.new, "mps")
+    assert letters(await consume(servers.new, stream, "g", count=4)) == "gjmp"
+    # A group that is further on the target stays there.
+    await servers.cut_over()
+    await servers.cut_over(back=True)
+    assert await servers.differences(back=True) == []
+    assert letters(await consume(servers.old, stream, "g")) == "ps"
+
+
+@pytest.mark.parametrize("resolves", [False, True])
+async def test_parked_events_of_a_category_lead_to_the_same_events(servers, resolves):
+    async def parked(conn):
+        return [event.data for event in await read(conn, PARKED)], await parked_ids(conn)
+
+    async def parked_ids(conn):
+        return [event.id for event in await read(conn, PARKED, resolve_links=False)]
+
+    await lose_orders(servers.old)
+    await servers.old.create_persistent("$ce-order", "g", EAGER.replace(resolve_link_tos=resolves))
+    for number in range(6):
+        await servers.old.append(f"order-{number}", NewEvent("a", b"%d" % number))
+    await consume(servers.old, "$ce-order", "g", park=lambda event: event.checkpoint % 2)
+    for _ in range(2):
+        await servers.cut_over()
+    assert len(await parked_ids(servers.new)) == 3
+    assert await parked(servers.new) == await parked(servers.old)
+    assert await servers.differences() == []
+    node = servers.new_node
+    async with open_admin(node.settings, connect=node.connect) as admin:
+        await admin.replay_parked("$ce-order", "g")
+    await consume(servers.new, "$ce-order", "g")
+    await servers.cut_over()
+    assert await parked_ids(servers.new) == []
+    await servers.cut_over(back=True)
+    assert await parked_ids(servers.old) == []
+
+
+async def test_a_group_waits_for_its_projection(servers):
+    node = servers.new_node
+    await servers.old.create_persistent("$ce-order", "g", settings := EAGER.replace(resolve_link_tos=True))
+    await place(servers.old, "abc")
+    await consume(servers.old, "$ce-order", "g", count=2)
+    async with open_admin(node.settings, connect=node.connect) as admin:
+        await admin.disable_projection("$by_category")
+        assert await servers.cut_over() == [("$ce-order", "g", settings)]
+        assert servers.said("group 'g' of '$ce-order' and its parked events are not placed")
+        await admin.enable_projection("$by_category")
+    assert await servers.cut_over() == []
+    assert letters(await consume(servers.new, "$ce-order", "g")) == "bc"
+
+
+async def test_a_group_repeats_and_loses_nothing_after_a_copy_without_order(servers):
+    await servers.old.create_persistent("$ce-order", "g", EAGER.replace(resolve_link_tos=True))
+    await place(servers.old, "abcdefghi")
+    await consume(servers.old, "$ce-order", "g", count=4)
+    await servers.cut_over(keep_order=False)
+    assert set(letters(await consume(servers.new, "$ce-order", "g"))) >= set("efghi")
+
+
+# --- listeners
+
+
+@pytest.mark.parametrize("options", [{}, {"renumber": True}, {"filter": Filter.by_type(regex="[^c]")}], ids=str)
+@pytest.mark.parametrize("stream", [ALL, "$ce-order"])
+async def test_a_listener_continues_there_and_back(servers, stream, options):
+    old, new, store = servers.old, servers.new, MemoryCheckpoints()
+    await lose_orders(old)
+    await old.append("order-2", events(*"xxx"))
+    await old.update_metadata("order-2", truncate_before=3)
+    await scavenge(old)
+    await place(old, "abc")
+    await listen(old, stream, store)
+    await place(old, "de")
+    await servers.cut_over(**options)
+    await move_checkpoints(old, new, store, [stream])
+    await place(new, "f")
+    assert await listen(new, stream, store) == "def"
+    await place(new, "gh")
+    await servers.cut_over(back=True, **options)
+    await move_checkpoints(new, old, store, [stream])
+    assert await listen(old, stream, store) == "gh"
+
+
+@pytest.mark.parametrize("kind", [FileCheckpoints, SqliteCheckpoints])
+async def test_a_stored_checkpoint_is_translated_once(servers, tmp_path, kind):
+    store = kind(tmp_path / "store")
+    await lose_orders(servers.old)
+    await place(servers.old, "abcdefg")
+    await listen(servers.old, "$ce-order", store)
+    await listen(servers.old, ALL, store, filter=Filter.by_stream("order-"))
+    await servers.cut_over()
+    first = await move_checkpoints(servers.old, servers.new, store, ["$ce-order", ALL])
+    assert first == await move_checkpoints(servers.old, servers.new, store, ["$ce-order", ALL])
+    await place(servers.new, "h")
+    assert await listen(servers.new, "$ce-order", store) == "h"
+    assert await listen(servers.new, ALL, store, filter=Filter.by_stream("order-")) == "h"
+    await move_checkpoints(servers.old, servers.new, store, ["$ce-order"])
+    assert await listen(servers.new, "$ce-order", store) == ""
+
+
+async def test_checkpoints_before_the_first_event_and_at_the_head(servers):
+    translate = lambda *args: translate_checkpoint(servers.old, servers.new, *args)  # noqa: E731
+    start = await servers.old.head()
+    await place(servers.old, "a")
+    head = await servers.old.head()
+    await place(servers.old, "b")
+    await servers.cut_over()
+    assert await translate("$ce-order", -1) == -1
+    assert await translate("order-1", 0) == 0
+    for checkpoint, rest in ((start, "ab"), (head, "b"), (await servers.old.head(), "")):
+        after = await translate(ALL, checkpoint)
+        assert letters([event async for event in servers.new.read_all() if event.position > after]) == rest
+
+
+async def test_an_event_that_is_linked_twice_is_told_apart(servers):
+    await place(servers.old, "a")
+    await servers.old.append("order-index", NewEvent("$>", b"0@order-1"))
+    await servers.cut_over()
+    assert [await translate_checkpoint(servers.old, servers.new, "$ce-order", n) for n in (0, 1)] == [0, 1]
+
+
+async def test_after_a_copy_without_order_only_a_finished_listener_can_continue(servers):
+    await place(servers.old, "abcdefghi")
+    await servers.cut_over(keep_order=False)
+    assert await translate_checkpoint(servers.old, servers.new, "$ce-order", 8) == 8
+    with pytest.raises(CheckpointError, match=r"handled and unhandled events of .\$ce-order. mixed"):
+        await translate_checkpoint(servers.old, servers.new, "$ce-order", 4)
+
+
+async def test_what_cannot_be_translated_is_refused(servers):
+    old, new = servers.old, servers.new
+    await place(old, "a")
+    with pytest.raises(CheckpointError, match="no record of a copy from this source"):
+        await translate_checkpoint(old, new, "$ce-order", 0)
+    await servers.cut_over()
+    await place(old, "b")
+    for stream, checkpoint, words in (
+        ("$ce-order", 1, "not known to be copied; copy the rest first"),
+        (ALL, await old.head(), "not known to be copied; copy the rest first"),
+        ("$ce-order", 2, "has no event 2"),
+        ("$category-order", 0, "are no links"),
+    ):
+        with pytest.raises(CheckpointError, match=words):
+            await translate_checkpoint(old, new, stream, checkpoint)
+    with pytest.raises(CheckpointError, match=r"'nobody' .* does not exist"):
+        await move_checkpoints(old, new, MemoryCheckpoints(), ["nobody"])
+    for stream, checkpoint in ((ALL, 1), ("s", Position(1, 1))):
+        with pytest.raises(InvalidArgument, match="checkpoint"):
+            await translate_checkpoint(old, new, stream, checkpoint)

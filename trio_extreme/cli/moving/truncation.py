@@ -1,0 +1,77 @@
+"""Keeps the `$tb` of imported metadata from hiding imported events, which may get other numbers."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from trio_extreme.copying.metadata import without_truncation
+from trio_extreme.copying.selection import is_soft_delete, parse_metadata
+from trio_extreme.copying.servers import Server
+from trio_extreme.model.events import NewEvent
+from trio_extreme.model.metadata import dump, is_metastream, stream_of
+
+
+class InputEvent(NamedTuple):
+    """An event of the input, its stream, and the number that it had."""
+
+    stream: str
+    event: NewEvent
+    number: object
+    #: How many other events of its stream in the input had the same id before.
+    repeat: int = 0
+
+
+class Truncations:
+    """Lets `$tb` stay only if its stream keeps its numbers. Metadata waits for the first event that shows that."""
+
+    def __init__(self, target: Server) -> None:
+        self._target = target
+        self._waiting: dict[str, InputEvent] = {}
+        # The number and the id of each stream's last event in the input.
+        self._last: dict[str, tuple[object, bytes]] = {}
+
+    async def pass_on(self, batch: Sequence[InputEvent]) -> list[Sequence[InputEvent]]:
+        """Return the batches to append now in place of this one, which has events of one stream."""
+        first, owner = batch[0], stream_of(batch[0].stream)
+        if not is_metastream(first.stream):
+            self._last[owner] = batch[-1].number, batch[-1].event.id_bytes
+            if (waiting := self._waiting.pop(owner, None)) is None:
+                return [batch]
+            keeps_numbers = await self._keeps_number(owner, first.number, first.event.id_bytes)
+            return [[waiting if keeps_numbers else _untruncated(waiting)], batch]
+        ready = []
+        for item in batch:
+            if replaced := self._waiting.pop(owner, None):
+                ready.append(_untruncated(replaced))
+            if not parse_metadata(item.event).truncate_before or is_soft_delete(item.event):
+                ready.append(item)
+            elif owner in self._last:
+                ready.append(item if await self._keeps_number(owner, *self._last[owner]) else _untruncated(item))
+            else:
+                self._waiting[owner] = item
+        return [ready] if ready else []
+
+    async def rest(self) -> list[Sequence[InputEvent]]:
+        """Return the metadata of streams without events in the input. It must not hide events that are to come."""
+        batches: list[Sequence[InputEvent]] = []
+        for owner, item in self._waiting.items():
+            is_reached = await self._following(owner) >= (parse_metadata(item.event).truncate_before or 0)
+            batches.append([item if is_reached else _untruncated(item)])
+        return batches
+
+    async def _keeps_number(self, stream: str, number: object, id_bytes: bytes) -> bool:
+        """Return whether an event of the input has its old number on the target, or is about to get it."""
+        if not isinstance(number, int) or number > (following := await self._following(stream)):
+            return False
+        found = await self._target.event(stream, number) if 0 <= number < following else None
+        return number == following or (found is not None and found.id_bytes == id_bytes)
+
+    async def _following(self, stream: str) -> int:
+        last = await self._target.last_number(stream)
+        return 0 if last is None else last + 1
+
+
+def _untruncated(item: InputEvent) -> InputEvent:
+    old = item.event
+    return item._replace(event=NewEvent(old.type, dump(without_truncation(old)), old.metadata, id=old.id, is_json=True))

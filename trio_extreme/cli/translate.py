@@ -1,0 +1,82 @@
+"""`trio-extreme translate`: let listeners continue on another server after a copy or a restore."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import AsyncExitStack
+from functools import partial
+from pathlib import Path
+
+import click
+
+from trio_extreme.cli.copy import TARGET_PASSWORD
+from trio_extreme.cli.moving.backups import read_backup
+from trio_extreme.cli.shared.options import json_option
+from trio_extreme.cli.shared.output import write_result
+from trio_extreme.cli.shared.running import run
+from trio_extreme.cli.shared.target import Target, connect
+from trio_extreme.cli.shared.url_option import find_target, parse_url
+from trio_extreme.copying.checkpoints import move_checkpoint, open_positions, translate_text
+from trio_extreme.listeners.checkpoints import Checkpoints, FileCheckpoints
+from trio_extreme.listeners.postgres_checkpoints import PostgresCheckpoints
+from trio_extreme.listeners.sqlite_checkpoints import SqliteCheckpoints
+from trio_extreme.model.settings import Settings
+
+_EPILOG = f"""\
+\b
+  trio-extreme translate eventstore://admin@old:1113 esdb://admin@new:2113 '41@$ce-order'
+  trio-extreme translate backup.jsonl esdb://admin@new:2113 --sqlite shop.db totals
+
+The passwords come from TRIO_EXTREME_PASSWORD and {TARGET_PASSWORD}, or
+you are asked for them. That of PostgreSQL comes from PGPASSWORD.
+
+Keys of an output line: given (the checkpoint or name), checkpoint (on the target).
+"""
+
+
+def _parse_source(text: str) -> Settings | Path:
+    return parse_url(text) if "://" in text or "=" in text else Path(text)
+
+
+@click.command("translate", short_help="Translate checkpoints after a copy or a restore.", epilog=_EPILOG)
+@click.argument("source", type=_parse_source)
+@click.argument("target", type=parse_url)
+@click.argument("given", nargs=-1, required=True, metavar="CHECKPOINT...|NAME...")
+@click.option("--file", metavar="FILE", help="The file of a FileCheckpoints.")
+@click.option("--sqlite", metavar="FILE", help="The file of a SqliteCheckpoints.")
+@click.option("--postgres", metavar="DSN", help="The database of a PostgresCheckpoints.")
+@json_option
+def translate(*, source: Settings | Path, target: Settings, given: tuple[str, ...], **stores: str | None) -> int:
+    """Print the checkpoints on TARGET for those on SOURCE, such as 'C:1250/P:1250@$all' and '41@$ce-order'.
+
+    SOURCE is the server that was copied, or the file that was restored. With a store, give the names of stopped
+    listeners: their checkpoints are replaced in it, each once, however often you run this.
+    """
+    chosen = {kind: where for kind, where in stores.items() if where is not None}
+    if len(chosen) > 1:
+        raise click.UsageError("give only one of --file, --sqlite and --postgres.")
+    if isinstance(source, Path) and not source.is_file():
+        # Without its text, which may be a mistyped URL with a password.
+        raise click.UsageError("SOURCE is neither a URL nor a file.")
+    for kind, where in chosen.items():
+        if kind != "postgres" and not Path(where).is_file():
+            raise click.UsageError(f"--{kind}: there is no file {where!r}.")
+    old = source if isinstance(source, Path) else find_target(source)
+    return run(partial(_translate, old, find_target(target, variable=TARGET_PASSWORD), given, chosen))
+
+
+async def _translate(source: Target | Path, target: Target, given: Sequence[str], chosen: dict[str, str]) -> None:
+    kinds = {"file": FileCheckpoints, "sqlite": SqliteCheckpoints, "postgres": PostgresCheckpoints}
+    store: Checkpoints | None = next((kinds[kind](where) for kind, where in chosen.items()), None)
+    async with AsyncExitStack() as stack:
+        new = await stack.enter_async_context(connect(target))
+        if isinstance(source, Path):
+            positions = await open_positions(await stack.enter_async_context(read_backup(str(source))), new)
+        else:
+            positions = await open_positions(await stack.enter_async_context(connect(source)), new)
+        for one in given:
+            if store is None:
+                text = await translate_text(positions, one, "the checkpoint")
+            else:
+                text = await move_checkpoint(positions, store, one)
+            await write_result({"given": one, "checkpoint": text}, text if store is None else f"{one}: {text}")

@@ -1,0 +1,159 @@
+"""Decides whether a copy may start, before it writes anything, and enters it into the target's record."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from functools import partial
+
+from trio_extreme.client.connection import Connection
+from trio_extreme.copying.calls import run_concurrently
+from trio_extreme.copying.conflicts import MERGE, Conflicts
+from trio_extreme.copying.lists import EXPIRING, RENUMBERED, add_to_list
+from trio_extreme.copying.numbers import GAPS
+from trio_extreme.copying.pair import Pair, find_pair, is_same_server
+from trio_extreme.copying.placeholders import count_placeholders
+from trio_extreme.copying.record import PROGRESS, Entry, Mark
+from trio_extreme.copying.selection import Selection, parse_metadata
+from trio_extreme.copying.servers import Source
+from trio_extreme.errors import CopyStopped
+from trio_extreme.model.metadata import is_metastream, stream_of
+
+SAME_SERVER = "source and target are the same server"
+
+_BY_STREAM = "Filter.by_stream("
+
+
+@dataclass(kw_only=True)
+class Admission:
+    """The options of a copy that wants to start."""
+
+    selection: Selection
+    keep_order: bool
+    renumber: bool
+    emitted: bool
+    merge: bool
+    notice: Callable[[str], object]
+
+    async def admit(self, source: Connection | Source, target: Connection) -> tuple[Pair, Entry]:
+        """Return both sides and the stored entry of this copy. Raises `CopyStopped`."""
+        while True:
+            pair = await find_pair(source, target)
+            if await is_same_server(pair.source, pair.target):
+                raise CopyStopped(f"{SAME_SERVER}; check their addresses", PROGRESS)
+            version = pair.record.version
+            try:
+                entry = await self._examine(pair)
+            except CopyStopped:
+                if (await pair.record.load()).version == version or pair.entries:
+                    raise
+                # What looked like foreign events is from another run of this copy, which has just begun.
+                continue
+            if await pair.record.add(entry):
+                break
+        pair.entries = [entry, *(other for other in pair.entries if other.id != entry.id)]
+        # An empty server has no event by which to recognise it.
+        if entry.first is None and await is_same_server(pair.source, pair.target):
+            raise CopyStopped(f"{SAME_SERVER}; check their addresses", PROGRESS)
+        return pair, entry
+
+    async def _examine(self, pair: Pair) -> Entry:
+        """Return the entry to store."""
+        entry = self._find_entry(pair)
+        if entry is None:
+            self._refuse_other_copies(pair)
+        else:
+            self._refuse_other_options(entry)
+        is_unlisted = pair.record.is_format_1 or not (pair.record.entries or pair.opposite)
+        renumbered, expiring = await _find_unlisted(pair) if is_unlisted else ([], [])
+        pair.numbers.has_gaps |= bool(renumbered)
+        await Conflicts(pair, self.selection, entry, self.merge).refuse()
+        for name, streams in ((RENUMBERED, renumbered), (EXPIRING, expiring)):
+            await run_concurrently(partial(add_to_list, pair.target, name), streams)
+        if entry is None:
+            entry = await self._begin(pair)
+        if self.emitted and not entry.emitted:
+            self._lose_order(entry)
+            entry.emitted, entry.last = True, None
+        if entry.first is None and (first := await pair.source.event_at(None)):
+            entry.first = Mark.of(first)
+        entry.selection, entry.renumber = str(self.selection), self.renumber
+        entry.ordered &= self.keep_order
+        return entry
+
+    def _find_entry(self, pair: Pair) -> Entry | None:
+        for entry in pair.entries:
+            # Format 1 described some functions by their address in memory.
+            is_unnamed = pair.record.is_format_1 and " at 0x" in entry.selection and self.selection.leaves_out
+            if entry.selection == str(self.selection) or is_unnamed:
+                return entry
+        return None
+
+    def _refuse_other_copies(self, pair: Pair) -> None:
+        """Raise `CopyStopped` if the target has been filled with another selection, or from another source."""
+        ours = str(self.selection)
+        for other in pair.entries:
+            # Only a filter by stream leaves the other streams as they would be without it.
+            differs_in_streams = _without_stream_filter(other.selection) == _without_stream_filter(ours)
+            are_both_parts = other.selection.startswith(_BY_STREAM) and ours.startswith(_BY_STREAM)
+            if not (differs_in_streams and (self.merge or are_both_parts)):
+                remedy = f"use {MERGE} to add other streams" if differs_in_streams else "use the same ones"
+                options = f"{other.selection or 'none'}, not {ours or 'none'}"
+                msg = f"the target was filled with other options ({options}); {remedy}, or copy to an empty server"
+                raise CopyStopped(msg, PROGRESS)
+        if pair.record.entries and not (pair.entries or pair.opposite or self.merge):
+            msg = f"the target was filled from another server; to add this one to it, use {MERGE}"
+            raise CopyStopped(msg, PROGRESS)
+
+    def _refuse_other_options(self, entry: Entry) -> None:
+        if entry.began_in_format_1 or entry.last is None or self.merge:
+            return
+        if entry.renumber != self.renumber:
+            option = f"{'with' if entry.renumber else 'without'} --renumber"
+        elif entry.emitted and not self.emitted:
+            option = "with --emitted"
+        else:
+            return
+        msg = f"the target was filled with other options ({option}); use the same ones, or {MERGE} to change them"
+        raise CopyStopped(msg, PROGRESS)
+
+    async def _begin(self, pair: Pair) -> Entry:
+        """Return the entry of a new copy, and say how many placeholders it takes."""
+        entry = Entry(
+            direction="back" if pair.opposite else "forward",
+            selection=str(self.selection),
+            emitted=self.emitted,
+            leaves_out=self.selection.leaves_out,
+        )
+        if pair.record.is_format_1 and not pair.record.entries:
+            entry.began_in_format_1, entry.emitted, entry.ordered = True, True, False
+        if pair.entries:
+            self._lose_order(entry)
+        has_count = not (self.renumber or self.selection.leaves_out or pair.opposite)
+        if has_count and (count := await count_placeholders(pair.source, self.selection.includes_events)):
+            self.notice(
+                f"{count:,} hidden placeholder{'s' * (count > 1)} will take the numbers of events that the source "
+                "has lost; --renumber does without them, and changes event numbers"
+            )
+        return entry
+
+    def _lose_order(self, entry: Entry) -> None:
+        entry.ordered = False
+        self.notice("the streams that this copy adds come after those of the earlier one in the target's log")
+
+
+def _without_stream_filter(selection: str) -> str:
+    return selection.rpartition(")")[2].strip() if selection.startswith(_BY_STREAM) else selection
+
+
+async def _find_unlisted(pair: Pair) -> tuple[list[str], list[str]]:
+    """Return the renumbered and the expiring streams of a target that has no lists, as format 1 left it."""
+    renumbered, expiring = set(), set()
+    async for page in pair.target.log():
+        for event in page:
+            stream = event.stream
+            if stream.startswith(GAPS):
+                renumbered.add(stream.removeprefix(GAPS))
+            elif is_metastream(stream) and not stream.startswith("$$$") and parse_metadata(event).max_age is not None:
+                expiring.add(stream_of(stream))
+    return sorted(renumbered), sorted(expiring)

@@ -1,0 +1,187 @@
+"""A backup as the source of a copy: the events of an export, in a temporary SQLite file."""
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import Iterator, Sequence
+from contextlib import closing, contextmanager
+from datetime import UTC, datetime, timedelta
+from typing import Any
+
+import trio
+
+from trio_extreme.copying.placeholders import PLACEHOLDER_TYPE, placeholder
+from trio_extreme.copying.record import Mark
+from trio_extreme.copying.selection import Selection, is_soft_delete, is_tombstone, parse_metadata
+from trio_extreme.copying.servers import LOG_PAGE, PAGE_BYTES, Source
+from trio_extreme.errors import InvalidArgument, StreamDeleted
+from trio_extreme.messages import EventRecord, ResolvedEvent
+from trio_extreme.model.events import YEAR_1970, Event, LogEvent, NewEvent
+from trio_extreme.model.metadata import StreamMetadata, is_metastream, metastream, stream_of
+from trio_extreme.model.values import MAX_NUMBER, Position
+
+HIDDEN = "$export-hidden-"
+"""In an export, the prefix of the stream's name for what its readers do not see, and a restore needs.
+
+These are tombstones, a placeholder for the last event of a stream that shows none, and events that were hidden only
+while the export ran.
+"""
+
+_MILLISECOND = timedelta(milliseconds=1)
+
+_SCHEMA = """
+CREATE TABLE events (commit_ INTEGER, prepare INTEGER, stream TEXT, number INTEGER, is_real INTEGER, created INTEGER,
+                     message BLOB);
+CREATE UNIQUE INDEX by_position ON events (commit_, prepare);
+CREATE UNIQUE INDEX by_number ON events (stream, number);
+"""
+
+
+@contextmanager
+def open_backup() -> Iterator[Backup]:
+    """Return an empty backup, whose file is gone when the block ends."""
+    with closing(sqlite3.connect("")) as database:
+        database.executescript(_SCHEMA)
+        yield Backup(database)
+
+
+class Backup(Source):
+    """Fill it with `add`, and call `finish` before it is read."""
+
+    def __init__(self, database: sqlite3.Connection) -> None:
+        self._database = database
+        self._end = Position(0, 0)
+        self.has_positions = False
+
+    def add(self, stream: str, number: int, event: NewEvent, created: datetime, position: Position | None) -> None:
+        """Add the next event of the export. Raises `InvalidArgument` unless the numbers of a stream ascend."""
+        stream = stream.removeprefix(HIDDEN)
+        last = self._value("SELECT max(number) FROM events WHERE stream = ?", stream)
+        if last is not None and number <= last:
+            raise InvalidArgument(f"event {number} of stream {stream!r} comes after its event {last}")
+        self.has_positions |= position is not None
+        is_next = position is not None and position > self._end
+        self._end = position if position and is_next else Position(self._end.commit, self._end.prepare + 1)
+        record = EventRecord(
+            event_stream_id=stream,
+            event_number=number,
+            event_id=event.id_bytes,
+            event_type=event.type,
+            data_content_type=int(event.is_json),
+            data=event.data,
+            metadata=event.metadata,
+            created_epoch=(created - YEAR_1970) // _MILLISECOND,
+        )
+        commit, prepare = self._end.commit, self._end.prepare
+        message = ResolvedEvent(event=record, commit_position=commit, prepare_position=prepare).SerializeToString()
+        row = (commit, prepare, stream, number, event.type != PLACEHOLDER_TYPE, record.created_epoch, message)
+        self._database.execute("INSERT INTO events VALUES (?, ?, ?, ?, ?, ?, ?)", row)
+
+    def finish(self) -> None:
+        """Let streams without events continue at their `$tb`. Exports of format 1 do not say where these end."""
+        lonely = "substr(stream, 3) NOT IN (SELECT stream FROM events)"
+        for stream in map(stream_of, self.streams("$$", lonely)):
+            metadata = self._last(metastream(stream))
+            before = parse_metadata(metadata).truncate_before
+            if before and not is_soft_delete(metadata) and Selection().includes_events(stream):
+                self.add(stream, before - 1, placeholder(stream, before - 1), YEAR_1970, None)
+
+    def streams(self, prefix: str, condition: str = "1") -> list[str]:
+        """Return the names of the streams that begin with a prefix."""
+        query = f"SELECT DISTINCT stream FROM events WHERE stream >= ? AND stream < ? AND {condition}"  # noqa: S608 - ours
+        return [name for (name,) in self._database.execute(query, (prefix, prefix + chr(0x10FFFF)))]
+
+    async def read(self, stream: str, start: int | None, count: int, *, backwards: bool = False) -> Sequence[Event]:
+        await trio.lowlevel.checkpoint()
+        low, high = self._first_shown(stream), MAX_NUMBER
+        if low is None:
+            return ()
+        if start is not None:
+            low, high = (low, start) if backwards else (max(low, start), high)
+        order = "DESC" if backwards else "ASC"
+        where = f"stream = ? AND number BETWEEN ? AND ? AND is_real ORDER BY number {order} LIMIT ?"
+        return list(self._select(where, stream, low, high, count))
+
+    async def read_log(self, beyond: Position | None, *, backwards: bool = False) -> Sequence[LogEvent]:
+        await trio.lowlevel.checkpoint()
+        if backwards:
+            beyond = beyond or Position(MAX_NUMBER, MAX_NUMBER)
+            where = "(commit_, prepare) < (?, ?) ORDER BY commit_ DESC, prepare DESC"
+        else:
+            beyond = beyond or Position(0, 0, inclusive=True)
+            where = f"(commit_, prepare) {'>=' if beyond.inclusive else '>'} (?, ?) ORDER BY commit_, prepare"
+        page, size = [], 0
+        for event in self._select(where, beyond.commit, beyond.prepare):
+            page.append(event)
+            size += len(event.data) + len(event.metadata)
+            if len(page) == LOG_PAGE or size >= PAGE_BYTES:
+                break
+        return page
+
+    async def event_at(self, position: Position | None) -> LogEvent | None:
+        await trio.lowlevel.checkpoint()
+        if position is None:
+            return next(self._select("1 ORDER BY commit_, prepare LIMIT 1"), None)
+        return next(self._select("commit_ = ? AND prepare = ?", position.commit, position.prepare), None)
+
+    async def last_in_log(self) -> LogEvent | None:
+        return await self.event_at(self._end)
+
+    async def last_event(self, stream: str) -> Event | None:
+        if self._is_hard_deleted(stream):
+            raise StreamDeleted(stream)
+        found = await self.read(stream, None, 1, backwards=True)
+        return found[0] if found else None
+
+    async def last_number(self, stream: str) -> int | None:
+        await trio.lowlevel.checkpoint()
+        last = self._last(stream)
+        return None if last is None or self._first_shown(stream) is None else last.number
+
+    async def lost_before(self, stream: str, metadata: StreamMetadata) -> int:
+        await trio.lowlevel.checkpoint()
+        if metadata.max_age is None:
+            return 0
+        oldest = (datetime.now(UTC) - YEAR_1970 - metadata.max_age) // _MILLISECOND
+        query = "SELECT max(number) + 1 FROM events WHERE stream = ? AND created < ?"
+        return self._value(query, stream, oldest) or 0
+
+    async def has_log(self, first: Mark | None, _last: Mark | None, /) -> bool:
+        oldest = await self.event_at(None)
+        return first is None or (oldest is not None and Mark.of(oldest) == first)
+
+    async def resume_after(self, last: Mark | None) -> Position | None:
+        # Another export of the same server may have other events before that position, so it is all or nothing.
+        end = await self.last_in_log()
+        return end.position if end is not None and Mark.of(end) == last else None
+
+    async def follow(self, after: Position | None, pages: trio.MemorySendChannel[Sequence[LogEvent]]) -> None:
+        async for page in self.log(after):
+            await pages.send(page)
+
+    def _first_shown(self, stream: str) -> int | None:
+        """Return the lowest number that a stream's metadata leaves visible, or None if it is deleted or missing."""
+        last = self._last(stream)
+        if last is None or self._is_hard_deleted(stream):
+            return None
+        if is_metastream(stream):
+            return last.number
+        event = self._last(metastream(stream))
+        if is_soft_delete(event):
+            return None
+        metadata = parse_metadata(event)
+        return max(metadata.truncate_before or 0, last.number + 1 - (metadata.max_count or last.number + 1))
+
+    def _is_hard_deleted(self, stream: str) -> bool:
+        last = self._last(stream_of(stream))
+        return last is not None and is_tombstone(last)
+
+    def _last(self, stream: str) -> LogEvent | None:
+        return next(self._select("stream = ? ORDER BY number DESC LIMIT 1", stream), None)
+
+    def _select(self, where: str, *values: object) -> Iterator[LogEvent]:
+        rows = self._database.execute(f"SELECT message FROM events WHERE {where}", values)  # noqa: S608 - no user's text
+        return (LogEvent(ResolvedEvent.FromString(message)) for (message,) in rows)
+
+    def _value(self, query: str, *values: object) -> Any:
+        return self._database.execute(query, values).fetchone()[0]

@@ -1,0 +1,68 @@
+"""Finds the streams that projections have written.
+
+Servers read `$v` and the positions in the metadata of such events. With copied ones in its stream, the same projection
+on the target is faulted, also after a reset. A program may pass the metadata of an emitted event on to its own events,
+so one such event is not enough: the stream must begin and end with one.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Awaitable, Callable, Iterable
+
+from trio_extreme.copying.calls import run_concurrently
+from trio_extreme.copying.servers import Source
+from trio_extreme.model.events import Event, NewEvent
+from trio_extreme.model.metadata import is_metastream, stream_of
+
+_VERSION = re.compile(r"-?\d+(:-?\d+){2,3}")
+
+
+def is_emitted(event: Event | NewEvent) -> bool:
+    """Return whether an event has the metadata that projections write."""
+    if b'"$v"' not in event.metadata:
+        return False
+    try:
+        members = json.loads(event.metadata)
+    except (ValueError, RecursionError):
+        return False
+    return isinstance(members, dict) and _VERSION.fullmatch(str(members.get("$v"))) is not None
+
+
+class EmittedStreams:
+    """The emitted streams of one server, as far as they have been seen. `on_found` gets each of them once."""
+
+    def __init__(self, source: Source, on_found: Callable[[str], Awaitable[object]] | None = None) -> None:
+        self._source = source
+        self._on_found = on_found
+        self._hashes: set[int] = set()
+
+    def __contains__(self, stream: object) -> bool:
+        return hash(stream) in self._hashes
+
+    def add(self, stream: str) -> None:
+        self._hashes.add(hash(stream))
+
+    async def learn(self, events: Iterable[Event], includes: Callable[[str], bool]) -> None:
+        """Examine the streams of these events that have an emitted event or metadata among them."""
+        marked, described = set(), set()
+        for event in events:
+            if is_emitted(event):
+                marked.add(event.stream)
+            elif is_metastream(event.stream):
+                described.add(stream_of(event.stream))
+
+        async def examine(stream: str) -> None:
+            ends = await self._source.read(stream, None, 1, backwards=True)
+            if ends and is_emitted(ends[0]):
+                ends = await self._source.read(stream, None, 1)
+            # A reset hides all events of the stream.
+            is_output = is_emitted(ends[0]) if ends else stream in marked
+            if is_output:
+                self.add(stream)
+                if self._on_found is not None:
+                    await self._on_found(stream)
+
+        new = [name for name in marked | described if not name.startswith("$") and name not in self and includes(name)]
+        await run_concurrently(examine, sorted(new))

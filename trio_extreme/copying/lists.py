@@ -1,0 +1,61 @@
+"""Lists of streams that a copy keeps on its target, because there may be more of them than fit into memory."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from trio_extreme.copying.calls import retry
+from trio_extreme.copying.servers import Server
+from trio_extreme.model.events import NewEvent
+
+RENUMBERED = "$copy-renumbered"
+"""Streams whose events have other numbers than on the source."""
+
+EMITTED = "$copy-emitted"
+"""Streams that projections have written on the source."""
+
+EXPIRING = "$copy-expiring"
+"""Streams with `$maxAge`."""
+
+_NAMED = 10
+"""Streams of one list that a run names."""
+
+
+async def add_to_list(target: Server, name: str, stream: str) -> None:
+    """Add a stream to a list, which is a stream with an event for each name. A name may be in it twice."""
+    await retry(target.conn.append, name, NewEvent("$copy-listed", stream.encode()))
+
+
+class NamedStreams:
+    """A list whose streams the user is told about. `sentence` has `{}` in place of the stream."""
+
+    def __init__(self, target: Server, name: str, sentence: str, notice: Callable[[str], object]) -> None:
+        self._target = target
+        self._name = name
+        self._sentence = sentence
+        self._notice = notice
+        self._named: set[str] = set()
+        self._has_more = False
+
+    async def add(self, stream: str) -> None:
+        if stream not in self._named:
+            await add_to_list(self._target, self._name, stream)
+            self._tell(stream)
+
+    async def tell_all(self) -> None:
+        """Name the streams of earlier runs too."""
+        async for page in self._target.pages(self._name):
+            for event in page:
+                self._tell(event.data.decode(errors="replace"))
+            if self._has_more:
+                break
+
+    def _tell(self, stream: str) -> None:
+        if stream in self._named or self._has_more:
+            return
+        if len(self._named) < _NAMED:
+            self._named.add(stream)
+            self._notice(self._sentence.format(repr(stream)))
+        else:
+            self._has_more = True
+            self._notice(f"the same holds for more streams; the target's stream {self._name!r} lists them all")
