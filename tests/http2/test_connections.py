@@ -2,7 +2,7 @@
 
 import pytest
 import trio
-from hypothesis import given, settings, strategies as st
+from hypothesis import given, strategies as st
 from trio.testing import MockClock, wait_all_tasks_blocked
 
 from tests.http2.peer import message, open_scene
@@ -215,7 +215,6 @@ FRAMES = st.builds(
 )
 
 
-@settings(max_examples=100, deadline=None)
 @given(st.lists(FRAMES, max_size=5))
 def test_no_frames_make_the_channel_raise_or_leave_a_call_open(sent):
     async def main():

@@ -1,0 +1,82 @@
+"""Starts nginx and haproxy on loopback, with the configurations of docs/proxies.md."""
+
+import os
+import re
+import shutil
+import signal
+import socket
+import subprocess
+from contextlib import asynccontextmanager
+from pathlib import Path
+
+import trio
+
+GUIDE = (Path(__file__).parents[2] / "docs" / "proxies.md").read_text()
+NGINX, HAPROXY = re.findall(r"^```(?:nginx|none)\n(.*?)^```$", GUIDE, re.DOTALL | re.MULTILINE)
+PATIENCE = 30
+
+
+class RunningProxy:
+    def __init__(self, process, port, reload_signal):
+        self.port = port
+        self.url = f"esdb://admin:changeit@127.0.0.1:{port}?tls=false"
+        self._process = process
+        self._reload_signal = reload_signal
+
+    def reload(self):
+        self._process.send_signal(self._reload_signal)
+
+
+def free_port():
+    with socket.socket() as probe:
+        probe.bind(("127.0.0.1", 0))
+        return probe.getsockname()[1]
+
+
+def find_program(name):
+    path = shutil.which(name, path=f"{os.environ['PATH']}{os.pathsep}/usr/sbin")
+    assert path, f"these tests need the program {name}"
+    return path
+
+
+def run_nginx(folder, backend, *, listen="http2", extra=""):
+    """Run nginx before the server on the port `backend`. `extra` are more directives for its `server` block."""
+    port = free_port()
+    server = NGINX.replace("listen 8080 http2;", f"listen 127.0.0.1:{port} {listen}; {extra}")
+    server = server.replace("10.0.0.1:2113", f"127.0.0.1:{backend}")
+    paths = "".join(f"{kind}_temp_path {folder};" for kind in ("client_body", "proxy", "fastcgi", "uwsgi", "scgi"))
+    config = folder / "nginx.conf"
+    config.write_text(f"daemon off; pid {folder}/pid; events {{}} http {{ access_log off; {paths} {server} }}")
+    return _run([find_program("nginx"), "-e", "stderr", "-p", folder, "-c", config], port, signal.SIGHUP)
+
+
+def run_haproxy(folder, backend, *, bind="proto h2"):
+    port = free_port()
+    text = HAPROXY.replace(":8080 proto h2", f"127.0.0.1:{port} {bind}")
+    config = folder / "haproxy.cfg"
+    config.write_text(text.replace("10.0.0.1:2113", f"127.0.0.1:{backend}"))
+    return _run([find_program("haproxy"), "-W", "-db", "-f", config], port, signal.SIGUSR2)
+
+
+@asynccontextmanager
+async def _run(command, port, reload_signal):
+    process = await trio.lowlevel.open_process(command, stdin=subprocess.DEVNULL)
+    try:
+        with trio.fail_after(PATIENCE):
+            while not await _accepts(port):
+                assert process.poll() is None, f"{command[0]} did not start"
+                await trio.sleep(0.02)
+        yield RunningProxy(process, port, reload_signal)
+    finally:
+        # Both end their workers before they exit.
+        process.terminate()
+        with trio.fail_after(PATIENCE, shield=True):
+            await process.wait()
+
+
+async def _accepts(port):
+    try:
+        await (await trio.open_tcp_stream("127.0.0.1", port)).aclose()
+    except OSError:
+        return False
+    return True

@@ -1,0 +1,212 @@
+"""Behind a proxy with nginx's default limits, and with the node's own faults for calls."""
+
+from contextlib import asynccontextmanager
+
+import pytest
+import trio
+from trio.testing import wait_all_tasks_blocked
+
+import trio_extreme as te
+from tests.support.helpers import assert_nothing_left, new_events
+from tests.support.proxy import open_proxy
+from trio_extreme.grpc import client_connection, consuming
+from trio_extreme.grpc.subscribing import MIN_STAY
+
+
+@pytest.fixture
+def protocol():
+    return "grpc"
+
+
+@asynccontextmanager
+async def behind_proxy(node, **limits):
+    """Yield a proxy and a connection through it, which must never be lost."""
+    async with (
+        open_proxy(node.connect, **limits) as proxy,
+        te.open_connection(node.settings, connect=proxy.connect) as conn,
+    ):
+        yield proxy, conn
+        assert conn.statistics().reconnects == 0
+        assert_nothing_left(conn)
+
+
+@asynccontextmanager
+async def following(subscription):
+    """Yield a list that receives the numbers of the events, and the names of the notices."""
+    seen = []
+
+    async def follow(items):
+        async for item in items.with_notices():
+            if not isinstance(item, te.StreamMissing):
+                seen.append(item.number if isinstance(item, te.Event) else type(item).__name__)  # noqa: PERF401
+
+    async with subscription as items, trio.open_nursery() as nursery:
+        nursery.start_soon(follow, items)
+        yield seen
+        await trio.sleep(2)
+        nursery.cancel_scope.cancel()
+
+
+@pytest.mark.parametrize("at_once", [False, True])
+async def test_appends_stay_below_the_limit_for_a_body_and_keep_their_order(node, at_once):
+    events = [te.NewEvent("happened", bytes(40_000)) for _ in range(60)]
+    numbered = enumerate(events)
+    async with behind_proxy(node) as (proxy, conn):
+
+        async def append():
+            for number, event in numbered:
+                await conn.append("people", event, expected=number - 1)
+
+        async with trio.open_nursery() as nursery:
+            for _ in range(100 if at_once else 1):
+                nursery.start_soon(append)
+        assert [event.id async for event in conn.read_stream("people")] == [event.id for event in events]
+        assert not proxy.refusals
+
+
+@pytest.mark.parametrize("is_first", [True, False])
+async def test_an_append_above_the_limit_is_uploaded_once_and_names_the_proxy(node, is_first):
+    async with behind_proxy(node) as (proxy, conn):
+        if not is_first:
+            await conn.append("small", new_events(1))
+        with pytest.raises(te.TrioExtremeError, match=r"413.*nginx|nginx.*413") as caught:
+            await conn.append("large", te.NewEvent("happened", bytes(1_200_000)))
+        assert not isinstance(caught.value, te.OutcomeUnknown)
+        assert proxy.refusals == {413: 1}
+        await conn.append("small", new_events(1))
+
+
+async def test_acks_stay_below_the_limit_for_a_body(node, conn, monkeypatch):
+    """With a hundredth of the limit. tests/proxies has the real one."""
+    monkeypatch.setattr(consuming, "MAX_BODY", consuming.MAX_BODY // 100)
+    await conn.create_persistent("work", "g", te.PersistentSettings(start_from=0))
+    await conn.append("work", new_events(600))
+    async with behind_proxy(node, max_body=(1 << 20) // 100) as (proxy, proxied):
+        seen = []
+        async with proxied.subscribe_persistent("work", "g", in_flight=20) as events:
+            with trio.move_on_after(5):
+                async for event in events:
+                    seen.append(event.number)
+                    await events.ack(event)
+        assert sorted(seen) == list(range(600))
+        assert not proxy.refusals
+
+
+async def test_calls_and_subscriptions_outlast_the_limit_for_calls_on_a_connection(node, conn):
+    for number in range(30):
+        await conn.append(f"s{number}", new_events(1))
+    streams = iter(range(30))
+    async with behind_proxy(node, max_requests=15) as (_, proxied), following(proxied.subscribe_live("live")) as seen:
+
+        async def work():
+            for number in streams:
+                assert (await proxied.read_event(f"s{number}", 0)).number == 0
+                await proxied.delete_stream(f"s{number}", expected=0)
+                await proxied.append("live", new_events(1))
+
+        async with trio.open_nursery() as nursery:
+            for _ in range(10):
+                nursery.start_soon(work)
+    assert seen == list(range(30))
+
+
+async def test_a_reload_disturbs_nothing_and_frees_the_old_connection(node):
+    async with behind_proxy(node) as (proxy, conn):
+        await conn.create_persistent("people", "g")
+        async with (
+            following(conn.subscribe("people")) as caught_up,
+            following(conn.subscribe_live("people")) as live,
+            conn.subscribe_persistent("people", "g") as group,
+        ):
+            for number in range(5):
+                await conn.append("people", new_events(1))
+                proxy.reload()
+                event = await anext(group)
+                assert event.number == number
+                await group.ack(event)
+                await trio.sleep(6)
+            await trio.sleep(MIN_STAY)
+            assert len(proxy.frontends) == 1
+    assert [item for item in caught_up if isinstance(item, int)] == live == list(range(5))
+
+
+async def test_the_timeout_of_quiet_calls_disturbs_no_other(node, conn):
+    async with behind_proxy(node, timeout=20) as (proxy, proxied):
+        await proxied.append("once", new_events(1))
+        async with following(proxied.subscribe("quiet")) as quiet, following(proxied.subscribe_live("busy")) as busy:
+            for _ in range(10):
+                await conn.append("busy", new_events(1))
+                await trio.sleep(5)
+            await proxied.append("quiet", new_events(1))
+        assert proxy.refusals[504] >= 2
+    assert busy == list(range(10))
+    assert [item for item in quiet if isinstance(item, int)] == [0]
+
+
+async def test_a_consumer_of_a_quiet_group_outlasts_many_timeouts(node):
+    async with behind_proxy(node, timeout=3) as (_, conn):
+        await conn.create_persistent("people", "g")
+        async with conn.subscribe_persistent("people", "g") as group, following(conn.subscribe("people")) as seen:
+            await trio.sleep(45)
+            await conn.append("people", new_events(1))
+            assert (await anext(group)).number == 0
+    assert 0 in seen
+
+
+async def test_a_proxy_without_a_server_is_named(node):
+    async with open_proxy(node.connect) as proxy:
+        with node.faults.refuse(), pytest.raises(te.ConnectFailed, match="HTTP status 502 from 'nginx"):
+            async with te.open_connection(node.settings.replace(first_attempts=2), connect=proxy.connect):
+                pass
+
+
+async def test_discovery_and_admin_need_no_http1(node):
+    settings = te.Settings.from_url("esdb+discover://admin:changeit@127.0.0.1:2113?tls=false")
+    async with (
+        open_proxy(node.connect) as proxy,
+        te.open_connection(settings, connect=proxy.connect) as conn,
+        te.open_admin(settings, connect=proxy.connect) as admin,
+    ):
+        await conn.create_persistent("people", "g")
+        assert (await admin.group("people", "g")).parked == 0
+
+
+@pytest.mark.parametrize("expected", [te.ANY, 0])
+async def test_an_append_whose_call_is_reset_is_written_once(node, conn, expected):
+    await conn.append("people", new_events(1))
+    async with following(conn.subscribe_live("people")) as seen, trio.open_nursery() as nursery:
+        node.faults.drop_reply()
+        nursery.start_soon(lambda: conn.append("people", new_events(1), expected=expected))
+        await wait_all_tasks_blocked()
+        node.faults.reset_call("Streams/BatchAppend")
+        assert node.faults.history[-1].details == "hit: Streams/BatchAppend"
+    assert (seen, await conn.last_number("people"), conn.statistics().reconnects) == ([1], 1, 0)
+
+
+async def test_a_read_whose_call_is_reset_goes_on(node, conn):
+    for _ in range(4):
+        await conn.append("people", [te.NewEvent("happened", bytes(50_000)) for _ in range(20)])
+    seen = []
+    async for event in conn.read_stream("people"):
+        seen.append(event.number)
+        if event.number % 20 == 0:
+            node.faults.reset_call("Streams/Read")
+    assert any(entry.details.startswith("hit") for entry in node.faults.history)
+    assert (seen, conn.statistics().reconnects) == (list(range(80)), 0)
+
+
+async def test_a_delete_that_crosses_a_goaway_is_sent_again(node, conn):
+    await conn.append("people", new_events(1))
+    with node.faults.delay(0.1):
+        node.faults.go_away()
+        await conn.delete_stream("people", expected=0, hard=True)
+    assert conn.statistics().reconnects == 0
+
+
+async def test_calls_go_on_when_stream_ids_run_out(node, monkeypatch):
+    monkeypatch.setattr(client_connection, "LAST_STREAM_ID", 7)
+    async with behind_proxy(node) as (_, conn), following(conn.subscribe_live("people")) as seen:
+        for number in range(10):
+            await conn.append("people", new_events(1))
+            assert (await conn.read_event("people", number)).number == number
+    assert seen == list(range(10))
