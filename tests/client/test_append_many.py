@@ -16,6 +16,7 @@ from trio_extreme import (
     open_connection,
 )
 from trio_extreme.embedded import User, open_cluster, open_node
+from trio_extreme.messages import Command
 
 JANE = Credentials("jane", "x")
 ROUND_TRIP = 0.1
@@ -104,6 +105,35 @@ async def test_it_waits_for_an_earlier_change_of_a_stream(conn):
             nursery.start_soon(lambda: conn.append("s-10", [], credentials=JANE))
             await trio.sleep(0.7 * ROUND_TRIP)
     assert await stored(conn) == list(range(20))
+
+
+async def test_a_later_change_waits_for_the_appends_that_are_under_way(node, conn):
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(conn.append_many, [NewAppend("s-0", NewEvent(str(n))) for n in range(20)])
+        # Over TCP, the batch follows the first append and the question about the order.
+        await trio.sleep((1 if node.settings.grpc else 2) * ROUND_TRIP + 0.001)
+        began = trio.current_time()
+        await conn.append("s-0", NewEvent("20"), credentials=JANE)
+        assert trio.current_time() - began > 1.9 * ROUND_TRIP
+    assert await stored(conn) == list(range(21))
+
+
+async def test_large_appends_keep_their_place(conn):
+    sizes = [0, 0, 600_000, 600_000, 0, 1_040_000, 1_040_000, 0, 0]
+    await conn.append_many([NewAppend(f"s-{n % 2}", NewEvent(str(n), bytes(size))) for n, size in enumerate(sizes)])
+    assert await stored(conn) == list(range(9))
+
+
+async def test_appends_without_an_answer_are_in_doubt_after_the_timeout(node, conn, nursery):
+    async def delay():
+        await trio.sleep(1.2 * ROUND_TRIP)
+        node.faults.drop_reply(Command.WRITE_EVENTS)
+
+    nursery.start_soon(delay)
+    with pytest.raises(AppendsFailed) as info:
+        await conn.append_many(interleaved(10))
+    assert info.value.in_doubt
+    assert sorted([*info.value.written, *info.value.in_doubt]) == await stored(conn) == list(range(10))
 
 
 async def test_it_finds_the_leader(version, autojump_clock):

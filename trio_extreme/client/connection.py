@@ -247,21 +247,12 @@ class Connection:
         written, which not, and which are in doubt. Appends that were under way behind a refused one may be written.
         `InvalidArgument` is raised before anything is sent. If you cancel it, any of the appends may have been written.
         """
+        checked = validation.check_arguments(appends, narrow=self._is_narrow)
+        engine = self._engine
+        engine.requests.check_writable()
+        await trio.lowlevel.checkpoint()
         for_master = self._requires_master(require_master)
-        operations = [
-            Append(
-                validation.check_stream(stream),
-                validation.check_events(events),
-                validation.check_expected(expected, narrow=self._is_narrow),
-                require_master=for_master,
-            )
-            for stream, events, expected in validation.check_appends(appends)
-        ]
-        self._engine.requests.check_writable()
-        if not operations:
-            await trio.lowlevel.checkpoint()
-            return []
-        return await Pipeline(self._engine.requests, operations, credentials).run()
+        return await Pipeline(engine.requests, engine.current, checked, credentials, require_master=for_master).run()
 
     async def keeps_order(self, *, credentials: Credentials | None = None) -> bool:
         """Return whether the server stores this user's appends in the order they were sent, if several are under way.

@@ -21,7 +21,6 @@ from trio_extreme.engine.append_recovery import AppendRecovery
 from trio_extreme.engine.current_session import CurrentSession
 from trio_extreme.engine.pending import UNCERTAIN, WAITING, PendingRequest
 from trio_extreme.engine.write_order import WriteOrder
-from trio_extreme.operations.resending import Resend
 
 Change: TypeAlias = PendingRequest[Any]
 
@@ -89,6 +88,8 @@ class ChangeOrder:
         self._max_queues = MAX_IDLE
         self._tickets = 0
         self._is_wary = False
+        # The streams of each batch of `append_many` that is under way.
+        self._batches: list[frozenset[str]] = []
 
     def submit(self, request: Change) -> None:
         """Send a change, for the first time or again, as soon as it is its turn."""
@@ -99,8 +100,7 @@ class ChangeOrder:
             request.ticket = self._tickets
             if not queue.held:
                 if not queue.under_way:
-                    # A pipeline has sent its own first append ahead.
-                    queue.is_flowing = not self._is_wary or request.operation.resend is Resend.STOP
+                    queue.is_flowing = not self._is_wary
                 if self._try_send(queue, request):
                     return
             queue.held[request] = None
@@ -144,6 +144,21 @@ class ChangeOrder:
             queue.last_sent = None
         if queue.held:
             self._advance(queue)
+
+    def is_changing(self, streams: frozenset[str]) -> bool:
+        """True if one of these streams has a change without an outcome. Batches do not count."""
+        return any(
+            self._queues[stream].under_way or self._queues[stream].held for stream in self._queues.keys() & streams
+        )
+
+    def hold_for_batch(self, streams: frozenset[str]) -> None:
+        """Let changes of these streams wait until `release_batch`."""
+        self._batches.append(streams)
+
+    def release_batch(self, streams: frozenset[str]) -> None:
+        self._batches.remove(streams)
+        for stream in sorted(self._queues.keys() & streams):
+            self._advance(self._queues[stream])
 
     def connected(self) -> None:
         """Prepare for a new session. `submit` is then called for every change that waits."""
@@ -191,6 +206,8 @@ class ChangeOrder:
     def _try_send(self, queue: StreamQueue, request: Change) -> bool:
         """Send a change if there is a session and it may follow those under way. Return whether it was sent."""
         operation, earlier = request.operation, queue.last_sent
+        if self._batches and any(operation.changed_stream in streams for streams in self._batches):
+            return False
         if queue.under_way:
             assert earlier is not None
             both_append = operation.is_append and earlier.operation.is_append

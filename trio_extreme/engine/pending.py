@@ -275,9 +275,7 @@ class PendingRequest(Generic[T]):
 
     def lose(self, cause: TrioExtremeError) -> None:
         """The session has ended: wait for the next, or fail if a retry is not safe."""
-        if self.operation.resend is Resend.STOP:
-            self.fail(cause)
-        elif self.state is QUEUED:
+        if self.state is QUEUED:
             self.losses = 0
             self.wait()
         elif self.state is SENT:
@@ -289,7 +287,7 @@ class PendingRequest(Generic[T]):
         resend = self.operation.resend
         if self.is_page:
             self.fail(Interrupted(cause))
-        elif resend in (Resend.NEVER, Resend.STOP) or self.losses >= self.max_losses:
+        elif resend is Resend.NEVER or self.losses >= self.max_losses:
             self.fail(cause)
         else:
             self.doubtful |= resend is not Resend.AGAIN
@@ -300,9 +298,7 @@ class PendingRequest(Generic[T]):
         resend = self.operation.resend
         self.doubtful |= later.executed and resend is not Resend.AGAIN
         self._cuts += later.is_cut
-        if self._cuts > self.max_losses or resend is Resend.STOP:
-            return False
-        return not (later.executed and resend is Resend.NEVER)
+        return self._cuts <= self.max_losses and not (later.executed and resend is Resend.NEVER)
 
     def doubt(self, refusal: WrongExpectedVersion | None = None) -> None:
         """An attempt may have been executed, even if this answer, the `refusal` of a repeated one, says otherwise."""

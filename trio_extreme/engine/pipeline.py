@@ -1,121 +1,156 @@
-"""Stores many appends, to any streams, in their order, without a task for each.
+"""Stores many appends, to any streams, in their order, without a task or a request for each.
 
-The first append goes alone and is retried like any other, so it finds a leader that takes writes. The others are sent
-once: a second attempt would be stored behind later appends.
+The first append goes alone and is retried like any other, so it finds a leader that takes writes. So does one that has
+to wait for other changes of its stream. The rest is sent in batches, once: a second attempt would be stored behind
+later appends.
 """
 
 from __future__ import annotations
 
 import logging
+from bisect import bisect_right
 from collections import deque
 from collections.abc import Sequence
+from itertools import accumulate
+from typing import NamedTuple
 
-from trio_extreme.engine.pending import QUEUED, WAITING, PendingRequest
+import trio
+
+from trio_extreme.engine.batch import Arguments, Batch, Outcome
+from trio_extreme.engine.current_session import CurrentSession
 from trio_extreme.engine.requests import RequestManager
+from trio_extreme.engine.session import Session
 from trio_extreme.errors import AppendsFailed, ConnectionLost, OutcomeUnknown, TrioExtremeError
 from trio_extreme.model.values import Credentials, WriteResult
-from trio_extreme.operations.resending import Resend
 from trio_extreme.operations.writing import Append
 
 logger = logging.getLogger("trio_extreme.connection")
 
-WINDOW = 512
-WINDOW_BYTES = 4 * 1024 * 1024
-"""The limits for appends that are under way. Servers give up on an append that waits for two seconds."""
+BATCH_APPENDS = 128
+BATCH_BYTES = 1024 * 1024
+BATCHES = 4
+"""The limits for what is under way. Servers give up on an append that waits for two seconds."""
+
+_EVENT_OVERHEAD = 64
+
+
+class UnderWay(NamedTuple):
+    """A batch, and the streams whose other changes wait for it."""
+
+    batch: Batch
+    streams: frozenset[str]
 
 
 class Pipeline:
     """One call of `append_many`."""
 
-    def __init__(self, requests: RequestManager, appends: Sequence[Append], credentials: Credentials | None) -> None:
+    def __init__(
+        self,
+        requests: RequestManager,
+        current: CurrentSession,
+        appends: Sequence[Arguments],
+        credentials: Credentials | None,
+        *,
+        require_master: bool | None,
+    ) -> None:
         self._requests = requests
+        self._current = current
         self._appends = appends
         self._credentials = credentials
-        self._window: deque[tuple[int, PendingRequest[WriteResult]]] = deque()
-        self._bytes = 0
-        self._written: dict[int, WriteResult] = {}
-        self._in_doubt: list[int] = []
+        self._require_master = require_master
+        settings = requests.settings
+        self._batch_appends = min(BATCH_APPENDS, settings.max_in_flight // BATCHES)
+        self._batch_bytes = min(BATCH_BYTES, settings.max_queued_bytes // BATCHES, settings.max_frame_size // 2)
+        self._window: deque[UnderWay] = deque()
+        # The index of the next append to send, and the outcomes of all before the window.
+        self._next = 0
+        self._outcomes: list[Outcome] = []
         self._error: TrioExtremeError | None = None
+        # The session that was asked whether it keeps the order, and why it does not.
+        self._asked: Session | None = None
+        self._reason = ""
 
     async def run(self) -> list[WriteResult]:
         """Return the result of each append. Raises `AppendsFailed`."""
-        count = len(self._appends)
-        await self._append_alone(0)
-        if count > 1 and self._error is None and await self._keeps_order():
-            try:
-                await self._send_rest()
-            finally:
-                for _, request in self._window:
-                    self._requests.abandon(request)
-        else:
-            for index in range(1, count):
-                if self._error is None:
-                    await self._append_alone(index)
+        try:
+            while self._next < len(self._appends) and self._error is None:
+                await self._append_alone()
+                if session := await self._find_ordered_session():
+                    await self._send_batches(session)
+        finally:
+            while self._window:
+                self._finish_oldest(ConnectionLost("the call was cancelled"))
+        written = {index: each for index, each in enumerate(self._outcomes) if isinstance(each, WriteResult)}
         if self._error is not None:
-            not_written = sorted(set(range(count)).difference(self._written, self._in_doubt))
-            raise AppendsFailed(self._error, self._written, not_written, self._in_doubt) from self._error
-        return list(self._written.values())
+            in_doubt = [index for index, each in enumerate(self._outcomes) if isinstance(each, OutcomeUnknown)]
+            not_written = sorted(set(range(len(self._appends))).difference(written, in_doubt))
+            raise AppendsFailed(self._error, written, not_written, in_doubt) from self._error
+        return list(written.values())
 
-    async def _keeps_order(self) -> bool:  # noqa: ASYNC910 - the first append was a checkpoint
+    async def _append_alone(self) -> None:  # noqa: ASYNC910 - a failed call was a checkpoint
+        self._next += 1
         try:
-            reason = await self._requests.why_order_is_lost(self._appends[0].require_master, self._credentials)
+            append = Append(*self._appends[self._next - 1], require_master=self._require_master)
+            self._outcomes.append(await self._requests.call(append, self._credentials))
         except TrioExtremeError as error:
+            self._outcomes.append(error)
             self._error = error
-            return False
-        if reason:
-            logger.info("append_many sends one append at a time: %s", reason)
-        return not reason
 
-    async def _append_alone(self, index: int) -> None:  # noqa: ASYNC910 - a failed call was a checkpoint
-        try:
-            self._written[index] = await self._requests.call(self._appends[index], self._credentials)
-        except TrioExtremeError as error:
-            self._fail(index, error)
-
-    async def _send_rest(self) -> None:  # noqa: ASYNC910 - there is at least one append
-        requests, window = self._requests, self._window
-        credentials, session = requests.encode(self._credentials), requests.sessions
-        for index in range(1, len(self._appends)):
-            if window and window[-1][1].has_lost_call:
-                break
-            operation = self._appends[index]
-            operation.resend = Resend.STOP
-            request = PendingRequest(operation, credentials, requests.deadline(), requests.limiter, requests.codec)
-            window.append((index, request))
-            self._bytes += request.size
+    async def _find_ordered_session(self) -> Session | None:  # noqa: ASYNC910 - the append before was a checkpoint
+        """Return the session that has just taken an append, if more are to come and it keeps their order."""
+        session = self._current.session
+        if session is None or self._error is not None or self._next == len(self._appends):
+            return None
+        if session is not self._asked:
             try:
-                await requests.enter(request)
+                self._reason = await self._requests.why_order_is_lost(self._require_master, self._credentials)
             except TrioExtremeError as error:
-                request.fail(error)
-            # It waits for other changes of its stream, and must not be overtaken meanwhile.
-            if request.state is WAITING or request.error is not None:
-                await self._collect(leave=0)
-            while len(window) >= WINDOW or self._bytes >= WINDOW_BYTES:
-                await self._collect(leave=len(window) // 2)
-            if requests.sessions != session and self._error is None:
-                self._error = ConnectionLost("the connection was lost")
-            if self._error is not None:
+                self._error = error
+                return None
+            self._asked = session
+            if self._reason:
+                logger.info("append_many sends one append at a time: %s", self._reason)
+        return None if self._reason or self._current.forwards else session
+
+    async def _send_batches(self, session: Session) -> None:  # noqa: ASYNC910 - as above
+        """Send batches until an append has to go alone, or something fails. Return when all have their outcomes."""
+        window, order = self._window, self._requests.order
+        while self._error is None and self._current.session is session and not (window and window[-1].batch.is_broken):
+            appends = self._take_next()
+            streams = frozenset([stream.removeprefix("$$") for stream in {append[0] for append in appends}])
+            if not appends or order.is_changing(streams):
                 break
-        await self._collect(leave=0)
+            await trio.lowlevel.checkpoint_if_cancelled()
+            order.hold_for_batch(streams)
+            window.append(UnderWay(session.submit_batch(appends, self._requests.encode(self._credentials)), streams))
+            self._next += len(appends)
+            if len(window) == BATCHES:
+                await self._collect()
+        while window:
+            await self._collect()
 
-    async def _collect(self, leave: int) -> None:  # noqa: ASYNC910 - the answers may be there already
-        """Wait for the outcome of the oldest appends, until this many are left."""
-        requests, window = self._requests, self._window
-        while len(window) > leave:
-            index, request = window[0]
-            try:
-                self._written[index] = await requests.answer(request)
-            except TrioExtremeError as error:
-                self._fail(index, error)
-            window.popleft()
-            self._bytes -= request.size
-            requests.abandon(request)
+    def _take_next(self) -> Sequence[Arguments]:
+        """Return the appends of the next batch: none if the first is too large for one."""
+        appends = self._appends[self._next : self._next + self._batch_appends]
+        sizes = [len(event.data) + len(event.metadata) for append in appends for event in append[1]]
+        if sum(sizes) + _EVENT_OVERHEAD * len(sizes) <= self._batch_bytes:
+            return appends
+        each = (sum(len(one.data) + len(one.metadata) + _EVENT_OVERHEAD for one in append[1]) for append in appends)
+        return appends[: bisect_right(list(accumulate(each)), self._batch_bytes)]
 
-    def _fail(self, index: int, error: TrioExtremeError) -> None:
-        if isinstance(error, OutcomeUnknown):
-            self._in_doubt.append(index)
-        if self._error is None:
-            self._error = error
-            for _, request in self._window:
-                if request.state in (WAITING, QUEUED):
-                    request.fail(ConnectionLost("an earlier append has failed"))
+    async def _collect(self) -> None:
+        """Wait for the outcomes of the oldest batch."""
+        with trio.move_on_at(self._requests.deadline()):
+            await self._window[0].batch.answered()
+        outcomes = self._finish_oldest(self._requests.out_of_time())
+        self._outcomes += outcomes
+        if self._error is None and set(map(type, outcomes)) != {WriteResult}:
+            self._error = next(each for each in outcomes if isinstance(each, TrioExtremeError))
+            for later in self._window:
+                later.batch.withdraw(ConnectionLost("an earlier append has failed"), only_unsent=True)
+
+    def _finish_oldest(self, cause: TrioExtremeError) -> list[Outcome]:
+        batch, streams = self._window.popleft()
+        batch.withdraw(cause)
+        self._requests.order.release_batch(streams)
+        return batch.outcomes()

@@ -291,7 +291,9 @@ class RequestManager:
             except RetryLater as later:
                 await self._retry_later(request, later)
             except ServerError as refusal:
-                if isinstance(refusal, NotMaster) and self._finds_master(request, refusal):
+                if isinstance(refusal, NotMaster) and self._current.follow_master(
+                    refusal, request.operation, request.session
+                ):
                     # It was not executed, so the master can always be asked.
                     request.wait_again()
                     self._dispatch(request)
@@ -306,11 +308,6 @@ class RequestManager:
                 raise request.failure(error) from error
             else:
                 return request.value
-
-    def _finds_master(self, request: PendingRequest[Any], refusal: NotMaster) -> bool:
-        """Find a way to the master, and return whether the request is to be sent there."""
-        is_found = self._current.follow_master(refusal, request.operation, request.session)
-        return is_found and request.operation.resend is not Resend.STOP
 
     async def _explain_refusal(self, request: PendingRequest[T], refusal: ServerError) -> T:
         """Return or raise what a refusal means after an attempt without an answer, which may have been executed."""

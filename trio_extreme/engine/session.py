@@ -12,13 +12,14 @@ from __future__ import annotations
 import os
 import socket
 from abc import ABC, abstractmethod
-from collections.abc import Awaitable, Callable, Hashable
+from collections.abc import Awaitable, Callable, Hashable, Sequence
 from math import inf
 from random import Random
 from typing import Any, NamedTuple, TypeVar
 
 import trio
 
+from trio_extreme.engine.batch import Arguments, Batch, RequestBatch
 from trio_extreme.engine.codec import Codec, EncodedCredentials
 from trio_extreme.engine.failures import Moved, copy_error
 from trio_extreme.engine.pending import PendingRequest, SessionRequest, State
@@ -28,6 +29,7 @@ from trio_extreme.model.settings import Settings
 from trio_extreme.net.nursery import open_plain_nursery
 from trio_extreme.operations.base import Operation
 from trio_extreme.operations.persistent import Settlement
+from trio_extreme.operations.writing import Append
 
 T = TypeVar("T")
 
@@ -80,6 +82,11 @@ class Session(ABC):
     @abstractmethod
     def submit(self, request: PendingRequest[Any]) -> None:
         """Register a request under a new id and send it. The session must not have ended."""
+
+    def submit_batch(self, appends: Sequence[Arguments], credentials: EncodedCredentials) -> Batch:
+        """Send these appends in a row. They require the master."""
+        operations = [Append(*append, require_master=True) for append in appends]
+        return RequestBatch(self, self._codec, operations, credentials)
 
     @abstractmethod
     def repeat(self, request: PendingRequest[Any]) -> None:

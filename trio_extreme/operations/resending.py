@@ -22,8 +22,6 @@ class Resend(Enum):
     LOOK_UP = "look up"
     #: Never send it again: a second attempt might do it twice.
     NEVER = "never"
-    #: Not even after a refusal, or if its session ends before it was sent: it would be stored behind later requests.
-    STOP = "stop"
 
 
 def rule_for_append(expected: int, *, is_empty: bool) -> Resend:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from numbers import Integral
 
 from trio_extreme.errors import InvalidArgument, refuse
@@ -108,6 +108,20 @@ def check_appends(appends: Iterable[NewAppend]) -> list[NewAppend]:
     for kind in set(map(type, checked)):
         if not issubclass(kind, NewAppend):
             raise InvalidArgument(f"appends must hold NewAppend(stream, events, expected), not {kind.__name__}")
+    return checked
+
+
+def check_arguments(appends: Iterable[NewAppend], *, narrow: bool) -> list[tuple[str, Sequence[NewEvent], int]]:
+    """Return stream, events and expected version of each append. A repeated value is checked once."""
+    checked: list[tuple[str, Sequence[NewEvent], int]] = []
+    last_stream = last_expected = object()
+    number = 0
+    for stream, events, expected in check_appends(appends):
+        if stream is not last_stream:
+            last_stream = check_stream(stream)
+        if expected is not last_expected:
+            last_expected, number = expected, check_expected(expected, narrow=narrow)
+        checked.append((stream, (events,) if events.__class__ is NewEvent else check_events(events), number))
     return checked
 
 

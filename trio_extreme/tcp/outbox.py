@@ -14,6 +14,7 @@ from typing import Any
 import trio
 
 from trio_extreme.engine.pending import PendingRequest
+from trio_extreme.tcp.batch import PendingFrames
 from trio_extreme.wire.framing import encode_head
 
 BATCH_SIZE = 65_536
@@ -89,11 +90,13 @@ class Outbox:
             # A request that was handed over just when the session ended waits for the next one.
             if request is not None and request.send(now, self._attempt_timeout):
                 payload = request.payload
-                parts += (
-                    encode_head(request.command, request.correlation, len(payload), request.credentials.data),
-                    payload,
-                )
-                frames += 1
+                if request.__class__ is PendingFrames:
+                    parts.append(payload)
+                    frames += len(request.correlations)
+                else:
+                    head = encode_head(request.command, request.correlation, len(payload), request.credentials.data)
+                    parts += (head, payload)
+                    frames += 1
                 size += request.size
             if size >= BATCH_SIZE:
                 break

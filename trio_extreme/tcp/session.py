@@ -7,13 +7,14 @@ writer sends the rest.
 from __future__ import annotations
 
 import logging
-from collections.abc import Awaitable, Callable, Hashable
+from collections.abc import Awaitable, Callable, Hashable, Sequence
 from functools import partial
-from itertools import count
+from itertools import count, islice
 from typing import Any
 
 import trio
 
+from trio_extreme.engine.batch import Arguments, Batch
 from trio_extreme.engine.codec import ANONYMOUS, EncodedCredentials
 from trio_extreme.engine.pending import DONE, OPEN, SENT, PendingRequest
 from trio_extreme.engine.pending_subscription import PendingSubscription
@@ -24,6 +25,7 @@ from trio_extreme.net.transport import READ_SIZE, write_at_once
 from trio_extreme.operations.base import TOKENS
 from trio_extreme.operations.persistent import Settlement
 from trio_extreme.operations.writing import Append
+from trio_extreme.tcp.batch import PendingFrames
 from trio_extreme.tcp.groups import encode_settlements
 from trio_extreme.tcp.node import Identify
 from trio_extreme.tcp.outbox import BATCH_SIZE, Outbox
@@ -67,7 +69,8 @@ class TcpSession(Session):
         # joined by C functions alone, cost a tenth of a UUID.
         self._prefix = context.rng.randbytes(8)
         numbers = map(partial(int.to_bytes, length=8, byteorder="little"), count(1))
-        self._next_correlation = map(self._prefix.__add__, numbers).__next__
+        self._correlations = map(self._prefix.__add__, numbers)
+        self._next_correlation = self._correlations.__next__
         self._last_received = trio.current_time()
         # Bytes of an unfinished frame since the last sign of life.
         self._partial_bytes = 0
@@ -117,6 +120,18 @@ class TcpSession(Session):
         self._counters.frames_sent += 1
         if written < request.size:
             self.outbox.put_rest(frame[written:])
+
+    def submit_batch(self, appends: Sequence[Arguments], credentials: EncodedCredentials) -> Batch:
+        correlations = list(islice(self._correlations, len(appends)))
+        request = PendingFrames(appends, correlations, credentials, self._codec, self._release)
+        request.queue(self.number, correlations[0])
+        self.requests.update(dict.fromkeys(correlations, request))
+        self.outbox.put(request)
+        return request
+
+    def _release(self, correlations: Sequence[bytes]) -> None:
+        for correlation in correlations:
+            self.requests.pop(correlation, None)
 
     def repeat(self, request: PendingRequest[Any]) -> None:
         request.queue(self.number, request.correlation)
@@ -200,7 +215,9 @@ class TcpSession(Session):
             if request is None:
                 self._handle_unsolicited(batch)
                 continue
-            if request.is_subscription:
+            if request.__class__ is PendingFrames:
+                request.take(batch)
+            elif request.is_subscription:
                 deliver_to_subscription(request, batch)
             elif batch[0] == SKIPPED:
                 request.fail(too_large(batch[3][0]))

@@ -26,6 +26,7 @@ from trio_extreme.operations.reading import ReadAll, ReadOne, ReadStream
 from trio_extreme.operations.subscribing import Subscribe
 from trio_extreme.operations.writing import Append, CommitTransaction, Delete, StartTransaction, WriteTransaction
 from trio_extreme.tcp import groups, node, reading, subscribing, writing
+from trio_extreme.tcp.batch import Frames
 from trio_extreme.tcp.refusals import raise_refusal
 from trio_extreme.tcp.session import TcpSession
 from trio_extreme.wire.commands import Command
@@ -49,6 +50,7 @@ class Coding(NamedTuple):
 CODINGS = ByOperation[Coding](
     {
         Append: Coding(writing.encode_append, writing.read_append),
+        Frames: Coding(lambda frames: (Command.WRITE_EVENTS, frames.data), lambda _operation, _payload: None),
         Delete: Coding(writing.encode_delete, writing.read_delete),
         StartTransaction: Coding(writing.encode_start, writing.read_start),
         WriteTransaction: Coding(writing.encode_write, writing.read_write),
