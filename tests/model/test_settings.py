@@ -189,6 +189,7 @@ def test_every_setting_is_a_url_option():
         assert getattr(Settings.from_url(f"tcp://h?{name}={value}"), name) == value
     # The settings for clusters and TLS have their own tests.
     others = {"nodes", "cluster_dns", "gossip_port", "mode", "endpoint_map", "tls", "tls_server_name", "gossip_tls"}
+    others.add("get_credentials")
     others |= {"max_attempts", "read_only", "grpc"}
     assert DEFAULTS.keys() | {*TEXTS, *others} == {field.name for field in fields(Settings)}
     for name in ("host", "password", "token"):

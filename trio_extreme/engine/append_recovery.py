@@ -19,8 +19,10 @@ from trio_extreme.engine.codec import EncodedCredentials
 from trio_extreme.engine.current_session import CurrentSession
 from trio_extreme.engine.pending import ELECTION_TIMEOUT, RETRY_DELAY, UNCERTAIN, PendingRequest
 from trio_extreme.errors import (
+    AccessDenied,
     ConnectionLost,
     FrameTooLarge,
+    NotAuthenticated,
     NotMaster,
     ProtocolError,
     StreamNotFound,
@@ -123,6 +125,9 @@ class AppendRecovery:
 
     async def _ask(self, operation: Operation[T], credentials: EncodedCredentials, seconds: float) -> T:  # noqa: ASYNC910 - see `settle`
         """Repeat a request until it has an answer. The first attempt waits `seconds`. Raises if the session ends."""
+        may_renew = True
+        if credentials.renewable:
+            credentials = self._current.credentials
         while session := self._current.session:
             if self._current.forwards:
                 operation.allow_forwarding()
@@ -135,6 +140,10 @@ class AppendRecovery:
             except NotMaster as refusal:
                 if not self._current.follow_master(refusal, operation):
                     raise
+            except (AccessDenied, NotAuthenticated) as refusal:
+                if not (may_renew and await self._current.renew(credentials, refusal)):  # noqa: ASYNC120 - the session has ended then
+                    raise
+                credentials, may_renew = self._current.credentials, False
             except ProtocolError as error:
                 self._current.give_up(error)
                 raise

@@ -27,6 +27,8 @@ class EncodedCredentials(NamedTuple):
 
     login: str
     data: bytes
+    #: Their source, if they came from `get_credentials` and so may be replaced.
+    renewable: Credentials | None = None
 
     def __repr__(self) -> str:
         return f"<credentials of {self.login!r}>"

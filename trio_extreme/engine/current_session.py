@@ -7,11 +7,13 @@ from typing import Any, TypeVarTuple
 
 import trio
 
+from trio_extreme.engine.codec import ANONYMOUS, EncodedCredentials
 from trio_extreme.engine.nodes import NodeSelector
 from trio_extreme.engine.pending import PendingRequest
+from trio_extreme.engine.renewal import Renewal
 from trio_extreme.engine.session import Session
 from trio_extreme.engine.transport import Transport
-from trio_extreme.errors import NotMaster, ProtocolError
+from trio_extreme.errors import NotMaster, ProtocolError, TrioExtremeError
 from trio_extreme.operations.base import Operation
 
 Ts = TypeVarTuple("Ts")
@@ -23,8 +25,9 @@ class CurrentSession:
     Tasks that are started here end with their session.
     """
 
-    def __init__(self, nodes: NodeSelector, transport: Transport) -> None:
+    def __init__(self, nodes: NodeSelector, transport: Transport, renewal: Renewal) -> None:
         self._nodes = nodes
+        self.renewal = renewal
         self.transport = transport
         self._session: Session | None = None
         self._nursery: trio.Nursery | None = None
@@ -34,6 +37,24 @@ class CurrentSession:
         self.forwards = False
         #: The number of sessions so far.
         self.sessions = 0
+        #: The default credentials.
+        self.credentials = ANONYMOUS
+        self.update_credentials()
+
+    def update_credentials(self) -> None:
+        """Take over the default credentials from `renewal`."""
+        found = self.renewal.credentials
+        if found is not None and found is not self.credentials.renewable:
+            data = self.transport.encode_credentials(found)
+            self.credentials = EncodedCredentials(found.login, data, found if self.renewal.is_possible else None)
+
+    async def renew(self, used: EncodedCredentials, refusal: TrioExtremeError) -> bool:  # noqa: ASYNC910 - the refusal was waited for
+        """Return whether `credentials` are worth another attempt after this refusal. Raises `NotAuthenticated`."""
+        if used.renewable is None or not self.renewal.may_help(used.renewable, refusal):
+            return False
+        is_replaced = await self.renewal.replace(used.renewable)
+        self.update_credentials()
+        return is_replaced
 
     def connect(self, session: Session, nursery: trio.Nursery) -> None:
         """Use this session. Its tasks run in this nursery."""

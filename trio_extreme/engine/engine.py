@@ -21,6 +21,7 @@ from trio_extreme.engine.current_session import CurrentSession
 from trio_extreme.engine.filter_support import FilterSupport
 from trio_extreme.engine.nodes import NodeSelector
 from trio_extreme.engine.pending import RETRY_DELAY
+from trio_extreme.engine.renewal import Renewal
 from trio_extreme.engine.requests import RequestManager
 from trio_extreme.engine.session import Session, SessionContext
 from trio_extreme.engine.subscriptions import SubscriptionManager
@@ -83,8 +84,9 @@ class Engine:
         self._connect = connect
         self.transport = transport
         self._rng = rng or Random()  # noqa: S311 - for ids that must differ, and delays that should
-        self._nodes = NodeSelector(settings, connect, self._rng, transport)
-        self.current = CurrentSession(self._nodes, transport)
+        renewal = Renewal(settings)
+        self._nodes = NodeSelector(settings, connect, self._rng, transport, renewal)
+        self.current = CurrentSession(self._nodes, transport, renewal)
         self.requests = RequestManager(settings, self.current, now)
         self.subscriptions = SubscriptionManager(self.requests, self.current)
         self.filter_support = FilterSupport(self.requests, self.current)
@@ -142,7 +144,9 @@ class Engine:
     async def _serve_session(self, deadline: float, task_status: trio.TaskStatus[None]) -> TrioExtremeError:
         """Serve a session, and return why it ended. Raises the reason if it cannot be opened by the deadline."""
         with trio.CancelScope(deadline=deadline) as opening:
+            await self.current.renewal.prepare()
             address = await self._nodes.next()
+            self.current.update_credentials()
             stream = await open_stream(self.settings, self._connect, address, is_first=not self.current.sessions)
             context = SessionContext(
                 self.settings, self.transport, self._counters, self._rng, self.current.sessions + 1
@@ -151,7 +155,7 @@ class Engine:
             session = self.transport.open_session(context, stream, address, reopen)
             async with open_plain_nursery() as nursery:
                 nursery.start_soon(session.run)
-                await session.greet(partial(self._check_credentials, session), self.requests.credentials)
+                await session.greet(partial(self._check_credentials, session), self.current.credentials)
                 opening.deadline = inf
                 self.current.connect(session, nursery)
                 # Subscriptions first, then the requests that have waited. New ones come after them.
@@ -181,7 +185,9 @@ class Engine:
         A server that has just started ignores requests with credentials until it can check them, and then refuses them
         until it has created its first user. In a new cluster that takes until there is a master: raises `NotReady`.
         """
+        may_renew = True
         while True:
+            used = self.current.credentials
             outcomes: list[Exception | None] = []
             async with open_plain_nursery() as nursery:
                 while not outcomes:
@@ -191,6 +197,10 @@ class Engine:
             if error is None:
                 self._refused_at = inf
                 return
+            if may_renew and isinstance(error, TrioExtremeError) and used.renewable:
+                may_renew = False
+                if await self.current.renew(used, error):
+                    continue
             if not isinstance(error, NotAuthenticated):
                 raise error
             if self._refused_at == inf:
@@ -205,7 +215,7 @@ class Engine:
 
     async def _ping(self, session: Session, outcomes: list[Exception | None], others: trio.CancelScope) -> None:  # noqa: ASYNC910 - the failed call was a checkpoint
         try:
-            await session.ask(Ping(), self.requests.credentials)
+            await session.ask(Ping(), self.current.credentials)
             outcomes.append(None)
         except (RetryLater, TrioExtremeError) as error:
             outcomes.append(error)

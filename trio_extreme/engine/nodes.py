@@ -15,16 +15,19 @@ from typing import NamedTuple
 import trio
 
 from trio_extreme.engine.connecting import Backoff, only_node, os_error_text
+from trio_extreme.engine.renewal import Renewal
 from trio_extreme.engine.transport import Transport
 from trio_extreme.errors import (
     CertificateRefused,
     ConnectionLost,
     InvalidArgument,
+    NotAuthenticated,
     NotMaster,
     TrioExtremeError,
 )
 from trio_extreme.model.nodes import Endpoint, Seed, join_address, map_endpoint
 from trio_extreme.model.settings import Settings, seeds_of, web_tls_of
+from trio_extreme.model.values import Credentials
 from trio_extreme.net.transport import Address, Connect, Tls, start_tls
 from trio_extreme.operations.gossip import Member, choose, explain_no_choice, unknown_states
 
@@ -59,9 +62,11 @@ class Redirect(NamedTuple):
 class NodeSelector:
     """Chooses the node for each attempt of one connection."""
 
-    def __init__(self, settings: Settings, connect: Connect, rng: Random, transport: Transport) -> None:
+    def __init__(
+        self, settings: Settings, connect: Connect, rng: Random, transport: Transport, renewal: Renewal
+    ) -> None:
         self._settings = settings
-        self._discovery = Discovery(settings, connect, rng, transport)
+        self._discovery = Discovery(settings, connect, rng, transport, renewal)
         self.is_cluster = settings.is_cluster
         #: The address of the present attempt or session; None during discovery.
         self.address: Address | None = None
@@ -158,8 +163,11 @@ class SeedAddress(NamedTuple):
 class Discovery:
     """Asks the seeds of a cluster for its nodes. Nothing is kept from one time to the next."""
 
-    def __init__(self, settings: Settings, connect: Connect, rng: Random, transport: Transport) -> None:
+    def __init__(
+        self, settings: Settings, connect: Connect, rng: Random, transport: Transport, renewal: Renewal | None = None
+    ) -> None:
         self._settings = settings
+        self._renewal = renewal or Renewal(settings)
         self._connect = connect
         self._transport = transport
         self._rng = rng
@@ -224,11 +232,20 @@ class Discovery:
 
     async def ask(self, address: SeedAddress) -> list[Member]:
         """Return the gossip of one seed. Raises the reason if there is none within `gossip_timeout`."""
+        renewal = self._renewal
+        # A password that is meant for TLS does not go to a seed without it.
+        credentials = await renewal.prepare() if address.tls or not self._settings.tls else None
+        try:
+            return await self._ask_as(address, credentials)
+        except NotAuthenticated as refusal:
+            if not (credentials and renewal.may_help(credentials, refusal) and await renewal.replace(credentials)):  # noqa: ASYNC120 - a cancelled caller wants no outcome
+                raise
+        return await self._ask_as(address, renewal.credentials)
+
+    async def _ask_as(self, address: SeedAddress, credentials: Credentials | None) -> list[Member]:
         seed, name, tls = address
         settings = self._settings
         seconds = settings.gossip_timeout
-        # A password that is meant for TLS does not go to a seed without it.
-        credentials = settings.credentials if tls or not settings.tls else None
         try:
             with trio.fail_after(seconds):
                 stream = await self._connect(seed.host, seed.port)

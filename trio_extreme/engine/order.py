@@ -210,13 +210,15 @@ class ChangeOrder:
             return False
         if queue.under_way:
             assert earlier is not None
-            both_append = operation.is_append and earlier.operation.is_append
-            if not (queue.is_flowing and both_append and request.credentials == earlier.credentials):
-                return False
-            # Over gRPC, `require_master` selects the call, and only one call keeps an order.
-            if operation.require_master is not earlier.operation.require_master:
-                return False
-            if self._current.forwards or earlier.has_lost_call:
+            # Over gRPC, the user and `require_master` select the call, and only one call keeps an order.
+            if not (
+                queue.is_flowing
+                and operation.is_append
+                and earlier.operation.is_append
+                and request.credentials == earlier.credentials
+                and operation.require_master is earlier.operation.require_master
+                and not (self._current.forwards or earlier.has_lost_call)
+            ):
                 return False
             if not (operation.is_unconditional and earlier.operation.is_unconditional) and not (
                 operation.require_master is not False and self.write_order.is_known_kept(request.credentials)

@@ -135,6 +135,8 @@ class PendingRequest(Generic[T]):
         #: Counts the sessions in a row that ended while it was in flight, and while its events were searched for.
         self.losses = 0
         self._lost_lookups = self._cuts = 0
+        #: True once `get_credentials` was called because of it, and once it got credentials that were there already.
+        self.has_renewed = self.has_caught_up = False
 
     def _move(self, state: State) -> None:
         before, self.state = self.state, state
@@ -170,6 +172,11 @@ class PendingRequest(Generic[T]):
         A leader may have changed since the last search, and may have committed an earlier attempt.
         """
         self.wait(UNCERTAIN if self.doubtful and self.operation.resend is Resend.LOOK_UP else WAITING)
+
+    def use(self, credentials: EncodedCredentials) -> None:
+        """Send the next attempts with other credentials. It must not count against the limits at this moment."""
+        self.size += len(credentials.data) - len(self.credentials.data)
+        self.credentials = credentials
 
     def forward(self, codec: Codec) -> None:
         """Let the follower that gets it pass it on to the leader."""

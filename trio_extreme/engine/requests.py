@@ -14,7 +14,7 @@ from typing import Any, TypeVar
 
 import trio
 
-from trio_extreme.engine.codec import ANONYMOUS, EncodedCredentials
+from trio_extreme.engine.codec import EncodedCredentials
 from trio_extreme.engine.current_session import CurrentSession
 from trio_extreme.engine.failures import Interrupted, copy_error
 from trio_extreme.engine.limiter import RequestLimiter
@@ -68,8 +68,6 @@ class RequestManager:
         self.settings = settings
         self.limiter = RequestLimiter(settings.max_in_flight, settings.max_queued_bytes)
         self.codec = current.transport
-        self.credentials = ANONYMOUS
-        self.credentials = self.encode(settings.credentials)
         #: Once the connection has ended: the error of every request from then on.
         self.ended: TrioExtremeError | None = None
         #: The time of day, in seconds since 1970.
@@ -118,7 +116,7 @@ class RequestManager:
             began = 0.0
         elif began is None:
             began = self.now()
-        encoded = self.credentials if credentials is None else self.encode(credentials)
+        encoded = self._current.credentials if credentials is None else self.encode(credentials)
         request = PendingRequest(operation, encoded, until, self.limiter, self.codec, began=began, is_page=is_page)
         if until < self._wake:
             # Only a deadline from an earlier call is so near. Moving the scope's for every request would be expensive.
@@ -220,6 +218,7 @@ class RequestManager:
         """Send a subscription again that was open before. It does not wait for room."""
         self._current.forget(request)
         self._requests[request] = None
+        request.has_renewed = request.has_caught_up = False
         request.wait()
         self._dispatch(request)
 
@@ -230,7 +229,7 @@ class RequestManager:
     def encode(self, credentials: Credentials | None) -> EncodedCredentials:
         """Return credentials as the transport sends them. None stands for those of the settings."""
         if credentials is None:
-            return self.credentials
+            return self._current.credentials
         check_credentials(credentials)
         return EncodedCredentials(credentials.login, self.codec.encode_credentials(credentials))
 
@@ -291,16 +290,11 @@ class RequestManager:
             except RetryLater as later:
                 await self._retry_later(request, later)
             except ServerError as refusal:
-                if isinstance(refusal, NotMaster) and self._current.follow_master(
-                    refusal, request.operation, request.session
-                ):
-                    # It was not executed, so the master can always be asked.
-                    request.wait_again()
-                    self._dispatch(request)
-                elif request.doubtful:
-                    return await self._explain_refusal(request, refusal)  # noqa: ASYNC120 - a cancelled caller wants no outcome
-                else:
-                    raise
+                if await self._overcome(request, refusal):  # noqa: ASYNC120 - a cancelled caller wants no outcome
+                    continue
+                if request.doubtful:
+                    return await self._explain_refusal(request, refusal)  # noqa: ASYNC120 - as above
+                raise
             except ProtocolError as error:
                 # The answer is unreadable, so the request may or may not have been executed.
                 self._current.give_up(error, request.session)
@@ -308,6 +302,19 @@ class RequestManager:
                 raise request.failure(error) from error
             else:
                 return request.value
+
+    async def _overcome(self, request: PendingRequest[Any], refusal: ServerError) -> bool:  # noqa: ASYNC910 - the refusal was waited for
+        """Send a refused request to the master, or with other credentials. Return False if neither can help."""
+        operation = request.operation
+        if isinstance(refusal, NotMaster) and self._current.follow_master(refusal, operation, request.session):
+            # It was not executed, so the master can always be asked.
+            request.wait_again()
+            self._dispatch(request)
+            return True
+        if request.credentials.renewable and await self._renew(request, refusal):
+            await self._send_again(request)
+            return True
+        return False
 
     async def _explain_refusal(self, request: PendingRequest[T], refusal: ServerError) -> T:
         """Return or raise what a refusal means after an attempt without an answer, which may have been executed."""
@@ -334,6 +341,35 @@ class RequestManager:
         if request.ticket:
             self.order.take_back(request)
         await trio.sleep_until(wake)
+        await self._send_again(request)
+
+    async def _renew(self, request: PendingRequest[Any], refusal: ServerError) -> bool:  # noqa: ASYNC910 - the refusal was waited for
+        """Give a refused request other credentials from `get_credentials`, and return whether there are any.
+
+        The credentials that replaced its own may have expired too, so it gets two chances, and one call.
+        """
+        current, used = self._current, request.credentials
+        if not current.renewal.may_help(used.renewable, refusal):
+            return False
+        is_outdated = used.renewable != current.renewal.credentials
+        if request.has_renewed or (is_outdated and request.has_caught_up):
+            return False
+        request.has_renewed, request.has_caught_up = not is_outdated, is_outdated
+        if request.ticket:
+            self.order.take_back(request)
+        try:
+            with trio.fail_at(request.deadline):
+                is_replaced = await current.renew(used, refusal)
+        except trio.TooSlowError:
+            raise request.failure(self.out_of_time()) from refusal
+        except TrioExtremeError as error:
+            raise request.failure(error) from error.__cause__
+        if is_replaced:
+            request.use(current.credentials)
+        return is_replaced
+
+    async def _send_again(self, request: PendingRequest[Any]) -> None:  # noqa: ASYNC910 - its answer is waited for next
+        """Start another attempt after an answer. A change must have been taken back."""
         if request.ticket:
             # It cannot wait for room: the changes that wait for it may have taken all.
             request.wait_again()

@@ -12,7 +12,7 @@ from trio_extreme.engine.codec import Answer, ByOperation, Encoder
 from trio_extreme.engine.failures import copy_error
 from trio_extreme.engine.session import SessionContext
 from trio_extreme.engine.transport import Transport
-from trio_extreme.errors import ConnectionLost, ProtocolError, TrioExtremeError
+from trio_extreme.errors import ConnectionLost, NotAuthenticated, ProtocolError, TrioExtremeError
 from trio_extreme.grpc import appends, consuming, events, execute, groups, node, reading, streams, subscribing
 from trio_extreme.grpc.calls import CallCut, CallFailed, CallNotProcessed, Status
 from trio_extreme.grpc.channel import Channel
@@ -114,7 +114,9 @@ class GrpcTransport(Transport):
             try:
                 return node.read_members(await self._ask_for_gossip(channel, credentials))
             except CallFailed as failure:
-                raise ProtocolError(f"it answers Gossip/Read with: {reason_of(failure)}") from None
+                is_refused = failure.status in (Status.UNAUTHENTICATED, Status.PERMISSION_DENIED)
+                kind = NotAuthenticated if is_refused else ProtocolError
+                raise kind(f"it answers Gossip/Read with: {reason_of(failure)}") from None
             except (CallCut, CallNotProcessed) as error:
                 raise ConnectionLost(str(channel.error or error)) from None
             finally:

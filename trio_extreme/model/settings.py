@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import ssl
-from collections.abc import Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field, fields, replace
 from functools import cache
 from math import inf
@@ -72,6 +72,9 @@ class Settings:
     password: str = field(default="", repr=False)
     #: A bearer token instead of name and password (servers from 20.6).
     token: str = field(default="", repr=False)
+    #: An async function that returns `Credentials`, for tokens that expire. It takes precedence over the three settings
+    #: above. It is called before the first request, and again when the server refuses its last result.
+    get_credentials: Callable[[], Awaitable[Credentials]] | None = field(default=None, repr=False, hash=False)
     #: A name for this client in the server's logs and statistics; empty means `host:pid` of this process.
     connection_name: str = ""
     #: Refuse everything that could change something with `ReadOnly`, before anything is sent. You can still read,
@@ -170,6 +173,9 @@ class Settings:
             Credentials(self.username, self.password, self.token)
         elif self.password:
             raise InvalidArgument("password: give a username too")
+        if not (self.get_credentials is None or callable(self.get_credentials)):
+            kind = type(self.get_credentials).__name__
+            raise InvalidArgument(f"get_credentials must be an async function that returns Credentials, not {kind}")
 
     def _read_addresses(self) -> None:
         """Check the settings that say where to connect, and store them in one form."""
@@ -223,7 +229,7 @@ class Settings:
 
     @property
     def credentials(self) -> Credentials | None:
-        """The default credentials of all requests; None for anonymous."""
+        """The default credentials of all requests, unless `get_credentials` is set; None for anonymous."""
         if not (self.username or self.token):
             return None
         return Credentials(self.username, self.password, self.token)
@@ -336,7 +342,8 @@ _PARSERS: dict[str, Parser] = {
     "bool | ssl.SSLContext | None": read_flag,
     "Sequence[Seed | Endpoint | str]": read_seeds,
 }
-_VARIABLES = {field.name: _PARSERS[str(field.type)] for field in fields(Settings) if field.name != "endpoint_map"}
+_FUNCTIONS = ("endpoint_map", "get_credentials")
+_VARIABLES = {field.name: _PARSERS[str(field.type)] for field in fields(Settings) if field.name not in _FUNCTIONS}
 _VARIABLES["tls_ca_file"] = str
 _NOT_OPTIONS = ("host", "port", "username", "password", "token", "nodes", "cluster_dns", "gossip_port")
 """Settings that a URL has before the `?`, or not at all."""

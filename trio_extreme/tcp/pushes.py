@@ -49,6 +49,9 @@ def _deliver_other(request: PendingSubscription, command: int, bodies: list[byte
     elif command == Command.NOT_HANDLED and request.lasting:
         # A server that stops answers acks so, and may end the subscription after several of these answers.
         request.stall()
+    elif command == Command.NOT_AUTHENTICATED and request.lasting and request.credentials.renewable:
+        # Acks carry the credentials of their subscription. Opening it again replaces those.
+        request.stall()
     elif command == Command.CHECKPOINT_REACHED and request.command == Command.FILTERED_SUBSCRIBE_TO_STREAM:
         # The last report includes the earlier ones.
         request.mark(read_checkpoint(bodies[-1]))

@@ -78,7 +78,7 @@ class TcpSession(Session):
         # The reason that the server gave for closing the connection.
         self._server_message = ""
 
-    async def greet(self, check_credentials: Callable[[], Awaitable[None]], credentials: EncodedCredentials) -> None:  # noqa: ARG002
+    async def greet(self, check_credentials: Callable[[], Awaitable[None]], credentials: EncodedCredentials) -> None:
         """Identify, then prove the default credentials with a ping: Authenticate has side effects (pitfall 13)."""
         if self.settings.protocol_version != NARROW_VERSION:
             # It also says that we read 64-bit numbers. Otherwise servers cut them to 32 bits (docs/protocol.md, 1.3).
@@ -91,7 +91,7 @@ class TcpSession(Session):
             msg = "the peer accepts connections and answers nothing: is it the TCP port (1113), not HTTP's (2113)?"
             raise OperationTimedOut(msg) from error
         except (ConnectionLost, NotAuthenticated) as error:
-            if not self.settings.token:
+            if credentials.login or not credentials.data:
                 raise
             # A server without tokens reads a token's length as that of a user name. If the frame is too short for such
             # a name, it hangs up; else it looks for the password further on (docs/protocol.md, 1.2).

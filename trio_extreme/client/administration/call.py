@@ -25,11 +25,12 @@ MAX_ANSWER = 8 * 1024 * 1024
 
 
 class Call:
-    """One call of one user; `user` is None for anonymous. `action` is for errors: "listing users"."""
+    """One call of one user. `action` is for errors: "listing users"."""
 
-    def __init__(self, action: str, user: Credentials | None, connect: Connect) -> None:
+    def __init__(self, action: str, connect: Connect) -> None:
         self.action = action
-        self.user = user
+        #: None for anonymous.
+        self.user: Credentials | None = None
         self._connect = connect
         #: The address that was connected to last.
         self.address = ""
@@ -39,6 +40,10 @@ class Call:
         self.secrets: tuple[str, ...] = ()
         #: The header with the credentials, if there are any.
         self.authorization: dict[str, str] = {}
+
+    def log_in(self, user: Credentials | None) -> None:
+        """Send the next requests as this user. Raises `InvalidArgument`."""
+        self.user = user
         if user is not None:
             check_credentials(user)
             if ":" in user.login:

@@ -16,11 +16,14 @@ from trio_extreme.client.administration.call import Call, probe_timeout
 from trio_extreme.client.administration.nodes import Node, Nodes
 from trio_extreme.client.administration.operation import Operation
 from trio_extreme.client.administration.routes import Routes
+from trio_extreme.engine.renewal import Renewal
 from trio_extreme.errors import (
+    AccessDenied,
     CertificateRefused,
     ConnectFailed,
     ConnectionClosed,
     ConnectionLost,
+    NotAuthenticated,
     NotMaster,
     NotReady,
     OperationTimedOut,
@@ -47,6 +50,7 @@ class Sender:
         self._connect = connect
         self._nodes = Nodes(settings)
         self._routes = Routes()
+        self._renewal = Renewal(settings)
         self._calls: set[trio.CancelScope] = set()
         self._is_closed = False
 
@@ -70,19 +74,31 @@ class Sender:
 
     async def send(self, operation: Operation[T], credentials: Credentials | None) -> T:
         """Run one call, which fails after `operation_timeout` or when the block of `open_admin` ends."""
-        settings = self._settings
+        settings, renewal = self._settings, self._renewal
         self.check(operation)
-        call = Call(operation.request.action, credentials or settings.credentials, self._connect)
+        call = Call(operation.request.action, self._connect)
         with trio.move_on_after(settings.operation_timeout) as scope:
             self._calls.add(scope)
             try:
-                if self._nodes.are_several:
-                    return await self._ask_cluster(call, operation)
-                return await self._routes.run(call, self._nodes.preferred, operation)
+                user = credentials or await renewal.prepare()
+                try:
+                    return await self._ask_as(user, call, operation)
+                except (AccessDenied, NotAuthenticated) as refusal:
+                    if credentials or not (user and renewal.may_help(user, refusal) and await renewal.replace(user)):
+                        raise
+                return await self._ask_as(renewal.credentials, call, operation)
             finally:
                 self._calls.remove(scope)
-        msg = f"no answer from {call.address} within {settings.operation_timeout:g} s (operation_timeout)"
+        msg = (
+            f"no answer from {call.address or self.address} within {settings.operation_timeout:g} s (operation_timeout)"
+        )
         raise call.failure(ConnectionClosed(_ENDED) if self._is_closed else OperationTimedOut(msg)) from None
+
+    async def _ask_as(self, user: Credentials | None, call: Call, operation: Operation[T]) -> T:
+        call.log_in(user)
+        if self._nodes.are_several:
+            return await self._ask_cluster(call, operation)
+        return await self._routes.run(call, self._nodes.preferred, operation)
 
     async def _ask_cluster(self, call: Call, operation: Operation[T]) -> T:
         request = operation.request

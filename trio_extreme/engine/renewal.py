@@ -1,0 +1,77 @@
+"""The default credentials of a connection, and how they are replaced if they come from `get_credentials`.
+
+Rule 1: the function is called at the start and after a refusal, never for a request that succeeds.
+Rule 2: one call at a time. Its outcome counts for all who waited meanwhile.
+"""
+
+from __future__ import annotations
+
+import trio
+
+from trio_extreme.engine.failures import copy_error
+from trio_extreme.errors import AccessDenied, NotAuthenticated, TrioExtremeError
+from trio_extreme.model.settings import Settings
+from trio_extreme.model.values import Credentials
+
+
+class Renewal:
+    """The default credentials. If the function fails or is too slow, its callers get `NotAuthenticated`."""
+
+    def __init__(self, settings: Settings) -> None:
+        self._settings = settings
+        #: True if they come from a function.
+        self.is_possible = settings.get_credentials is not None
+        #: None for anonymous, and before `prepare`.
+        self.credentials = None if self.is_possible else settings.credentials
+        self._lock = trio.Lock()
+        self._calls = 0
+        self._failure: NotAuthenticated | None = None
+
+    async def prepare(self) -> Credentials | None:
+        """Return the credentials, after the first call of the function."""
+        if self.is_possible and self.credentials is None:
+            await self._ask()
+        return self.credentials  # noqa: ASYNC910 - the caller connects next
+
+    def may_help(self, used: Credentials | None, refusal: TrioExtremeError) -> bool:
+        """Return whether this refusal of the default credentials may mean that they have expired."""
+        if used is None or not self.is_possible:
+            return False
+        # Over gRPC, servers take the sender of an unknown token for anonymous.
+        may_be_anonymous = self._settings.grpc and bool(used.token)
+        return isinstance(refusal, NotAuthenticated) or (may_be_anonymous and isinstance(refusal, AccessDenied))
+
+    async def replace(self, refused: Credentials) -> bool:
+        """Call the function, unless that has given others already. Return whether there are others now."""
+        if self.credentials == refused:
+            await self._ask()
+        return self.credentials != refused  # noqa: ASYNC910 - the caller sends again next
+
+    async def _ask(self) -> None:
+        calls = self._calls
+        async with self._lock:
+            if self._calls == calls:
+                self._failure = await self._call()
+                self._calls += 1
+        if self._failure is not None:
+            raise copy_error(self._failure)
+
+    async def _call(self) -> NotAuthenticated | None:
+        """Store the function's result, or return its failure."""
+        function, seconds = self._settings.get_credentials, self._settings.attempt_timeout
+        assert function is not None
+        with trio.move_on_after(seconds):
+            try:
+                found = await function()
+            except Exception as error:  # noqa: BLE001 - it also runs in tasks that must not end
+                # Its text may hold a secret.
+                failure = NotAuthenticated(
+                    f"get_credentials raised {type(error).__name__}; see the cause of this error"
+                )
+                failure.__cause__ = error
+                return failure
+            if not isinstance(found, Credentials):
+                return NotAuthenticated(f"get_credentials must return Credentials(token=…), not {type(found).__name__}")
+            self.credentials = found
+            return None
+        return NotAuthenticated(f"get_credentials did not return within {seconds:g} s (attempt_timeout)")
