@@ -41,7 +41,6 @@ NAMES = [
     ("$$", r"stream must not be '\$\$': servers"),
 ]
 STREAMS = [*NAMES, ("$all", r"stream must not be '\$all': use read_all\(\).*subscribe_all_live\(\)")]
-GROUP_STREAMS = [*NAMES, ("$all", r"stream must not be '\$all': this client")]
 OWNERS = [*NAMES, ("$$s", r"stream must be 's', not '\$\$s', which holds its metadata"), ("$$$all", r"be '\$all'")]
 
 
@@ -61,7 +60,7 @@ COUNTS = invalid("count must be 1 or more.*", [0, -1, "1", 1.0, True])
 PAGE_SIZES = invalid("page_size must be from 1 to 4096", [0, 4097, True])
 FILTERS = invalid(r"filter must be a Filter such as Filter\.by_stream.*", ["s-", ["s-"]])
 ON_AHEAD = invalid("on_ahead must be 'wait' or 'raise'", ["skip"])
-GROUP = {"stream": GROUP_STREAMS, "group": GROUPS}
+GROUP = {"stream": NAMES, "group": GROUPS}
 GROUP_WITH_SETTINGS = GROUP | {"settings": invalid("settings must be a PersistentSettings", [{}])}
 
 VALID = {

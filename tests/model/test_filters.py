@@ -39,7 +39,7 @@ def test_a_filter_is_a_frozen_value_whose_repr_creates_it(source):
         (("type", (), b"a"), "regex: a regular expression .*, not b'a'"),
         (("type", (), "\ud800"), "regex: half of a surrogate pair"),
         (("type", "ab"), r"prefixes must be a tuple, not 'ab'; or write Filter\.by_type"),
-        (("data", ("a",)), "by must be 'stream' or 'type', not 'data'"),
+        (("data", ("a",)), "by must be 'stream', 'type' or 'index', not 'data'"),
     ],
 )
 def test_invalid_filters_are_refused(arguments, message):

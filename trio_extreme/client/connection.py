@@ -33,6 +33,7 @@ from trio_extreme.model.metadata import KEEP, Acl, DefaultAcl, StreamMetadata
 from trio_extreme.model.notices import Statistics
 from trio_extreme.model.settings import NARROW_VERSION, Settings
 from trio_extreme.model.values import (
+    ALL,
     ANY,
     END,
     MAX_NUMBER,
@@ -51,6 +52,7 @@ from trio_extreme.model.values import (
 from trio_extreme.net.nursery import open_plain_nursery
 from trio_extreme.net.transport import Connect, connect_tcp
 from trio_extreme.operations import validation
+from trio_extreme.operations.base import GROUPS_ON_ALL, INDEXES, Feature
 from trio_extreme.operations.catch_up import FilteredCatchUpPosition, LogCatchUpPosition, StreamCatchUpPosition
 from trio_extreme.operations.metadata import ReadDefaultAcl, ReadMetadata, SetDefaultAcl, SetMetadata
 from trio_extreme.operations.node import Ping, Raw, Scavenge
@@ -353,23 +355,27 @@ class Connection:
         group: str,
         settings: PersistentSettings = GROUP_DEFAULTS,
         *,
+        filter: Filter | None = None,
         credentials: Credentials | None = None,
     ) -> None:
         """Create a group, whose consumers share the events of a stream. They connect with `subscribe_persistent`.
 
         The stream need not exist. By default a new group begins at the end of the stream: to include the events that
-        are already there, give `PersistentSettings(start_from=0)`.
+        are already there, give `PersistentSettings(start_from=START)`.
+
+        Over gRPC, from 21.10 on, `stream` may be ALL. Such a group gets the events that match `filter`, or else all of
+        them, system events included. Its filter can never be changed.
 
         Raises `GroupExists`, `Unsupported` if the server does not know the consumer strategy, `BadRequest` for other
         settings it refuses, and `OutcomeUnknown` if no answer comes. By default only `$admins` may create groups, from
         5.0 on `$ops` too. If you cancel it, the group may have been created.
         """
-        await self._engine.requests.call(self._configure(CreateGroup, stream, group, settings), credentials)
+        await self._engine.requests.call(self._configure(CreateGroup, stream, group, settings, filter), credentials)
 
     async def update_persistent(
         self, stream: str, group: str, settings: PersistentSettings, *, credentials: Credentials | None = None
     ) -> None:
-        """Replace all settings of a group. It continues from its checkpoint.
+        """Replace all settings of a group. It continues from its checkpoint, and keeps its filter.
 
         The server disconnects the group's consumers; those of this library reconnect. Raises `GroupNotFound`, and
         otherwise the errors of `create_persistent`. If you cancel it, the group may have been updated.
@@ -382,7 +388,7 @@ class Connection:
         Raises `GroupNotFound`, and `OutcomeUnknown` if no answer comes. If you cancel it, the group may have been
         deleted.
         """
-        operation = DeleteGroup(validation.check_stream_of_group(stream), validation.check_group(group))
+        operation = DeleteGroup(self._stream_of_group(stream), validation.check_group(group))
         await self._engine.requests.call(operation, credentials)
 
     async def ensure_persistent(
@@ -391,16 +397,17 @@ class Connection:
         group: str,
         settings: PersistentSettings = GROUP_DEFAULTS,
         *,
+        filter: Filter | None = None,
         update: bool = False,
         credentials: Credentials | None = None,
     ) -> bool:
         """Create a group unless it exists, and return whether it was created.
 
         An existing group keeps its settings. With `update=True` it gets these, which disconnects its consumers for a
-        moment. Raises the errors of `create_persistent`, but not `GroupExists`. Unlike that method, it retries if no
-        answer comes. If you cancel it, the group may have been created or updated.
+        moment, but it keeps its filter. Raises the errors of `create_persistent`, but not `GroupExists`. Unlike that
+        method, it retries if no answer comes. If you cancel it, the group may have been created or updated.
         """
-        create = self._configure(CreateGroup, stream, group, settings, repeatable=True)
+        create = self._configure(CreateGroup, stream, group, settings, filter, repeatable=True)
         change = self._configure(UpdateGroup, stream, group, settings, repeatable=True)
         requests = self._engine.requests
         deadline = requests.deadline()
@@ -618,11 +625,11 @@ class Connection:
         `filter` selects events, and `count` counts the selected ones. Servers from 20.6 filter by themselves. Older
         ones send all events, which are filtered here; this is logged once. Iterating raises `BadRequest` for a regular
         expression that the server cannot read, and `InvalidArgument` for one that Python cannot read if the events are
-        filtered here.
+        filtered here. `Filter.by_index` reads a secondary index instead of searching the log.
         """
         reader: Callable[..., LogReader] = self._factory(LogReader)
         if filter is not None:
-            reader = partial(self._factory(FilteredLogReader), filter=validation.check_filter(filter))
+            reader = partial(self._factory(FilteredLogReader), filter=self._filter(filter))
         return reader(
             self._engine.requests,
             _log_position(_start_of_read(start, backwards)),
@@ -751,7 +758,7 @@ class Connection:
         else:
             first = validation.check_position("after", after, _CHECKPOINT.format("Position"))
         if filter is not None:
-            validation.check_filter(filter)
+            self._filter(filter)
 
         async def find_start() -> LogCatchUpPosition:
             nonlocal first
@@ -833,7 +840,7 @@ class Connection:
         """
         return self._factory(PersistentSubscription)(
             self._engine,
-            validation.check_stream_of_group(stream),
+            self._stream_of_group(stream),
             validation.check_group(group),
             in_flight=check_integer("in_flight", in_flight, 1, MAX_INT32, wanted=f"from 1 to {MAX_INT32:,}"),
             auto_ack=auto_ack,
@@ -848,15 +855,38 @@ class Connection:
         return kind
 
     def _configure(
-        self, operation: type[G], stream: str, group: str, settings: PersistentSettings, *, repeatable: bool = False
+        self,
+        kind: type[G],
+        stream: str,
+        group: str,
+        settings: PersistentSettings,
+        filter: Filter | None = None,
+        *,
+        repeatable: bool = False,
     ) -> G:
         """Return the request that gives a group these settings."""
         validation.check_type("settings", settings, PersistentSettings)
         if self._is_narrow:
             validation.check_narrow("start_from", settings.start_from)
-        return operation(
-            validation.check_stream_of_group(stream), validation.check_group(group), settings, repeatable=repeatable
-        )
+        operation = kind(self._stream_of_group(stream), validation.check_group(group), settings, repeatable=repeatable)
+        validation.check_start_of_group(stream, settings.start_from)
+        if filter is not None:
+            operation.filter = validation.check_filter_of_group(stream, filter)
+        return operation
+
+    def _stream_of_group(self, stream: str) -> str:
+        if stream == ALL:
+            self._require_grpc(GROUPS_ON_ALL)
+        return validation.check_stream_of_group(stream)
+
+    def _filter(self, filter: Filter) -> Filter:
+        if validation.check_filter(filter).by == "index":
+            self._require_grpc(INDEXES)
+        return filter
+
+    def _require_grpc(self, feature: Feature) -> None:
+        if not self._engine.settings.grpc:
+            raise feature.missing_over_tcp()
 
     def _requires_master(self, require_master: bool | None) -> bool | None:  # noqa: FBT001 - passed on from the caller
         """Return whether only the master may carry out a write. Other nodes would forward it to the master."""

@@ -7,6 +7,8 @@ Rule 2: once a change must be sent again, nothing else is sent until all that ar
 then sent again in their first order, after a search for those that may have been written.
 Rule 3: a node that refuses one change may become ready just before the next. So after a refusal, and wherever an
 election may be going on, one change goes ahead alone, and the others follow when it has its answer.
+Rule 4: an atomic append belongs to the queue of one stream, and is held in those of its other streams until it has an
+outcome. It is sent when it is the next in all of them. It joins them all at once, so two never wait for each other.
 """
 
 from __future__ import annotations
@@ -54,6 +56,12 @@ class StreamQueue:
         self.held[request] = None
         self.is_shuffled, self.is_flowing, self.scout = True, False, None
 
+    def is_next(self, request: Change) -> bool:
+        """True if nothing is under way, and this is the earliest change that is held."""
+        if self.under_way or not self.held:
+            return False
+        return request is (min(self.held, key=_ticket) if self.is_shuffled else next(iter(self.held)))
+
     def sort(self) -> None:
         """Restore the order of the calls."""
         self.held = OrderedDict.fromkeys(sorted(self.held, key=_ticket))
@@ -98,6 +106,10 @@ class ChangeOrder:
         if not request.ticket:
             self._tickets += 1
             request.ticket = self._tickets
+            if request.operation.other_streams:
+                self._hold_others(request)
+                # Adding their queues may have removed this one, which is still idle.
+                self._queues[stream] = queue
             if not queue.held:
                 if not queue.under_way:
                     queue.is_flowing = not self._is_wary
@@ -115,6 +127,11 @@ class ChangeOrder:
         self._tickets += 1
         request.ticket = self._tickets
         queue.held[request] = None
+        self._hold_others(request)
+
+    def _hold_others(self, request: Change) -> None:
+        for stream in request.operation.other_streams:
+            (self._queues.get(stream) or self._add_queue(stream)).held[request] = None
 
     def take_back(self, request: Change) -> None:
         """Hold later changes back, because this one has to be sent again."""
@@ -142,6 +159,8 @@ class ChangeOrder:
                     queue.search = None
         if not queue.under_way:
             queue.last_sent = None
+        if operation.other_streams:
+            self._release_others(request)
         if queue.held:
             self._advance(queue)
 
@@ -159,6 +178,13 @@ class ChangeOrder:
         self._batches.remove(streams)
         for stream in sorted(self._queues.keys() & streams):
             self._advance(self._queues[stream])
+
+    def _release_others(self, request: Change) -> None:
+        others = [self._queues[stream] for stream in request.operation.other_streams]
+        for queue in others:
+            del queue.held[request]
+        for queue in others:
+            self._advance(queue)
 
     def connected(self) -> None:
         """Prepare for a new session. `submit` is then called for every change that waits."""
@@ -195,6 +221,10 @@ class ChangeOrder:
             queue.sort()
         while queue.held:
             request = next(iter(queue.held))
+            if request.operation.other_streams and (own := self._queues[request.operation.changed_stream]) is not queue:
+                if own.is_next(request):
+                    self._advance(own)
+                return
             if request.state is UNCERTAIN and not queue.under_way:
                 queue.search = Search(queue, request)
                 self._current.begin(self._search, queue, queue.search)
@@ -206,7 +236,7 @@ class ChangeOrder:
     def _try_send(self, queue: StreamQueue, request: Change) -> bool:
         """Send a change if there is a session and it may follow those under way. Return whether it was sent."""
         operation, earlier = request.operation, queue.last_sent
-        if self._batches and any(operation.changed_stream in streams for streams in self._batches):
+        if (self._batches or operation.other_streams) and self._waits_elsewhere(request):
             return False
         if queue.under_way:
             assert earlier is not None
@@ -233,6 +263,13 @@ class ChangeOrder:
         queue.under_way[request] = None
         queue.last_sent = request
         return True
+
+    def _waits_elsewhere(self, request: Change) -> bool:
+        """True if a batch holds one of its streams, or it is not the next in the queue of one of its other streams."""
+        own, others = request.operation.changed_stream, request.operation.other_streams
+        if any(own in batch or not batch.isdisjoint(others) for batch in self._batches):
+            return True
+        return not all(self._queues[stream].is_next(request) for stream in others)
 
     async def _search(self, queue: StreamQueue, search: Search) -> None:
         with search.scope:

@@ -316,7 +316,7 @@ class PendingRequest(Generic[T]):
 
     @property
     def event_ids(self) -> list[bytes]:
-        return [event_id.bytes_le for event_id in self.operation.event_ids]
+        return [event_id.bytes_le for event_id in self.operation.lookup_ids]
 
     @property
     def lowest_number(self) -> int:

@@ -22,11 +22,12 @@ from trio_extreme.grpc.channel import Channel
 from trio_extreme.grpc.client_call import ClientCall
 from trio_extreme.grpc.events import name_stream, set_id, split_events
 from trio_extreme.grpc.exchange import MAX_BODY, Exchange
-from trio_extreme.grpc.groups import group_exists
+from trio_extreme.grpc.groups import group_exists, name_group
 from trio_extreme.grpc.messages import METHODS
 from trio_extreme.grpc.reading import find_last_number
 from trio_extreme.grpc.refusals import hides_its_cause
 from trio_extreme.grpc.subscribing import MIN_STAY, SHORT_LIFE
+from trio_extreme.model.values import ALL
 from trio_extreme.operations.checks import NO_GROUP, CheckLeader
 from trio_extreme.operations.persistent import Connect, Settlement
 from trio_extreme.operations.subscribing import Confirmation
@@ -68,7 +69,7 @@ async def consume(exchange: Exchange, operation: Connect) -> None:
 
 
 async def check_leader(exchange: Exchange, check: CheckLeader) -> None:
-    call = exchange.call(METHOD, _join_request(Connect(check.stream, NO_GROUP, 1)), end=False)
+    call = exchange.call(METHOD, _join_request(name_stream(check.stream) | {"group_name": NO_GROUP}, 1), end=False)
     try:
         await call.receive()
     except CallFailed as failure:
@@ -77,9 +78,8 @@ async def check_leader(exchange: Exchange, check: CheckLeader) -> None:
             raise
 
 
-def _join_request(operation: Connect) -> Any:
-    options = {"group_name": operation.group, "buffer_size": operation.in_flight, "uuid_option": {"structured": {}}}
-    return _Request(options=name_stream(operation.stream) | options)
+def _join_request(group: dict[str, Any], in_flight: int) -> Any:
+    return _Request(options=group | {"buffer_size": in_flight, "uuid_option": {"structured": {}}})
 
 
 class Consumer:
@@ -92,6 +92,7 @@ class Consumer:
         self._operation = operation
         # The acks of all events in flight must still fit, and a nak with a long reason.
         self._full_at = max(MAX_BODY // 8, MAX_BODY * 7 // 8 - operation.in_flight * _ACK_SIZE)
+        self._joining: Any
         self._call: ClientCall
         self._subscription_id = b""
         self._has_acked = False
@@ -101,18 +102,21 @@ class Consumer:
 
     async def run(self) -> None:
         """Return when the server ends the subscription, or its events must be delivered again."""
-        exchange = self._exchange
+        exchange, stream = self._exchange, self._operation.stream
+        self._joining = _join_request(
+            await name_group(exchange, stream, self._operation.group), self._operation.in_flight
+        )
         # A consumer of this connection that is still leaving would get the next events.
         await exchange.session.wound_up()
-        call = exchange.call(METHOD, _join_request(self._operation), end=False)
-        last_number = await find_last_number(exchange, self._operation.stream)
+        call = exchange.call(METHOD, self._joining, end=False)
+        last_number = None if stream == ALL else await find_last_number(exchange, stream)
         first = await self._join(call)
         exchange.acknowledge = self._acknowledge
         self._request.confirm((Confirmation(-1, last_number), None))
         while await self._serve(first):
             await exchange.session.wound_up()
             try:
-                first = await self._join(exchange.call(METHOD, _join_request(self._operation), end=False))
+                first = await self._join(exchange.call(METHOD, self._joining, end=False))
             except CallFailed:
                 # The engine tries again, and knows which refusals may pass.
                 return
@@ -135,7 +139,7 @@ class Consumer:
                     raise
                 await trio.sleep(DISCONNECT_LAG / 10)
             exchange.close(call)
-            call = exchange.call(METHOD, _join_request(self._operation), end=False)
+            call = exchange.call(METHOD, self._joining, end=False)
         if not messages:
             raise CallCut("the call ended without a confirmation")
         for item in split_events(messages):

@@ -21,6 +21,7 @@ from trio_extreme.grpc.messages import streams
 from trio_extreme.model.events import Positioned
 from trio_extreme.model.filters import Filter
 from trio_extreme.model.values import MAX_NUMBER, Position
+from trio_extreme.operations.base import INDEXES
 from trio_extreme.operations.reading import LAST, ReadAll, ReadStream
 
 GROWTH = 8
@@ -233,6 +234,17 @@ class LogRead(OpenRead):
         return bodies
 
 
+class IndexRead(LogRead):
+    """A read of a secondary index. Unlike one of the log, it has the event at its position when it goes backwards."""
+
+    async def _locate(self, exchange: Exchange, start: Position, wanted: int, left: int) -> tuple[dict[str, Any], int]:
+        await exchange.require(INDEXES)
+        if not self._backwards or start.commit == LAST:
+            return await super()._locate(exchange, start, wanted, left)
+        self._boundary = real_position(start)
+        return {"all": encode_position(self._boundary)}, min(wanted + 1, left) + 1
+
+
 async def read_log_now(
     exchange: Exchange, start: Position, *, backwards: bool, leader: bool = False
 ) -> Positioned | None:
@@ -272,7 +284,7 @@ def encode_filter(filter: Filter | None, interval: int) -> dict[str, Any]:
     """Return the option for a filter. A subscription gets a checkpoint after about `interval` events."""
     if filter is None:
         return {"no_filter": {}}
-    by = "stream_identifier" if filter.by == "stream" else "event_type"
+    by = "event_type" if filter.by == "type" else "stream_identifier"
     expression = {"prefix": filter.prefixes} if filter.regex is None else {"regex": filter.regex}
     window = min(interval, SEARCH_WINDOW)
     return {"filter": {by: expression, "max": window, "checkpointIntervalMultiplier": interval // window}}

@@ -15,7 +15,7 @@ from trio_extreme.grpc.channel import Channel
 from trio_extreme.grpc.client_call import ClientCall
 from trio_extreme.grpc.messages import METHODS
 from trio_extreme.model.settings import Settings
-from trio_extreme.operations.base import Operation
+from trio_extreme.operations.base import Feature, Operation
 from trio_extreme.operations.persistent import Settlement
 
 T = TypeVar("T")
@@ -79,8 +79,8 @@ class Exchange:
         self.acknowledge: Callable[[Callable[[], list[Settlement]]], None] | None = None
         self._calls: set[ClientCall] = set()
 
-    def call(self, name: str, message: Message, *, leader: bool = False, end: bool = True) -> ClientCall:
-        """Begin a call with this message. The request counts as sent when the writer takes it."""
+    def call(self, name: str, *messages: Message, leader: bool = False, end: bool = True) -> ClientCall:
+        """Begin a call with these messages. The request counts as sent when the writer takes it."""
         call = self.session.call(name, self.credentials, leader=leader)
         self._calls.add(call)
 
@@ -89,8 +89,8 @@ class Exchange:
                 self.cancel()
                 return b""
             self.mark_sent()
-            self.session.count(sent=1)
-            return prefixed(message)
+            self.session.count(sent=len(messages))
+            return b"".join(map(prefixed, messages))
 
         call.send_later(make, end=end)
         return call
@@ -122,6 +122,12 @@ class Exchange:
                 return method.response.FromString(answer)
             finally:
                 self.close(call)
+
+    async def require(self, feature: Feature) -> None:
+        """Raise `Unsupported` if the server is older than this feature."""
+        major, minor, _ = map(int, feature.since.split("."))
+        if (await self.session.features(self.credentials)).version < (major, minor):
+            raise feature.missing()
 
     def may_call_again(self, attempts: int) -> bool:
         """True if a call that the peer has not looked at this many times should be made again at once."""

@@ -6,11 +6,13 @@ from typing import Any
 
 from trio_extreme.errors import InvalidArgument
 from trio_extreme.grpc.calls import CallFailed, Status
+from trio_extreme.grpc.cursor import LOG_END, SEARCH_WINDOW, encode_filter, encode_position, real_position
 from trio_extreme.grpc.events import name_stream, stream_at
 from trio_extreme.grpc.exchange import Exchange
 from trio_extreme.grpc.refusals import hides_its_cause, reason_of
 from trio_extreme.model.groups import ConsumerStrategy, PersistentSettings
-from trio_extreme.model.values import END, START
+from trio_extreme.model.values import ALL, END, START, Position
+from trio_extreme.operations.base import GROUPS_ON_ALL
 from trio_extreme.operations.persistent import ChangeGroup, ConfigureGroup, CreateGroup, UpdateGroup
 
 _CONFLICTS = ("persistent-subscription-exists", "persistent-subscription-does-not-exist")
@@ -27,10 +29,9 @@ def check_update(update: UpdateGroup) -> tuple[int, bytes]:
 
 
 async def change_group(exchange: Exchange, change: ChangeGroup) -> bool:
-    options: dict[str, Any] = name_stream(change.stream) | {"group_name": change.group}
+    options = await name_group(exchange, change.stream, change.group)
     if isinstance(change, ConfigureGroup):
-        start: Any = change.settings.start_from
-        options["stream"] = stream_at(change.stream, -1 if start is END else 0 if start is START else start, "end")
+        options |= _encode_source(change)
         options["settings"] = _encode_settings(change.settings)
     if isinstance(change, CreateGroup):
         options["settings"]["consumer_strategy"] = change.settings.named_consumer_strategy.value
@@ -53,13 +54,34 @@ async def change_group(exchange: Exchange, change: ChangeGroup) -> bool:
     raise change.failed("it cannot give its reason for such a name; probably it does not accept the settings")
 
 
+async def name_group(exchange: Exchange, stream: str, group: str) -> dict[str, Any]:
+    """Return the options that name a group. Raises `Unsupported` for one on `$all` if the server has none."""
+    if stream != ALL:
+        return name_stream(stream) | {"group_name": group}
+    await exchange.require(GROUPS_ON_ALL)
+    return {"all": {}, "group_name": group}
+
+
 async def group_exists(exchange: Exchange, stream: str, group: str) -> bool | None:
     """Return whether there is such a group, for a name that errors cannot have. None if the server does not say."""
     try:
-        await exchange.ask("PersistentSubscriptions/GetInfo", options=name_stream(stream) | {"group_name": group})
+        await exchange.ask("PersistentSubscriptions/GetInfo", options=await name_group(exchange, stream, group))
     except CallFailed as failure:
         return False if hides_its_cause(failure, stream, group) or failure.exception in _CONFLICTS else None
     return True
+
+
+def _encode_source(change: ConfigureGroup) -> dict[str, Any]:
+    """Return the option that says which events the group gets."""
+    start = change.settings.start_from
+    if change.stream != ALL:
+        assert not isinstance(start, Position)
+        return {"stream": stream_at(change.stream, -1 if start is END else 0 if start is START else start, "end")}
+    if not isinstance(start, Position):
+        start = Position(0, 0) if start is START else LOG_END
+    where = encode_position(real_position(start))
+    # An update has no filter: the group keeps its own.
+    return {"all": where | (encode_filter(change.filter, SEARCH_WINDOW) if isinstance(change, CreateGroup) else {})}
 
 
 def _encode_settings(settings: PersistentSettings) -> dict[str, Any]:

@@ -10,7 +10,7 @@ import trio
 
 from trio_extreme.errors import AccessDenied, EventNotFound, ServerError, StreamDeleted, StreamNotFound
 from trio_extreme.grpc.calls import CallFailed, Status
-from trio_extreme.grpc.cursor import LogRead, OpenRead, StreamRead, find_end, read_log_now
+from trio_extreme.grpc.cursor import IndexRead, LogRead, OpenRead, StreamRead, find_end, read_log_now
 from trio_extreme.grpc.events import number_of
 from trio_extreme.grpc.exchange import Exchange
 from trio_extreme.grpc.refusals import hides_its_cause, reason_of
@@ -161,7 +161,10 @@ async def read_log_page(exchange: Exchange, operation: ReadAll) -> LogPage:
             end = await find_end(exchange, leader=is_leader)
             return LogPage(Events(LogEvent, ()), end, is_end=True, size=0, at=end)
         read = _resume(exchange, operation, LogRead)
-        if read is None:
+        if read is None and operation.filter is not None and operation.filter.by == "index":
+            # An index lags behind the log, so its end says nothing about how far the log was searched.
+            read = IndexRead(exchange.session, operation)
+        elif read is None:
             read = LogRead(exchange.session, operation)
             if operation.filter is not None and operation.cursor is not None and operation.cursor.follows:
                 read.searched = await find_end(exchange, leader=is_leader)

@@ -24,6 +24,7 @@ from trio_extreme.grpc.messages import streams
 from trio_extreme.grpc.reading import explain_log_failure, find_last_number, raise_if_deleted
 from trio_extreme.model.notices import CaughtUp
 from trio_extreme.model.values import Position
+from trio_extreme.operations.base import INDEXES
 from trio_extreme.operations.filtering import SubscribeFiltered
 from trio_extreme.operations.subscribing import Confirmation, Subscribe
 
@@ -71,6 +72,7 @@ class Feed:
         self._last_body: bytes | None = None
         # The end of the log before a search of stored events began.
         self._log_end: Position | None = None
+        self._is_searching = False
         self._call: ClientCall
         self._changed = trio.Event()
         self._error: ProtocolError | None = None
@@ -78,10 +80,15 @@ class Feed:
     async def run(self) -> None:
         """Return when the server ends the subscription. Raises the error of a call that cannot be replaced."""
         exchange, attempts = self._exchange, 1
+        is_index = self.filter is not None and self.filter.by == "index"
+        if is_index:
+            await exchange.require(INDEXES)
+        self._is_searching = self.filter is not None and self._after is not None
         if self._after is None:
             # Servers confirm before they listen, so "from the end" could miss an event that follows the confirmation.
             self._after = await (find_last_number(exchange, self._stream) if self._stream else find_end(exchange))
-        elif self.filter is not None:
+        elif self.filter is not None and not is_index:
+            # An index lags behind the log: it may catch up without the last events.
             self._log_end = await find_end(exchange)
         while True:
             self._call = call = exchange.call("Streams/Read", streams.ReadReq(options=await self._locate()))
@@ -160,7 +167,8 @@ class Feed:
             )
             self._after, self._last_body = reached, None
             self._request.mark(reached)
-        elif kind == "caught_up" and self._log_end is not None:
-            self._request.mark(self._log_end)
+        elif kind == "caught_up" and self._is_searching:
+            if self._log_end is not None:
+                self._request.mark(self._log_end)
             self._request.mark(CaughtUp())
-            self._log_end = None
+            self._is_searching = False

@@ -13,7 +13,7 @@ from trio_extreme.engine.failures import copy_error
 from trio_extreme.engine.session import SessionContext
 from trio_extreme.engine.transport import Transport
 from trio_extreme.errors import ConnectionLost, NotAuthenticated, ProtocolError, TrioExtremeError
-from trio_extreme.grpc import appends, consuming, events, execute, groups, node, reading, streams, subscribing
+from trio_extreme.grpc import appends, atomic, consuming, events, execute, groups, node, reading, streams, subscribing
 from trio_extreme.grpc.calls import CallCut, CallFailed, CallNotProcessed, Status
 from trio_extreme.grpc.channel import Channel
 from trio_extreme.grpc.messages import shared
@@ -23,6 +23,7 @@ from trio_extreme.model.events import Positioned
 from trio_extreme.model.values import Credentials
 from trio_extreme.net.nursery import open_plain_nursery
 from trio_extreme.net.transport import Address
+from trio_extreme.operations.atomic import AppendAtomically
 from trio_extreme.operations.base import Operation
 from trio_extreme.operations.checks import CheckLeader
 from trio_extreme.operations.filtering import CheckFilterSupport
@@ -37,6 +38,7 @@ T = TypeVar("T")
 
 HANDLERS = ByOperation[Handler](
     {
+        AppendAtomically: atomic.append_atomically,
         Delete: streams.delete_stream,
         ReadOne: reading.read_one,
         ReadStream: reading.read_stream_page,
@@ -67,6 +69,7 @@ class GrpcTransport(Transport):
     encoders = ByOperation[Encoder](
         {
             Append: appends.encode_append,
+            AppendAtomically: atomic.encode_atomic,
             UpdateGroup: groups.check_update,
             Raw: lambda raw: (0, raw.message.SerializeToString()),
             Operation: lambda _: (0, b""),

@@ -318,12 +318,12 @@ class PushedEvent(Event):
 class PersistentEvent(Event):
     """An event that a group delivered. Ack or nak it through the subscription that you got it from.
 
-    Its `position` is None, because servers do not send it.
+    It has a `position` only if the group is on `$all`.
     """
 
     __slots__ = ("_link", "ack_id_bytes", "checkpoint", "lease", "retry_count")
 
-    #: The event number in the stream of the group (the link's, if there is one).
+    #: The event number in the stream of the group (the link's, if there is one). On `$all`, that in its own stream.
     checkpoint: int
     #: How often the group has delivered it before. None if the server does not say: servers before 4.1 never do, those
     #: from 22.6 not for the first delivery.
@@ -366,6 +366,12 @@ class PersistentEvent(Event):
     def link(self) -> RecordedEvent | None:
         """The link through which this event came, or None."""
         return None if self._link is None else RecordedEvent(self._link)
+
+    @property
+    def position(self) -> Position | None:
+        """The position in the log (the link's, if there is one), or None unless the group is on `$all`."""
+        stored: Any = self._record if self._link is None else self._link
+        return Position(stored.commit_position, stored.prepare_position) if self.lease.is_of_log else None
 
     @property
     def ack_id(self) -> UUID:

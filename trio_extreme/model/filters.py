@@ -31,16 +31,16 @@ class Filter:
     match everything.
     """
 
-    #: The field to match: the stream name or the event type.
-    by: Literal["stream", "type"]
-    #: The name begins with one of these; empty if there is a regular expression.
+    #: The field to match: the stream name or the event type. Or the events come from an index.
+    by: Literal["stream", "type", "index"]
+    #: The name begins with one of these; empty if there is a regular expression. For an index, its name alone.
     prefixes: tuple[str, ...] = ()
     #: This occurs in the name.
     regex: str | None = None
 
     def __post_init__(self) -> None:
-        if self.by not in ("stream", "type"):
-            refuse("by", "'stream' or 'type'", self.by)
+        if self.by not in ("stream", "type", "index"):
+            refuse("by", "'stream', 'type' or 'index'", self.by)
         if bool(self.prefixes) == (self.regex is not None):
             msg = f"filter: give either prefixes or regex=, not {'both' if self.prefixes else 'neither'}"
             raise InvalidArgument(msg)
@@ -50,6 +50,9 @@ class Filter:
             _check("prefixes", "prefix", prefix)
         if self.regex is not None:
             _check("regex", "regular expression", self.regex)
+        if self.by == "index" and not (len(self.prefixes) == 1 and self.prefixes[0].startswith("$idx-")):
+            given = self.prefixes[0] if len(self.prefixes) == 1 else self.prefixes
+            refuse("name", "that of one index, such as '$idx-ce-order' or '$idx-et-OrderPlaced'", given)
 
     @classmethod
     def by_stream(cls, *prefixes: str, regex: str | None = None) -> Filter:
@@ -60,6 +63,15 @@ class Filter:
     def by_type(cls, *prefixes: str, regex: str | None = None) -> Filter:
         """Select events whose type begins with one of the prefixes, or contains the regular expression."""
         return cls("type", prefixes, regex)
+
+    @classmethod
+    def by_index(cls, name: str) -> Filter:
+        """Select the events of a secondary index, which the server need not search for. It needs 25.1 and gRPC.
+
+        `$idx-ce-order` has the events of the stream `order` and of those that begin with `order-`, `$idx-et-Placed`
+        those of this type. An index has no links and no system events, and gets an event a moment after its append.
+        """
+        return cls("index", (name,))
 
     @classmethod
     def exclude_system(cls) -> Filter:

@@ -54,6 +54,8 @@ class Operation(Generic[T]):
     can_be_forwarded = False
     #: The stream whose changes must keep their order with this one; empty if it changes none.
     changed_stream = ""
+    #: More such streams, for an atomic append.
+    other_streams: Sequence[str] = ()
     #: True for an append, and for one that expects neither a number nor NO_STREAM.
     is_append = is_unconditional = False
     #: The stream in which to look for this operation's events if no answer came; None if looking proves nothing.
@@ -70,6 +72,11 @@ class Operation(Generic[T]):
     def event_ids(self) -> Sequence[UUID]:
         """The ids of the events that this operation writes."""
         return ()
+
+    @property
+    def lookup_ids(self) -> Sequence[UUID]:
+        """The ids of its events in `lookup_stream`."""
+        return self.event_ids
 
     def found(self, first: int, last: int) -> T:
         """Return the value if the events were found in `lookup_stream` under these numbers."""
@@ -106,10 +113,15 @@ class Feature(NamedTuple):
     def missing(self) -> Unsupported:
         return Unsupported(self.name, self.since)
 
+    def missing_over_tcp(self) -> Unsupported:
+        return Unsupported(self.name, self.since, needs_grpc=True)
+
 
 TOKENS = Feature("bearer tokens", "20.6.0")
 PINNED_BY_CORRELATION = Feature("the consumer strategy PinnedByCorrelation", "20.6.0")
 
+GROUPS_ON_ALL = Feature("groups on $all", "21.10.0")
+INDEXES = Feature("secondary indexes", "25.1.0")
 FILTERS = Feature("filtered reads and subscriptions", "20.6.0")
 
 

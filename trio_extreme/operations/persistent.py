@@ -21,8 +21,10 @@ from trio_extreme.errors import (
     Unsupported,
 )
 from trio_extreme.model.events import Events, PersistentEvent, Record
+from trio_extreme.model.filters import Filter
 from trio_extreme.model.groups import ConsumerStrategy, NakAction, PersistentSettings
 from trio_extreme.operations.base import PINNED_BY_CORRELATION, Operation, access_denied
+from trio_extreme.operations.reading import unreadable_regex
 from trio_extreme.operations.resending import Resend
 from trio_extreme.operations.subscribing import Subscribe
 
@@ -71,6 +73,9 @@ class ConfigureGroup(ChangeGroup):
     If it is `repeatable`, only the final settings matter to the caller, so it may be sent again.
     """
 
+    #: Selects the events of a new group on `$all`.
+    filter: Filter | None = None
+
     def __init__(self, stream: str, group: str, settings: PersistentSettings, *, repeatable: bool) -> None:
         super().__init__(stream, group)
         self.settings = settings
@@ -91,6 +96,12 @@ class CreateGroup(ConfigureGroup):
         if self.resend is Resend.NEVER:
             raise GroupExists(self.stream, self.group, reason)
         return False
+
+    def failed(self, reason: str) -> ServerError:
+        """Servers say no more than that their handler has failed if they cannot read the filter."""
+        if self.filter is not None and self.filter.regex is not None and "thrown by handler" in reason:
+            return unreadable_regex(self.filter.regex)
+        return super().failed(reason)
 
 
 class UpdateGroup(ConfigureGroup):

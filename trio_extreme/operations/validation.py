@@ -51,10 +51,27 @@ def refuse_harmful_stream(stream: str) -> None:
 
 
 def check_stream_of_group(stream: str) -> str:
-    """Accept the name of a stream that can have groups."""
-    if stream == ALL:
-        raise InvalidArgument(f"stream must not be {ALL!r}: this client supports groups only on streams")
-    return check_stream(stream)
+    """Accept the name of a stream that can have groups, or `$all`."""
+    return stream if stream == ALL else check_stream(stream)
+
+
+def check_start_of_group(stream: str, start: object) -> None:
+    """Accept START and END, and else a position for `$all` and a number for a stream."""
+    if stream == ALL and not isinstance(start, Place) and start != -1:
+        check_position("start_from", start, "START, END or a Position for a group on $all")
+    elif stream != ALL and isinstance(start, Position):
+        refuse("start_from", "START, END or an event number for a group on a stream", start)
+
+
+def check_filter_of_group(stream: str, filter: Filter) -> Filter:
+    check_filter(filter)
+    if stream != ALL:
+        refuse("filter", f"None for a group on stream {stream!r}", filter, "only groups on $all have one")
+    if filter.by == "index":
+        refuse("filter", "one by stream or by type", filter, "a group on an index would get no events")
+    if any("," in prefix for prefix in filter.prefixes):
+        refuse("filter", "without a comma in a prefix", filter, "servers split it when they restart, so use regex=")
+    return filter
 
 
 def check_group(group: str) -> str:

@@ -19,6 +19,7 @@ from trio_extreme.errors import InvalidArgument, Unsupported
 from trio_extreme.model.events import LogEvent, Positioned
 from trio_extreme.model.notices import CaughtUp, Checkpoint
 from trio_extreme.model.values import Position
+from trio_extreme.operations.base import INDEXES
 from trio_extreme.operations.catch_up import FilteredCatchUpPosition
 from trio_extreme.operations.filtering import CHECKPOINT_INTERVAL, SubscribeFiltered
 from trio_extreme.operations.reading import LogPage
@@ -126,7 +127,9 @@ class FilteredSubscription(CatchUpSubscription[LogEvent]):
         position.local_filter = None
         try:
             await super()._subscribe(SubscribeFiltered(position.filter, resolve_links=position.requests.resolve_links))
-        except Unsupported:
+        except Unsupported as error:
+            if error.feature == INDEXES.name:
+                raise
             support.mark_unsupported()
 
     def _report_caught_up(self) -> None:

@@ -16,6 +16,7 @@ from trio_extreme.engine.pending import PendingRequest
 from trio_extreme.engine.requests import RequestManager
 from trio_extreme.errors import ConnectionLost, FrameTooLarge, StreamNotFound, Unsupported
 from trio_extreme.model.values import Credentials, Position
+from trio_extreme.operations.base import INDEXES
 from trio_extreme.operations.reading import PAGE_BYTES, Cursor, PageSizer, ReadPage
 
 MakeRequest: TypeAlias = Callable[..., ReadPage[Any]]
@@ -168,8 +169,8 @@ class LogPager(Pager):
         while True:
             try:
                 page = await super()._fetch(start, deadline, limit)
-            except Unsupported:
-                if not self._sent_filter:
+            except Unsupported as error:
+                if not self._sent_filter or error.feature == INDEXES.name:
                     raise
                 # The request was made for the server of an earlier session.
                 self._support.mark_unsupported()

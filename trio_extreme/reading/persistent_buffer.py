@@ -24,6 +24,7 @@ from trio_extreme.engine.mailbox import Mark, Opened
 from trio_extreme.errors import ProtocolError, StreamDeleted, TrioExtremeError
 from trio_extreme.model.events import PersistentEvent
 from trio_extreme.model.notices import Notice, Reconnected
+from trio_extreme.model.values import ALL
 from trio_extreme.operations.persistent import GroupEvents, Settlement, UnsentAcks
 from trio_extreme.operations.subscribing import TOMBSTONE_NUMBERS, is_tombstone
 
@@ -33,6 +34,9 @@ _LEAST_TOMBSTONE = min(TOMBSTONE_NUMBERS)
 
 class GroupConnection:
     """One confirmed connection to a group: the events that came through it, and the acks and naks to send."""
+
+    #: True for a group on `$all`, whose events have positions.
+    is_of_log = False
 
     def __init__(self, subscription: object, opened: Opened, max_events: int) -> None:
         #: The same object for all connections of one subscription.
@@ -144,6 +148,7 @@ class PersistentBuffer:
     def opened(self, opened: Opened, *, again: bool) -> None:
         """Start with a new connection, which the group has confirmed."""
         self.connection = GroupConnection(self.identity, opened, self.max_events)
+        self.connection.is_of_log = self._stream == ALL
         if again and not self.notices:
             self.notices.append(Reconnected(gap_possible=False))
         self.waiting.unpark_all()

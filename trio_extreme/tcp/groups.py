@@ -7,7 +7,7 @@ from typing import Any
 
 from trio_extreme.errors import ProtocolError
 from trio_extreme.model.groups import ConsumerStrategy
-from trio_extreme.model.values import END, START
+from trio_extreme.model.values import END, START, Position
 from trio_extreme.operations.checks import NO_GROUP, CheckLeader
 from trio_extreme.operations.persistent import (
     ChangeGroup,
@@ -37,6 +37,7 @@ _COMMANDS = {
 def encode_configure(change: ConfigureGroup) -> tuple[int, bytes]:
     command, settings = _COMMANDS[change.verb], change.settings
     start = settings.start_from
+    assert not isinstance(start, Position)
     # Servers up to 21.10 require each of these fields.
     kind: Any = MESSAGES[command]
     message = kind(

@@ -1,0 +1,165 @@
+"""An append to several streams, which is written whole or not at all.
+
+For the engine it is an append to one of them, its *witness*, because any stream shows whether all were written. The
+witness is the stream whose expected version protects a retry best. That matters after a restart or an election: a
+server then recognises a retry only if every stream expects a number or NO_STREAM. If only some do, it refuses the retry
+although it was written, and the engine then finds the events in the witness.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+from itertools import dropwhile
+from typing import NamedTuple
+from uuid import UUID
+
+from trio_extreme.errors import InvalidArgument, ServerError, StreamDeleted, WrongExpectedVersion, refuse
+from trio_extreme.model.appends import NewAppend
+from trio_extreme.model.events import NewEvent
+from trio_extreme.model.values import ANY, NO_STREAM, STREAM_EXISTS, Position, WriteResult
+from trio_extreme.operations import validation
+from trio_extreme.operations.base import Feature, Operation
+from trio_extreme.operations.properties import Properties, to_properties
+from trio_extreme.operations.resending import rule_for_append
+
+ATOMIC_APPENDS = Feature("atomic appends to several streams", "25.1.0")
+CHECKS = Feature("checks on streams that an atomic append does not write to", "26.1.0")
+
+
+class Part(NamedTuple):
+    """The share of one stream."""
+
+    stream: str
+    expected: int
+    events: Sequence[NewEvent]
+    #: One for each event.
+    properties: Sequence[Properties]
+
+
+class AtomicResult(NamedTuple):
+    """The last number of the witness, and those of the streams as far as they are known."""
+
+    last: int
+    numbers: Mapping[str, int]
+    position: Position | None
+
+    def of(self, part: Part) -> WriteResult:
+        last = self.numbers[part.stream]
+        return WriteResult(last - len(part.events) + 1, last, self.position)
+
+
+class AtomicRefusal(WrongExpectedVersion):
+    """The streams that conflict, as the engine needs them: its own attributes are those of the witness.
+
+    Unless it `is_complete`, other streams may conflict too.
+    """
+
+    def __init__(self, witness: Part, conflicts: Sequence[WrongExpectedVersion], *, is_complete: bool) -> None:
+        actual = next((one.actual for one in conflicts if one.stream == witness.stream), None)
+        super().__init__(witness.stream, witness.expected, actual)
+        self.args = (", and ".join(map(str, conflicts)),)
+        self.conflicts = tuple(conflicts)
+        self.is_complete = is_complete
+
+
+class OneIsDeleted(StreamDeleted):
+    """One of these streams is deleted. Its `stream` is empty, because the server may have named a living one."""
+
+    def __init__(self, suspects: Sequence[Part]) -> None:
+        super().__init__("")
+        self.args = (f"one of the streams {', '.join(repr(part.stream) for part in suspects)} was deleted",)
+        self.suspects = {part.stream: part.expected for part in suspects}
+
+
+class AppendAtomically(Operation[AtomicResult]):
+    """Write the events of all parts, if each stream and each of `checks` has its expected version."""
+
+    # Followers never pass it on.
+    require_master = True
+
+    def __init__(self, parts: Sequence[Part], checks: Mapping[str, int]) -> None:
+        self.parts = parts
+        self.checks = checks
+        self.witness = witness = max(parts, key=lambda part: (part.expected >= 0, part.expected == NO_STREAM))
+        self.lookup_stream = witness.stream
+        self.is_unconditional = witness.expected < NO_STREAM
+        self.resend = rule_for_append(witness.expected, is_empty=False)
+        # As for an append, a stream and its metadata share one order.
+        streams = (witness.stream, *(part.stream for part in parts), *checks)
+        self.changed_stream, *self.other_streams = dict.fromkeys(stream.removeprefix("$$") for stream in streams)
+
+    @property
+    def event_ids(self) -> Sequence[UUID]:
+        return [event.id for part in self.parts for event in part.events]
+
+    @property
+    def lookup_ids(self) -> Sequence[UUID]:
+        return [event.id for event in self.witness.events]
+
+    def found(self, first: int, last: int) -> AtomicResult:  # noqa: ARG002 - the witness knows its count
+        numbers = {part.stream: part.expected + len(part.events) for part in self.parts if part.expected >= 0}
+        return AtomicResult(last, numbers | {self.witness.stream: last}, None)
+
+    def is_conclusive(self, refusal: ServerError) -> bool:
+        """True if the witness is still at its number, and another stream has passed its own for good."""
+        if not isinstance(refusal, AtomicRefusal) or not refusal.is_complete:
+            return False
+        is_unwritten = self.witness.expected >= 0 and refusal.actual is None
+        return is_unwritten and any(map(_has_passed, refusal.conflicts))
+
+    def deleted(self, named: str) -> StreamDeleted:
+        """Return the error if a server that reports one stream calls this one deleted.
+
+        It names the first stream that it refuses, for whatever reason, if any of them is deleted.
+        """
+        suspects = list(dropwhile(lambda part: part.stream != named, self.parts)) or self.parts
+        if len(suspects) > 1:
+            return OneIsDeleted(suspects)
+        return StreamDeleted(suspects[0].stream, perhaps_softly=suspects[0].expected == STREAM_EXISTS)
+
+
+def _has_passed(conflict: WrongExpectedVersion) -> bool:
+    return conflict.expected is not None and conflict.actual is not None and 0 <= conflict.expected < conflict.actual
+
+
+def plan_atomic_append(appends: Iterable[NewAppend], checks: Mapping[str, int] | None) -> AppendAtomically:
+    """Check the arguments, and return the operation. Raises `InvalidArgument`."""
+    parts = [_check_part(*append) for append in validation.check_appends(appends)]
+    if not parts:
+        raise InvalidArgument("appends must not be empty: servers check streams only together with an append")
+    if checks is not None and not isinstance(checks, Mapping):
+        refuse("checks", "a dict from the names of streams to their expected versions", checks)
+    checked = {
+        validation.check_stream(stream): validation.check_expected(one) for stream, one in (checks or {}).items()
+    }
+    _check_names([*(part.stream for part in parts), *checked])
+    ids = [event.id_bytes for part in parts for event in part.events]
+    if len(set(ids)) < len(ids):
+        raise InvalidArgument("events: two have the same id, so a server would refuse a retry; give each its own")
+    return AppendAtomically(parts, {stream: expected for stream, expected in checked.items() if expected != ANY})
+
+
+def _check_part(stream: str, events: NewEvent | Iterable[NewEvent], expected: int) -> Part:
+    validation.check_stream(stream)
+    batch = validation.check_events(events)
+    if not batch:
+        raise InvalidArgument(f"events: stream {stream!r} has none; to check it without writing, put it into `checks`")
+    return Part(stream, validation.check_expected(expected), batch, [to_properties(stream, one) for one in batch])
+
+
+def _check_names(streams: Sequence[str]) -> None:
+    """Refuse names that a server takes for one stream. It would write the events of both to the first."""
+    seen: dict[str, str] = {}
+    for stream in streams:
+        if not stream.strip():
+            refuse("stream", "more than white space in an atomic append", stream)
+        # .NET compares letter by letter, so "ß" does not become "SS".
+        key = "".join(letter.upper() if len(letter.upper()) == 1 else letter for letter in stream)
+        if seen.get(key) == stream:
+            raise InvalidArgument(
+                f"stream {stream!r} is given twice; put all its events into one NewAppend, and no check"
+            )
+        if key in seen:
+            msg = f"streams {seen[key]!r} and {stream!r} differ only in case, which servers confuse in an atomic append"
+            raise InvalidArgument(f"{msg}; append to them separately")
+        seen[key] = stream
