@@ -56,7 +56,7 @@ def seen():
 
 
 @pytest.fixture
-def cancel_at_each_step(conn):
+def cancel_at_each_step(conn, node):
     """Run a scenario until it finishes, cancelled one step later each time. Return the number of steps."""
 
     async def run(scenario, check=trio.lowlevel.checkpoint, *, of_all):
@@ -66,6 +66,9 @@ def cancel_at_each_step(conn):
                 await scenario()
             await trio.testing.wait_all_tasks_blocked()
             assert_nothing_left(conn)
+            if any("wind_up" in name for name in client_tasks()):
+                # A gRPC session is ending the idle call of earlier appends.
+                await trio.sleep(node.settings.attempt_timeout)
             assert client_tasks() == tasks, step
             await check()
             if not cancelled.reached:

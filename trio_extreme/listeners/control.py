@@ -55,12 +55,12 @@ class Control:
             self._changed.set()
 
     @contextmanager
-    def patching(self) -> Iterator[trio.CancelScope]:
+    def patching(self) -> Iterator[None]:
         """Intervene with the listener's own connection to its store. The block is cancelled before that is closed."""
         with self.intervening("patched"), trio.CancelScope() as scope:
             self._patch = scope
             try:
-                yield scope
+                yield
             finally:
                 self._patch = None
 

@@ -225,13 +225,15 @@ class Listener:
             raise trio.BusyResourceError(f"listener {self._name!r} is waiting; patch the replica that works")
         progress, control = self._progress, self._control
         call = progress.handle_again if isinstance(progress, TransactionalProgress) else call_handler
-        with control.patching() as scope:
+        with control.patching():
             await control.until_idle()
-            if control.is_working and progress.last_handled is not None:
-                await self._source.replay(partial(call, handle), first, progress.last_handled)
-        if scope.cancelled_caught or not control.is_working:
-            raise SubscriptionDropped(f"listener {self._name!r} ended before its patch was done", DropReason.LEFT)
-        return progress.last_handled
+            if control.is_working:
+                if progress.last_handled is not None:
+                    await self._source.replay(partial(call, handle), first, progress.last_handled)
+                return progress.last_handled
+        # If one scope has cancelled both the listener and this task, that is no error.
+        await trio.lowlevel.checkpoint_if_cancelled()
+        raise SubscriptionDropped(f"listener {self._name!r} ended before its patch was done", DropReason.LEFT)
 
     async def rebuild(self, clear: Callable[[Any], Awaitable[object]]) -> None:
         """Call `clear(db)` to empty the read model, and reset the checkpoint to `start`, in one transaction.
