@@ -240,7 +240,7 @@ def attribute_line(attribute):
     node = attribute.node
     annotation = getattr(node, "annotation", None) or getattr(node, "returns", None)
     text = attribute.name + (f": {ast.unparse(annotation)}" if annotation else "")
-    return f"- `{text}`" + (f". {' '.join(prose(attribute.doc).split())}" if attribute.doc else "")
+    return f"- `{double_quoted(text)}`" + (f". {' '.join(prose(attribute.doc).split())}" if attribute.doc else "")
 
 
 def default_of(value):
@@ -264,7 +264,11 @@ def signature(function, name):
 
 def code(text):
     # Not "python", which marks the examples that the tests run.
-    return f"```py\n{text}\n```"
+    return f"```py\n{double_quoted(text)}\n```"
+
+
+def double_quoted(text):
+    return re.sub(r"'([^'\"]*)'", r'"\1"', text)
 
 
 def prose(doc):

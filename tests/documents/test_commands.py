@@ -233,7 +233,8 @@ async def test_the_page_says_what_a_method_sends(method):
 
 def test_every_method_is_called():
     methods = {name for name, _ in inspect.getmembers(Connection, inspect.isfunction) if not name.startswith("_")}
-    assert USES.keys() == methods | {"open_connection"}
+    # The page is about TCP, which has no atomic appends.
+    assert USES.keys() == (methods | {"open_connection"}) - {"append_atomically"}
 
 
 def test_the_page_names_only_existing_methods():

@@ -34,7 +34,7 @@ def test_no_heading_is_without_a_description(text):
         "async with open_connection(\n    settings: Settings | str,\n    *,\n",
         "await append(\n    stream: str,\n",
         "Filter.by_stream(*prefixes: str, regex: str | None = None) -> Filter\n",
-        "Position(commit, prepare, inclusive=False)\n",
+        'Credentials(login="", password="", token="")\n',
         "NewEvent(\n    type: str,\n",
     ],
 )
