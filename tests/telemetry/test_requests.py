@@ -71,7 +71,8 @@ CALLS = {
 
 async def test_every_call_is_a_span(traced, spans):
     methods = {name for name, method in inspect.getmembers(Connection, inspect.iscoroutinefunction) if name[0] != "_"}
-    assert methods == CALLS.keys()
+    # It needs gRPC, and has a test of its own.
+    assert methods - {"append_atomically"} == CALLS.keys()
     for method, (name, stream, arguments, options) in CALLS.items():
         # Some need rights that `ops` lacks.
         with suppress(TrioExtremeError):

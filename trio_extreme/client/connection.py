@@ -12,6 +12,7 @@ from typing import Any, Literal, ParamSpec, TypeVar
 import trio
 from google.protobuf.message import Message
 
+from trio_extreme.client.atomic import AtomicAppend
 from trio_extreme.client.transaction import Transaction
 from trio_extreme.client.transports import transport_for
 from trio_extreme.engine.changes import ChangeIterator
@@ -52,6 +53,7 @@ from trio_extreme.model.values import (
 from trio_extreme.net.nursery import open_plain_nursery
 from trio_extreme.net.transport import Connect, connect_tcp
 from trio_extreme.operations import validation
+from trio_extreme.operations.atomic import ATOMIC_APPENDS, CHECKS, plan_atomic_append
 from trio_extreme.operations.base import GROUPS_ON_ALL, INDEXES, Feature
 from trio_extreme.operations.catch_up import FilteredCatchUpPosition, LogCatchUpPosition, StreamCatchUpPosition
 from trio_extreme.operations.metadata import ReadDefaultAcl, ReadMetadata, SetDefaultAcl, SetMetadata
@@ -255,6 +257,32 @@ class Connection:
         await trio.lowlevel.checkpoint()
         for_master = self._requires_master(require_master)
         return await Pipeline(engine.requests, engine.current, checked, credentials, require_master=for_master).run()
+
+    async def append_atomically(
+        self,
+        appends: Iterable[NewAppend],
+        *,
+        checks: Mapping[str, int] | None = None,
+        credentials: Credentials | None = None,
+    ) -> list[WriteResult]:
+        """Append to several streams, all or nothing, and return the result of each. It needs 25.1 and gRPC.
+
+        Each `NewAppend` has another stream, at least one event, and its own `expected`. `checks` has expected versions
+        of streams that are not written to, and needs 26.1. Each result has the `position` of the very last event.
+
+        Raises `AppendConflict`, a `WrongExpectedVersion` that names the streams that conflict, and `StreamDeleted`.
+        Only the master carries it out. Events are never written twice, as with `append`.
+
+        Metadata must be empty or a JSON object, and servers add the keys `$schema.name` and `$schema.format` to it.
+        Types may have only letters, digits and `_-.:$`. What would not arrive unchanged raises `InvalidArgument`, and
+        so do streams whose names differ only in case.
+
+        If you cancel it, all events may have been written. To retry safely, pass the same `NewEvent` objects, and an
+        event number as `expected` for every stream.
+        """
+        operation = plan_atomic_append(appends, checks)
+        self._require_grpc(CHECKS if operation.checks else ATOMIC_APPENDS)
+        return await AtomicAppend(self._engine.requests, operation, credentials).run()
 
     async def keeps_order(self, *, credentials: Credentials | None = None) -> bool:
         """Return whether the server stores this user's appends in the order they were sent, if several are under way.

@@ -1,0 +1,40 @@
+"""The page "Coming from kurrentdbclient" has every method of that client, and each name on it exists."""
+
+import inspect
+import re
+from pathlib import Path
+
+import pytest
+
+import trio_extreme
+from trio_extreme import Admin, Connection, Filter
+
+official = pytest.importorskip("kurrentdbclient", reason="it needs a newer protobuf than `nox -s lowest` installs")
+
+PAGE = (Path(__file__).parents[2] / "docs" / "from-kurrentdbclient.md").read_text("utf-8")
+ROWS = re.findall(r"^\| (`.*`) \| (.*) \|$", PAGE, re.MULTILINE)
+OWNERS = {"conn": Connection, "admin": Admin, "Filter": Filter, "": trio_extreme}
+
+
+def test_their_names_are_their_methods_and_classes():
+    kinds = (official.KurrentDBClient, official.AsyncKurrentDBClient)
+    methods = {name for kind in kinds for name, _ in inspect.getmembers(kind, callable) if not name.startswith("_")}
+    named = {name for theirs, _ in ROWS for name in re.findall(r"`(\w+)`", theirs)}
+    assert methods - named == set()
+    assert named - methods - {*dir(official), *dir(official.exceptions)} == set()
+
+
+def test_our_calls_exist_and_take_these_arguments():
+    calls = [call for _, ours in ROWS for call in re.findall(r"`(?:(\w+)\.)?(\w+)\((.*?)\)`", ours)]
+    assert len(calls) > 40
+    for owner, name, text in calls:
+        arguments = text.split(", ") if text else []
+        positional = [None] * (owner in ("conn", "admin")) + [one for one in arguments if "=" not in one]
+        keywords = dict.fromkeys(one.partition("=")[0] for one in arguments if "=" in one)
+        inspect.signature(getattr(OWNERS[owner], name)).bind(*positional, **keywords)
+
+
+def test_our_classes_exist():
+    classes = {name for _, ours in ROWS for name in re.findall(r"`([A-Z]\w+)`", ours)}
+    assert len(classes) > 5
+    assert classes - {*trio_extreme.__all__} == set()
