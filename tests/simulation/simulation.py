@@ -180,6 +180,8 @@ class NodeDay(Day):
                 nursery.start_soon(self._guard, writer)
             if self._plan.stall_rate:
                 nursery.start_soon(self._stand_still)
+            if self.kind == "grpc":
+                nursery.start_soon(self._act_like_a_proxy)
             if self._plan.crash_on is not None:
                 nursery.start_soon(self._crash_on, self._plan.crash_on)
             await trio.sleep_until(self._plan.calm_at)
@@ -195,6 +197,17 @@ class NodeDay(Day):
             longest=self._plan.longest_fault,
             names=(*PLAYED, *_MORE_OFTEN),
         )
+
+    async def _act_like_a_proxy(self) -> None:
+        """Now and then, ask the clients to leave, or reset one of their calls."""
+        random, faults = self.random_source("proxy"), self._node.faults
+        rate = random.choice((0.1, 0.5, 2.0))
+        with trio.move_on_at(self._plan.calm_at):
+            while True:
+                await trio.sleep(random.expovariate(rate))
+                fault = random.choice((faults.go_away, faults.reset_call))
+                self.counts[fault.__name__] += 1
+                fault()
 
     async def _crash_on(self, command: Command) -> None:
         """Let the node carry out a request, lose its answer, and crash soon after."""

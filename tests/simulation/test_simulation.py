@@ -20,9 +20,11 @@ def test_a_day_with_a_file(seed):
     assert_no_problems(simulate(seed, persists=True))
 
 
-@pytest.mark.parametrize("seed", range(4))
-def test_a_day_over_grpc(seed):
-    assert_no_problems(simulate(seed, grpc=True))
+def test_days_over_grpc():
+    days = [simulate(seed, grpc=True) for seed in (0, 1, 6, 7)]
+    for day in days:
+        assert_no_problems(day)
+    assert all(sum(day.counts[fault] for day in days) >= 5 for fault in ("go_away", "reset_call"))
 
 
 @pytest.mark.parametrize("seed", FAILED)
