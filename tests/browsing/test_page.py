@@ -5,7 +5,8 @@ import json
 import pytest
 import trio
 
-from trio_extreme import NewEvent, PersistentSettings, open_admin
+from tests.support.grpc_nodes import open_over_grpc
+from trio_extreme import ALL, START, Filter, NakAction, NewEvent, PersistentSettings, open_admin
 from trio_extreme.browsing import make_page, serve_page
 from trio_extreme.embedded import open_node
 from trio_extreme.errors import InvalidArgument
@@ -140,6 +141,21 @@ async def test_groups_are_shown_with_their_backlog(conn, page, autojump_clock):
     await conn.create_persistent("people", "readers", PersistentSettings(start_from=0))
     groups = (await view(page, "groups"))["groups"]
     assert {group["group"]: group["behind"] for group in groups} == {"mailers": 1000, "readers": 1003}
+
+
+async def test_a_group_on_all_is_shown_with_its_parked_events(autojump_clock):
+    async with open_over_grpc() as (node, conn), open_admin(node.settings, connect=node.connect) as admin:
+        page = make_page(conn, admin)
+        await conn.append("order-1", NewEvent("Placed"))
+        settings = PersistentSettings(start_from=START)
+        await conn.create_persistent(ALL, "billing", settings, filter=Filter.by_stream("order-"))
+        async with conn.subscribe_persistent(ALL, "billing") as events:
+            await events.nak(await anext(events), action=NakAction.PARK)
+        await trio.sleep(1)
+        (group,) = (await view(page, "groups"))["groups"]
+        assert (group["stream"], group["group"], group["behind"], group["parked"]) == (ALL, "billing", None, 1)
+        parked = await view(page, "stream?name=$persistentsubscription-$all::billing-parked")
+        assert [event["stream"] for event in parked["events"]] == ["order-1"]
 
 
 @pytest.mark.parametrize(

@@ -82,7 +82,6 @@ def test_a_consumer_waits_for_new_events(server, admin):
 def test_options_that_select_events_do_not_work_with_a_group(admin):
     for option in ("--from start", "--exit-at-end", "--types A", "--filter-types A", "--filter-streams A"):
         admin(f"watch tasks --group group {option}").assert_fails(2, f"{option.split()[0]} does not work with --group")
-    assert "$all has no groups" in admin("watch $all --group group").err
     admin("watch tasks --group none").assert_fails(1, "Try: trio-extreme group create tasks none")
 
 

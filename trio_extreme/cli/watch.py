@@ -74,8 +74,6 @@ async def watch(
                 flag = "--from" if name == "start" else flag_of(name)
                 msg = f"{flag} does not work with --group: the group has its own position and sends all events."
                 raise click.UsageError(msg)
-        if stream == ALL:
-            raise click.UsageError("--group: $all has no groups; use a stream.")
         await _consume(target, group, in_flight, EventPrinter(**printing))
         return
     check_start(stream, start)

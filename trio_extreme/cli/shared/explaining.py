@@ -46,7 +46,7 @@ _HINTS: dict[type[TrioExtremeError], str] = {
     errors.BadRequest: "the same command after changing what the server has refused",
     errors.FrameTooLarge: "the same command with fewer or smaller events at a time",
     errors.ReadOnly: "the same command without read_only in --url",
-    errors.Unsupported: "--url with a newer server",
+    errors.Unsupported: "--url with a newer server, or with esdb:// if it needs gRPC",
     errors.ProtocolError: "--url with the server's TCP port, by default 1113; 2113 is the port of its web interface",
     errors.InvalidArgument: "trio-extreme --help",
 }
