@@ -10,9 +10,17 @@ import click
 
 from trio_extreme.cli.shared.event_json import parked_keys
 from trio_extreme.cli.shared.event_output import FORMAT_KEYS, EventPrinter, print_options
+from trio_extreme.cli.shared.filter_options import exclude_system_option, filter_options, make_filter, regex_explained
 from trio_extreme.cli.shared.group_options import group_argument, make_settings, settings_options
 from trio_extreme.cli.shared.input import confirm
-from trio_extreme.cli.shared.options import Decorator, combine, json_option, parse_stream, stream_argument, yes_option
+from trio_extreme.cli.shared.options import (
+    Decorator,
+    combine,
+    json_option,
+    parse_stream_or_log,
+    stream_or_log_argument,
+    yes_option,
+)
 from trio_extreme.cli.shared.output import counted, notice, report_change, wants_json, write_result, write_text
 from trio_extreme.cli.shared.running import require_subcommand
 from trio_extreme.cli.shared.target import Target, connect
@@ -20,8 +28,9 @@ from trio_extreme.cli.shared.url_option import WEB_EPILOG, admin_options, url_op
 from trio_extreme.client.admin import Admin
 from trio_extreme.errors import AccessDenied, GroupNotFound
 from trio_extreme.model.events import Event
+from trio_extreme.model.filters import Filter
 from trio_extreme.model.groups import GroupSummary
-from trio_extreme.model.values import Place, Position
+from trio_extreme.model.values import ALL, Place, Position
 
 _EPILOG = """\
 Keys of the JSON line: stream, group, result ("created", "existed", "updated" or
@@ -38,7 +47,7 @@ def group() -> None:
 def _group_command(name: str, short_help: str) -> Decorator:
     """Return a decorator for a command that changes one group."""
     command = group.command(name, short_help=short_help, epilog=_EPILOG)
-    return combine(command, stream_argument, group_argument, json_option, url_option)
+    return combine(command, stream_or_log_argument, group_argument, json_option, url_option)
 
 
 async def _report(stream: str, group: str, result: str) -> None:
@@ -46,13 +55,29 @@ async def _report(stream: str, group: str, result: str) -> None:
     await report_change({"stream": stream, "group": group, "result": result}, sentence)
 
 
+def _take_filter(stream: str, options: dict[str, Any]) -> Filter | None:
+    """Remove the options of a filter from `options`, and return the filter."""
+    streams, types, exclude_system = (
+        options.pop(name) for name in ("filter_streams", "filter_types", "exclude_system")
+    )
+    if stream != ALL and (streams is not None or types is not None or exclude_system):
+        raise click.UsageError("only a group on '$all' can have --filter-streams, --filter-types or --exclude-system.")
+    if exclude_system + (streams is not None) + (types is not None) > 1:
+        raise click.UsageError("a group has one filter: --filter-streams, --filter-types or --exclude-system.")
+    return make_filter(stream, streams, types, exclude_system=exclude_system)
+
+
 @_group_command("create", "Create a group.")
+@filter_options
+@exclude_system_option
 @settings_options
 async def create(target: Target, *, stream: str, group: str, **options: Any) -> None:
-    """Create a group for a stream, which need not exist yet."""
-    settings = make_settings(options)
+    """Create a group for a stream, which need not exist yet, or over gRPC for '$all'. Its filter cannot be changed."""
+    chosen = _take_filter(stream, options)
+    settings = make_settings(stream, options)
     async with connect(target) as conn:
-        await conn.create_persistent(stream, group, settings)
+        with regex_explained(chosen):
+            await conn.create_persistent(stream, group, settings, filter=chosen)
     if settings.start_from is Place.END:
         notice("it gets new events only; with --start-from start it also gets those that are already there")
     await _report(stream, group, "created")
@@ -60,12 +85,16 @@ async def create(target: Target, *, stream: str, group: str, **options: Any) -> 
 
 @_group_command("ensure", "Create a group if it does not exist.")
 @click.option("--update", is_flag=True, help="Change the settings of an existing group too.")
+@filter_options
+@exclude_system_option
 @settings_options
 async def ensure(target: Target, *, stream: str, group: str, update: bool, **options: Any) -> None:
-    """Create a group if it does not exist. An existing group keeps its settings, unless there is --update."""
-    settings = make_settings(options)
+    """Create a group if it does not exist. An existing group keeps its filter, and without --update its settings."""
+    chosen = _take_filter(stream, options)
+    settings = make_settings(stream, options)
     async with connect(target) as conn:
-        is_new = await conn.ensure_persistent(stream, group, settings, update=update)
+        with regex_explained(chosen):
+            is_new = await conn.ensure_persistent(stream, group, settings, update=update, filter=chosen)
     await _report(stream, group, "created" if is_new else "updated" if update else "existed")
 
 
@@ -76,7 +105,7 @@ async def update(target: Target, *, stream: str, group: str, **options: Any) -> 
 
     The group keeps its position in the stream. Its consumers are disconnected for a moment.
     """
-    settings = make_settings(options)
+    settings = make_settings(stream, options)
     async with connect(target) as conn:
         await conn.update_persistent(stream, group, settings)
     await _report(stream, group, "updated")
@@ -114,7 +143,7 @@ Keys of the JSON line: stream, group, result ("replayed").
 
 
 @group.command("parked", short_help="Print the events that a group has parked.", epilog=_PARKED_EPILOG)
-@stream_argument
+@stream_or_log_argument
 @group_argument
 @click.option("--count", type=click.IntRange(min=1), help="End after this many events.")
 @print_options
@@ -149,7 +178,7 @@ async def _print_with_reasons(printer: EventPrinter, events: Sequence[Event]) ->
 
 
 @group.command("replay-parked", short_help="Send parked events to consumers again.", epilog=_REPLAY_EPILOG)
-@stream_argument
+@stream_or_log_argument
 @group_argument
 @click.option("--stop-at", type=click.IntRange(min=1), metavar="N", help="Keep event N and later ones parked.")
 @admin_options
@@ -175,7 +204,7 @@ retrying (events).
 
 
 @group.command("list", short_help="List groups.", epilog=_LIST_EPILOG)
-@click.argument("stream", type=parse_stream, required=False)
+@click.argument("stream", type=parse_stream_or_log, required=False)
 @admin_options
 async def list_groups(admin: Admin, *, stream: str | None) -> None:
     """List all groups, or those of one stream, with their state."""
@@ -219,7 +248,7 @@ def _describe(summary: GroupSummary) -> str:
 
 
 @group.command("info", short_help="Show a group.", epilog=_INFO_EPILOG)
-@stream_argument
+@stream_or_log_argument
 @group_argument
 @admin_options
 async def info(admin: Admin, *, stream: str, group: str) -> None:

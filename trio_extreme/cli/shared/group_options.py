@@ -10,16 +10,20 @@ import click
 from trio_extreme.cli.shared.options import Decorator, as_bad_parameter, combine, flag_of, with_option_names
 from trio_extreme.errors import InvalidArgument
 from trio_extreme.model.groups import ConsumerStrategy, PersistentSettings
-from trio_extreme.model.values import Place
+from trio_extreme.model.values import ALL, Place, Position
 from trio_extreme.operations.validation import check_group
 
 
-def _parse_start(text: str) -> int | Place:
+def _parse_start(text: str) -> int | Place | Position:
     if text in {"start", "end"}:
         return Place[text.upper()]
     if text.isascii() and text.isdigit():
         return int(text[:20])
-    raise click.BadParameter(f"it must be start, end, or an event number, not {text!r}.")
+    try:
+        return Position.parse(text)
+    except InvalidArgument:
+        msg = f"it must be start, end, an event number, or a position such as C:1/P:1, not {text!r}."
+        raise click.BadParameter(msg) from None
 
 
 def _parse_strategy(text: str) -> ConsumerStrategy:
@@ -37,7 +41,12 @@ _DEFAULTS = asdict(PersistentSettings()) | {"start_from": "end"}
 _STRATEGIES = ", ".join(ConsumerStrategy)
 
 settings_options = combine(
-    _option("start_from", "The first event of a new group: start, end, or an event number.", _parse_start, "PLACE"),
+    _option(
+        "start_from",
+        "The first event of a new group: start, end, an event number, or in $all a position.",
+        _parse_start,
+        "PLACE",
+    ),
     click.option("--resolve-link-tos", is_flag=True, help="Send the events that links point to."),
     _option("message_timeout", "How long a consumer can take to ack an event.", float, "SECONDS"),
     _option("max_retry_count", "How often an event is sent again before it is parked."),
@@ -58,8 +67,12 @@ settings_options = combine(
 )
 
 
-def make_settings(options: dict[str, Any]) -> PersistentSettings:
+def make_settings(stream: str, options: dict[str, Any]) -> PersistentSettings:
     """Return the settings of a group. Raises `click.UsageError` for those with which it could not work."""
+    start = options["start_from"]
+    if not isinstance(start, Place) and isinstance(start, Position) != (stream == ALL):
+        wanted = "a position such as C:1/P:1 for '$all'" if stream == ALL else "an event number for a stream"
+        raise click.UsageError(f"--start-from must be start, end, or {wanted}, not {start}.")
     try:
         return PersistentSettings(**options)
     except InvalidArgument as error:
