@@ -237,3 +237,19 @@ async def test_a_seed_that_refuses_the_token_is_asked_again_with_the_next(provid
     settings = Settings(nodes=["seed"], grpc=True, get_credentials=provider)
     found = await Discovery(settings, connect, Random(1), transport_for(settings)).find()
     assert (found.address.host, provider.calls) == ("leader", 2)
+
+
+async def test_subscriptions_go_on_when_a_proxy_resets_their_calls(node, provider):
+    settings = Settings.from_url(node.connection_string, get_credentials=provider)
+    async with (
+        open_connection(settings, connect=node.connect) as conn,
+        conn.subscribe("s") as caught_up,
+        conn.subscribe_live("s") as live,
+    ):
+        for number in range(2):
+            await conn.append("s", new_events(1))
+            assert [(await anext(events)).number for events in (caught_up, live)] == [number] * 2
+            await expire(provider)
+            for _ in range(2):
+                node.faults.reset_call("Streams/Read")
+            await trio.sleep(10)

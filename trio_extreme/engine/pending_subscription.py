@@ -11,7 +11,7 @@ from trio_extreme.engine.failures import Interrupted, copy_error
 from trio_extreme.engine.limiter import RequestLimiter
 from trio_extreme.engine.mailbox import Inbox, Mark, Opened
 from trio_extreme.engine.pending import DONE, OPEN, SENT, WAITING, PendingRequest, State
-from trio_extreme.errors import TrioExtremeError
+from trio_extreme.errors import AccessDenied, TrioExtremeError
 from trio_extreme.operations.subscribing import Confirmation, Subscribe, is_unsubscribed
 
 
@@ -81,6 +81,9 @@ class PendingSubscription(PendingRequest[Confirmation]):
         """The server has ended it."""
         if self.state is not OPEN:
             return
+        if self.credentials.renewable and isinstance(error, AccessDenied):
+            # The transport may have made another call with an expired token. Opening it again replaces that.
+            error = self.operation.dropped()
         if self.lasting and is_unsubscribed(error):
             self.drops += 1
             self._interrupt(DONE)
