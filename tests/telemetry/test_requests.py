@@ -1,4 +1,5 @@
 import inspect
+import json
 import sys
 from contextlib import suppress
 from importlib import import_module
@@ -8,6 +9,7 @@ import trio
 from opentelemetry import trace
 from opentelemetry.trace import SpanKind, StatusCode
 
+from tests.support.grpc_nodes import open_over_grpc
 from tests.support.helpers import new_events
 from trio_extreme import (
     ANY,
@@ -43,6 +45,15 @@ async def test_an_append_adds_its_span_context_to_its_events(traced, spans):
     named = f'"$traceId":"{append.context.trace_id:032x}","$spanId":"{append.context.span_id:016x}"}}'.encode()
     stored = [event.metadata async for event in traced.read_stream("people")]
     assert stored == [b'{"by":"anna",' + named, b"{" + named]
+
+
+async def test_an_atomic_append_is_one_span_in_the_metadata_of_each_stream(spans, autojump_clock):
+    async with open_over_grpc() as (_, conn):
+        traced = instrument(conn, tracer_provider=spans.provider)
+        await traced.append_atomically([NewAppend(name, NewEvent("t")) for name in "ab"])
+        (append,) = spans.take()
+        stored = [json.loads((await conn.read_event(name, 0)).metadata)["$spanId"] for name in "ab"]
+    assert (append.name, stored) == ("streams.append", [f"{append.context.span_id:016x}"] * 2)
 
 
 OPS = Credentials("ops", "changeit")

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Coroutine, Iterable, Sequence
+from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
 from functools import partial, wraps
 from inspect import signature
 from typing import Any, ParamSpec, TypeVar, cast
 from uuid import uuid4
 
-from opentelemetry.trace import SpanKind, TracerProvider
+from opentelemetry.trace import SpanContext, SpanKind, TracerProvider
 
 from trio_extreme.client.connection import Connection
 from trio_extreme.listeners.handlers import check_awaitable
@@ -40,6 +40,13 @@ def _traced(name: str, method: F, stream: str | None = None) -> F:
             return await method(self, *args, **options)
 
     return cast("F", traced)
+
+
+def _appends_with_context(appends: Iterable[NewAppend], context: SpanContext) -> list[NewAppend]:
+    return [
+        NewAppend(stream, [with_context(event, context) for event in check_events(events)], expected)
+        for stream, events, expected in appends
+    ]
 
 
 class TracedConnection(Connection):
@@ -89,12 +96,21 @@ class TracedConnection(Connection):
         """Append as `Connection` does, in one span, whose context is added to the metadata of all events."""
         checked = check_appends(appends)
         with self.spans.request(APPEND, None, credentials, SpanKind.PRODUCER) as span:
-            context = span.get_span_context()
-            traced = [
-                NewAppend(stream, [with_context(event, context) for event in check_events(events)], expected)
-                for stream, events, expected in checked
-            ]
+            traced = _appends_with_context(checked, span.get_span_context())
             return await super().append_many(traced, require_master=require_master, credentials=credentials)
+
+    async def append_atomically(
+        self,
+        appends: Iterable[NewAppend],
+        *,
+        checks: Mapping[str, int] | None = None,
+        credentials: Credentials | None = None,
+    ) -> list[WriteResult]:
+        """Append as `Connection` does, in one span, whose context is added to the metadata of all events."""
+        checked = check_appends(appends)
+        with self.spans.request(APPEND, None, credentials, SpanKind.PRODUCER) as span:
+            traced = _appends_with_context(checked, span.get_span_context())
+            return await super().append_atomically(traced, checks=checks, credentials=credentials)
 
     keeps_order = _traced("keeps_order", Connection.keeps_order)
     execute = _traced("execute", Connection.execute)
