@@ -26,6 +26,7 @@ CHECKPOINT_RULES = [910, 911]
 INTERNAL = re.compile(
     r"^(tests|benchmarks|examples)/|/(cli|browsing|grpc)/|/copying/(?!copier)|/checkpoint_kit"
     r"|/listeners/(control|follower|lag|parking|source|transactions|sql_|postgres_connection|group)"
+    r"|/client/administration/|/embedded/(projections/own/|web/projection_pages)|/engine/pipeline|/reading/errand"
 )
 
 
