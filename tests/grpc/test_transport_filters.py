@@ -4,7 +4,7 @@ import pytest
 import trio
 
 from tests.support.helpers import new_events
-from trio_extreme import CaughtUp, Checkpoint, Filter
+from trio_extreme import CaughtUp, Checkpoint, Filter, Settings, open_connection
 from trio_extreme.grpc.calls import CallFailed, Status
 from trio_extreme.operations.filtering import CHECKPOINT_INTERVAL
 
@@ -70,3 +70,15 @@ async def test_a_subscription_whose_call_fails_is_opened_again(conn, handlers, n
         async with conn.subscribe_all(filter=Filter.by_stream("s")) as events:
             assert (await anext(events)).stream == "s"
     assert len(calls) == 2
+
+
+@pytest.mark.parametrize("version", ["23.10", "26.1"])
+async def test_a_filtered_subscription_with_the_smallest_buffer_catches_up(node):
+    settings = Settings.from_url(node.connection_string).replace(buffer_events=1)
+    async with open_connection(settings, connect=node.connect) as conn:
+        await conn.append("s", new_events(3))
+        async with conn.subscribe_all(filter=Filter.by_stream("s")) as events:
+            assert [(await anext(events)).number for _ in range(3)] == [0, 1, 2]
+            while not isinstance(await anext(events.with_notices()), CaughtUp):
+                pass
+        assert conn.statistics().frames_sent < 20

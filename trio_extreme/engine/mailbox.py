@@ -15,6 +15,9 @@ from trio_extreme.model.values import Position
 
 MAX_TAKE = 4096
 
+MIN_MARKS = 100
+"""Marks that even the smallest mailbox takes. A subscription that has just begun can get several at once."""
+
 
 class Opened(NamedTuple):
     """The server has confirmed a subscription: in the session with this number, under this id."""
@@ -75,26 +78,31 @@ class Mailbox:
         self._ends_in_gap = False
         #: The session of the first confirmation.
         self.session = 0
-        #: A mark counts as an event.
         self.events = 0
         self.bytes = 0
+        self._marks = 0
 
     def put(self, bodies: list[bytes]) -> None:
-        self._keep(bodies, len(bodies), sum(map(len, bodies)))
-
-    def mark(self, mark: Mark) -> None:
-        self._keep(mark, 1, 0)
-
-    def _keep(self, item: list[bytes] | Mark, events: int, size: int) -> None:
         if self.error is not None:
             return
-        if self.events + events > self._max_events or self.bytes + size > self._max_bytes:
+        size = sum(map(len, bodies))
+        if self.events + len(bodies) > self._max_events or self.bytes + size > self._max_bytes:
             self._on_overflow()
             return
-        self.events += events
+        self.events += len(bodies)
         self.bytes += size
         self._ends_in_gap = False
-        self._send.send_nowait(item)
+        self._send.send_nowait(bodies)
+
+    def mark(self, mark: Mark) -> None:
+        if self.error is not None:
+            return
+        if self._marks >= max(self._max_events, MIN_MARKS):
+            self._on_overflow()
+            return
+        self._marks += 1
+        self._ends_in_gap = False
+        self._send.send_nowait(mark)
 
     def opened(self, opened: Opened, *, again: bool) -> None:
         """Keep a confirmation after an interruption, as the mark of a possible gap. Of several in a row, keep one."""
@@ -133,7 +141,7 @@ class Mailbox:
         with suppress(trio.WouldBlock, trio.EndOfChannel):
             while True:
                 if not isinstance(item, list):
-                    events += 1
+                    self._marks -= 1
                     items.append(item)
                 else:
                     events += len(item)
