@@ -87,6 +87,11 @@ class OpenRead(ABC):
         self._is_stale = self._call is not None and self._call.is_done
         self.is_end = False
 
+    async def prepare(self, exchange: Exchange, count: int, max_bytes: int, left: int) -> None:  # noqa: ASYNC910 - `fill` follows
+        """Make the call that `fill` needs. That may take a round trip, which a cancelled `fill` would lose."""
+        if self._call is None and not self._has_page(count, max_bytes):
+            await self._open(exchange, count, left)
+
     async def fill(self, exchange: Exchange, count: int, max_bytes: int, left: int) -> None:
         """Wait for `count` events, `max_bytes` or the end. The reader wants `left` in all. Cancelling loses none."""
         attempts = 1
@@ -277,7 +282,8 @@ def encode_position(position: Position) -> dict[str, Any]:
         return {"end": {}}
     if not (position.commit or position.prepare or position.past):
         return {"start": {}}
-    return {"position": {"commit_position": int(position.commit), "prepare_position": int(position.prepare)}}
+    # The fields have no sign, and a peer's largest numbers were decoded as negative ones.
+    return {"position": {"commit_position": int(position.commit), "prepare_position": int(position.prepare) % 2**64}}
 
 
 def encode_filter(filter: Filter | None, interval: int) -> dict[str, Any]:

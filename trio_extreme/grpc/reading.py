@@ -240,6 +240,7 @@ async def _wait_for_page(
     else:
         count, max_bytes, left = min(cursor.page_size, cursor.left), cursor.page_bytes, cursor.left
     while True:
+        await read.prepare(exchange, count, max_bytes, left)
         received = read.bytes_received
         with trio.move_on_after(PATIENCE) as waiting:
             await read.fill(exchange, count, max_bytes, left)
