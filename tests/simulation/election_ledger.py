@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import count, pairwise
 from math import inf
@@ -12,7 +12,16 @@ from uuid import UUID
 import trio
 
 from tests.simulation.trace import Trace
-from trio_extreme import ANY, Connection, NewEvent, OutcomeUnknown, TrioExtremeError, WriteResult, WrongExpectedVersion
+from trio_extreme import (
+    ANY,
+    Connection,
+    NewAppend,
+    NewEvent,
+    OutcomeUnknown,
+    TrioExtremeError,
+    WriteResult,
+    WrongExpectedVersion,
+)
 from trio_extreme.embedded.storage.store import Store
 
 
@@ -28,6 +37,10 @@ class Append:
     ended: float = inf
     outcome: WriteResult | TrioExtremeError | None = None
 
+    @property
+    def events(self) -> list[NewEvent]:
+        return [NewEvent(str(serial), id=UUID(int=serial)) for serial in self.serials]
+
     def __str__(self) -> str:
         return f"append {list(self.serials)} of {self.client} to {self.stream!r}, expecting {self.expected}"
 
@@ -41,27 +54,48 @@ class ElectionLedger:
         self.last_numbers: dict[str, int] = {}
         self._trace = trace
         self._serials = count(1)
+        # The parts of each atomic append.
+        self._atomic: list[list[Append]] = []
 
     async def append(self, client: str, conn: Connection, stream: str, *, size: int = 1, expected: int = ANY) -> Append:
         """Append `size` events. An error becomes the outcome."""
-        serials = [next(self._serials) for _ in range(size)]
-        append = Append(client, stream, serials, expected, trio.current_time())
+        append = self._begin(client, stream, size, expected)
+        try:
+            self._end(append, await conn.append(stream, append.events, expected=expected))
+        except TrioExtremeError as error:
+            self._end(append, error)
+        return append
+
+    async def append_atomically(self, client: str, conn: Connection, expected: Mapping[str, int]) -> None:
+        """Append an event to each of these streams. Each part is recorded as an append of its own."""
+        parts = [self._begin(client, stream, 1, number) for stream, number in expected.items()]
+        self._atomic.append(parts)
+        try:
+            outcomes = await conn.append_atomically([NewAppend(one.stream, one.events, one.expected) for one in parts])
+        except TrioExtremeError as error:
+            outcomes = [error] * len(parts)
+        for part, outcome in zip(parts, outcomes, strict=True):
+            self._end(part, outcome)
+
+    def _begin(self, client: str, stream: str, size: int, expected: int) -> Append:
+        append = Append(client, stream, [next(self._serials) for _ in range(size)], expected, trio.current_time())
         self.appends.append(append)
         self._trace.note(client, str(append))
-        events = [NewEvent(str(serial), id=UUID(int=serial)) for serial in serials]
-        try:
-            append.outcome = result = await conn.append(stream, events, expected=expected)
-            self.last_numbers[stream] = max(result.last, self.last_numbers.get(stream, -1))
-        except TrioExtremeError as error:
-            append.outcome = error
-        append.ended = trio.current_time()
-        self._trace.note(client, f"{serials}: {append.outcome!r}")
         return append
+
+    def _end(self, append: Append, outcome: WriteResult | TrioExtremeError) -> None:
+        append.outcome, append.ended = outcome, trio.current_time()
+        if isinstance(outcome, WriteResult):
+            self.last_numbers[append.stream] = max(outcome.last, self.last_numbers.get(append.stream, -1))
+        self._trace.note(append.client, f"{append.serials}: {outcome!r}")
 
     def problems(self, store: Store, *, ordered: Sequence[str]) -> Iterator[str]:
         """Yield the broken promises. The clients in `ordered` promise the order of calls that overlap, too."""
+        for parts in self._atomic:
+            if len({part.serials[0] in stored_serials(store, part.stream) for part in parts}) > 1:
+                yield f"{parts[0]} is stored without the other part of its atomic append, or the reverse"
         for stream in dict.fromkeys(append.stream for append in self.appends):
-            stored = [int(record.event.event_type) for record in store.records(stream)]
+            stored = stored_serials(store, stream)
             yield from (f"event {serial} is stored {n} times" for serial, n in Counter(stored).items() if n > 1)
             numbers = {serial: number for number, serial in enumerate(stored)}
             appends = [append for append in self.appends if append.stream == stream]
@@ -73,6 +107,10 @@ class ElectionLedger:
                 for earlier, later in pairwise(written):
                     if earlier.outcome.first > later.outcome.first:
                         yield f"{later} overtook {list(earlier.serials)}"
+
+
+def stored_serials(store: Store, stream: str) -> list[int]:
+    return [int(record.event.event_type) for record in store.records(stream)]
 
 
 def _check(append: Append, numbers: list[int]) -> str:

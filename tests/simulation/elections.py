@@ -1,13 +1,14 @@
 """Days of elections: several writers share a stream while the master resigns, stops or dies, over TCP and gRPC.
 
 Client A has writers that pause, overlap their calls or expect numbers. The writer of client B never pauses, so a
-recovery that needs a quiet stream starves. These days are short, so that thousands of them can run.
+recovery that needs a quiet stream starves. Some days over gRPC add atomic appends, a group on `$all`, or the faults of
+a proxy. These days are short, so that thousands of them can run.
 """
 
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, nullcontext
 from functools import partial
 from random import Random
 from unittest.mock import patch
@@ -16,12 +17,18 @@ import trio
 
 from tests.sessions.streams import Wrapped
 from tests.simulation.day import Day, wall_clock
-from tests.simulation.election_ledger import Append, ElectionLedger
+from tests.simulation.election_ledger import Append, ElectionLedger, stored_serials
 from tests.support.helpers import assert_nothing_left
 from trio_extreme import (
+    ALL,
+    ANY,
     NO_STREAM,
+    START,
     Connection,
+    Credentials,
+    Filter,
     OutcomeUnknown,
+    PersistentSettings,
     Settings,
     WriteResult,
     WrongExpectedVersion,
@@ -36,7 +43,10 @@ ROUTES = ("to the master", "to one address", "to a replica")
 """How client A connects: with the addresses of all nodes, with that of one node, or with `mode="read"`."""
 _UNDER_WAY = 0.1
 """The share of the failover time in which a master that resigns still takes writes."""
-_SHARED = "shared"
+_SHARED, _PAIRED = "shared", "paired"
+_ADMIN = Credentials("admin", "changeit")
+_PATIENCE = 60.0
+"""Seconds after the last write in which a group must have delivered everything."""
 
 
 def simulate_elections(seed: int) -> Day:
@@ -72,6 +82,9 @@ class _ElectionDay(Day):
         self._latencies = {"A": random.uniform(0.005, 0.04), "B": random.uniform(0.02, 0.04)}
         (self._route,) = random.choices(ROUTES, (6, 1, 1))
         self._has_proxy = self._is_grpc and random.random() < 0.3
+        # A replica passes no atomic append on.
+        self._has_atomic_appends = self._is_grpc and random.random() < 0.4 and self._route != "to a replica"
+        self._has_group = self._is_grpc and random.random() < 0.25
         self._ledger = ElectionLedger(self.trace)
         self._is_over = False
         self._cluster: Cluster
@@ -94,7 +107,8 @@ class _ElectionDay(Day):
         ):
             for node in self._cluster.nodes:
                 node.faults.delay(0.01)
-            await self._write(first, second)
+            async with self._consuming(second) if self._has_group else nullcontext():
+                await self._write(first, second)
             for conn in (first, second):
                 assert_nothing_left(conn)
             master = await self._cluster.wait_for_master()
@@ -134,6 +148,8 @@ class _ElectionDay(Day):
             async with trio.open_nursery() as nursery:
                 for writer in (self._write_with_pauses, self._write_in_bursts, self._write_alone, self._compete):
                     nursery.start_soon(writer, first, self.random_source(writer.__name__))
+                if self._has_atomic_appends:
+                    nursery.start_soon(self._write_atomically, first, self.random_source("atomic"))
                 if self._has_proxy:
                     nursery.start_soon(self._act_like_a_proxy, self.random_source("proxy"))
                 random = self.random_source("elections")
@@ -148,6 +164,31 @@ class _ElectionDay(Day):
     def _interrupts(self, start: float, append: Append) -> bool:
         """Return whether an append was under way when an election began, and had to wait for its end."""
         return append.began < start + _UNDER_WAY * self._failover_time and append.ended > start + self._failover_time
+
+    @asynccontextmanager
+    async def _consuming(self, conn: Connection) -> AsyncIterator[None]:
+        """Consume the shared stream through a group on `$all`, and check after the block that nothing is missing."""
+        handled: set[int] = set()
+
+        async def consume() -> None:
+            async with conn.subscribe_persistent(ALL, "group", credentials=_ADMIN) as events:
+                async for event in events:
+                    handled.add(int(event.type))
+                    await events.ack(event)
+
+        self.counts["group"] += 1
+        settings = PersistentSettings(start_from=START)
+        await conn.create_persistent(ALL, "group", settings, filter=Filter.by_stream(_SHARED), credentials=_ADMIN)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(consume)
+            yield
+            stored = set(stored_serials((await self._cluster.wait_for_master()).store, _SHARED))
+            deadline = trio.current_time() + _PATIENCE
+            while handled < stored and trio.current_time() < deadline:  # noqa: ASYNC110 - simulated time costs nothing
+                await trio.sleep(0.25)
+            nursery.cancel_scope.cancel()
+        if handled != stored:
+            self.trace.problem(f"the group missed {sorted(stored - handled)} and invented {sorted(handled - stored)}")
 
     # --- elections
 
@@ -218,6 +259,15 @@ class _ElectionDay(Day):
                 if not isinstance(append.outcome, WriteResult):
                     break
                 await trio.sleep(random.uniform(0, 0.15))
+
+    async def _write_atomically(self, conn: Connection, random: Random) -> None:
+        """Append to the shared stream and to one of its own, in either order, and there sometimes with a number."""
+        while not self._is_over:
+            number = random.choice((ANY, self._ledger.last_numbers.get(_PAIRED, ANY)))
+            parts = random.sample([(_SHARED, ANY), (_PAIRED, number)], 2)
+            self.counts["atomic"] += 1
+            await self._ledger.append_atomically("A", conn, dict(parts))
+            await trio.sleep(random.uniform(0, 0.15))
 
     async def _compete(self, conn: Connection, random: Random) -> None:
         """Append to the shared stream with the last number that anybody was told, which is seldom right."""

@@ -21,6 +21,10 @@ FAILED = {
 }
 """Seeds that ever failed, and why."""
 
+FAILED_OVER_GRPC = {
+    15: "a filtered subscription with room for one event overflowed with the server's reports alone, again and again",
+}
+
 FOUND_BY = {
     "acked_by_the_targets_id": 11,
     "acked_with_the_groups_name": 0,
@@ -35,7 +39,7 @@ FOUND_BY = {
     "silence_not_noticed": 0,
     "limiter_leaks_on_cancellation": 0,
     "id_used_again": 0,
-    "queue_lost_with_its_session": 0,
+    "queue_lost_with_its_session": 1,
     "last_come_first_sent": 0,
     "no_second_read": 1,
     "ended_by_chance": 0,

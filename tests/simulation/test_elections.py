@@ -32,10 +32,11 @@ def test_a_few_days():
 @pytest.mark.long
 def test_two_thousand_days():
     counts = run_days(range(2000))
-    assert all(counts[name] > 100 for name in (*ELECTIONS, *ROUTES, "go_away", "reset_call"))
+    assert all(counts[name] > 100 for name in (*ELECTIONS, *ROUTES, "go_away", "reset_call", "atomic", "group"))
     assert counts["unknown"] < counts["interrupted"] / 100
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seeds", [OVER_TCP, OVER_GRPC], ids=["tcp", "grpc"])
 def test_a_recovery_that_trusts_its_search_is_found_within_fifty_seeds(seeds):
     with absent_taken_for_proof():

@@ -3,7 +3,7 @@
 import pytest
 
 from tests.simulation.__main__ import main
-from tests.simulation.seeds import COVERING_DAYS, DAYS, DAYS_WITH_A_FILE, FAILED, FOUND_BY
+from tests.simulation.seeds import COVERING_DAYS, DAYS, DAYS_WITH_A_FILE, FAILED, FAILED_OVER_GRPC, FOUND_BY
 from tests.simulation.simulation import simulate
 from tests.simulation.situations import SITUATIONS, situations_of
 
@@ -31,6 +31,12 @@ def test_days_over_grpc():
 @pytest.mark.long
 def test_seeds_that_once_failed_pass(seed):
     assert_no_problems(simulate(seed))
+
+
+@pytest.mark.parametrize("seed", FAILED_OVER_GRPC)
+@pytest.mark.long
+def test_seeds_that_once_failed_over_grpc_pass(seed):
+    assert_no_problems(simulate(seed, grpc=True))
 
 
 def assert_no_problems(outcome):
