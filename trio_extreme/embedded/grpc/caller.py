@@ -66,6 +66,11 @@ class Caller(Client):
         admits = self._core.service.admits
         return request if admits is None or admits(request) else None
 
+    @property
+    def is_event_next(self) -> bool:
+        """True if the next answer has arrived, and is an event of a group."""
+        return bool(self._answers) and self._answers[0][0] == Command.PERSISTENT_SUBSCRIPTION_STREAM_EVENT_APPEARED
+
     async def _receive(self) -> Any:
         """Return the next answer or event. Raises `CallFailed` if the node is not the leader, or not ready."""
         while not self._answers:
