@@ -5,6 +5,8 @@ import logging
 from contextlib import closing
 from http.client import HTTPConnection
 
+import pytest
+
 from tests.cli.test_serve import serving
 from tests.embedded.web.visiting import ADMIN, basic
 from trio_extreme.embedded.web.node_pages import NodePages
@@ -27,6 +29,7 @@ def test_a_crashed_handler_is_printed_without_a_terminal(monkeypatch):
     assert "ZeroDivisionError" in served["err"]
 
 
+@pytest.mark.long
 def test_the_page_needs_the_password_that_is_in_the_file(tmp_path):
     persist = ("--persist", str(tmp_path / "node.db"))
     with serving(*persist) as served:

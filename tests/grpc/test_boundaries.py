@@ -145,7 +145,7 @@ async def use_and_delete_groups(client):
         assert (await client.ask("PersistentSubscriptions/Delete", **names)).code == "OK"
 
 
-SLOW = ("/Read", "/Create", "/Update")
+SLOW = ("/Read", "/Create", "/Update", "Append")
 CASES = [
     pytest.param("26.1", False, name, marks=[pytest.mark.long] if any(part in name for part in SLOW) else [])
     for name in VALID

@@ -42,7 +42,7 @@ class AtomicAppend:
                 numbers[part.stream] = await self._find_last_number(part)
         return [result._replace(numbers=numbers).of(part) for part in self._operation.parts]
 
-    async def _find_deleted(self, refusal: OneIsDeleted) -> StreamDeleted:  # noqa: ASYNC910 - there are several suspects
+    async def _find_deleted(self, refusal: OneIsDeleted) -> StreamDeleted:
         """Return the error that names the deleted stream, or the refusal if the user cannot read that stream."""
         missing = None
         for stream, expected in refusal.suspects.items():
@@ -51,11 +51,11 @@ class AtomicAppend:
                 try:
                     await self._requests.call(read, self._credentials, deadline=self._deadline)
                 except StreamDeleted as error:
-                    return error
+                    return error  # noqa: ASYNC910 - the failed call was a checkpoint
                 except StreamNotFound:
                     if expected == STREAM_EXISTS:
                         missing = missing or StreamDeleted(stream, perhaps_softly=True)
-        return missing or refusal
+        return missing or refusal  # noqa: ASYNC910 - there are several suspects
 
     async def _find_last_number(self, part: Part) -> int:
         """Search a stream for its events, after an append without an answer has turned out to be written."""
