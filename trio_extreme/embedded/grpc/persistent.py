@@ -96,12 +96,21 @@ async def consume(core: Core, call: Call) -> None:
     )
     caller = Caller(core, call)
     caller.ask(Command.CONNECT_TO_PERSISTENT_SUBSCRIPTION, connect)
+    bodies: list[bytes] = []
     try:
         async with open_plain_nursery() as nursery:
             while True:
                 message = await caller.receive_durable()
                 if isinstance(message, schema.PersistentSubscriptionStreamEventAppeared):
-                    await call.send_encoded([encoder.encode_pushed(message.event, message.retryCount)])
+                    try:
+                        bodies.append(encoder.encode_pushed(message.event, message.retryCount))
+                    except CallFailed:
+                        await call.send_encoded(bodies)  # noqa: ASYNC120 - the call ends anyway
+                        raise
+                    # Events that are ready leave together, as from a server. A send for each costs more than the event.
+                    if not caller.is_event_next:
+                        await call.send_encoded(bodies)
+                        bodies = []
                 elif isinstance(message, schema.PersistentSubscriptionConfirmation):
                     nursery.start_soon(_receive_acks, call, caller, message.subscription_id)
                     await call.send(subscription_confirmation={"subscription_id": message.subscription_id})
