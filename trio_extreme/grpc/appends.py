@@ -132,6 +132,7 @@ class AppendCalls:
         self._call: ClientCall | None = None
         self._expires = 0.0
         self._is_scheduled = self._is_spent = self._has_answered = False
+        self._has_abandoned = False
         self._unprocessed = 0
         self._head = streams.BatchAppendReq(correlation_id={"structured": {"most_significant_bits": 1}})
         self._head_id = self._head.correlation_id.structured
@@ -146,6 +147,7 @@ class AppendCalls:
         """Stop waiting for an answer."""
         if correlation in self._unanswered:
             del self._unanswered[correlation]
+            self._has_abandoned = True
             self._schedule()
 
     def close_if_idle(self) -> bool:
@@ -168,10 +170,15 @@ class AppendCalls:
     def _end_call(self) -> None:
         call, self._call = self._call, None
         self._is_spent = self._has_answered = False
-        if call is not None:
+        if call is not None and self._has_abandoned:
+            # An append that was sent is still carried out, which a reset might prevent.
             call.on_receive = None
             call.end()
             self._session.wind_up(partial(_wait_for_end, call), is_awaited=False)
+        elif call is not None:
+            # Servers leave a call open that is ended after their last answer.
+            call.cancel()
+        self._has_abandoned = False
 
     def _make(self) -> bytes:
         """Return the next messages, and mark their appends as sent."""
