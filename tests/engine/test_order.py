@@ -7,7 +7,17 @@ import trio
 
 from tests.support.helpers import assert_nothing_left
 from tests.support.link import open_link
-from trio_extreme import ANY, Credentials, NewEvent, OperationTimedOut, OutcomeUnknown, StreamMetadata, open_connection
+from trio_extreme import (
+    ANY,
+    Acl,
+    Credentials,
+    DefaultAcl,
+    NewEvent,
+    OperationTimedOut,
+    OutcomeUnknown,
+    StreamMetadata,
+    open_connection,
+)
 from trio_extreme.embedded import User, open_node
 
 JANE, BOSS = Credentials("jane", "x"), Credentials("boss", "x")
@@ -52,7 +62,14 @@ async def test_appends_with_numbers_are_not_refused_for_overtaking(node, conn, u
     assert await conn.last_number("s") == 29
     is_kept = user is not JANE or node.settings.grpc
     assert await conn.keeps_order(credentials=user) == is_kept
-    assert round_trips <= 3 if is_kept else round_trips == 30
+    assert round_trips <= 4 if is_kept else round_trips == 30
+
+
+async def test_the_right_to_read_system_streams_does_not_make_an_admin(node, conn):
+    await conn.set_default_acl(DefaultAcl(system_streams=Acl(read=["$all"])))
+    await start_in_order(*chain(conn, 30, credentials=JANE))
+    assert await conn.keeps_order(credentials=JANE) == node.settings.grpc
+    assert await conn.keeps_order()
 
 
 async def test_appends_without_numbers_do_not_wait_for_each_other(conn):

@@ -78,7 +78,7 @@ class Peer:
         self.log = []
         #: The number of bytes in each `send_all`.
         self.sends = []
-        self.closed = self._has_hung_up = False
+        self.closed = self._has_hung_up = self._is_checking_user = False
 
     async def connect(self, host, port):
         _refuse_web_port(port)
@@ -134,7 +134,9 @@ class Peer:
     def _answer_check(self, request):
         """Return what a leader answers an admin, if this is one of the client's checks before it trusts a server."""
         command = request.command
-        if command == Command.READ_EVENT and request.message.event_stream_id.startswith("$user-"):
+        stream = request.message.event_stream_id if command == Command.READ_EVENT else ""
+        if stream.startswith("$user-") or (stream == "$settings" and self._is_checking_user):
+            self._is_checking_user = stream != "$settings"
             return Command.READ_EVENT_COMPLETED, schema.ReadEventCompleted(result="NoStream")
         if command == Command.CONNECT_TO_PERSISTENT_SUBSCRIPTION and request.message.subscription_id == NO_GROUP:
             return Command.SUBSCRIPTION_DROPPED, schema.SubscriptionDropped(reason="NotFound")

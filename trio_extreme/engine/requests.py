@@ -8,6 +8,7 @@ Rule 2: every error is stored in its request, and raised in the caller's task.
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from math import inf
 from operator import attrgetter
 from typing import Any, TypeVar
@@ -30,6 +31,7 @@ from trio_extreme.engine.pending import (
     WAITING,
     PendingRequest,
 )
+from trio_extreme.engine.write_order import is_privileged
 from trio_extreme.errors import (
     FrameTooLarge,
     NotMaster,
@@ -44,7 +46,7 @@ from trio_extreme.errors import (
 from trio_extreme.model.settings import Settings
 from trio_extreme.model.values import Credentials, check_credentials
 from trio_extreme.operations.base import Operation, RetryLater
-from trio_extreme.operations.checks import CheckLeader, CheckOrder
+from trio_extreme.operations.checks import CheckLeader
 from trio_extreme.operations.resending import Resend
 
 T = TypeVar("T")
@@ -156,7 +158,7 @@ class RequestManager:
             await trio.lowlevel.checkpoint()
             return ""
         encoded = self.encode(credentials)
-        is_kept = await self.call(CheckOrder(encoded.login), credentials)
+        is_kept = await is_privileged(partial(self.call, credentials=credentials), encoded.login)
         self.order.write_order.note(encoded, is_kept=is_kept)
         return "" if is_kept else "over TCP, servers keep the order only for members of $admins"
 

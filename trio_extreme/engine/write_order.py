@@ -2,18 +2,32 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import Any
 
 import trio
 
 from trio_extreme.engine.codec import EncodedCredentials
 from trio_extreme.engine.current_session import CurrentSession
 from trio_extreme.errors import TrioExtremeError
-from trio_extreme.operations.base import RetryLater
-from trio_extreme.operations.checks import CheckOrder
+from trio_extreme.operations.base import Operation, RetryLater
+from trio_extreme.operations.checks import CheckAccount, CheckSystemRights
 
 MAX_USERS = 1024
 """How many users' results are kept."""
+
+
+async def is_privileged(ask: Callable[[Operation[Any]], Awaitable[Any]], login: str) -> bool:
+    """Return whether a user is in `$admins` or the server is insecure. `ask` sends a request as this user.
+
+    Only then does a server keep the order over TCP. For others it looks up the rights for each request on its own.
+    """
+    is_admin: bool | None = await ask(CheckAccount(login))
+    if is_admin is None:
+        # That the read was allowed proves nothing yet, because system streams may be open to all.
+        return login == "admin" or bool(await ask(CheckSystemRights()))
+    return is_admin
 
 
 class WriteOrder:
@@ -46,7 +60,9 @@ class WriteOrder:
         try:
             with trio.fail_after(self._attempt_timeout):
                 session = self._current.session
-                is_kept = session is not None and await session.ask(CheckOrder(credentials.login), credentials)
+                is_kept = session is not None and await is_privileged(
+                    partial(session.ask, credentials=credentials), credentials.login
+                )
         except (RetryLater, trio.TooSlowError):
             # The next append that has to wait asks again.
             self._is_kept.pop(credentials, None)

@@ -6,28 +6,44 @@ from contextlib import suppress
 
 from trio_extreme.errors import EventNotFound, ServerError, StreamNotFound
 from trio_extreme.model.events import Event
+from trio_extreme.model.metadata import SETTINGS, DefaultAcl
 from trio_extreme.operations.base import Operation
 from trio_extreme.operations.reading import LAST, ReadOne
 
+ADMINS = "$admins"
 NO_GROUP = "trio-extreme-checks-for-a-leader"
 
 
-class CheckOrder(ReadOne[bool]):
-    """Ask whether the server carries out the appends of a user in the order they were sent.
+class CheckAccount(ReadOne[bool | None]):
+    """Ask whether a user's account is in `$admins`. None if the user may read it, and there is none.
 
-    Over TCP it does for members of `$admins`, and if it is insecure. For others it looks up the rights for each request
-    on its own. So this reads the user's account, which an insecure server does not have. That the read is allowed
-    proves nothing, because system streams may be open to all. `login` is empty for a token, and for nobody.
+    `login` is empty for a token, and for nobody.
     """
 
     def __init__(self, login: str) -> None:
         super().__init__(f"$user-{login or 'admin'}", LAST, resolve_links=False, require_master=False)
         self._login = login
 
-    def value_of(self, event: Event) -> bool:
+    def value_of(self, event: Event) -> bool | None:
+        if not self._login:
+            return None
         with suppress(ValueError, TypeError, KeyError):
-            return bool(self._login) and "$admins" in event.json()["groups"]
+            return ADMINS in event.json()["groups"]
         return False
+
+    def value_without(self, error: ServerError) -> bool | None:
+        return None if isinstance(error, StreamNotFound | EventNotFound) else False
+
+
+class CheckSystemRights(ReadOne[bool]):
+    """Ask whether a user reads system streams although only `$admins` may: as one of them, or on an insecure server."""
+
+    def __init__(self) -> None:
+        super().__init__(SETTINGS, LAST, resolve_links=False, require_master=False)
+
+    def value_of(self, event: Event) -> bool:
+        acl = DefaultAcl.parse(event.data, version=event.number)
+        return acl.problem is None and set(acl.system_streams.read or ()) <= {ADMINS}
 
     def value_without(self, error: ServerError) -> bool:
         return isinstance(error, StreamNotFound | EventNotFound)
