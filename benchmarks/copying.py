@@ -1,4 +1,7 @@
-"""`python -m benchmarks.copying`: the speed of a copy between two embedded nodes, each in a process of its own.
+"""`python -m benchmarks.copying`: the speed of a copy between two embedded nodes, and of `append_many`.
+
+The copy's events alternate between 2,000 streams, and its target delays each answer by 3 ms. `append_many` is compared
+with the bare loop, against the canned peer. Each server has a process of its own.
 
 With `--streams 1000000` it instead copies and checks that many streams of one event, and prints the peak memory.
 """
@@ -6,48 +9,46 @@ With `--streams 1000000` it instead copies and checks that many streams of one e
 from __future__ import annotations
 
 import argparse
+import sys
 import time
+from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 from statistics import median
-from typing import TYPE_CHECKING
 
 import trio
 
-from benchmarks.bare import WINDOW
-from benchmarks.library import append_batches, settings
+from benchmarks import bare
+from benchmarks.library import settings
 from benchmarks.memory import peak_memory
-from benchmarks.peer import EVENT_SIZE, EVENT_TYPE, running
-from trio_extreme import NewEvent, find_differences, open_connection, open_copier
+from benchmarks.peer import EVENT_SIZE, EVENT_TYPE, STREAM, running, running_peer
+from trio_extreme import Connection, NewAppend, NewEvent, find_differences, open_connection, open_copier
 
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator
+_STREAMS = 2000
+_DELAY = 0.003
+_IN_TURN = 300
+"""Appends that are timed one after another."""
 
-    from trio_extreme import Connection
+_CALL = 5000
+"""Appends in one call of `append_many`."""
 
-_STREAMS = 100
+_DATA = bytes(EVENT_SIZE)
 
 
 @asynccontextmanager
-async def _empty_node() -> AsyncIterator[Connection]:
-    with running("benchmarks.serving") as (port, _):
+async def _empty_node(delay: float = 0.0) -> AsyncIterator[Connection]:
+    with running("benchmarks.serving", str(delay)) as (port, _):
         async with open_connection(settings(port)) as conn:
             yield conn
 
 
 async def _fill(conn: Connection, events: int, streams: int) -> None:
     """Append single events to the streams in turn."""
-    numbers = iter(range(events))
-
-    async def append() -> None:
-        for number in numbers:
-            await conn.append(f"order-{number % streams}", NewEvent(EVENT_TYPE, bytes(EVENT_SIZE)))
-
-    async with trio.open_nursery() as nursery:
-        for _ in range(WINDOW):
-            nursery.start_soon(append)
+    for start in range(0, events, _CALL):
+        numbers = range(start, min(start + _CALL, events))
+        await conn.append_many(NewAppend(f"order-{n % streams}", NewEvent(EVENT_TYPE, _DATA)) for n in numbers)
 
 
-async def _copy(source: Connection, target: Connection, events: int, *, keep_order: bool = False) -> float:
+async def _copy(source: Connection, target: Connection, events: int, *, keep_order: bool = True) -> float:
     """Return the events per second of a whole copy."""
     began = time.perf_counter()
     async with open_copier(source, target, keep_order=keep_order) as copier:
@@ -56,21 +57,49 @@ async def _copy(source: Connection, target: Connection, events: int, *, keep_ord
     return events / (time.perf_counter() - began)
 
 
+async def _append_in_turn(conn: Connection, appends: int) -> float:
+    """Return the appends per second if each waits for the one before."""
+    began = time.perf_counter()
+    for number in range(appends):
+        await conn.append(f"order-{number}", NewEvent(EVENT_TYPE, _DATA))
+    return appends / (time.perf_counter() - began)
+
+
+async def _append_many(port: int, appends: int) -> float:
+    """Return the appends per second, including the time to make the events, as the bare loop does."""
+    async with open_connection(settings(port)) as conn:
+        began = time.perf_counter()
+        for start in range(0, appends, _CALL):
+            count = min(_CALL, appends - start)
+            await conn.append_many([NewAppend(STREAM, NewEvent(EVENT_TYPE, _DATA)) for _ in range(count)])
+        return appends / (time.perf_counter() - began)
+
+
 async def _speed(events: int, rounds: int) -> None:
-    appends, copies, ordered = [], [], []
-    async with _empty_node() as source, _empty_node() as short:
+    in_turn, ordered, unordered, bare_loop, many = [], [], [], [], []
+    async with _empty_node() as source:
         await _fill(source, events, _STREAMS)
-        await _fill(short, events // 20, _STREAMS)
-        for _ in range(rounds):
-            with running("benchmarks.serving") as (port, _):
-                appends.append(events / await append_batches(port, events))
-            async with _empty_node() as target:
-                copies.append(await _copy(source, target, events))
-            async with _empty_node() as target:
-                ordered.append(await _copy(short, target, events // 20, keep_order=True))
-    print(f"{'copy':16}{median(copies):10,.0f} events/s")
-    for name, rates in (("appends of 500", appends), ("--keep-order", ordered)):
-        print(f"{name:16}{median(rates):10,.0f} events/s; the copy has {median(copies) / median(rates):.2f} times that")
+        for number in range(rounds):
+            print(f"round {number + 1} of {rounds}", file=sys.stderr)
+            async with _empty_node(_DELAY) as target:
+                in_turn.append(await _append_in_turn(target, min(events, _IN_TURN)))
+            async with _empty_node(_DELAY) as target:
+                ordered.append(await _copy(source, target, events))
+            async with _empty_node(_DELAY) as target:
+                unordered.append(await _copy(source, target, events, keep_order=False))
+            with running_peer(events, EVENT_SIZE) as port:
+                bare_loop.append(events / await bare.append_pipelined(port, events))
+                many.append(await _append_many(port, events))
+    print("| | events/s | compared with | ratio (lowest to highest) |\n|---|--:|---|--:|")
+    _print_row("`copy`, as with `--keep-order`", ordered, "one append after another", in_turn)
+    _print_row("`copy --unordered`", unordered, "one append after another", in_turn)
+    _print_row("`append_many`", many, "the bare loop", bare_loop)
+
+
+def _print_row(name: str, rates: Sequence[float], baseline: str, others: Sequence[float]) -> None:
+    ratios = [rate / other for rate, other in zip(rates, others, strict=True)]
+    spread = f"{median(ratios):.2f} ({min(ratios):.2f} to {max(ratios):.2f})"
+    print(f"| {name} | {median(rates):,.0f} | {baseline} | {spread} |")
 
 
 async def _memory(streams: int) -> None:
@@ -84,7 +113,7 @@ async def _memory(streams: int) -> None:
 
 def _main() -> None:
     parser = argparse.ArgumentParser(prog="python -m benchmarks.copying", description=__doc__)
-    parser.add_argument("--events", type=int, default=100_000)
+    parser.add_argument("--events", type=int, default=20_000)
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--streams", type=int)
     arguments = parser.parse_args()

@@ -182,9 +182,12 @@ _WRITTEN = encode_head(Command.WRITE_EVENTS_COMPLETED, NO_CORRELATION, len(_COMP
 """What stands before and after the correlation id in the answer to every write."""
 
 
+# An insecure server has no accounts, and keeps the order of appends.
+_NO_ACCOUNT = schema.ReadEventCompleted(result=schema.ReadEventCompleted.ReadEventResult.NoStream).SerializeToString()
 _CANNED: dict[int, list[tuple[int, bytes]]] = {
     Command.HEARTBEAT_REQUEST: [(Command.HEARTBEAT_RESPONSE, b"")],
     Command.IDENTIFY_CLIENT: [(Command.CLIENT_IDENTIFIED, b"")],
+    Command.READ_EVENT: [(Command.READ_EVENT_COMPLETED, _NO_ACCOUNT)],
     Command.AUTHENTICATE: [(Command.AUTHENTICATED, b"")],
     Command.UNSUBSCRIBE_FROM_STREAM: [(Command.SUBSCRIPTION_DROPPED, _DROPPED)],
 }

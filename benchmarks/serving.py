@@ -1,4 +1,7 @@
-"""`python -m benchmarks.serving`: an embedded node in a process of its own; it prints the port it listens on."""
+"""`python -m benchmarks.serving`: an embedded node in a process of its own; it prints the port it listens on.
+
+An argument delays each of its answers by that many seconds.
+"""
 
 from __future__ import annotations
 
@@ -11,6 +14,7 @@ from trio_extreme.embedded import open_node
 
 async def _main() -> None:
     async with open_node() as node:
+        node.faults.delay(float(sys.argv[1]) if sys.argv[1:] else 0.0)
         print(node.port, flush=True)
         # The parent process holds the other end.
         await trio.to_thread.run_sync(sys.stdin.buffer.read)
