@@ -88,6 +88,16 @@ def test_a_refusal_names_its_remedy(cli, copy, server, servers):
     assert cli("copy --cut-over --merge --unordered", *servers[::-1]).code == 0
 
 
+def test_a_checkpoint_of_the_log_is_translated(cli, admin, copy, server, servers):
+    server.append("people", NewEvent("born"), NewEvent("seen"))
+    copy("--cut-over")
+    old, new = (cli("read $all --types born --format %p --url", url).out for url in servers)
+    assert old != new
+    assert cli("translate", *servers, f"{old}@$all").json()["checkpoint"] == f"{new}@$all"
+    cli("translate", *servers, "nonsense").assert_fails(1, "'nonsense' is no checkpoint")
+    cli("translate", "nowhere", servers[1], "1@s").assert_fails(2, "neither a URL nor a file")
+
+
 @pytest.mark.parametrize("server_options", [{"version": "23.10", "projections": True}])
 @pytest.mark.parametrize("lists_users", [True, False], ids=["secure", "insecure"])
 def test_what_is_off_or_disabled_is_listed(admin, server, servers, monkeypatch, lists_users):
@@ -107,3 +117,4 @@ def test_what_is_off_or_disabled_is_listed(admin, server, servers, monkeypatch, 
     assert "$by_category is configured otherwise: 'last\\r\\n_' on the source" in said
     assert "name=totals&type=JS&emit=no&enabled=no" in said
     assert "$streams" not in said
+    assert "numbers in $ce-… and $et-… change" in said

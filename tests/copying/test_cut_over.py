@@ -1,5 +1,7 @@
 """Groups and listeners continue on the target where they were on the source."""
 
+from dataclasses import replace
+
 import pytest
 import trio
 
@@ -17,8 +19,10 @@ from trio_extreme import (
     Position,
     SqliteCheckpoints,
     open_admin,
+    open_connection,
 )
 from trio_extreme.copying import move_checkpoints, translate_checkpoint
+from trio_extreme.embedded import open_node
 
 PARKED = "$persistentsubscription-$ce-order::g-parked"
 
@@ -141,10 +145,51 @@ async def test_a_group_repeats_and_loses_nothing_after_a_copy_without_order(serv
     assert set(letters(await consume(servers.new, "$ce-order", "g"))) >= set("efghi")
 
 
+@pytest.fixture
+async def grpc_source(servers):
+    async with (
+        open_node(version="23.10", port=None) as node,
+        open_connection(node.connection_string, connect=node.connect) as conn,
+    ):
+        yield replace(servers, old=conn, old_node=node)
+
+
+@pytest.mark.parametrize("version", ["26.1"])
+async def test_a_group_on_the_log_continues_there_and_back(grpc_source):
+    servers = grpc_source
+    await place(servers.old, "a")
+    for group in ("g", "idle"):
+        await servers.old.create_persistent(ALL, group, EAGER, filter=Filter.by_stream("order-", "other-"))
+    await place(servers.old, "bcde")
+    await consume(servers.old, ALL, "g", count=2, park=lambda event: event.type == "b")
+    assert await servers.cut_over() == []
+    assert await servers.differences() == []
+    assert letters(await read(servers.new, "$persistentsubscription-$all::g-parked")) == "b"
+    await servers.new.append("unwanted", events("x"))
+    assert letters(await consume(servers.new, ALL, "idle")) == "bcde"
+    assert letters(await consume(servers.new, ALL, "g", count=2)) == "cd"
+    assert [one.text for one in await servers.differences(filter=Filter.by_stream("order-"))] == [
+        "group 'g' would skip events on the target"
+    ]
+    await servers.cut_over(back=True)
+    assert letters(await consume(servers.old, ALL, "g")) == "de"
+
+
+@pytest.mark.parametrize("version", ["4.1.1"])
+async def test_a_group_on_the_log_is_named_if_the_target_speaks_tcp(grpc_source):
+    await grpc_source.old.create_persistent(ALL, "g", EAGER)
+    assert await grpc_source.cut_over() == [(ALL, "g", EAGER)]
+    assert grpc_source.said("group 'g' of '$all' and its parked events are not placed")
+
+
 # --- listeners
 
 
-@pytest.mark.parametrize("options", [{}, {"renumber": True}, {"filter": Filter.by_type(regex="[^c]")}], ids=str)
+@pytest.mark.parametrize(
+    "options",
+    [{}, {"renumber": True}, pytest.param({"filter": Filter.by_type(regex="[^c]")}, marks=pytest.mark.long)],
+    ids=str,
+)
 @pytest.mark.parametrize("stream", [ALL, "$ce-order"])
 async def test_a_listener_continues_there_and_back(servers, stream, options):
     old, new, store = servers.old, servers.new, MemoryCheckpoints()

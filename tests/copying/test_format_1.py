@@ -19,7 +19,7 @@ WRITTEN = 1798229557
 """Shortly after the files were made, so that `$maxAge` hides what it hid then."""
 
 
-@pytest.fixture(params=["tcp", "grpc"])
+@pytest.fixture(params=["tcp", pytest.param("grpc", marks=pytest.mark.long)])
 async def half_done(request, tmp_path, autojump_clock):
     for name in ("source", "target"):
         (tmp_path / name).write_bytes(gzip.decompress((Path(__file__).parent / f"format_1/{name}.db.gz").read_bytes()))

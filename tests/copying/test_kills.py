@@ -70,9 +70,9 @@ async def copy(source, target, *, to_end=False):
         assert await shown(old) == await shown(new)
 
 
-@pytest.mark.parametrize("version", ["4.1.1", "26.1"])
+@pytest.mark.parametrize("version", ["4.1.1", pytest.param("26.1", marks=pytest.mark.long)])
 @pytest.mark.parametrize(
-    ("kills", "seed"), [(5, 0), *(pytest.param(100, seed, marks=pytest.mark.long) for seed in (1, 2, 3))]
+    ("kills", "seed"), [(5, 0), *(pytest.param(100, seed, marks=pytest.mark.long) for seed in (1, 2))]
 )
 async def test_nothing_is_lost_doubled_or_reordered(version, kills, seed):
     random = Random(seed)

@@ -1,10 +1,13 @@
 """The target's log has the order of the source's."""
 
+from dataclasses import replace
+
 import pytest
 import trio
 
 from tests.copying.helpers import events, log, shown
-from trio_extreme import ANY, Connection, CopyStopped
+from trio_extreme import ANY, Acl, Connection, CopyStopped, DefaultAcl, open_admin, open_connection
+from trio_extreme.embedded import open_node
 
 
 async def interleave(conn, count):
@@ -43,6 +46,23 @@ async def test_the_order_survives_lost_connections(servers):
             await anext(arriving)
         servers.new_node.faults.kill_connections()
     assert await shown(servers.new) == await shown(servers.old)
+
+
+@pytest.mark.parametrize("version", ["4.1.1"])
+async def test_a_user_whose_appends_may_change_places_gets_one_at_a_time(servers):
+    await interleave(servers.old, 4)
+    async with open_node(port=None, version="23.10") as node:
+        async with open_admin(node.settings, connect=node.connect) as web:
+            await web.create_user("jane", "sesame")
+        async with open_connection(node.settings, connect=node.connect) as admin:
+            rights = Acl(read="jane", write="jane", read_metadata="jane", write_metadata="jane")
+            await admin.set_default_acl(DefaultAcl(system_streams=rights))
+        async with open_connection(
+            node.settings.replace(username="jane", password="sesame"), connect=node.connect
+        ) as new:
+            await replace(servers, new=new).copy()
+            assert await shown(new) == await shown(servers.old)
+    assert servers.said("so they go one at a time")
 
 
 async def test_a_copy_without_order_keeps_that_of_each_stream(servers):

@@ -11,6 +11,7 @@ from trio_extreme import (
     CopyStopped,
     DefaultAcl,
     Filter,
+    InvalidArgument,
     NewEvent,
     find_differences,
     open_connection,
@@ -224,3 +225,8 @@ async def test_the_gaps_of_a_filtered_trial_do_not_swallow_events(servers):
 async def test_a_record_that_cannot_be_read_is_refused(servers, data, words):
     await servers.new.append(PROGRESS, NewEvent.json("$copy-record", data))
     await assert_refused(servers.old, servers.new, words)
+
+
+async def test_an_index_is_no_filter_for_a_copy(servers):
+    with pytest.raises(InvalidArgument, match="filter must be a filter by stream or by type"):
+        await servers.copy(filter=Filter.by_index("$idx-ce-order"))

@@ -7,7 +7,7 @@ from typing import Any
 
 import click
 
-from trio_extreme.cli.moving.log_export import BackupLines, Visibility
+from trio_extreme.cli.moving.log_export import BackupLines, Visibility, read_unlogged
 from trio_extreme.cli.shared.errors import CommandFailed
 from trio_extreme.cli.shared.event_json import to_exact_line
 from trio_extreme.cli.shared.from_option import check_direction, check_start, find_start, from_option
@@ -95,9 +95,12 @@ async def _export_streams(conn: Connection, streams: Sequence[str], start: Any, 
 
 async def _export_log(conn: Connection, start: Any, count: int | None, *, exclude_system: bool) -> None:
     exported = hidden = 0
+    is_backup = not exclude_system and count is None
+    # Before the end is fixed, so that no group is further than the backup.
+    unlogged = await read_unlogged(conn) if is_backup else {}
     end = await conn.head()
     visibility = Visibility(conn)
-    backup = None if exclude_system or count is not None else BackupLines(conn, visibility, end)
+    backup = BackupLines(conn, visibility, end) if is_backup else None
     with progress_bar(ALL, end.commit, hidden=stdout_is_terminal()) as show_progress:
         begin: Any = await find_start(conn, ALL, start)
         async with conn.read_all(start=begin) as reader:
@@ -119,6 +122,8 @@ async def _export_log(conn: Connection, start: Any, count: int | None, *, exclud
                 if page[-1].position >= end or exported == count:
                     break
     if backup is not None:
-        await write(backup.rest())
+        await write(
+            backup.rest() + b"".join(unlogged[name] for name in unlogged if name not in visibility.first_visible)
+        )
     skipped = f", {hidden:,} deleted or truncated ones skipped" if hidden else ""
     notice(f"{counted(exported, 'event')} of the log exported{skipped}")

@@ -47,7 +47,7 @@ class Admission:
             except CopyStopped:
                 if (await pair.record.load()).version == version or pair.entries:
                     raise
-                # What looked like foreign events is from another run of this copy, which has just begun.
+                # The events that looked foreign are from another run of this copy, which has just begun.
                 continue
             if await pair.record.add(entry):
                 break

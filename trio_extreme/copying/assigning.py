@@ -29,7 +29,7 @@ _SAMPLE = 100
 
 @dataclass(slots=True)
 class Assignment:
-    """What was found out about a stream while its events got their numbers."""
+    """The state of a stream on the target, found while its events got their numbers."""
 
     #: The last number that the target has.
     last: int

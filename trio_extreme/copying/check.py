@@ -14,13 +14,14 @@ from trio_extreme.copying.links import parse_link
 from trio_extreme.copying.order import find_overtaken
 from trio_extreme.copying.pair import Pair, find_pair, is_same_server
 from trio_extreme.copying.parked import has_parked, needs_parked, translate_parked
-from trio_extreme.copying.placing import translate_start
+from trio_extreme.copying.placeholders import PLACEHOLDER_TYPE
+from trio_extreme.copying.placing import is_before, translate_start
 from trio_extreme.copying.selection import Change, Selection
 from trio_extreme.errors import CheckpointError
 from trio_extreme.model.events import LINK_TYPE
 from trio_extreme.model.filters import Filter
 from trio_extreme.model.metadata import stream_of
-from trio_extreme.model.values import ALL
+from trio_extreme.model.values import ALL, Position
 
 
 @dataclass(frozen=True, slots=True)
@@ -102,9 +103,9 @@ async def _compare_group(pair: Pair, group: Group, copy: Group | None) -> str:
     if not copy.has_settings_of(group):
         return "has other settings on the target"
     wanted, start = await translate_start(pair, group), await find_start(pair.target, copy)
-    if await _has_events(pair, group.stream, range(start, wanted)):
+    if await _has_events(pair, group, start, wanted):
         return "would repeat events on the target"
-    if await _has_events(pair, group.stream, range(wanted, start)):
+    if await _has_events(pair, group, wanted, start):
         return "would skip events on the target"
     return "" if await _has_same_parked(pair, group.own_stream("parked")) else "has other parked events on the target"
 
@@ -116,10 +117,26 @@ async def _has_same_parked(pair: Pair, stream: str) -> bool:
     return await has_parked(pair.target, stream, await translate_parked(pair, stream))
 
 
-async def _has_events(pair: Pair, stream: str, numbers: range) -> bool:
-    """Return whether the target shows an event with one of these numbers, other than a link that leads nowhere."""
-    if not numbers:
+async def _has_events(pair: Pair, group: Group, start: int | Position, end: int | Position) -> bool:
+    """Return whether the target has an event for a group from `start` on and before `end`."""
+    if not is_before(start, end):
         return False
+    if isinstance(start, int):
+        return isinstance(end, int) and await _has_numbers(pair, group.stream, range(start, end))
+    matches = group.filter.chooser() if group.filter else None
+    async for page in pair.target.log(Position(start.commit, start.prepare, inclusive=True)):
+        for event in page:
+            if not is_before(event.position, end):
+                return False
+            name = event.type if group.filter and group.filter.by == "type" else event.stream
+            is_copied = not event.stream.startswith("$") and event.type != PLACEHOLDER_TYPE
+            if is_copied and (matches is None or matches(name)):
+                return True
+    return False
+
+
+async def _has_numbers(pair: Pair, stream: str, numbers: range) -> bool:
+    """Return whether the target shows an event with one of these numbers, other than a link that leads nowhere."""
     async for page in pair.target.pages(stream, numbers.start):
         for event in page:
             if event.number not in numbers:

@@ -84,8 +84,6 @@ async def translate_text(positions: Positions, text: str, where: str) -> str:
 async def _translate(positions: Positions, stream: str, checkpoint: int | Position) -> int | Position:
     source = positions.pair.source
     if isinstance(checkpoint, Position):
-        if not source.has_positions:
-            raise CheckpointError("the export has no positions, so checkpoints of $all cannot be translated")
         return await positions.in_log(checkpoint)
     if checkpoint != BEFORE_STREAM and await positions.is_projected(stream):
         last = await source.last_number(stream)

@@ -11,8 +11,9 @@ from typing import Any, NamedTuple
 from trio_extreme.copying.servers import Source
 from trio_extreme.errors import InvalidArgument
 from trio_extreme.model.events import Event
+from trio_extreme.model.filters import Filter
 from trio_extreme.model.groups import PersistentSettings
-from trio_extreme.model.values import ALL, END
+from trio_extreme.model.values import ALL, END, Position
 
 _CONFIGURATION = "$persistentSubscriptionConfig"
 """The stream whose last event has the settings of all groups."""
@@ -33,6 +34,8 @@ _SETTINGS: dict[str, tuple[str, Callable[[Any], Any]]] = {
 }
 """The keys of the settings there, and how to convert their values. Servers leave out zeros."""
 
+_FILTERS = {"streamid": Filter.by_stream, "eventtype": Filter.by_type}
+
 
 class Group(NamedTuple):
     """A group as one side has stored it."""
@@ -42,7 +45,9 @@ class Group(NamedTuple):
     #: None if this library would refuse them.
     settings: PersistentSettings | None
     #: The last event that it has handled, except on 3.9, where it is the next one.
-    checkpoint: int | None = None
+    checkpoint: int | Position | None = None
+    #: That of a group on `$all`.
+    filter: Filter | None = None
 
     def __str__(self) -> str:
         return f"group {self.name!r} of {self.stream!r}"
@@ -52,41 +57,45 @@ class Group(NamedTuple):
         return f"$persistentsubscription-{self.stream}::{self.name}-{kind}"
 
     @property
-    def stored_start(self) -> int | None:
+    def stored_start(self) -> int | Position | None:
         """The first event that it may still have to deliver, or None if that depends on when it was created."""
         if self.checkpoint is not None:
             return self.checkpoint
         start = self.settings and self.settings.start_from
-        return start if isinstance(start, int) else None
+        return start if isinstance(start, int | Position) else None
 
     def has_settings_of(self, other: Group) -> bool:
         """Return whether both have the same settings, wherever they start."""
         ours, theirs = (one.settings and one.settings.replace(start_from=END) for one in (self, other))
-        return ours == theirs
+        return ours == theirs and self.filter == other.filter
 
 
 async def read_groups(side: Source) -> dict[tuple[str, str], Group]:
     """Return all groups, by their streams and names."""
     groups = {}
     for entry in _entries(await side.last_event(_CONFIGURATION)):
-        group = Group(entry["stream"], entry["group"], _read_settings(entry))
+        group = _read_group(entry)
         if group.settings is not None:
-            for checkpoint in await side.read(group.own_stream("checkpoint"), None, 1, backwards=True):
-                group = group._replace(checkpoint=max(0, int(checkpoint.json())))
+            for event in await side.read(group.own_stream("checkpoint"), None, 1, backwards=True):
+                stored = event.json()
+                group = group._replace(
+                    checkpoint=Position.parse(stored) if group.stream == ALL else max(0, int(stored))
+                )
         groups[group.stream, group.name] = group
     return groups
 
 
-async def find_start(side: Source, group: Group) -> int:
-    """Return the number of the first event that a group may still have to deliver.
+async def find_start(side: Source, group: Group) -> int | Position:
+    """Return the number or position of the first event that a group may still have to deliver.
 
-    A group that began at the end of its stream has stored no number until its first checkpoint. Then the log shows
-    which events came after its creation. If the creation is scavenged, the oldest record of the group counts.
+    A group that began at the end of its stream has stored neither until its first checkpoint. Then the log shows which
+    events came after its creation. If the creation is scavenged, the oldest record of the group counts.
     """
     if group.stored_start is not None:
         return group.stored_start
     last = await side.last_number(group.stream)
-    start = lowest = 0 if last is None else last + 1
+    lowest = 0 if last is None else last + 1
+    start: int | Position = Position(0, 0) if group.stream == ALL else lowest
     async for page in side.log(backwards=True):
         for event in page:
             stream = event.stream
@@ -95,7 +104,7 @@ async def find_start(side: Source, group: Group) -> int:
             elif stream == _CONFIGURATION:
                 if (group.stream, group.name) not in {(entry["stream"], entry["group"]) for entry in _entries(event)}:
                     return start
-                start = lowest
+                start = event.position if group.stream == ALL else lowest
                 if event.number == 0:
                     return start
     return start
@@ -105,13 +114,23 @@ def _entries(configuration: Event | None) -> list[dict[str, Any]]:
     return [] if configuration is None else configuration.json()["entries"]
 
 
-def _read_settings(entry: dict[str, Any]) -> PersistentSettings | None:
-    if entry["stream"] == ALL:
-        return None
+def _read_group(entry: dict[str, Any]) -> Group:
+    stream, name = entry["stream"], entry["group"]
+    values = {setting: convert(entry.get(key, 0)) for setting, (key, convert) in _SETTINGS.items()}
     # From 22.6 on it is a text.
-    start = int(entry.get("startPosition", entry.get("startFrom", 0)))
-    values = {name: convert(entry.get(key, 0)) for name, (key, convert) in _SETTINGS.items()}
+    text = str(entry.get("startPosition", entry.get("startFrom", 0)))
     try:
-        return PersistentSettings(**values, start_from=END if start < 0 else start)
+        start: int | Position = Position.parse(text) if stream == ALL else int(text)
+        settings = PersistentSettings(**values, start_from=END if "-" in text else start)
+        return Group(stream, name, settings, filter=_read_filter(entry.get("filter")))
     except InvalidArgument:
+        return Group(stream, name, None)
+
+
+def _read_filter(stored: dict[str, Any] | None) -> Filter | None:
+    if not stored or not stored.get("data"):
         return None
+    if stored.get("context") not in _FILTERS:
+        raise InvalidArgument(f"the filter {stored!r} is of an unknown kind")
+    make = _FILTERS[stored["context"]]
+    return make(regex=stored["data"]) if stored["type"] == "regex" else make(*stored["data"].split(","))

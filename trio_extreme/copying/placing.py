@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 from typing import TypeAlias
 
 from trio_extreme.copying.calls import retry, run_concurrently
@@ -13,19 +14,30 @@ from trio_extreme.copying.pair import Pair
 from trio_extreme.copying.parked import copy_parked
 from trio_extreme.copying.positions import Positions
 from trio_extreme.copying.selection import Selection
-from trio_extreme.errors import CheckpointError, WrongExpectedVersion
+from trio_extreme.errors import CheckpointError, Unsupported, WrongExpectedVersion
 from trio_extreme.model.groups import PersistentSettings
-from trio_extreme.model.values import ANY
+from trio_extreme.model.values import ALL, ANY, Position
 
 UncopiedGroup: TypeAlias = tuple[str, str, PersistentSettings | None]
 """The stream and name of a group, and its settings unless they are some that this library would refuse."""
 
 
-async def translate_start(pair: Pair, group: Group) -> int:
+async def translate_start(pair: Pair, group: Group) -> int | Position:
     """Return where a group of the source has to start on the target. Raises `CheckpointError`."""
     positions = Positions(pair)
     start = await find_start(pair.source, group)
-    return await positions.in_stream(group.stream, start - 1, may_repeat=True) + 1
+    if isinstance(start, int):
+        return await positions.in_stream(group.stream, start - 1, may_repeat=True) + 1
+    handled = await positions.in_log(Position(start.commit, start.prepare, inclusive=True), may_repeat=True)
+    following = await pair.target.read_log(handled)
+    return following[0].position if following else Position(handled.commit, handled.prepare)
+
+
+def is_before(one: int | Position | None, other: int | Position | None) -> bool:
+    """Compare two numbers or two positions."""
+    if isinstance(one, int) and isinstance(other, int):
+        return one < other
+    return isinstance(one, Position) and isinstance(other, Position) and one < other
 
 
 @dataclass
@@ -46,7 +58,7 @@ class Placing:
                 if await self._can_place(group):
                     await self._place(group, existing.get((group.stream, group.name)))
                     placed.add((group.stream, group.name))
-            except CheckpointError as error:
+            except (CheckpointError, Unsupported) as error:
                 self.notice(f"{group} and its parked events are not placed: {error}")
 
         await run_concurrently(place_one, groups)
@@ -56,6 +68,8 @@ class Placing:
         positions = Positions(self.pair)
         if group.settings is None:
             return False
+        if group.stream == ALL:
+            return True
         if not await positions.is_projected(group.stream):
             return self.selection.includes(group.stream)
         if await self.pair.source.last_number(group.stream) is not None:
@@ -65,22 +79,22 @@ class Placing:
     async def _place(self, group: Group, existing: Group | None) -> None:
         assert group.settings is not None
         conn = self.pair.target.conn
-        if group.stored_start is None and existing is not None and existing.stored_start is not None:
-            # The group has not moved on the source, so the search in its log would find the same again.
-            start = existing.stored_start
-        else:
+        # If the group has not moved on the source, the search in its log would find the same again.
+        start = existing.stored_start if existing is not None and group.stored_start is None else None
+        if start is None:
             start = await translate_start(self.pair, group)
         checkpoint = existing.checkpoint if existing else None
-        is_ahead = checkpoint is not None and checkpoint > start
-        is_behind = checkpoint is not None and checkpoint < start
+        is_ahead = is_before(start, checkpoint)
         settings = group.settings.replace(start_from=start)
-        is_there = existing is not None and (is_ahead or existing.stored_start == start)
-        if not (is_there and existing is not None and existing.has_settings_of(group)):
-            await retry(conn.ensure_persistent, group.stream, group.name, settings, update=True)
-        if is_behind:
+        ensure = partial(conn.ensure_persistent, group.stream, group.name, settings, filter=group.filter, update=True)
+        if existing is None or not existing.has_settings_of(group) or not (is_ahead or existing.stored_start == start):
+            await retry(ensure)
+        if is_before(checkpoint, start):
             # A checkpoint beats `start_from`. Deleting the whole group would delete its parked events too.
             with suppress(WrongExpectedVersion):
                 await retry(conn.delete_stream, group.own_stream("checkpoint"), expected=ANY)
-            await retry(conn.ensure_persistent, group.stream, group.name, settings, update=True)
+            await retry(ensure)
+        if existing is not None and existing.filter != group.filter:
+            self.notice(f"{group} has another filter on the target; delete it there, and cut over again")
         if not (is_ahead or self.selection.includes(group.own_stream("parked"))):
             await copy_parked(self.pair, group.own_stream("parked"))

@@ -91,6 +91,8 @@ class Positions:
     async def in_log(self, checkpoint: Position, *, may_repeat: bool = False) -> Position:
         """Translate a checkpoint of `$all`. Raises `CheckpointError`."""
         source = self.pair.source
+        if not source.has_positions:
+            raise CheckpointError("the export has no positions, so checkpoints of $all cannot be translated")
         last = await source.last_in_log()
         following = None
         if last is not None and checkpoint <= last.position:

@@ -10,7 +10,7 @@ from typing import TypeAlias
 
 from trio_extreme.copying.emitted import is_emitted
 from trio_extreme.copying.placeholders import PLACEHOLDER_TYPE
-from trio_extreme.errors import CopyStopped
+from trio_extreme.errors import CopyStopped, refuse
 from trio_extreme.model.events import TOMBSTONE_TYPE, Event, LogEvent, NewEvent, RecordedEvent
 from trio_extreme.model.filters import Filter
 from trio_extreme.model.metadata import SETTINGS, StreamMetadata, metastream, stream_of
@@ -70,6 +70,8 @@ class Selection:
     """
 
     def __init__(self, filter: Filter | None = None, change: Change | None = None, *, origin: bool = False) -> None:
+        if filter is not None and filter.by not in ("stream", "type"):
+            refuse("filter", "a filter by stream or by type", filter)
         self.emitted: Container[str] = ()
         self._filter = filter
         self._matches = filter.chooser() if filter else None

@@ -1,4 +1,4 @@
-"""What a copy reads from its source, which is a server or a backup, and from its target."""
+"""Reads the two sides of a copy. The source is a server or a backup."""
 
 from __future__ import annotations
 

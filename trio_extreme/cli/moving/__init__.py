@@ -1,1 +1,1 @@
-"""What the commands that move and restore servers share."""
+"""The parts of `copy`, `translate`, `export` and `import` that move and restore servers."""

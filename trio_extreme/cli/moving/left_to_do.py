@@ -112,7 +112,7 @@ async def list_left_to_do(source: Side, target: Side, groups: Iterable[UncopiedG
 def _group_commands(groups: Iterable[UncopiedGroup], to: str) -> Iterator[str]:
     for stream, group, settings in groups:
         if stream == ALL:
-            yield f"# group {quote(group)} of '$all': create it with the gRPC client that consumes it"
+            yield f"# group {quote(group)} of '$all': cut over again with an esdb:// URL, or create it by hand"
             continue
         # The start is left out, because a projection on the target numbers its events differently.
         values = asdict(settings.replace(start_from=END)) if settings else {}
@@ -137,6 +137,8 @@ def _user_commands(users: dict[str, UserDetails], existing: dict[str, UserDetail
 async def _projection_commands(source: Side, target: Side, to: str) -> list[str]:
     own, running = await source.projections()
     _, running_there = await target.projections()
+    if running:
+        notice("positions in $all and numbers in $ce-… and $et-… change: `trio-extreme translate` moves checkpoints")
     lines = []
     for name, (_, usual) in _STANDARD.items():
         ours, theirs = [str((await side.definition(name)).get("query") or usual) for side in (source, target)]

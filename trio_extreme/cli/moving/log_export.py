@@ -11,12 +11,14 @@ from trio_extreme.cli.shared.event_json import created_text, dump, to_exact_line
 from trio_extreme.client.connection import Connection
 from trio_extreme.copying.backup import HIDDEN
 from trio_extreme.copying.calls import run_concurrently
+from trio_extreme.copying.groups import read_groups
 from trio_extreme.copying.placeholders import placeholder
 from trio_extreme.copying.selection import Selection, is_tombstone
-from trio_extreme.errors import StreamDeleted
+from trio_extreme.copying.servers import Server
+from trio_extreme.errors import AccessDenied, StreamDeleted
 from trio_extreme.model.events import LogEvent
 from trio_extreme.model.metadata import is_metastream, metastream, stream_of
-from trio_extreme.model.values import Position
+from trio_extreme.model.values import ALL, Position
 
 _COPIED = Selection()
 
@@ -100,6 +102,17 @@ class BackupLines:
     def rest(self) -> bytes:
         """Return the last lines."""
         return b"".join(self._hidden_ends.values())
+
+
+async def read_unlogged(conn: Connection) -> dict[str, bytes]:
+    """Return the lines of the streams of groups on `$all`, which servers from 22.10 leave out of the log."""
+    server, lines = Server(conn), {}
+    # A user may have the right to read the log, and none for these streams.
+    with suppress(AccessDenied):
+        groups = [group for group in (await read_groups(server)).values() if group.stream == ALL]
+        for stream in (group.own_stream(kind) for group in groups for kind in ("checkpoint", "parked")):
+            lines[stream] = b"".join([to_exact_line(one) async for page in server.pages(stream) for one in page])
+    return lines
 
 
 def _line(event: LogEvent, stream: str) -> bytes:
