@@ -30,7 +30,7 @@ TOPICS = {
     "Connections": ("client.connection", "model.settings", "engine"),
     "Events": ("model.events",),
     "Values": ("model.values", "model.metadata", "model.filters"),
-    "Reads and writes": ("reading.readers", "client"),
+    "Reads and writes": ("reading.readers", "client", "model.appends"),
     "Subscriptions": ("reading", "model.groups"),
     "Notices and statistics": ("model.notices",),
     "Listeners": ("listeners",),
@@ -204,14 +204,20 @@ def constructor_of(kind):
     if "__init__" in members:
         return parameters_of(members["__init__"])
     value = getattr(import_module(kind.module), kind.name)
+    if hasattr(value, "_fields"):
+        return [with_default(members[name]) for name in value._fields]
     if not dataclasses.is_dataclass(value):
         return None
     positional, keywords = [], []
     for field in dataclasses.fields(value):
         if field.init and not field.name.startswith("_"):
-            default = default_of(members[field.name].node.value)
-            (keywords if field.kw_only else positional).append(f"{field.name}={default}" if default else field.name)
+            (keywords if field.kw_only else positional).append(with_default(members[field.name]))
     return [*positional, "*", *keywords] if keywords else positional
+
+
+def with_default(field):
+    default = default_of(field.node.value)
+    return f"{field.name}={default}" if default else field.name
 
 
 def members_and_bases(kind, described):

@@ -92,3 +92,8 @@ def test_named_files_exist(page):
 def test_a_page_is_plain_markdown(page):
     """A git host shows Sphinx's directives and roles as they are written."""
     assert re.findall(r"^```\{.*|(?:^|\s)\{\w+\}`\w", page.read_text(), re.MULTILINE) == []
+
+
+def test_the_index_links_to_every_page():
+    linked = set(re.findall(r"\]\(([\w-]+)\.md\)", read_page("index")))
+    assert linked == {page.stem for page in (ROOT / "docs").glob("*.md")} - {"index"}
