@@ -72,7 +72,7 @@ async def copy(source, target, *, to_end=False):
 
 @pytest.mark.parametrize("version", ["4.1.1", pytest.param("26.1", marks=pytest.mark.long)])
 @pytest.mark.parametrize(
-    ("kills", "seed"), [(5, 0), *(pytest.param(100, seed, marks=pytest.mark.long) for seed in (1, 2))]
+    ("kills", "seed"), [(5, 0), *(pytest.param(50, seed, marks=pytest.mark.long) for seed in (1, 2, 3, 4))]
 )
 async def test_nothing_is_lost_doubled_or_reordered(version, kills, seed):
     random = Random(seed)
