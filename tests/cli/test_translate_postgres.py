@@ -1,0 +1,26 @@
+"""`trio-extreme translate --postgres`."""
+
+import pytest
+import trio
+
+from tests.cli.shell import numbered
+from tests.support.postgres import dsn, postgres
+from trio_extreme.listeners.postgres_checkpoints import PostgresCheckpoints
+
+__all__ = ["dsn", "postgres"]
+
+
+@pytest.mark.postgres
+def test_a_checkpoint_in_postgres_is_translated_once(admin, server, start_server, dsn):
+    async def store():
+        checkpoints = PostgresCheckpoints(dsn)
+        async with checkpoints.hold("totals"):
+            await checkpoints.store("totals", "2@people")
+
+    urls = server.admin_url, start_server().admin_url
+    server.append("people", *numbered(4))
+    admin("copy --cut-over --filter-types even", *urls)
+    trio.run(store)
+    for _ in range(2):
+        assert admin("translate", *urls, "--postgres", dsn, "totals").json()["checkpoint"] == "1@people"
+    assert trio.run(PostgresCheckpoints(dsn).load, "totals") == "1@people"
