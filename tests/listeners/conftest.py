@@ -66,9 +66,6 @@ def cancel_at_each_step(conn, node):
                 await scenario()
             await trio.testing.wait_all_tasks_blocked()
             assert_nothing_left(conn)
-            if any("wind_up" in name for name in client_tasks()):
-                # A gRPC session is ending the idle call of earlier appends.
-                await trio.sleep(node.settings.attempt_timeout)
             assert client_tasks() == tasks, step
             await check()
             if not cancelled.reached:
