@@ -7,7 +7,7 @@ from unittest.mock import patch
 import trio
 
 from tests.simulation.planting import bug
-from trio_extreme.engine import requests
+from trio_extreme.engine import order
 from trio_extreme.engine.codec import ANONYMOUS
 from trio_extreme.engine.pending import PendingRequest, State
 from trio_extreme.engine.session import Session
@@ -102,8 +102,6 @@ def queue_lost_with_its_session():
 
 @bug
 def last_come_first_sent():
-    """A new session sends waiting requests in the wrong order."""
-    serial = requests._serial
-
-    with patch.object(requests, "_serial", lambda request: -serial(request)):
+    """A new session sends the waiting changes of a stream in the wrong order."""
+    with patch.object(order, "_ticket", lambda request: -request.ticket):
         yield
