@@ -46,7 +46,7 @@ class AtomicAppend:
         """Return the error that names the deleted stream, or the refusal if the user cannot read that stream."""
         missing = None
         for stream, expected in refusal.suspects.items():
-            read = ReadStream(stream, LAST, 1, backwards=True, resolve_links=False, require_master=True)
+            read = ReadStream(stream, LAST, 1, backwards=True, resolve_links=False, require_master=None)
             with suppress(ServerError):
                 try:
                     await self._requests.call(read, self._credentials, deadline=self._deadline)

@@ -75,7 +75,7 @@ class AppendAtomically(Operation[AtomicResult]):
     """Write the events of all parts, if each stream and each of `checks` has its expected version."""
 
     # Followers never pass it on.
-    require_master = True
+    require_master = None
 
     def __init__(self, parts: Sequence[Part], checks: Mapping[str, int]) -> None:
         self.parts = parts
