@@ -5,12 +5,18 @@ from importlib import import_module
 
 import pytest
 
-from tests.documents.reference import MODULES, reference
+from tests.documents.reference import MODULES, PAGE, reference
 
 
 @pytest.fixture(scope="module")
 def text():
     return reference()
+
+
+def test_the_page_is_current(text):
+    # Without the comparison in the assert, because pytest would print a very long difference.
+    is_current = PAGE.read_text() == text
+    assert is_current, "run `python -m tests.documents.reference`"
 
 
 @pytest.mark.parametrize("module", ["trio_extreme", *(f"trio_extreme.{name}" for name in MODULES)])
