@@ -60,7 +60,7 @@ FOUND_BY = {
     "committed_after_an_error": 0,
     "committed_in_doubt": 23,
     "any_commit_sent_again": 8,
-    "written_to_a_transaction_twice": 25,
+    "written_to_a_transaction_twice": 149,
     "sent_for_the_cancelled": 0,
     "doubt_forgotten": 5,
 }
