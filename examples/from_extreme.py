@@ -47,18 +47,20 @@ async def moved(event: Event) -> None:
     print(f"{event.number}: {event.json()['name']} lives in {event.json()['town']}")
 
 
-async def caught_up() -> None:
-    """Report that all stored events were handled."""
-    print("up to date")
-
-
 async def live(conn: Connection, places: Path) -> None:
     """Listen, pause, resume, and handle the old events again with another handler."""
+    up_to_date = trio.Event()
+
+    async def caught_up() -> None:
+        print("up to date")
+        up_to_date.set()
+
     people = Listener(
         conn, "people", handlers, checkpoints=FileCheckpoints(places), caught_up=caught_up, page_size=1000
     )
     async with trio.open_nursery() as nursery:
         await nursery.start(people.run)
+        await up_to_date.wait()
         await people.reached(await conn.append("people", NewEvent.json("PersonCreated", {"name": "Pera"})))
         print("paused at", await people.pause())
         written = await conn.append("people", NewEvent.json("PersonMoved", {"name": "Pera", "town": "Niš"}))

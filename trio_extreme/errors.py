@@ -315,7 +315,7 @@ class NotMaster(ServerError):
 
 
 class Unsupported(ServerError):
-    """The server lacks `feature`, which came with version `since`, or offers it only over gRPC."""
+    """The server lacks `feature`, which came with version `since`, or offers it only over gRPC (`needs_grpc`)."""
 
     def __init__(self, feature: str, since: str, *, needs_grpc: bool = False) -> None:
         too_old = f"this server does not know {feature}: servers have it since {since}"
@@ -323,6 +323,7 @@ class Unsupported(ServerError):
         super().__init__(over_tcp if needs_grpc else too_old)
         self.feature = feature
         self.since = since
+        self.needs_grpc = needs_grpc
 
 
 class InvalidTransaction(ServerError):

@@ -204,8 +204,8 @@ def test_nothing_is_configured_at_import():
 
 def test_dependencies_have_no_upper_bounds():
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
-    # Only contributors install this extra, so its bounds restrict no user.
-    del project["optional-dependencies"]["test"]
+    # Only contributors install these extras, so their bounds restrict no user.
+    del project["optional-dependencies"]["test"], project["optional-dependencies"]["check"]
     extras = [requirement for extra in project["optional-dependencies"].values() for requirement in extra]
     for requirement in project["dependencies"] + extras:
         own_extra = requirement.startswith("trio-extreme[")

@@ -83,7 +83,6 @@ def test_every_command_has_help_that_fits_a_terminal():
         ("group create jobs slow --named-consumer-strategy random", "--named-consumer-strategy"),
         ("group create jobs slow --message-timeout 0", "--message-timeout"),
         ("group create jobs slow --checkpoint-min-count x", "--checkpoint-min-count"),
-        ("group create $all slow", "it is the log of all streams"),
         ("group create jobs ''", "Invalid value"),
         ("group", "replay-parked"),
         ("import --stream $all", "it is the log of all streams"),
@@ -146,6 +145,10 @@ def test_every_command_has_help_that_fits_a_terminal():
 )
 def test_wrong_usage_exits_with_2_and_says_why(cli, line, message):
     cli(line).assert_fails(2, message, "--help")
+
+
+def test_a_group_on_the_log_over_tcp_names_the_url_that_it_needs(cli):
+    cli("group create $all slow").assert_fails(1, "only over gRPC", "esdb://")
 
 
 def test_no_error_shows_the_password(cli):

@@ -21,7 +21,7 @@ from tests.embedded.raw_client import (
     subscribe,
 )
 from trio_extreme.embedded import open_node, run_inline
-from trio_extreme.embedded.projections.projections import Projections
+from trio_extreme.embedded.projections.standard import StandardProjections
 from trio_extreme.embedded.requests.acl import User
 from trio_extreme.embedded.requests.reading import LogResult
 from trio_extreme.embedded.requests.subscriptions import DropReason
@@ -127,7 +127,7 @@ def categorizes_metadata(server):
     server.set_metadata("people-1", b"{}")
     server.write("people-1", new_events(1))
     calls = []
-    Projections(server.store, server.service.hub, lambda _, call: calls.append(call)).wake()
+    StandardProjections(server.store, server.service.hub, lambda _, call: calls.append(call)).wake()
     while calls:
         calls.pop()()
     return server.store.last_number("$ce-people") == 1
