@@ -58,7 +58,7 @@ class WriteOrder:
 
     async def _ask(self, credentials: EncodedCredentials) -> None:  # noqa: ASYNC910 - a task that nobody waits for
         try:
-            with trio.fail_after(self._attempt_timeout):
+            with trio.fail_after(self._attempt_timeout):  # noqa: ASYNC912 - without a session, nothing waits
                 session = self._current.session
                 is_kept = session is not None and await is_privileged(
                     partial(session.ask, credentials=credentials), credentials.login

@@ -61,7 +61,7 @@ async def consume(exchange: Exchange, operation: Connect) -> None:
         if failure.exception == "access-denied":
             raise operation.denied() from None
         if hides_its_cause(failure, stream, group):
-            is_full = bool(await group_exists(exchange, stream, group))
+            is_full = bool(await group_exists(exchange, stream, group))  # noqa: ASYNC120
             is_missing = not is_full
         if is_full or is_missing:
             raise (TooManyConsumers if is_full else GroupNotFound)(stream, group) from None

@@ -87,7 +87,7 @@ class FilteredSubscription(CatchUpSubscription[LogEvent]):
     def _server_searches(self) -> bool:
         return self._engine.filter_support.searches
 
-    async def _read(self) -> None:
+    async def _read(self) -> None:  # noqa: ASYNC910 - subscribing follows
         """Read a page, or leave the stored events to a subscription: over gRPC, only that reports its progress."""
         support = self._engine.filter_support
         if support.known is None:

@@ -170,7 +170,7 @@ class Reader(ListIterator[E]):
         self._reads_ahead = True
         return self
 
-    async def __aexit__(
+    async def __aexit__(  # noqa: ASYNC910 - leaving must not raise Cancelled
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
         self._pager.drop()

@@ -129,7 +129,7 @@ class Deployment:
             # If the update was made, a second call would find no difference, and so would not reset.
             definition = None
             with suppress(TrioExtremeError):
-                definition = await self._send(projections.read_definition(self._name))
+                definition = await self._send(projections.read_definition(self._name))  # noqa: ASYNC120
             if not self._is_as_wanted(definition, query, emit=emit, track=None):
                 raise
         if reset:

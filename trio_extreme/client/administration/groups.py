@@ -96,7 +96,7 @@ async def _explaining(grpc: Grpc, stream: str, group: str) -> AsyncIterator[None
         exists = True
         # Another error would suggest that a change was not sent.
         with suppress(*FAILURES):
-            exists = any((found.stream, found.group) == (stream, group) for found in await _summaries(grpc))
+            exists = any((found.stream, found.group) == (stream, group) for found in await _summaries(grpc))  # noqa: ASYNC120
         if not exists:
             raise GroupNotFound(stream, group) from None
         raise

@@ -118,7 +118,7 @@ def _change(request: AdminRequest, method: str, login: str, **options: Any) -> O
             exists = None
             # Another error would suggest that the change was not sent.
             with suppress(*FAILURES):
-                exists = await _find(grpc, _LISTING, login) is not None
+                exists = await _find(grpc, _LISTING, login) is not None  # noqa: ASYNC120 - a cancelled caller needs no error
             if exists is True and method == "Create":
                 raise UserExists(login) from None
             if exists is False and method != "Create":
