@@ -15,6 +15,7 @@ PROJECT = nox.project.load_toml("pyproject.toml")
 PYTHONS = nox.project.python_versions(PROJECT)
 LOWEST_PYTHON = PYTHONS[0]
 EXTRAS = sorted(PROJECT["project"]["optional-dependencies"].keys() - {"check", "docs", "test"})
+WITH_SLOW = ["-m", "not long and not postgres and not proxies"]
 # A long test is not taken for one that hangs.
 PATIENT = ["-o", "faulthandler_timeout=1800"]
 
@@ -33,7 +34,7 @@ INTERNAL = re.compile(
 @nox.session(python=PYTHONS)
 def tests(session: nox.Session) -> None:
     session.install("-e", ".[test]")
-    session.run("pytest", *session.posargs)
+    session.run("pytest", *WITH_SLOW, *session.posargs)
 
 
 @nox.session(python=LOWEST_PYTHON)
@@ -41,7 +42,7 @@ def lowest(session: nox.Session) -> None:
     """The test suite with the oldest release of everything that pyproject.toml allows."""
     session.install(*lowest_requirements())
     session.install("--no-deps", "-e", ".")
-    session.run("pytest", *session.posargs)
+    session.run("pytest", *WITH_SLOW, *session.posargs)
 
 
 def lowest_requirements() -> list[str]:

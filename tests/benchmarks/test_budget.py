@@ -9,6 +9,8 @@ from benchmarks import library
 from benchmarks.peer import SHORT
 from tests.benchmarks.counting import BUDGETS, PATHS, budget, calls_for, cost_of, peak_memory
 
+pytestmark = pytest.mark.slow
+
 TABLE = tomllib.loads(BUDGETS.read_text())
 
 # Calls of C functions differ between interpreters.

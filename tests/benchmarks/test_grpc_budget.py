@@ -7,6 +7,8 @@ import pytest
 
 from tests.benchmarks.grpc_counting import BUDGETS, PATHS, measure
 
+pytestmark = pytest.mark.slow
+
 TABLE = tomllib.loads(BUDGETS.read_text())
 # Calls of C functions differ between interpreters.
 COUNTS_C = sys.implementation.name == "cpython" and sys.version_info[:2] == (3, 11)

@@ -19,6 +19,8 @@ from trio_extreme.cli.shared.explaining import explain
 from trio_extreme.cli.shared.target import PROBE_AFTER, Target
 from trio_extreme.model.settings import Settings
 
+pytestmark = pytest.mark.slow
+
 
 def python(code):
     with Subprocess(program=[sys.executable, "-c", code]) as command:

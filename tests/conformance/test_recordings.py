@@ -17,6 +17,8 @@ from trio_extreme.model.values import Credentials
 from trio_extreme.wire.commands import MESSAGES, Command, decode_payload
 from trio_extreme.wire.framing import AUTHENTICATED, decode_credentials, encode_credentials, encode_frame
 
+pytestmark = pytest.mark.slow
+
 HERE = Path(__file__).parent
 RECORDINGS = [load(version, scenario) for version in VERSIONS for scenario in scenarios(version)]
 EXCEPTIONS = tomllib.loads((HERE / "cannot_match.toml").read_text(encoding="utf-8")).get("exception", [])

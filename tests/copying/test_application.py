@@ -22,9 +22,12 @@ from trio_extreme.embedded import open_node
 BACKLOG = 3
 """Steps that are written after the consumers have stopped."""
 
-pytestmark = pytest.mark.parametrize(
-    ("kills", "seed"), [(5, 0), *(pytest.param(100, seed, marks=pytest.mark.long) for seed in (1, 2))]
-)
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.parametrize(
+        ("kills", "seed"), [(5, 0), *(pytest.param(100, seed, marks=pytest.mark.long) for seed in (1, 2))]
+    ),
+]
 
 
 @pytest.fixture

@@ -11,7 +11,7 @@ from trio_extreme import ANY, Acl, NewEvent, StreamMetadata, TrioExtremeError, o
 from trio_extreme.copying import find_differences, open_copier
 from trio_extreme.embedded import open_node
 
-pytestmark = pytest.mark.usefixtures("autojump_clock")
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("autojump_clock")]
 
 
 class Programs:

@@ -24,6 +24,8 @@ import trio_extreme.embedded
 from trio_extreme.cli.root import commands
 from trio_extreme.embedded import run_inline
 
+pytestmark = pytest.mark.slow
+
 ROOT = Path(__file__).parents[2]
 PAGES = [*ROOT.glob("*.md"), *sorted((ROOT / "docs").glob("*.md"))]
 BLOCK = re.compile(r"^```(python|text|toml)\n(.*?)^```$", re.DOTALL | re.MULTILINE)

@@ -13,6 +13,8 @@ from tests.examples.test_killed import count_orders, wait_for_orders
 from trio_extreme import NewEvent, open_connection
 from trio_extreme.embedded import open_node
 
+pytestmark = pytest.mark.slow
+
 EXAMPLES = Path(__file__).parents[2] / "examples"
 
 EXPECTED = {

@@ -13,6 +13,8 @@ from examples import read_model
 from trio_extreme import NewEvent, open_connection
 from trio_extreme.embedded import open_node
 
+pytestmark = pytest.mark.slow
+
 TIMEOUT = 60
 MAX_STEP = 12
 """The most orders that a process counts before the signal is sent."""

@@ -15,6 +15,8 @@ from trio_extreme.embedded.versions import ALL_VERSIONS
 from trio_extreme.grpc import http2
 from trio_extreme.grpc.messages import streams
 
+pytestmark = pytest.mark.slow
+
 on_all_versions = pytest.mark.parametrize("version", ["22.10", "23.10", "26.1"])
 
 SECURE = ("access", "operations", "users", "v2_access")

@@ -16,6 +16,8 @@ from tests.sessions.steps import GRPC, TCP, cancelled_at
 from trio_extreme import NewEvent, StreamMetadata, open_connection
 from trio_extreme.embedded import open_node
 
+pytestmark = pytest.mark.slow
+
 OTHERS = 16
 #: An action that takes this many steps is stuck.
 TOO_MANY = 2000

@@ -22,6 +22,8 @@ from tests.sessions.streams import (
 from trio_extreme import ConnectFailed, OutcomeUnknown
 from trio_extreme.embedded import open_node
 
+pytestmark = pytest.mark.slow
+
 OFFSETS = [HEAD, *(pytest.param(offset, marks=pytest.mark.long) for offset in (0, 1, 4, LAST_BYTE))]
 
 each_fault = pytest.mark.parametrize(

@@ -12,6 +12,8 @@ from tests.sessions.streams import Mutating
 from trio_extreme import InvalidArgument, TrioExtremeError
 from trio_extreme.embedded import open_node
 
+pytestmark = pytest.mark.slow
+
 #: Bytes. One frame of the session's limit, its message, and room for the interpreter.
 MEMORY = 4 * 1024 * 1024
 LIMIT = 64 * 1024

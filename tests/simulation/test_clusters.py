@@ -9,6 +9,8 @@ from tests.simulation.bugs import planted
 from tests.simulation.bugs_clusters import master_not_followed
 from tests.simulation.clusters import FAULTS, simulate_cluster
 
+pytestmark = pytest.mark.slow
+
 FEW, MANY = range(3), range(100)
 
 

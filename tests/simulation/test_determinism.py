@@ -14,6 +14,8 @@ from tests.simulation.clusters import simulate_cluster
 from tests.simulation.determinism import random_source, run_deterministically
 from tests.simulation.simulation import simulate
 
+pytestmark = pytest.mark.slow
+
 ROOT = Path(__file__).parents[2]
 FEW, MANY = range(1, 2), range(20)
 

@@ -5,6 +5,8 @@ import pytest
 from tests.simulation.bugs_listening import LISTENING_BUGS
 from tests.simulation.listening import simulate_listeners
 
+pytestmark = pytest.mark.slow
+
 FEW, MANY = range(6), range(500)
 
 

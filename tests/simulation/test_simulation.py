@@ -7,6 +7,8 @@ from tests.simulation.seeds import COVERING_DAYS, DAYS, DAYS_WITH_A_FILE, FAILED
 from tests.simulation.simulation import simulate
 from tests.simulation.situations import SITUATIONS, situations_of
 
+pytestmark = pytest.mark.slow
+
 BUG = "unbounded_mailbox"
 
 

@@ -13,7 +13,7 @@ from tests.grpc.client import as_recorded, open_client
 from trio_extreme.embedded import open_node
 from trio_extreme.grpc.messages import streams
 
-pytestmark = pytest.mark.usefixtures("autojump_clock")
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("autojump_clock")]
 
 STANDARD = ("$streams", "$stream_by_category", "$by_category", "$by_event_type", "$by_correlation_id")
 IDS = {"19": "7", "21": "6", "22": "7", "23": "8"}

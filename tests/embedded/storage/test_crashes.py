@@ -14,6 +14,8 @@ from trio_extreme.embedded import StorageError, open_node, run_inline
 from trio_extreme.embedded.storage.sqlite_writer import Writer
 from trio_extreme.wire.commands import Command
 
+pytestmark = pytest.mark.slow
+
 STREAMS = 5
 
 

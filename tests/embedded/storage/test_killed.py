@@ -14,6 +14,8 @@ from tests.embedded.storage.persisting import running_node
 from trio_extreme import ANY, NO_STREAM, ConnectFailed, NewEvent, OutcomeUnknown, Settings, WriteResult, open_connection
 from trio_extreme.embedded import open_node
 
+pytestmark = pytest.mark.slow
+
 SETTINGS = Settings(
     username="admin",
     password="changeit",
