@@ -17,7 +17,13 @@ from benchmarks.peer import EVENT_SIZE, running_peer
 
 
 def _main() -> None:
-    runs = {run.__name__: (run, work.count) for work in WORKS for run in (way.run for way in work.ways)}
+    # The floor has functions of the same names.
+    runs = {
+        way.run.__name__: (way.run, work.count)
+        for work in WORKS
+        for way in work.ways
+        if way.run.__module__ == "benchmarks.library"
+    }
     parser = argparse.ArgumentParser(prog="python -m benchmarks.profiling", description=__doc__)
     parser.add_argument("case", choices=runs)
     parser.add_argument("--sort", default="tottime", help="as in pstats (default tottime)")

@@ -295,7 +295,8 @@ async def test_a_follower_names_the_leader_when_it_refuses_an_append(autojump_cl
 async def test_the_repr_of_a_request_hides_its_credentials(conn):
     async with conn.subscribe_live("s"):
         (request,) = conn._engine.current.session.requests.values()
-        assert request.credentials.data.decode() not in repr(vars(request))
+        attributes = [getattr(request, name) for name in request.__slots__], vars(request)
+        assert request.credentials.data.decode() not in repr(attributes)
 
 
 async def test_a_token_is_sent_as_a_bearer(autojump_clock):

@@ -76,6 +76,41 @@ class PendingRequest(Generic[T]):
     Each attempt has a new correlation id, so a late answer to an earlier one is ignored. The caller waits for `event`.
     """
 
+    # Without slots, Python gives each object with this many attributes a dict of its own, which slows every access.
+    __slots__ = (
+        "_cuts",
+        "_ignored",
+        "_lost_lookups",
+        "answer",
+        "attempt_timeout",
+        "began",
+        "command",
+        "correlation",
+        "credentials",
+        "deadline",
+        "doubtful",
+        "error",
+        "event",
+        "expires",
+        "floor",
+        "has_caught_up",
+        "has_lost_call",
+        "has_renewed",
+        "is_page",
+        "limiter",
+        "losses",
+        "operation",
+        "payload",
+        "refusal",
+        "serial",
+        "session",
+        "size",
+        "state",
+        "ticket",
+        "value",
+        "was_swallowed",
+    )
+
     max_losses: float = MAX_LOSSES
     is_subscription = False
 
