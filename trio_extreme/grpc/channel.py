@@ -159,6 +159,7 @@ class Channel:
         self.review()
 
     def grant(self, call: ClientCall, size: int) -> None:
+        # Only a call that has a stream opens its window, and by then a connection carries it.
         raise NotImplementedError
 
     # --- connections
