@@ -21,6 +21,7 @@ from tests.simulation.writers import (
     ConcurrentAppends,
     Contender,
     HardDeleter,
+    Lease,
     Linker,
     Pipeline,
     ShortConnection,
@@ -48,6 +49,7 @@ def select_workloads(seed: int, version: ServerVersion, context: Callable[[Rando
         # It is written in explicit transactions, which gRPC does not have.
         streams.remove("books")
     writers = [writer for stream in streams for writer in selection.writers(stream)]
+    writers += selection.leases()
     consumers = list(selection.consumers(streams))
     if selection.draw("filters").random() < 0.3:
         consumers += selection.filtered()
@@ -129,6 +131,10 @@ class _Selection:
         for context, draw in self._contexts("bookkeeper", (1, 2, 3)):
             yield TransactionWriter(context, stream, draw.randint(3, 10))
         yield from self._soft_deleters(stream, (0, 1))
+
+    def leases(self) -> Iterator[Workload]:
+        for context, _ in self._contexts("lease", (0, 0, 0, 1)):
+            yield Lease(context, "lease")
 
     def readers(self) -> Iterator[Workload]:
         """Return the workloads that repeat a request."""

@@ -146,6 +146,27 @@ class SoftDeleter(Repeating):
             await self.client.append(self.stream, self.events(), expected)
 
 
+class Lease(Workload):
+    """Creates its stream with NO_STREAM again and again, while a second connection soft-deletes it.
+
+    One connection keeps the changes of a stream in order. So only another can delete the stream between two attempts of
+    an append, which makes NO_STREAM true again.
+    """
+
+    async def run(self) -> None:
+        async with self.context.open_client(self.random) as other:
+            for _ in range(8):
+                async with trio.open_nursery() as nursery:
+                    nursery.start_soon(self._release, other, self.random.uniform(0, 1))
+                    with suppress(*TRANSIENT_ERRORS, *REFUSALS):
+                        await self.client.append(self.stream, self.events(1), NO_STREAM)
+
+    async def _release(self, client: Client, after: float) -> None:
+        await trio.sleep(after)
+        with suppress(*TRANSIENT_ERRORS):
+            await client.delete(self.stream)
+
+
 class Truncator(Workload):
     """Truncates its stream now and then, by appending to its metadata stream."""
 
