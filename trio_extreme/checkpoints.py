@@ -1,4 +1,4 @@
-"""What you need to write a checkpoint store, under the import path that the documents teach."""
+"""The names for writing a checkpoint store, under the import path that the documents teach."""
 
 from __future__ import annotations
 

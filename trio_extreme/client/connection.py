@@ -220,8 +220,9 @@ class Connection:
         `WrongExpectedVersion`. It raises `StreamDeleted` for a hard-deleted stream, and `FrameTooLarge`, before
         anything is sent, if the events exceed `max_frame_size`.
 
-        Events are never written twice. If no answer comes, they are sent again with the same event ids, if necessary
-        after checking whether the stream already has them. If that does not settle it, this raises `OutcomeUnknown`.
+        If no answer comes, the events are sent again with the same ids, if necessary after checking whether the stream
+        already has them. If that does not settle it, this raises `OutcomeUnknown`. With an event number as `expected`
+        they are never written twice; without one, only in the three rare cases of docs/sending-twice.md.
 
         If you cancel it, the events may have been written. To retry safely, append the same `NewEvent` objects with the
         same event number as `expected`. NO_STREAM is as safe unless the stream is deleted in between; ANY is not.
@@ -271,7 +272,7 @@ class Connection:
         of streams that are not written to, and needs 26.1. Each result has the `position` of the very last event.
 
         Raises `AppendConflict`, a `WrongExpectedVersion` that names the streams that conflict, and `StreamDeleted`.
-        Only the master carries it out. Events are never written twice, as with `append`.
+        Only the master carries it out. If no answer comes, it is retried as safely as `append`.
 
         Metadata must be empty or a JSON object, and servers add the keys `$schema.name` and `$schema.format` to it.
         Types may have only letters, digits and `_-.:$`. What would not arrive unchanged raises `InvalidArgument`, and

@@ -19,7 +19,7 @@ Encoder: TypeAlias = Callable[[Any], tuple[int, bytes]]
 """Returns the transport's code for the kind of a request, and its bytes. Raises if the protocol cannot express it."""
 
 Answer: TypeAlias = tuple[Any, Any]
-"""What a session delivers. Only its codec looks inside."""
+"""An answer as a session delivers it. Only its codec looks inside."""
 
 
 class EncodedCredentials(NamedTuple):

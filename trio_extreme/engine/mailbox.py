@@ -27,7 +27,7 @@ class Opened(NamedTuple):
 
 
 Mark: TypeAlias = Opened | Position | CaughtUp | TrioExtremeError
-"""What comes between events: a confirmation after a possible gap, the position up to which the server has searched, the
+"""An entry between events: a confirmation after a possible gap, the position up to which the server has searched, the
 end of the stored events, or the error that ends the subscription."""
 
 

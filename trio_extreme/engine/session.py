@@ -46,7 +46,7 @@ _POLL = 0.005
 
 
 class SessionContext(NamedTuple):
-    """What a session gets from its engine. `number` counts the sessions of a connection."""
+    """The parts of the engine that a session uses. `number` counts the sessions of a connection."""
 
     settings: Settings
     codec: Codec

@@ -36,7 +36,7 @@ _PREFIX_SIZE = PREFIX.size
 
 
 class Carrier(Protocol):
-    """What holds a call: the channel until the call's first byte is written, and then a connection."""
+    """The owner of a call: the channel until the call's first byte is written, and then a connection."""
 
     def schedule(self, call: ClientCall) -> None:
         """Give the call a turn to write."""

@@ -38,7 +38,7 @@ _SERVER_HEADER = re.compile(rb"\r\nserver: *([^\r]{1,100})", re.IGNORECASE)
 
 
 class Pool(Protocol):
-    """What a connection needs of its channel."""
+    """The parts of the channel that its connections use."""
 
     #: The calls that have something to send and no stream yet, in order.
     waiting: dict[ClientCall, None]

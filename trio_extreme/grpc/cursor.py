@@ -59,7 +59,7 @@ class OpenRead(ABC):
         self._call: ClientCall | None = None
         self._limit = self._received = self._taken = 0
         self._is_stale = False
-        # What the call had received when a page was requested that has not been taken.
+        # The bytes received when the current page was requested; None once it is taken.
         self._waits_since: int | None = None
 
     def close(self) -> None:

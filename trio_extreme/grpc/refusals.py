@@ -1,4 +1,4 @@
-"""What the end of a call means for any request: refused, not carried out for now, or in doubt.
+"""Classifies the end of a call for any request: refused, not carried out for now, or in doubt.
 
 A change is reported as refused only if it surely was. A timeout, a reset and most errors of a proxy leave that open.
 """

@@ -18,7 +18,7 @@ class Control:
         self.is_paused = paused
         #: The listener holds its name and has loaded its checkpoint.
         self.is_working = False
-        #: What another task is doing while the listener waits: "patched" or "rebuilt".
+        #: "patched" or "rebuilt" while another task does that and the listener waits.
         self.intervention: str | None = None
         self._name = name
         # Set while nothing is being handled and the checkpoint is stored.

@@ -81,7 +81,7 @@ class _PostgresSession(Session):
         self._cursor = self._driver.cursor(row_factory=tuple_row)
         self._key = 0
         self._block: AbstractContextManager[object] | None = None
-        # What the server said about the lock's holder while it was waiting for it, and since when it says so.
+        # The server's last report on the lock's holder, and since when that report has not changed.
         self._holder: tuple[Any, ...] | None = None
         self._holder_since = 0.0
 

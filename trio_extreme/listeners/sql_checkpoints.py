@@ -1,4 +1,4 @@
-"""What the stores in SQLite and PostgreSQL share: a connection for each listener, and transactions that begin late.
+"""The base of the SQLite and PostgreSQL stores: a connection for each listener, and transactions that begin late.
 
 A call of a thread costs more than a short statement. So a transaction begins, and moves its checkpoint, in the call
 that runs the handler's first statement, and a handler without statements needs one call in all.

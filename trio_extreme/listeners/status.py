@@ -1,4 +1,4 @@
-"""What a listener reports about itself."""
+"""The state and the counts that a listener reports."""
 
 from __future__ import annotations
 

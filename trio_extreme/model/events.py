@@ -53,9 +53,11 @@ class NewEvent:
     `data` and `metadata` are bytes. `is_json=True` marks them as JSON, which projections need; `NewEvent.json` does so
     and encodes them. `id` is random unless you give one.
 
-    Appending the same object twice writes it once if `expected` is an event number or NO_STREAM, and with ANY as long
-    as the server remembers the id. Raises `InvalidArgument` for an empty type, for data that is not bytes, for an id
-    that is not a `uuid.UUID`, and for an event above `MAX_EVENT_SIZE`.
+    Appending the same object twice with the same event number as `expected` writes it once. NO_STREAM protects it until
+    the stream is soft-deleted, and ANY as long as the server remembers the id.
+
+    Raises `InvalidArgument` for an empty type, for data that is not bytes, for an id that is not a `uuid.UUID`, and for
+    an event above `MAX_EVENT_SIZE`.
     """
 
     __slots__ = ("data", "id_bytes", "is_json", "metadata", "type")

@@ -1,4 +1,4 @@
-"""What servers demand of the requests of protocol v2. Each function raises `CallFailed` for an invalid one."""
+"""Checks the requests of protocol v2 as servers do. Each function raises `CallFailed` for an invalid one."""
 
 from __future__ import annotations
 
