@@ -35,7 +35,8 @@ async def test_queued_request_is_sent_by_the_next_session(kind, nursery):
         await lose(peer)
         await call.value()
     assert asked(peer) == []
-    assert len(of_kind(second, kind)) == 1
+    # After a reconnect, the answer that a group exists is confirmed by asking again.
+    assert len(of_kind(second, kind)) == (2 if "AlreadyExists" in kind.name else 1)
 
 
 @each(Resend.AGAIN, Resend.AS_ONCE, Resend.SAME_IDS, Resend.LOOK_UP, sampled=False)
