@@ -15,7 +15,7 @@ PROJECT = nox.project.load_toml("pyproject.toml")
 PYTHONS = nox.project.python_versions(PROJECT)
 LOWEST_PYTHON = PYTHONS[0]
 EXTRAS = sorted(PROJECT["project"]["optional-dependencies"].keys() - {"check", "docs", "test"})
-WITH_SLOW = ["-m", "not long and not postgres and not proxies"]
+WITH_SLOW = ["-n", "2", "-m", "not long and not postgres and not proxies"]
 # A long test is not taken for one that hangs.
 PATIENT = ["-o", "faulthandler_timeout=1800"]
 
