@@ -389,3 +389,16 @@ async def test_a_link_to_a_stream_with_an_at_sign_is_unresolved(conn):
         await conn.append("people", NewEvent.link(await conn.read_event("jane@example.com", 0)))
         event = await next_item(events)
     assert (event.resolved, event.data) == (False, b"0@jane@example.com")
+
+
+async def test_a_lost_answer_can_refuse_a_change_that_was_made(conn, node):
+    """The client cannot tell it from a request that a starting server has ignored."""
+    node.faults.drop_reply()
+    with pytest.raises(GroupExists):
+        await conn.create_persistent("people", "group")
+    node.faults.drop_reply()
+    with pytest.raises(GroupNotFound):
+        await conn.delete_persistent("people", "group")
+    node.faults.drop_reply()
+    await conn.ensure_persistent("people", "group")
+    assert not await conn.ensure_persistent("people", "group")

@@ -398,6 +398,9 @@ class Connection:
         Raises `GroupExists`, `Unsupported` if the server does not know the consumer strategy, `BadRequest` for other
         settings it refuses, and `OutcomeUnknown` if no answer comes. By default only `$admins` may create groups, from
         5.0 on `$ops` too. If you cancel it, the group may have been created.
+
+        Servers ignore requests about groups until they have loaded them, so after two seconds without an answer the
+        request is repeated. If only the answer was late or lost, `GroupExists` can be about this call's own group.
         """
         await self._engine.requests.call(self._configure(CreateGroup, stream, group, settings, filter), credentials)
 
@@ -414,8 +417,9 @@ class Connection:
     async def delete_persistent(self, stream: str, group: str, *, credentials: Credentials | None = None) -> None:
         """Delete a group with its checkpoint and its parked events. Its consumers get `GroupNotFound`.
 
-        Raises `GroupNotFound`, and `OutcomeUnknown` if no answer comes. If you cancel it, the group may have been
-        deleted.
+        Raises `GroupNotFound`, and `OutcomeUnknown` if no answer comes. The request is repeated as in
+        `create_persistent`, so `GroupNotFound` can also mean that this call has deleted the group. If you cancel it,
+        the group may have been deleted.
         """
         operation = DeleteGroup(self._stream_of_group(stream), validation.check_group(group))
         await self._engine.requests.call(operation, credentials)
