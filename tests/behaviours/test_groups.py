@@ -89,7 +89,9 @@ async def assert_nothing_but(events, numbers):
             assert event.number in numbers
 
 
-@pytest.mark.parametrize(("version", "counts"), [("3.9.4", (None, None)), ("4.1.1", (0, 1)), ("22.10", (None, 1))])
+@pytest.mark.parametrize(
+    ("version", "counts"), [("3.9.4", (None, None)), ("4.1.1", (0, 1)), ("22.10", (None, 1)), ("26.1", (0, 1))]
+)
 async def test_a_nacked_event_is_redelivered_with_its_retry_count(conn, counts):
     await create(conn, 2)
     async with consume(conn, 1) as events:
@@ -389,6 +391,20 @@ async def test_a_link_to_a_stream_with_an_at_sign_is_unresolved(conn):
         await conn.append("people", NewEvent.link(await conn.read_event("jane@example.com", 0)))
         event = await next_item(events)
     assert (event.resolved, event.data) == (False, b"0@jane@example.com")
+
+
+@pytest.mark.parametrize(("version", "is_new"), [("4.1.1", False), ("20.10", True), ("26.1", True)])
+async def test_such_a_link_is_resolved_if_it_is_stored_or_the_server_is_newer(conn, is_new):
+    await conn.append("jane@example.com", new_events(1))
+    link = NewEvent.link(await conn.read_event("jane@example.com", 0))
+    if not is_new:
+        await conn.append("people", link)
+    await create(conn, resolve_link_tos=True)
+    async with consume(conn) as events:
+        if is_new:
+            await conn.append("people", link)
+        event = await next_item(events)
+    assert (event.resolved, event.stream) == (True, "jane@example.com")
 
 
 async def test_a_lost_answer_can_refuse_a_change_that_was_made(conn, node):

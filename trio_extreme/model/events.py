@@ -327,8 +327,8 @@ class PersistentEvent(Event):
 
     #: The event number in the stream of the group (the link's, if there is one). On `$all`, that in its own stream.
     checkpoint: int
-    #: How often the group has delivered it before. None if the server does not say: servers before 4.1 never do, those
-    #: from 22.6 not for the first delivery.
+    #: How often the group has delivered it before. None if the server does not say: servers before 4.1 never do, and
+    #: over TCP those from 22.6 do not for the first delivery.
     retry_count: int | None
     #: `ack_id` as it is on the wire.
     ack_id_bytes: bytes
@@ -359,8 +359,9 @@ class PersistentEvent(Event):
     def resolved(self) -> bool:
         """False if this is a link without its event.
 
-        The event may be gone. But groups never deliver the events of streams with an `@` in their name: those can be
-        read with `Connection.read_event`. The data of the link, `number@stream`, names them.
+        The event may be gone. But on servers up to 5.0, a group that has caught up does not resolve new links to
+        streams with an `@` in their name. Read such an event with `Connection.read_event`: the data of the link,
+        `number@stream`, names it.
         """
         return self._record is not self._link
 
