@@ -5,7 +5,7 @@ from random import Random
 import pytest
 import trio
 
-from trio_extreme import Credentials, NewEvent, OutcomeUnknown, Settings, open_connection
+from trio_extreme import Credentials, NewEvent, OutcomeUnknown, ScavengeStatus, Settings, open_connection
 from trio_extreme.embedded import User, open_node
 
 
@@ -19,6 +19,15 @@ async def test_an_unanswered_scavenge_ends_after_attempt_timeout(autojump_clock)
         with pytest.raises(OutcomeUnknown):
             await conn.scavenge()
         assert trio.current_time() - began == pytest.approx(4, abs=0.5)
+
+
+async def test_a_scavenge_is_answered_over_grpc(autojump_clock):
+    """docs/metadata.md."""
+    async with (
+        open_node(port=None, version="26.1") as node,
+        open_connection(node.settings, connect=node.connect) as conn,
+    ):
+        assert (await conn.scavenge()).status is ScavengeStatus.STARTED
 
 
 def test_a_connection_string_can_choose_a_read_only_replica():

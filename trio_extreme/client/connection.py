@@ -364,10 +364,11 @@ class Connection:
         Servers from 5.0 answer as soon as the scavenge has started, servers up to 4.1 when it has finished; the
         result's `status` says which, or that another scavenge is running. If there is no answer within
         `operation_timeout` (servers from 20.6: `attempt_timeout`), or the connection breaks, this raises
-        `OutcomeUnknown`, and the server continues. It also continues if you cancel. Servers from 23.10 never answer.
+        `OutcomeUnknown`, and the server continues. It also continues if you cancel. Over TCP, servers from 23.10 never
+        answer.
 
-        It affects only the connected node, and is never sent twice. Users need to be in `$admins` or `$ops`; others get
-        `AccessDenied`, and from 22.10 on no answer.
+        It affects only the connected node, and is not sent again if no answer comes. Users need to be in `$admins` or
+        `$ops`; others get `AccessDenied`, but over TCP no answer from 22.10 on.
         """
         requests = self._engine.requests
         requests.check_writable()
