@@ -323,15 +323,17 @@ class Connection:
         There are none over gRPC, so this raises `InvalidArgument` there.
 
         Call `await tx.write(events)` inside the block. When the block ends normally, the transaction is committed, and
-        `tx.result` is what `append` would return. If the block raises or is cancelled, none of the events is ever seen.
+        `tx.result` is what `append` would return. If your code in the block raises or is cancelled, nothing is
+        committed.
 
         `expected` is the number of the stream's last event, ANY or NO_STREAM. The server checks it at the commit, so
         the end of the block raises `WrongExpectedVersion` (its `actual` is None), `StreamDeleted` or `AccessDenied`,
         and `InvalidTransaction` if it cannot be committed (see `Transaction.write`).
 
-        A transaction is never committed twice. If no answer to the commit comes, it is sent again if `expected` is a
-        number, or, with NO_STREAM, if the stream shows that nothing was committed. Otherwise the block raises
-        `OutcomeUnknown`. If you cancel the commit, it may have happened.
+        If no answer to the commit comes, it is sent again if `expected` is a number, or, with NO_STREAM, if the stream
+        shows that nothing was committed. Otherwise the block raises `OutcomeUnknown`. So it is committed once, unless
+        the first commit, with NO_STREAM, arrives only after the second and after a soft delete. If you cancel the
+        commit, it may have happened.
         """
         expected = validation.check_expected(expected, narrow=self._is_narrow, exists=False)
         origin = TransactionOrigin(validation.check_stream(stream), expected)

@@ -20,9 +20,9 @@ from trio_extreme.operations.writing import CommitTransaction, StartTransaction,
 class Transaction:
     """A transaction in progress: `async with conn.transaction("s", expected=3) as tx`.
 
-    Its events become visible together when the block ends normally. If the block raises or is cancelled, they never do:
-    servers have no rollback, and events without a commit stay invisible. A transaction has no task of its own, and
-    continues after a reconnect.
+    Its events become visible together when the block ends normally. If your code in the block raises or is cancelled,
+    nothing is committed: servers have no rollback, and events without a commit stay invisible. A transaction has no
+    task of its own, and continues after a reconnect.
 
     Only one task may write at a time, because the order of the writes is the order of the events. A second one gets
     `trio.BusyResourceError`.
@@ -91,10 +91,10 @@ class Transaction:
         Servers report most problems only at the commit: up to 5.0 they acknowledge a write before they store it, even
         if they do not know the transaction.
 
-        A write is never sent twice. If no answer comes, this raises `OutcomeUnknown`. After that, or if you cancel a
-        write, nobody knows which events the transaction has, so it cannot be committed: every further write and the end
-        of the block raise `InvalidTransaction`. So does a write after the end of the block. A write that was refused,
-        or never sent, has added nothing: you may handle the error and continue.
+        If no answer comes, the write is not sent again, and this raises `OutcomeUnknown`. After that, or if you cancel
+        a write, nobody knows which events the transaction has, so it cannot be committed: every further write and the
+        end of the block raise `InvalidTransaction`. So does a write after the end of the block. A write that was
+        refused, or never sent, has added nothing: you may handle the error and continue.
         """
         batch = check_events(events)
         operation = WriteTransaction(self._usable_id(), batch, require_master=self._require_master)
