@@ -348,3 +348,12 @@ async def test_leaving_releases_everything_at_once(conn, three_events):
     with pytest.raises(SubscriptionDropped) as info:
         await next_item(events)
     assert info.value.reason is DropReason.LEFT
+
+
+async def test_events_that_are_truncated_before_they_are_read_are_skipped_without_a_notice(conn):
+    await conn.append("people", new_events(10))
+    async with conn.subscribe("people", page_size=1) as events:
+        assert await take(events, 1) == [0]
+        await conn.update_metadata("people", truncate_before=9)
+        # One more may be on its way already.
+        assert await take_items_until(events, CaughtUp()) in ([9, CaughtUp()], [1, 9, CaughtUp()])

@@ -60,6 +60,18 @@ async def test_a_paused_listener_resumes_at_the_next_event(conn, store, seen):
         assert await store.load("people") == "2@people"
 
 
+async def test_a_listener_pauses_although_the_call_is_cancelled(conn):
+    seen = Seen(seconds=lambda event: 5)
+    await conn.append("people", new_events(2))
+    listener = listen(conn, seen)
+    async with running(listener):
+        await trio.sleep(1)
+        with pytest.raises(trio.TooSlowError), trio.fail_after(1):
+            await listener.pause()
+        await trio.sleep(10)
+        assert (seen.checkpoints, listener.status.state) == ([0], ListenerState.PAUSED)
+
+
 async def test_a_listener_can_start_paused(conn, seen):
     await conn.append("people", new_events(2))
     listener = listen(conn, seen, paused=True)

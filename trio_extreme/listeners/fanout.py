@@ -61,10 +61,10 @@ class FanoutListener:
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Handle events until it is cancelled, the handler returns STOP, or an error ends it.
 
-        `await nursery.start(listener.run)` returns when the server has confirmed: every event written after that is
-        handled. Raises what the handler raised, not wrapped in a group; what entering `Connection.subscribe_live`
-        raises, the first time; and `StreamDeleted`. It can run any number of times, but only once at a time. Cancelling
-        interrupts the handler.
+        `await nursery.start(listener.run)` returns when the server has confirmed: events written after that are
+        handled, except those in a gap. Raises what the handler raised, not wrapped in a group; what entering
+        `Connection.subscribe_live` raises, the first time; and `StreamDeleted`. It can run any number of times, but
+        only once at a time. Cancelling interrupts the handler.
         """
         if self._running:
             raise trio.BusyResourceError(f"the listener to {self._stream!r} runs already; run it once at a time")

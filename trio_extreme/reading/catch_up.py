@@ -69,10 +69,11 @@ class CatchUpSubscription(SingleSubscription[E]):
     """The result of `subscribe` and `subscribe_all`: under `async with`, an async iterator of events.
 
     It gives all events from its start on, in order and each once, whatever is disconnected, slow or restarted: first
-    the stored ones, then each new one. `with_notices()` also reports when it has caught up and when it falls behind,
-    and `batches()` gives lists. If the consumer is slower than the events come, it keeps no more than `buffer_events`
-    and `buffer_bytes` allow, and a page or two; the rest is read again later. Only one task at a time can iterate
-    over it; a second one gets `trio.BusyResourceError`.
+    the stored ones, then each new one. It skips only those that the stream hides by the time they are read.
+    `with_notices()` also reports when it has caught up and when it falls behind, and `batches()` gives lists. If the
+    consumer is slower than the events come, it keeps no more than `buffer_events` and `buffer_bytes` allow, and a page
+    or two; the rest is read again later. Only one task at a time can iterate over it; a second one gets
+    `trio.BusyResourceError`.
     """
 
     _log_pager = LogPager
