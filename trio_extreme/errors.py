@@ -59,7 +59,10 @@ class ConnectionClosed(TrioExtremeError):
 
 
 class OperationTimedOut(TrioExtremeError, TimeoutError):
-    """No answer came within `operation_timeout`. Nothing was changed: it was a read, or it was never sent."""
+    """No answer came within `operation_timeout`. Nothing was changed.
+
+    The request changes nothing, or it was never sent, or each attempt was refused.
+    """
 
 
 class OutcomeUnknown(TrioExtremeError):

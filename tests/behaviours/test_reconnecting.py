@@ -454,3 +454,17 @@ async def test_an_append_with_a_duplicate_id_survives_a_lost_answer(conn, node):
     written = await conn.append("people", new_events(1) * 2)
     assert (written.first, written.last) == (0, 1)
     assert await conn.last_number("people") == 1
+
+
+async def test_an_append_that_was_only_refused_times_out_without_doubt(conn, node):
+    async def stop_between_two_attempts():
+        await trio.sleep(1.1)
+        node.faults.kill()
+
+    node.faults.not_ready()
+    sent = conn.statistics().frames_sent
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(stop_between_two_attempts)
+        with pytest.raises(OperationTimedOut):
+            await conn.append("people", new_events(1))
+    assert conn.statistics().frames_sent > sent + 1

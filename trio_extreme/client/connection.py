@@ -135,8 +135,9 @@ class Connection:
     Many methods take these arguments:
 
     - `credentials`: send this request as another user than the one in the settings.
-    - `require_master=True`: only the master (leader) of a cluster may answer. By default this holds for writes if the
-      settings say `mode="write"`, and never for reads.
+    - `require_master=True`: only the master (leader) of a cluster may answer. By default this never holds for reads. It
+      holds for writes if the settings say `mode="write"`, unless a single address leads to a follower whose master
+      cannot be reached: that follower passes them on.
 
     Besides the errors that its own docstring names, each method that sends a request may raise
 
@@ -150,7 +151,7 @@ class Connection:
     - `ProtocolError` if the server's answer makes no sense.
 
     Cancelling a call never harms the connection. A request that has not been sent yet is never sent. If it has been
-    sent, the server still carries it out, and the answer is ignored.
+    sent, the server may still carry it out, and the answer is ignored.
     """
 
     def __init__(self, engine: Engine) -> None:

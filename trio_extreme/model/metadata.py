@@ -250,7 +250,7 @@ class StreamMetadata(_Document):
     """The metadata of a stream: limits, access rights and your own keys.
 
     `Connection.get_metadata` returns it with its `version`; create one to write it. Raises `InvalidArgument` for values
-    that servers cannot handle. Two are equal if they say the same, whatever their versions.
+    that servers cannot handle. Two are equal if their values are equal, whatever their versions.
     """
 
     _argument: ClassVar[str] = "metadata"
