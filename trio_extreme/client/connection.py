@@ -720,8 +720,8 @@ class Connection:
 
         Events arrive in order and exactly once, also across reconnects. Iterate with `async for event in events`,
         `events.batches()` for lists, or `events.with_notices()` to learn about interruptions as well. If you are slower
-        than the events, they are read from the server again in pages. You miss only events that are deleted, truncated
-        or expired before they are read, and get no notice of the last two. The stream need not exist yet.
+        than the events, they are read from the server again in pages. Events that are deleted, truncated or expired
+        before they are read are skipped, usually without a notice. The stream need not exist yet.
 
         To resume, pass the `checkpoint` of the last event that you have handled as `after`; None begins at `start`. The
         checkpoint is the event's number, or the link's if the event came through a link. `start` includes its event; it
