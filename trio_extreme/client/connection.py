@@ -135,8 +135,9 @@ class Connection:
     Many methods take these arguments:
 
     - `credentials`: send this request as another user than the one in the settings.
-    - `require_master=True`: only the master (leader) of a cluster may answer. By default this holds for writes if the
-      settings say `mode="write"`, and never for reads.
+    - `require_master=True`: only the master (leader) of a cluster may answer. By default this never holds for reads. It
+      holds for writes if the settings say `mode="write"`, unless a single address leads to a follower whose master
+      cannot be reached: that follower passes them on.
 
     Besides the errors that its own docstring names, each method that sends a request may raise
 
@@ -150,7 +151,7 @@ class Connection:
     - `ProtocolError` if the server's answer makes no sense.
 
     Cancelling a call never harms the connection. A request that has not been sent yet is never sent. If it has been
-    sent, the server still carries it out, and the answer is ignored.
+    sent, the server may still carry it out, and the answer is ignored.
     """
 
     def __init__(self, engine: Engine) -> None:
@@ -323,15 +324,17 @@ class Connection:
         There are none over gRPC, so this raises `InvalidArgument` there.
 
         Call `await tx.write(events)` inside the block. When the block ends normally, the transaction is committed, and
-        `tx.result` is what `append` would return. If the block raises or is cancelled, none of the events is ever seen.
+        `tx.result` is what `append` would return. If your code in the block raises or is cancelled, nothing is
+        committed.
 
         `expected` is the number of the stream's last event, ANY or NO_STREAM. The server checks it at the commit, so
         the end of the block raises `WrongExpectedVersion` (its `actual` is None), `StreamDeleted` or `AccessDenied`,
         and `InvalidTransaction` if it cannot be committed (see `Transaction.write`).
 
-        A transaction is never committed twice. If no answer to the commit comes, it is sent again if `expected` is a
-        number, or, with NO_STREAM, if the stream shows that nothing was committed. Otherwise the block raises
-        `OutcomeUnknown`. If you cancel the commit, it may have happened.
+        If no answer to the commit comes, it is sent again if `expected` is a number, or, with NO_STREAM, if the stream
+        shows that nothing was committed. Otherwise the block raises `OutcomeUnknown`. So it is committed once, unless
+        the first commit, with NO_STREAM, arrives only after the second and after a soft delete. If you cancel the
+        commit, it may have happened.
         """
         expected = validation.check_expected(expected, narrow=self._is_narrow, exists=False)
         origin = TransactionOrigin(validation.check_stream(stream), expected)
@@ -364,10 +367,11 @@ class Connection:
         Servers from 5.0 answer as soon as the scavenge has started, servers up to 4.1 when it has finished; the
         result's `status` says which, or that another scavenge is running. If there is no answer within
         `operation_timeout` (servers from 20.6: `attempt_timeout`), or the connection breaks, this raises
-        `OutcomeUnknown`, and the server continues. It also continues if you cancel. Servers from 23.10 never answer.
+        `OutcomeUnknown`, and the server continues. It also continues if you cancel. Over TCP, servers from 23.10 never
+        answer.
 
-        It affects only the connected node, and is never sent twice. Users need to be in `$admins` or `$ops`; others get
-        `AccessDenied`, and from 22.10 on no answer.
+        It affects only the connected node, and is not sent again if no answer comes. Users need to be in `$admins` or
+        `$ops`; others get `AccessDenied`, but over TCP no answer from 22.10 on.
         """
         requests = self._engine.requests
         requests.check_writable()
@@ -398,6 +402,9 @@ class Connection:
         Raises `GroupExists`, `Unsupported` if the server does not know the consumer strategy, `BadRequest` for other
         settings it refuses, and `OutcomeUnknown` if no answer comes. By default only `$admins` may create groups, from
         5.0 on `$ops` too. If you cancel it, the group may have been created.
+
+        Servers ignore requests about groups until they have loaded them, so after two seconds without an answer the
+        request is repeated. If only the answer was late or lost, `GroupExists` can be about this call's own group.
         """
         await self._engine.requests.call(self._configure(CreateGroup, stream, group, settings, filter), credentials)
 
@@ -414,8 +421,9 @@ class Connection:
     async def delete_persistent(self, stream: str, group: str, *, credentials: Credentials | None = None) -> None:
         """Delete a group with its checkpoint and its parked events. Its consumers get `GroupNotFound`.
 
-        Raises `GroupNotFound`, and `OutcomeUnknown` if no answer comes. If you cancel it, the group may have been
-        deleted.
+        Raises `GroupNotFound`, and `OutcomeUnknown` if no answer comes. The request is repeated as in
+        `create_persistent`, so `GroupNotFound` can also mean that this call has deleted the group. If you cancel it,
+        the group may have been deleted.
         """
         operation = DeleteGroup(self._stream_of_group(stream), validation.check_group(group))
         await self._engine.requests.call(operation, credentials)
@@ -712,8 +720,8 @@ class Connection:
 
         Events arrive in order and exactly once, also across reconnects. Iterate with `async for event in events`,
         `events.batches()` for lists, or `events.with_notices()` to learn about interruptions as well. If you are slower
-        than the events, they are read from the server again in pages, so nothing is lost. The stream need not exist
-        yet.
+        than the events, they are read from the server again in pages. Events that are deleted, truncated or expired
+        before they are read are skipped, usually without a notice. The stream need not exist yet.
 
         To resume, pass the `checkpoint` of the last event that you have handled as `after`; None begins at `start`. The
         checkpoint is the event's number, or the link's if the event came through a link. `start` includes its event; it
