@@ -175,6 +175,19 @@ async def test_a_filter_checkpoint_is_stored_regardless_of_checkpoint_events(con
 
 
 @always_both_protocols
+async def test_a_filter_checkpoint_is_stored_once_the_handlers_before_it_are_done(conn, store):
+    order = await conn.append("order-1", new_events(1))
+    noise = await conn.append("noise", new_events(1000))
+    seen = Seen(seconds=lambda event: 10)
+    options = {"checkpoint_events": 100, "concurrency": 3}
+    async with running(listen(conn, seen, ALL, checkpoints=store, filter=Filter.by_stream("order-"), **options)):
+        await trio.sleep(5)
+        assert all(Position.parse(text) < order.position for text in store.stored)
+        await trio.sleep(10)
+        assert Position.parse(store.stored[-1]) >= noise.position
+
+
+@always_both_protocols
 async def test_the_checkpoint_of_a_link_is_its_own_number(version, autojump_clock, store, seen):
     async with (
         open_node(port=None, version=version, projections=True) as node,

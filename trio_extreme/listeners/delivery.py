@@ -299,6 +299,9 @@ class ConcurrentDelivery(Delivery):
     async def skip_to(self, position: Position) -> None:
         """Advance the checkpoint to a position, once the events before it are handled."""
         if self._in_flight:
+            # Positions would pile up behind a handler that hangs, and only the last one counts.
+            if self._in_flight[-1].event is None:
+                self._in_flight.pop()
             self._in_flight.append(_InFlight(position, None, done=True))
             await trio.lowlevel.checkpoint_if_cancelled()
         else:
@@ -326,11 +329,14 @@ class ConcurrentDelivery(Delivery):
 
     def _advance_checkpoint(self) -> bool:
         """Move the checkpoint up to the first unfinished event. Return whether it has to be stored."""
-        last, events = None, 0
+        last, events, has_skipped = None, 0, False
         while self._in_flight and self._in_flight[0].done:
             last = self._in_flight.popleft()
-            events += last.event is not None
-        return last is not None and self._progress.advance(last.checkpoint, events)
+            if last.event is None:
+                has_skipped = True
+            else:
+                events += 1
+        return last is not None and (self._progress.advance(last.checkpoint, events) or has_skipped)
 
 
 def make_delivery(
