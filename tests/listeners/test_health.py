@@ -49,6 +49,41 @@ async def test_a_listener_is_offline_while_its_server_is(conn, node, seen):
             assert (status.place, status.end, status.lag_events, status.lag_seconds) == (0, 0, 0, 0)
 
 
+@always_both_protocols
+@pytest.mark.parametrize("stream", ["people", ALL])
+@pytest.mark.parametrize("halt", ["server lost", "paused"])
+async def test_an_old_event_that_is_handled_is_no_lag(conn, node, seen, stream, halt, age):
+    listener = listen(conn, seen, stream, filter=Filter.by_stream("people") if stream == ALL else None)
+    age[0] = AN_HOUR
+    written = await conn.append("people", new_events(1))
+    async with running(listener):
+        await listener.reached(written)
+        await trio.sleep(3)
+        if halt == "paused":
+            await listener.pause()
+        else:
+            node.faults.restart(down=2)
+        lags = set()
+        for _ in range(50):
+            await trio.sleep(0.1)
+            lags.add(listener.status.lag_seconds)
+        assert lags <= {None, 0}
+        assert listener.status.lag_seconds == 0
+
+
+# Over gRPC the node sends a log this short at once.
+@pytest.mark.parametrize("version", ["4.1.1"])
+async def test_the_lag_is_known_between_the_pages_of_a_long_log(conn, node, seen, age):
+    age[0] = AN_HOUR
+    await conn.append("people", new_events(20))
+    node.faults.delay(0.1)
+    async with running(listener := listen(conn, seen, ALL, filter=Filter.by_stream("people"), page_size=2)):
+        await seen.wait_for(4)
+        await trio.sleep(0.01)
+        assert listener.status.state is ListenerState.CATCHING_UP
+        assert listener.status.lag_seconds >= AN_HOUR
+
+
 @pytest.mark.parametrize("stream", ["people", ALL])
 @pytest.mark.parametrize("halt", ["stuck", "stuck among others", "paused", "waiting"])
 async def test_the_lag_grows_while_nothing_is_handled(conn, stream, halt, age):

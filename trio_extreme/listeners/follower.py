@@ -220,7 +220,7 @@ class Follower:
         """Deliver some events, or act on a notice."""
         notice = items[0]
         if not isinstance(notice, Notice):
-            self.lag.receive(items)
+            self.lag.receive(items, is_live=self.state is ListenerState.LIVE)
             await self.delivery.deliver(items)
             self.rate.sample(self.progress.handled)
             return
@@ -231,6 +231,7 @@ class Follower:
         elif isinstance(notice, CaughtUp):
             await self.delivery.finish()
             self.state = ListenerState.LIVE
+            self.lag.catch_up()
             if self.caught_up is not None and not self.control.brake.pulled:
                 await call_handler(self.caught_up, argument="caught_up")
         await trio.lowlevel.checkpoint_if_cancelled()

@@ -60,6 +60,8 @@ class Lag:
         self._progress = progress
         self._subscription: CatchUpSubscription[Any] | None = None
         self._lists: _Lists = []
+        # While stored events are read, the last one that was received.
+        self._last_read: Event | None = None
         # The number of events that were received, as `Progress.handled` counts.
         self._received = 0
         self._backlog: _Backlog | None = None
@@ -69,7 +71,7 @@ class Lag:
         """Note that the listener has a new subscription, or none."""
         self._subscription = subscription
         self._received = self._progress.handled
-        self._backlog = None
+        self._backlog = self._last_read = None
         if subscription is not None:
             self._lists = []
         self.stop_receiving()
@@ -78,8 +80,13 @@ class Lag:
         self.is_receiving = False
         self._busy.unpark()
 
-    def receive(self, events: Sequence[Event]) -> None:
+    def catch_up(self) -> None:
+        """Note that the listener has handled all stored events."""
+        self._last_read = None
+
+    def receive(self, events: Sequence[Event], *, is_live: bool) -> None:
         """Note that the listener begins to handle these events."""
+        self._last_read = None if is_live else events[-1]
         handled = self._handled
         self._lists = [*(entry for entry in self._lists if entry[0] > handled), (events[-1].checkpoint, events)]
         self._received += len(events)
@@ -112,10 +119,10 @@ class Lag:
         if events == 0:
             return Measure(self._progress.last_handled, 0, 0.0) if self._source.conn.is_connected else Measure()
         # If the next event has not been seen yet, the one before it is about as old.
-        if oldest is None and backlog is not None:
+        if oldest is None and events and backlog is not None:
             oldest = backlog.first
-        if oldest is None and lists:
-            oldest = lists[-1][1][-1]
+        if oldest is None and self._source.conn.is_connected:
+            oldest = self._last_read
         return Measure(end, events, None if oldest is None else _age(oldest))
 
     @property
