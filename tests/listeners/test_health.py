@@ -52,7 +52,7 @@ async def test_a_listener_is_offline_while_its_server_is(conn, node, seen):
 @always_both_protocols
 @pytest.mark.parametrize("stream", ["people", ALL])
 @pytest.mark.parametrize("halt", ["server lost", "paused"])
-async def test_an_old_event_that_is_handled_is_no_lag(conn, node, seen, stream, halt, age):
+async def test_an_old_event_that_is_handled_is_no_lag(conn, node, seen, age, *, stream, halt):
     listener = listen(conn, seen, stream, filter=Filter.by_stream("people") if stream == ALL else None)
     age[0] = AN_HOUR
     written = await conn.append("people", new_events(1))
