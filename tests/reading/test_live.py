@@ -309,7 +309,9 @@ async def test_it_survives_each_fault_and_reports_one_gap(conn, node, fault, opt
         await append(conn, 2)
         assert await take(items, 2) == [1, 2]
         getattr(node.faults, fault)(**options)
-        assert await take(items, 1) == [GAP]
+        # After GOAWAY, a new call continues from the last event, so there is no gap if the server is back at once.
+        if not (node.settings.grpc and options == {"graceful": True}):
+            assert await take(items, 1) == [GAP]
         await append(conn, 2)
         assert await take(items, 2) == [3, 4]
         await assert_silent(items)
