@@ -129,10 +129,11 @@ class AppendCalls:
         # The ids of the appends that wait for the writer, and of those in the call that wait for their answers.
         self._waiting: deque[int] = deque()
         self._unanswered: dict[int, None] = {}
+        # Those in the call whose callers have left before the answer.
+        self._abandoned: set[int] = set()
         self._call: ClientCall | None = None
         self._expires = 0.0
         self._is_scheduled = self._is_spent = self._has_answered = False
-        self._has_abandoned = False
         self._unprocessed = 0
         self._head = streams.BatchAppendReq(correlation_id={"structured": {"most_significant_bits": 1}})
         self._head_id = self._head.correlation_id.structured
@@ -147,7 +148,7 @@ class AppendCalls:
         """Stop waiting for an answer."""
         if correlation in self._unanswered:
             del self._unanswered[correlation]
-            self._has_abandoned = True
+            self._abandoned.add(correlation)
             self._schedule()
 
     def close_if_idle(self) -> bool:
@@ -170,15 +171,15 @@ class AppendCalls:
     def _end_call(self) -> None:
         call, self._call = self._call, None
         self._is_spent = self._has_answered = False
-        if call is not None and self._has_abandoned:
+        if call is not None and self._abandoned:
             # An append that was sent is still carried out, which a reset might prevent.
             call.on_receive = None
             call.end()
-            self._session.wind_up(partial(_wait_for_end, call), is_awaited=False)
+            self._session.wind_up(partial(_wait_for_answers, call, len(self._abandoned)), is_awaited=False)
         elif call is not None:
             # Servers leave a call open that is ended after their last answer.
             call.cancel()
-        self._has_abandoned = False
+        self._abandoned.clear()
 
     def _make(self) -> bytes:
         """Return the next messages, and mark their appends as sent."""
@@ -221,6 +222,8 @@ class AppendCalls:
                 if correlation in self._unanswered:
                     del self._unanswered[correlation]
                     self._session.finish(correlation, answer, None)
+                else:
+                    self._abandoned.discard(correlation)
         except DecodeError:
             call.cancel()
             self._fail(ProtocolError("the peer answered an append with a message that cannot be decoded"))
@@ -232,6 +235,7 @@ class AppendCalls:
 
     def _call_ended(self, call: ClientCall) -> None:
         error = call.error
+        self._abandoned.clear()
         if isinstance(error, CallNotProcessed):
             self._unprocessed += 1
             self._take_back()
@@ -273,6 +277,7 @@ class AppendCalls:
         unanswered, waiting = self._unanswered, self._waiting
         self._call, self._unanswered, self._waiting, self._unprocessed = None, {}, deque(), 0
         self._is_scheduled = self._is_spent = self._has_answered = False
+        self._abandoned.clear()
         later = RetryLater(NotReady("the call that was to carry the append has failed"), executed=False)
         for correlations, outcome in ((unanswered, error), (waiting, later)):
             for correlation in correlations:
@@ -281,10 +286,11 @@ class AppendCalls:
                     self._session.finish(correlation, None, outcome)
 
 
-async def _wait_for_end(call: ClientCall) -> None:
+async def _wait_for_answers(call: ClientCall, missing: int) -> None:
+    """Wait until the call ends or its missing answers are there. In that case a server would leave it open."""
     try:
         with suppress(*CALL_ERRORS):
-            while await call.receive():
-                pass
+            while missing > 0 and (answers := await call.receive()):
+                missing -= len(answers)
     finally:
         call.cancel()
