@@ -115,9 +115,14 @@ async def test_another_source_needs_merge_once(servers, third):
     assert [await types(servers.new, stream) for stream in "st"] == ["ac", "bd"]
 
 
-async def test_a_source_is_recognised_after_a_scavenge(servers):
+@pytest.mark.parametrize("last_copied", ["event", "metadata"])
+async def test_a_source_is_recognised_after_a_scavenge(servers, last_copied):
     await servers.old.append("s", events(*"ab"))
+    if last_copied == "metadata":
+        await servers.old.update_metadata("s", max_count=5)
     await servers.copy()
+    # A scavenge keeps a stream's last metadata.
+    await servers.old.update_metadata("s", max_count=6)
     await servers.old.delete_stream("s", expected=ANY, hard=True)
     await scavenge(servers.old)
     await servers.copy()

@@ -21,7 +21,7 @@ from trio_extreme.errors import (
     StreamNotFound,
 )
 from trio_extreme.model.events import Event, LogEvent
-from trio_extreme.model.metadata import StreamMetadata, metastream
+from trio_extreme.model.metadata import StreamMetadata, metastream, stream_of
 from trio_extreme.model.values import END, Position
 
 E = TypeVar("E", bound=Event)
@@ -108,7 +108,7 @@ class Source(ABC):
 
     async def is_hard_deleted(self, stream: str) -> bool:
         try:
-            await self.last_event(metastream(stream))
+            await self.last_event(metastream(stream_of(stream)))
         except StreamDeleted:
             return True
         return False
@@ -248,7 +248,7 @@ class Server(Source):
         if last is not None:
             return last > number
         with suppress(StreamDeleted):
-            return await self.last_event(metastream(stream)) is not None
+            return await self.last_event(metastream(stream_of(stream))) is not None
         return True
 
     async def resume_after(self, last: Mark | None) -> Position | None:
