@@ -6,7 +6,7 @@ from itertools import pairwise
 import pytest
 import trio
 
-from tests.sessions.steps import cancelled_at
+from tests.sessions.steps import GRPC, cancelled_at
 from tests.support.following import checkpoint_of
 from tests.support.helpers import assert_nothing_left, new_events
 from trio_extreme import (
@@ -153,9 +153,13 @@ async def test_reading_and_catching_up_with_a_filter(version, step, of_all):
         reader = conn.read_all(filter=Filter.by_stream("s"), page_size=2)
         assert await collect(reader, step, of_all=of_all, last=stored[-1]) == stored
         async with conn.subscribe_all(filter=Filter.by_stream("s"), page_size=2) as events:
-            *seen, checkpoint, _ = await collect(events.with_notices(), step, of_all=of_all, last=CaughtUp())
-    assert seen == stored
-    assert isinstance(checkpoint, Checkpoint)
+            *seen, _ = await collect(events.with_notices(), step, of_all=of_all, last=CaughtUp())
+    assert seen[: len(stored)] == stored
+    # Over gRPC, the server's own checkpoint may come before the one at the end of the log.
+    checkpoints = seen[len(stored) :]
+    assert len(checkpoints) in ((1, 2) if version == GRPC else (1,))
+    assert all(isinstance(checkpoint, Checkpoint) for checkpoint in checkpoints)
+    assert checkpoints[0].position <= checkpoints[-1].position
 
 
 @each_step
