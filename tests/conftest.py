@@ -20,6 +20,18 @@ settings.register_profile("long", deadline=None, max_examples=400)
 settings.load_profile("default")
 
 
+def pytest_addoption(parser):
+    parser.addoption(
+        "--full-size", action="store_true", help="run the longest tests of the node's file five times as large"
+    )
+
+
+@pytest.fixture
+def scale(request):
+    """The factor for the size of the tests that would not fit into the half hour of `nox -s long`."""
+    return 5 if request.config.getoption("full_size") else 1
+
+
 def pytest_configure(config):
     # Tests start dozens of processes. With PYTHONDONTWRITEBYTECODE, each would compile the whole package again.
     if not hasattr(config, "workerinput"):

@@ -139,5 +139,6 @@ async def test_thousands_of_crashes(tmp_path, autojump_clock):
 
 
 @pytest.mark.long
-async def test_thousands_of_full_disks(tmp_path, autojump_clock):
-    assert sum([await fill_disk(tmp_path / f"{seed}.db", seed) for seed in range(1000, 3000)]) > 1000
+async def test_many_full_disks(tmp_path, autojump_clock, scale):
+    seeds = range(1000, 1000 + scale * 400)
+    assert sum([await fill_disk(tmp_path / f"{seed}.db", seed) for seed in seeds]) > len(seeds) / 2

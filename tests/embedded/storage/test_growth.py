@@ -136,8 +136,8 @@ def memory(process):
 
 
 @pytest.mark.long
-def test_a_tenfold_file_slows_only_operations_on_the_whole_log(tmp_path):
-    nodes = [Node(tmp_path, 100_000, 1_000), Node(tmp_path, 1_000_000, 10_000)]
+def test_a_tenfold_file_slows_only_operations_on_the_whole_log(tmp_path, scale):
+    nodes = [Node(tmp_path, scale * 20_000, scale * 200), Node(tmp_path, scale * 200_000, scale * 2_000)]
     for node in nodes * 50:
         node.open()
     with running_node(nodes[0].path) as (_, small_port), running_node(nodes[1].path) as (_, large_port):

@@ -184,6 +184,6 @@ def test_both_storages_agree(tmp_path, seed):
 
 
 @pytest.mark.long
-def test_both_storages_agree_for_a_thousand_seeds(tmp_path):
-    for seed in range(1000, 2000):
+def test_both_storages_agree_for_many_seeds(tmp_path, scale):
+    for seed in range(1000, 1000 + scale * 200):
         run_steps(tmp_path / f"{seed}.db", seed)
