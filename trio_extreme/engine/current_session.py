@@ -48,10 +48,10 @@ class CurrentSession:
             data = self.transport.encode_credentials(found)
             self.credentials = EncodedCredentials(found.login, data, found if self.renewal.is_possible else None)
 
-    async def renew(self, used: EncodedCredentials, refusal: TrioExtremeError) -> bool:  # noqa: ASYNC910 - the refusal was waited for
+    async def renew(self, used: EncodedCredentials, refusal: TrioExtremeError) -> bool:
         """Return whether `credentials` are worth another attempt after this refusal. Raises `NotAuthenticated`."""
         if used.renewable is None or not self.renewal.may_help(used.renewable, refusal):
-            return False
+            return False  # noqa: ASYNC910 - the refusal was waited for
         is_replaced = await self.renewal.replace(used.renewable)
         self.update_credentials()
         return is_replaced

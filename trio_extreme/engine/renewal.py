@@ -60,7 +60,7 @@ class Renewal:
         """Store the function's result, or return its failure."""
         function, seconds = self._settings.get_credentials, self._settings.attempt_timeout
         assert function is not None
-        with trio.move_on_after(seconds):
+        with trio.move_on_after(seconds):  # noqa: ASYNC912 - the user's function is the cancel point
             try:
                 found = await function()
             except Exception as error:  # noqa: BLE001 - it also runs in tasks that must not end
@@ -69,7 +69,7 @@ class Renewal:
                     f"get_credentials raised {type(error).__name__}; see the cause of this error"
                 )
                 failure.__cause__ = error
-                return failure
+                return failure  # noqa: ASYNC910 - the function was awaited
             if not isinstance(found, Credentials):
                 return NotAuthenticated(f"get_credentials must return Credentials(token=…), not {type(found).__name__}")
             self.credentials = found

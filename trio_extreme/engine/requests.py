@@ -305,18 +305,18 @@ class RequestManager:
             else:
                 return request.value
 
-    async def _overcome(self, request: PendingRequest[Any], refusal: ServerError) -> bool:  # noqa: ASYNC910 - the refusal was waited for
+    async def _overcome(self, request: PendingRequest[Any], refusal: ServerError) -> bool:
         """Send a refused request to the master, or with other credentials. Return False if neither can help."""
         operation = request.operation
         if isinstance(refusal, NotMaster) and self._current.follow_master(refusal, operation, request.session):
             # It was not executed, so the master can always be asked.
             request.wait_again()
             self._dispatch(request)
-            return True
+            return True  # noqa: ASYNC910 - the refusal was waited for
         if request.credentials.renewable and await self._renew(request, refusal):
             await self._send_again(request)
             return True
-        return False
+        return False  # noqa: ASYNC910 - the refusal was waited for
 
     async def _explain_refusal(self, request: PendingRequest[T], refusal: ServerError) -> T:
         """Return or raise what a refusal means after an attempt without an answer, which may have been executed."""
@@ -345,17 +345,17 @@ class RequestManager:
         await trio.sleep_until(wake)
         await self._send_again(request)
 
-    async def _renew(self, request: PendingRequest[Any], refusal: ServerError) -> bool:  # noqa: ASYNC910 - the refusal was waited for
+    async def _renew(self, request: PendingRequest[Any], refusal: ServerError) -> bool:
         """Give a refused request other credentials from `get_credentials`, and return whether there are any.
 
         The credentials that replaced its own may have expired too, so it gets two chances, and one call.
         """
         current, used = self._current, request.credentials
         if not current.renewal.may_help(used.renewable, refusal):
-            return False
+            return False  # noqa: ASYNC910 - the refusal was waited for
         is_outdated = used.renewable != current.renewal.credentials
         if request.has_renewed or (is_outdated and request.has_caught_up):
-            return False
+            return False  # noqa: ASYNC910 - as above
         request.has_renewed, request.has_caught_up = not is_outdated, is_outdated
         if request.ticket:
             self.order.take_back(request)

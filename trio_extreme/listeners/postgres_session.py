@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Callable
 from contextlib import AbstractContextManager, asynccontextmanager, suppress
 from hashlib import sha256
-from typing import Any, TypeVar, TypeVarTuple
+from typing import Any, LiteralString, TypeVar, TypeVarTuple
 
 import psycopg
 import trio
@@ -129,7 +129,7 @@ class _PostgresSession(Session):
             return DatabaseUnavailable(f"PostgreSQL ({database}) is unavailable: {reason}")
         return CheckpointError(f"checkpoint {self.name!r} in PostgreSQL ({database}) failed: {first_line(error)}")
 
-    def _fetch(self, sql: str, *parameters: object) -> tuple[Any, ...] | None:
+    def _fetch(self, sql: LiteralString, *parameters: object) -> tuple[Any, ...] | None:
         return self._cursor.execute(sql, parameters).fetchone()
 
     def _set_timeouts(self) -> None:
@@ -149,7 +149,8 @@ class _PostgresSession(Session):
             ((table,),) = self._cursor.execute(_TABLE_ID)
             self._key = _lock_key(f"{table} {self.name}")
             try:
-                self._cursor.execute(setup, prepare=False)
+                # psycopg wants a literal, against injection. This is the program's own SQL.
+                self._cursor.execute(setup, prepare=False)  # pyright: ignore[reportCallIssue, reportArgumentType]
             except psycopg.ProgrammingError as error:
                 raise InvalidArgument(f"setup: {first_line(error)}") from error
 

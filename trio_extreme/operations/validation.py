@@ -138,7 +138,7 @@ def check_arguments(appends: Iterable[NewAppend], *, narrow: bool) -> list[tuple
             last_stream = check_stream(stream)
         if expected is not last_expected:
             last_expected, number = expected, check_expected(expected, narrow=narrow)
-        checked.append((stream, (events,) if events.__class__ is NewEvent else check_events(events), number))
+        checked.append((stream, (events,) if isinstance(events, NewEvent) else check_events(events), number))
     return checked
 
 

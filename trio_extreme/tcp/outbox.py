@@ -92,7 +92,7 @@ class Outbox:
                 payload = request.payload
                 if request.__class__ is PendingFrames:
                     parts.append(payload)
-                    frames += len(request.correlations)
+                    frames += len(request.correlations)  # pyright: ignore[reportAttributeAccessIssue]
                 else:
                     head = encode_head(request.command, request.correlation, len(payload), request.credentials.data)
                     parts += (head, payload)

@@ -216,7 +216,7 @@ class TcpSession(Session):
                 self._handle_unsolicited(batch)
                 continue
             if request.__class__ is PendingFrames:
-                request.take(batch)
+                request.take(batch)  # pyright: ignore[reportAttributeAccessIssue]
             elif request.is_subscription:
                 deliver_to_subscription(request, batch)
             elif batch[0] == SKIPPED:
