@@ -41,7 +41,7 @@ FOUND_BY = {
     "id_used_again": 0,
     "queue_lost_with_its_session": 1,
     "last_come_first_sent": 0,
-    "no_second_read": 1,
+    "no_second_read": 0,
     "ended_by_chance": 0,
     "buffered_counts_as_delivered": 1,
     "old_mailbox_delivered_too": 1,
@@ -50,21 +50,21 @@ FOUND_BY = {
     "tombstone_ends_the_log": 18,
     "unbounded_mailbox": 0,
     "exclusive_after_checkpoint": 15,
-    "checkpoint_before_its_events": 7,
+    "checkpoint_before_its_events": 3,
     "pushes_not_filtered": 16,
     "gap_reported_only_once": 20,
     "deaf_after_reconnect": 0,
     "resent_with_new_ids": 0,
     "any_resent_without_looking": 30,
-    "no_stream_taken_for_a_number": 141,
+    "no_stream_taken_for_a_number": 35,
     "committed_after_an_error": 0,
     "committed_in_doubt": 23,
     "any_commit_sent_again": 8,
-    "written_to_a_transaction_twice": 149,
+    "written_to_a_transaction_twice": 25,
     "sent_for_the_cancelled": 0,
     "doubt_forgotten": 5,
 }
 """The seed that finds each planted bug."""
 
-COVERING_DAYS = (0, 16, 25, 78)
+COVERING_DAYS = (11, 37, 49, 68)
 """Together these days have all of `SITUATIONS`."""
