@@ -74,8 +74,7 @@ class Servers:
     def _command(self, work: Work, size: int) -> Sequence[str]:
         if work.server == "node":
             return ("benchmarks.serving",)
-        events, only = (PUSHED[size], []) if work.server == "peer" else (work.counts[size], ["--only-stored"])
-        return "benchmarks.peer", f"--events={events // self._divisor}", f"--size={size}", *only
+        return "benchmarks.peer", f"--events={PUSHED[size] // self._divisor}", f"--size={size}"
 
 
 def measure(

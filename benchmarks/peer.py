@@ -119,11 +119,10 @@ def _split_at_ids(command: Command, payloads: list[bytes]) -> list[bytes]:
 class Stream:
     """The events, encoded before anyone asks, and pages, kept from the first time they were made.
 
-    `on_the_fly` keeps nothing, for events of megabytes: they are made for each page, and never pushed. `only_stored`
-    pushes none either, for a great many.
+    `on_the_fly` keeps nothing, for events of megabytes: they are made for each page, and never pushed.
     """
 
-    def __init__(self, total: int, size: int, *, on_the_fly: bool = False, only_stored: bool = False) -> None:
+    def __init__(self, total: int, size: int, *, on_the_fly: bool = False) -> None:
         self._total = total
         self.confirmation = _encode_confirmation(total - 1)
         self._pushes: list[list[bytes]] = []
@@ -132,7 +131,6 @@ class Stream:
         self.page: Callable[[int, int], bytes] = self._join_page
         if not on_the_fly:
             self._item = [_encode_item(number, size) for number in range(total)].__getitem__
-        if not on_the_fly and not only_stored:
             appeared = [_encode_appeared(number, size) for number in range(total)]
             live = Command.STREAM_EVENT_APPEARED
             self._pushes = [_split_at_ids(live, appeared[start : start + _PUSH]) for start in range(0, total, _PUSH)]
@@ -304,11 +302,8 @@ def _main() -> None:
     parser.add_argument("--events", type=int, required=True)
     parser.add_argument("--size", type=int, required=True, help="bytes of data in an event")
     parser.add_argument("--on-the-fly", action="store_true", help="keep nothing; for events of megabytes")
-    parser.add_argument("--only-stored", action="store_true", help="nothing is pushed; for a great many events")
     arguments = parser.parse_args()
-    stream = Stream(
-        arguments.events, arguments.size, on_the_fly=arguments.on_the_fly, only_stored=arguments.only_stored
-    )
+    stream = Stream(arguments.events, arguments.size, on_the_fly=arguments.on_the_fly)
     listener = socket.create_server(("127.0.0.1", 0))
     threading.Thread(target=_accept, args=(listener, stream), daemon=True).start()
     print(listener.getsockname()[1], flush=True)

@@ -28,7 +28,7 @@ _ONE_WAY = ("bare", "events", *OTHERS)
 class Work:
     """A number of events or appends, by event size. `sides` are the clients that can do it.
 
-    `server` is a canned peer ("peer"), one with a great many events ("store"), or an embedded node.
+    `server` is a canned peer ("peer") or an embedded node ("node").
     """
 
     name: str
@@ -43,7 +43,7 @@ PUSHED = {256: 50_000, 4096: 20_000}
 
 WORKS = (
     Work("pages", "pages of 500", PUSHED, sides=_READERS),
-    Work("catch_up", "catch-up subscription", {256: 200_000, 4096: 20_000}, server="store", sides=_READERS),
+    Work("catch_up", "catch-up subscription", PUSHED, sides=_READERS),
     Work("live", "live subscription", PUSHED, sides=_READERS),
     Work("in_turn", "appends, one after the other", {256: 2000, 4096: 2000}, sides=(*_ONE_WAY, "floor")),
     Work("pipelined", "appends, 100 at a time", {256: 10_000, 4096: 5000}, sides=(*_ONE_WAY, "floor")),

@@ -20,7 +20,7 @@ from benchmarks.memory import peak_memory, settle_memory
 if TYPE_CHECKING:
     from benchmarks.cases import Run
 
-LEAST_SECONDS = 1.0
+LEAST_SECONDS = 2.0
 
 WAYS: dict[str, dict[str, Run]] = {
     "bare": {
