@@ -9,11 +9,17 @@ import trio
 from tests.grpc.client import named, open_client, read_options
 from tests.grpc.test_groups import consume, create
 from trio_extreme.embedded import open_cluster
+from trio_extreme.grpc.messages import streams_v2
 from trio_extreme.wire.commands import Command
+
+Value = type(streams_v2.AppendRecord().properties["any"])
 
 
 def record(stream, **fields):
     schema = {"format": "SCHEMA_FORMAT_JSON", "name": "tested"}
+    if "properties" in fields:
+        # Old releases of protobuf take no dictionaries as the values of a map.
+        fields["properties"] = {name: Value(**value) for name, value in fields["properties"].items()}
     return {"record_id": str(uuid4()), "schema": schema, "data": b"{}", "stream": stream, **fields}
 
 

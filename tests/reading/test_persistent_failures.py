@@ -19,7 +19,7 @@ def version(request):
 
 
 @pytest.fixture
-async def conn(conn):
+async def conn(conn, autojump_clock):
     """A connection to a node that has the jobs and their group."""
     await conn.append("jobs", new_events(JOBS))
     await conn.create_persistent("jobs", "g", PersistentSettings(start_from=START))
