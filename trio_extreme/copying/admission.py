@@ -45,7 +45,7 @@ class Admission:
             try:
                 entry = await self._examine(pair)
             except CopyStopped:
-                if (await pair.record.load()).version == version or pair.entries:
+                if (await pair.record.load()).version == version or pair.entries:  # noqa: ASYNC120 - a cancellation makes the error moot
                     raise
                 # The events that looked foreign are from another run of this copy, which has just begun.
                 continue

@@ -103,7 +103,7 @@ class Appender:
         try:
             results = await self.target.conn.append_many(appends)
         except AppendsFailed as failure:
-            await self._confirm([(waiting[index], failure.written[index]) for index in sorted(failure.written)])
+            await self._confirm([(waiting[index], failure.written[index]) for index in sorted(failure.written)])  # noqa: ASYNC120 - a cancellation makes the error moot
             if isinstance(failure.error, BadRequest | FrameTooLarge):
                 first = next(index for index in range(len(waiting)) if index not in failure.written)
                 raise TooLarge(waiting[first], failure.error) from failure

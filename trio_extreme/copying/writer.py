@@ -118,7 +118,7 @@ class Writer:
             if changes.tombstone is not None and await self.pair.target.is_hard_deleted(changes.stream):
                 changes.tombstone = None
         except StreamDeleted:
-            if not await self.pair.source.is_hard_deleted(changes.stream):
+            if not await self.pair.source.is_hard_deleted(changes.stream):  # noqa: ASYNC120 - a cancellation makes the error moot
                 raise hard_deleted(changes.stream) from None
             self._counted.difference_update(changes.events)
             changes.events, changes.metadata, changes.tombstone = [], None, None

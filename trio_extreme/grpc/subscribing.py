@@ -46,7 +46,7 @@ async def subscribe(exchange: Exchange, operation: Subscribe) -> None:
         if failure.exception == "access-denied":
             raise operation.denied() from None
         if operation.stream:
-            await raise_if_deleted(exchange, operation.stream, failure)
+            await raise_if_deleted(exchange, operation.stream, failure)  # noqa: ASYNC120 - a cancellation makes the error moot
         start = operation.after if isinstance(operation.after, Position) else None
         raise await explain_log_failure(exchange, failure, start, feed.filter) from None
 
@@ -135,7 +135,7 @@ class Feed:
             event = await read_log_now(self._exchange, position, backwards=True)
         except CallFailed as failure:
             # Nothing can be read at a position beyond the end, and nothing stored is after it.
-            end = await find_end(self._exchange)
+            end = await find_end(self._exchange)  # noqa: ASYNC120 - a cancellation makes the error moot
             if failure.status != Status.UNKNOWN or end > position:
                 raise
             return end if end.past else None

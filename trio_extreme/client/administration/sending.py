@@ -84,7 +84,7 @@ class Sender:
                 try:
                     return await self._ask_as(user, call, operation)
                 except (AccessDenied, NotAuthenticated) as refusal:
-                    if credentials or not (user and renewal.may_help(user, refusal) and await renewal.replace(user)):
+                    if credentials or not (user and renewal.may_help(user, refusal) and await renewal.replace(user)):  # noqa: ASYNC120 - a cancellation makes the error moot
                         raise
                 return await self._ask_as(renewal.credentials, call, operation)
             finally:
