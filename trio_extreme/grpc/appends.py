@@ -129,7 +129,7 @@ class AppendCalls:
         # The ids of the appends that wait for the writer, and of those in the call that wait for their answers.
         self._waiting: deque[int] = deque()
         self._unanswered: dict[int, None] = {}
-        # Those in the call whose callers have left before the answer.
+        # The ids of the unanswered appends whose callers were cancelled or timed out.
         self._abandoned: set[int] = set()
         self._call: ClientCall | None = None
         self._expires = 0.0
