@@ -1,7 +1,7 @@
 """Connections that break, and how everything goes on: calls, catch-up subscriptions, live ones."""
 
 import time
-from contextlib import suppress
+from contextlib import asynccontextmanager, suppress
 from operator import methodcaller
 
 import pytest
@@ -22,6 +22,7 @@ from tests.behaviours.consuming import (
 )
 from tests.support.answers import event_read
 from tests.support.helpers import assert_nothing_left, new_events
+from tests.support.link import open_link
 from tests.support.peer import ANONYMOUS, Call, Network, Peer, open_to
 from trio_extreme import (
     ANY,
@@ -121,6 +122,60 @@ async def test_an_append_is_not_repeated_after_a_soft_delete(conn, node):
             with suppress(OutcomeUnknown):
                 assert (await call.value()).last == 0
     assert len(node.store.records("people")) == 1
+
+
+@asynccontextmanager
+async def open_with_late_attempt(node):
+    """Yield a connection and a function after which the next request arrives a second late, when it was sent again."""
+    impatient = node.settings.replace(heartbeat_interval=0.1, heartbeat_timeout=0.1)
+
+    async def release():
+        await trio.testing.wait_all_tasks_blocked()
+        link.round_trip = 0
+
+    def hold_up():
+        link.round_trip = 2
+        nursery.start_soon(release)
+
+    async with (
+        open_link(node.connect) as link,
+        open_connection(impatient, connect=link.connect) as conn,
+        trio.open_nursery() as nursery,
+    ):
+        yield conn, hold_up
+
+
+async def erase(conn, stream):
+    """Soft-delete a stream and scavenge it. Until then, servers recognise its events by their ids."""
+    await conn.delete_stream(stream, expected=ANY)
+    # Servers from 23.10 never answer.
+    with trio.move_on_after(0.1):
+        await conn.scavenge()
+
+
+@pytest.mark.parametrize("is_deleted", [False, True])
+async def test_a_late_append_with_no_stream_is_written_only_after_a_soft_delete(node, is_deleted):
+    async with open_with_late_attempt(node) as (conn, hold_up):
+        hold_up()
+        assert (await conn.append("people", new_events(2), expected=NO_STREAM)).last == 1
+        if is_deleted:
+            await erase(conn, "people")
+        await trio.sleep(1)
+        assert await read_numbers(conn, "people") == ([2, 3] if is_deleted else [0, 1])
+
+
+@pytest.mark.parametrize("version", ["4.1.1"])
+@pytest.mark.parametrize("is_deleted", [False, True])
+async def test_a_late_commit_with_no_stream_is_written_only_after_a_soft_delete(node, is_deleted):
+    async with open_with_late_attempt(node) as (conn, hold_up):
+        async with conn.transaction("people", expected=NO_STREAM) as tx:
+            await tx.write(new_events(2))
+            hold_up()
+        assert tx.result.last == 1
+        if is_deleted:
+            await erase(conn, "people")
+        await trio.sleep(1)
+        assert await read_numbers(conn, "people") == ([2, 3] if is_deleted else [0, 1])
 
 
 async def test_an_append_is_found_before_an_older_transaction(autojump_clock):

@@ -112,6 +112,20 @@ async def test_a_call_without_an_answer_is_cancelled(node, conn):
     assert await open_calls(conn) == 0
 
 
+@pytest.mark.parametrize("answered_after", [0.5, 1.5], ids=["before the call ends", "after the call ends"])
+async def test_the_call_of_a_cancelled_append_is_closed_once_it_is_answered(node, conn, answered_after):
+    await conn.append("s", new_events(1))
+    await trio.sleep(appends.MAX_AGE - 1)
+    node.faults.answer_late(answered_after)
+    with trio.move_on_after(0.1):
+        await conn.append("s", new_events(1))
+    await trio.sleep(1)
+    # The first call is too old for this append, which ends it.
+    assert (await conn.append("s", new_events(1))).last == 2
+    await trio.sleep(1)
+    assert await open_calls(conn) == 1
+
+
 @pytest.mark.parametrize("status", [Status.UNAVAILABLE, Status.ABORTED, Status.UNKNOWN])
 async def test_a_write_whose_call_fails_may_have_happened(conn, handlers, status):
     async def fail(call):

@@ -12,6 +12,7 @@ from tests.support.helpers import new_events
 from tests.support.listening import Seen, listen, run_for, running
 from trio_extreme import ALL, END, CheckpointError, Filter, InvalidArgument, ListenerState, Position, open_connection
 from trio_extreme.embedded import open_node
+from trio_extreme.listeners.delivery import QUEUED_PER_WORKER
 from trio_extreme.listeners.progress import Progress
 
 
@@ -185,6 +186,21 @@ async def test_a_filter_checkpoint_is_stored_once_the_handlers_before_it_are_don
         assert all(Position.parse(text) < order.position for text in store.stored)
         await trio.sleep(10)
         assert Position.parse(store.stored[-1]) >= noise.position
+
+
+@always_both_protocols
+async def test_filter_checkpoints_behind_a_hanging_handler_leave_room_for_others(conn, store, monkeypatch):
+    monkeypatch.setattr("trio_extreme.operations.filtering.CHECKPOINT_INTERVAL", 32)
+    monkeypatch.setattr("trio_extreme.reading.filtered.CHECKPOINT_INTERVAL", 32)
+    seen = Seen(seconds=lambda event: inf if event.stream == "order-1" else 0)
+    async with running(listen(conn, seen, ALL, checkpoints=store, filter=Filter.by_stream("order-"), concurrency=2)):
+        await trio.sleep(1)
+        await conn.append("order-1", new_events(1))
+        for _ in range(2 * QUEUED_PER_WORKER):
+            await conn.append("noise", new_events(40))
+            await trio.sleep(1)
+        other = await conn.append("order-2", new_events(1))
+        assert await seen.wait_for(1) == [other.position]
 
 
 @always_both_protocols
