@@ -125,24 +125,15 @@ async def test_an_append_is_not_repeated_after_a_soft_delete(conn, node):
 
 
 @asynccontextmanager
-async def open_with_late_attempt(node):
-    """Yield a connection and a function after which the next request arrives a second late, when it was sent again."""
+async def open_over_link(node):
+    """Yield a connection and its link. If the link gets slow, the connection reconnects without it."""
     impatient = node.settings.replace(heartbeat_interval=0.1, heartbeat_timeout=0.1)
 
-    async def release():
-        await trio.testing.wait_all_tasks_blocked()
-        link.round_trip = 0
+    def connect(host, port):
+        return (node if link.round_trip else link).connect(host, port)
 
-    def hold_up():
-        link.round_trip = 2
-        nursery.start_soon(release)
-
-    async with (
-        open_link(node.connect) as link,
-        open_connection(impatient, connect=link.connect) as conn,
-        trio.open_nursery() as nursery,
-    ):
-        yield conn, hold_up
+    async with open_link(node.connect) as link, open_connection(impatient, connect=connect) as conn:
+        yield conn, link
 
 
 async def erase(conn, stream):
@@ -155,8 +146,8 @@ async def erase(conn, stream):
 
 @pytest.mark.parametrize("is_deleted", [False, True])
 async def test_a_late_append_with_no_stream_is_written_only_after_a_soft_delete(node, is_deleted):
-    async with open_with_late_attempt(node) as (conn, hold_up):
-        hold_up()
+    async with open_over_link(node) as (conn, link):
+        link.round_trip = 2
         assert (await conn.append("people", new_events(2), expected=NO_STREAM)).last == 1
         if is_deleted:
             await erase(conn, "people")
@@ -167,10 +158,10 @@ async def test_a_late_append_with_no_stream_is_written_only_after_a_soft_delete(
 @pytest.mark.parametrize("version", ["4.1.1"])
 @pytest.mark.parametrize("is_deleted", [False, True])
 async def test_a_late_commit_with_no_stream_is_written_only_after_a_soft_delete(node, is_deleted):
-    async with open_with_late_attempt(node) as (conn, hold_up):
+    async with open_over_link(node) as (conn, link):
         async with conn.transaction("people", expected=NO_STREAM) as tx:
             await tx.write(new_events(2))
-            hold_up()
+            link.round_trip = 2
         assert tx.result.last == 1
         if is_deleted:
             await erase(conn, "people")
