@@ -116,7 +116,7 @@ class Traffic:
                 for work in (self.append_in_turn, self.append_in_bursts, self.delete, self.read, self.feed_group):
                     writers.start_soon(work)
                 writers.start_soon(self.reload, proxy)
-            with trio.move_on_after(20):
+            with trio.move_on_after(20):  # noqa: ASYNC912 - it waits only while a reader is behind
                 while self.is_behind():  # noqa: ASYNC110 - three tasks make progress
                     await trio.sleep(0.05)
             readers.cancel_scope.cancel()

@@ -41,7 +41,7 @@ async def group(conn):
 async def poll(events, count, seconds=POLL):
     """Return the numbers of the next events of "people", waiting only briefly each time."""
     numbers = []
-    with trio.fail_after(30):
+    with trio.fail_after(30):  # noqa: ASYNC912 - it waits if there are too few
         while len(numbers) < count:
             with trio.move_on_after(seconds):
                 event = await anext(events)
@@ -214,12 +214,12 @@ async def test_after_cancel_workers_finish_and_ack_their_events(conn, group):
 
 @pytest.mark.parametrize("kind", SUBSCRIPTIONS)
 async def test_a_subscription_works_inside_an_async_generator(conn, group, kind, nursery):
-    async def people():
+    async def people():  # noqa: ASYNC900 - users write such generators
         async with SUBSCRIPTIONS[kind](conn) as events:
             nursery.start_soon(conn.append, "people", new_events(3))
             async for event in events:
                 if event.stream == "people":
-                    yield event
+                    yield event  # noqa: ASYNC119 - aclosing ends it
 
     async with aclosing(people()) as generator:
         # Each step is inside a cancel scope of its own, which a nursery in the generator would corrupt.
