@@ -107,6 +107,8 @@ async def test_a_handler_that_cannot_be_awaited_is_refused(conn, handler):
         ("people", {"checkpoint_seconds": 0}, "checkpoint_seconds must be more than 0, not 0"),
         ("people", {"on_error": KeyError}, "on_error must be Retry(…), Skip(), Park(…), Stop() or None, not <class"),
         ("people", {"checkpoints": SqliteCheckpoints("x"), "concurrency": 2}, "SqliteCheckpoints commits each event"),
+        ("people", {"checkpoints": SqliteCheckpoints("x"), "checkpoint_events": 2}, "commits each event"),
+        ("people", {"checkpoints": SqliteCheckpoints("x"), "checkpoint_seconds": 2}, "commits each event"),
         ("people", {"checkpoints": SqliteCheckpoints("x"), "checkpoint_events": 2}, "SqliteCheckpoints commits"),
         ("people", {"on_ahead": "run"}, "on_ahead must be 'wait' or 'raise', not 'run'"),
         ("people", {"page_size": 5000}, "page_size must be from 1 to 4096, not 5000"),

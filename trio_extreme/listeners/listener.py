@@ -60,7 +60,8 @@ class Listener:
     - `concurrency`, `key`: handle this many events at a time. Events with the same key stay in order; without `key`
       there is no order
     - `checkpoint_events`, `checkpoint_seconds`: store the checkpoint after this many events, or this many seconds after
-      the first event that is not stored. With neither, it is stored after each event
+      the first event that is not stored. With neither, it is stored after each event. A transactional store refuses
+      both, and `concurrency`
     - `caught_up`: a coroutine function that is called whenever all stored events have been handled
     - `paused`: start paused
 
