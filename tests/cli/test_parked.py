@@ -1,9 +1,11 @@
 """`trio-extreme parked`."""
 
+import pytest
 import trio
 
 from tests.cli.shell import run, run_on_terminal
-from trio_extreme import STOP, Listener, MemoryCheckpoints, NewEvent, Park
+from tests.support.listening import running
+from trio_extreme import ALL, STOP, Listener, MemoryCheckpoints, NewEvent, Park
 
 
 def listen(server, stream, until, *, bad=()):
@@ -87,6 +89,24 @@ def test_replayed_events_are_handled_again(cli, server):
     # An event that fails again is not parked twice.
     assert listen(server, "jobs", 5, bad=(1, 2, 4)) == [("jobs", 0), ("jobs", 3)]
     assert len(cli("parked jobs-parked").json_lines()) == 3
+
+
+@pytest.mark.parametrize(("options", "expected"), [({}, ("$>", 5)), ({"resolve_links": True}, ("Asked", 1))])
+def test_a_listener_to_all_gets_a_replayed_event_only_if_it_resolves_links(cli, server, options, expected):
+    park(server)
+    assert cli("parked jobs-parked replay 0 --to jobs").code == 0
+    handled = []
+
+    async def handle(event):
+        handled.append((event.type, event.number))
+
+    async def follow(conn):
+        listener = Listener(conn, ALL, handle, checkpoints=MemoryCheckpoints(), **options)
+        async with running(listener):
+            await listener.reached(await conn.head())
+
+    server.call(follow)
+    assert handled[-1] == expected
 
 
 def test_one_wrong_link_prevents_the_whole_replay(cli, server):

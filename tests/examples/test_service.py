@@ -4,9 +4,10 @@ import os
 import re
 import signal
 import socket
+import sqlite3
 import subprocess
 import sys
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager, closing, suppress
 from decimal import Decimal
 from functools import partial
 from pathlib import Path
@@ -17,6 +18,8 @@ import pytest
 import trio
 
 from examples.service.accounts import Deposited, Overdrawn, Withdrawn, book
+from examples.service.balances import Balances
+from tests.support.listening import running
 from tests.support.postgres import dsn, postgres
 from trio_extreme import open_connection
 from trio_extreme.embedded import open_node
@@ -146,6 +149,25 @@ async def test_two_replicas_count_each_payment_once_through_a_deploy_and_outages
         async with open_connection(node.settings) as conn:
             assert await conn.last_number("account-ana") == 32
     assert not list(tmp_path.iterdir())
+
+
+@pytest.mark.parametrize("version", ["4.1.1", "26.1"])
+async def test_a_rebuild_gets_a_parked_event_into_the_table(conn, tmp_path):
+    async def clear(db):
+        await db.execute("DELETE FROM balances")
+
+    path = tmp_path / "balances.db"
+    balances = Balances(conn, str(path))
+    with closing(sqlite3.connect(path, isolation_level=None)) as db:
+        async with running(balances.listener):
+            db.execute("CREATE TRIGGER broken BEFORE INSERT ON balances BEGIN SELECT RAISE(ABORT, 'no'); END")
+            written = await book(conn, "ana", Deposited(Decimal(5)), uuid4())
+            await balances.listener.reached(written)
+            assert await conn.last_number("parked-balances") == 0
+            db.execute("DROP TRIGGER broken")
+            await balances.listener.rebuild(clear)
+            await balances.listener.reached(written)
+            assert db.execute("SELECT * FROM balances").fetchall() == [("ana", 500)]
 
 
 def test_the_excerpts_of_the_guide_are_in_the_examples():
