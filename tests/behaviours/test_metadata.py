@@ -4,6 +4,7 @@ from datetime import timedelta
 
 import pytest
 import trio
+import trio.testing
 
 from tests.behaviours.consuming import connected, read_numbers, take_until_caught_up
 from tests.support.helpers import new_events
@@ -226,6 +227,8 @@ async def test_a_revoked_right_ends_a_subscription_only_at_a_reconnect(version, 
     ):
         await conn.append("persona", new_events(1))
         await take_until_caught_up(events)
+        # Over gRPC the call that pushes events is opened only now.
+        await trio.testing.wait_all_tasks_blocked()
         await conn.set_metadata("persona", StreamMetadata(acl=Acl(read=())))
         await conn.append("persona", new_events(1))
         assert (await anext(live)).number == 0

@@ -311,7 +311,8 @@ async def test_subscriptions_survive_a_long_outage(graceful, conn, node, three_e
     async with conn.subscribe("people") as events, conn.subscribe_live("people") as live:
         assert await take_until_caught_up(events) == [0, 1, 2]
         node.faults.restart(down=600, graceful=graceful)
-        await trio.sleep(600)
+        # A graceful stop takes a tenth of a second.
+        await trio.sleep(600.1 if graceful else 600)
         with trio.fail_after(ANONYMOUS.max_reconnect_delay):
             assert await take_items(live, 1) == [GAP]
         await conn.append("people", new_events(3))

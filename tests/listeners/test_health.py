@@ -64,7 +64,8 @@ async def test_an_old_event_that_is_handled_is_no_lag(conn, node, seen, age, *, 
         else:
             node.faults.restart(down=2)
         lags = set()
-        for _ in range(50):
+        # The last pause before the reconnect is random, and can be the longest that the settings allow.
+        for _ in range(round(10 * (5 + node.settings.max_reconnect_delay))):
             await trio.sleep(0.1)
             lags.add(listener.status.lag_seconds)
         assert lags <= {None, 0}
