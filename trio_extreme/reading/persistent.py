@@ -20,9 +20,10 @@ from trio_extreme.model.notices import FellBehind, Notice, StreamMissing, Subscr
 from trio_extreme.model.values import Credentials
 from trio_extreme.operations.persistent import Connect, GroupEvents, Nak
 from trio_extreme.operations.validation import check_nak
+from trio_extreme.reading.auto_ack import Surroundings, can_auto_ack
 from trio_extreme.reading.persistent_buffer import PersistentBuffer
 from trio_extreme.reading.persistent_failures import count_failure
-from trio_extreme.reading.persistent_takers import Surroundings, Taker, Takers
+from trio_extreme.reading.persistent_takers import Taker, Takers
 from trio_extreme.reading.readers import ITEMS_PER_TURN, TURN
 from trio_extreme.reading.subscription import Subscription, logger
 
@@ -111,6 +112,7 @@ class PersistentSubscription(Subscription[PersistentEvent]):
 
     async def _start(self) -> None:
         self._takers = Takers(self._buffer.max_events)
+        self._auto_ack = self._auto_ack and can_auto_ack()
         if await self._connect(None):
             self._buffer.notices.append(StreamMissing(self._stream))
 
@@ -127,9 +129,15 @@ class PersistentSubscription(Subscription[PersistentEvent]):
         """Nak the events of the tasks that failed. Servers do not count it as a retry if a consumer only leaves."""
         held = dict.fromkeys(self._buffer.taken())
         actions: dict[bytes, NakAction] = {}
-        for taker, certain in self._takers.failed(error).items():
-            action = self._on_error if certain and self._on_error is not None else NakAction.RETRY
-            if not self._takers.several and (self._on_error is not None or not certain):
+        failed, is_alone = self._takers.failed(error, unacked=len(held)), not self._takers.several
+        if is_alone and not failed:
+            # It may have passed its events to the task that failed.
+            failed = dict.fromkeys(self._takers, False)
+        # Parking loses nothing, so the only event that can be at fault is parked on suspicion.
+        is_suspect = is_alone and len(held) == 1 and self._on_error is NakAction.PARK
+        for taker, certain in failed.items():
+            action = self._on_error if (certain or is_suspect) and self._on_error is not None else NakAction.RETRY
+            if is_alone and (self._on_error is not None or not certain):
                 actions = dict.fromkeys(held, action)
             for event in taker.events:
                 if event.ack_id_bytes in held:
@@ -238,7 +246,7 @@ class PersistentSubscription(Subscription[PersistentEvent]):
         self._taker.taken = taken
         if self._auto_ack:
             self._current = taken
-            self._surroundings = self._surroundings or Surroundings()
+            self._surroundings = self._surroundings or Surroundings(self._taker)
         return taken
 
     def _request_more(self) -> None:
@@ -249,7 +257,7 @@ class PersistentSubscription(Subscription[PersistentEvent]):
             msg = "another task is waiting for this subscription's next event; with auto_ack one at a time"
             raise trio.BusyResourceError(msg)
         before, task = self._surroundings, current_task()
-        if before is not None and (before.task is not task or before.status is not task._cancel_status):  # noqa: SLF001 - see `Surroundings`
+        if before is not None and (before.task is not task or before.scopes_key(task) is not before.key):
             self._leave_surroundings(before)
         self._ack_current()
 

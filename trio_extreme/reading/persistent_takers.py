@@ -1,21 +1,28 @@
-"""The tasks that take a group's events, and whether their work on an event failed or was cancelled.
+"""The tasks that take a group's events, and which of them an error came from.
 
-A subscription sees only that a task asks for an event, and how its block ends. It has to infer the rest, so that it
-neither acks an unfinished event nor naks a healthy one.
+A subscription sees only that a task asks for an event, and the error that ends its block. The traceback of an error
+that has left a task starts with that task's coroutine, which is how a failed task is told from a cancelled one.
 """
 
 from __future__ import annotations
 
 from collections.abc import Container, Iterator, Sequence
-from inspect import currentframe
 from traceback import walk_tb
 from types import FrameType
-from typing import Any
 
-import trio
 from trio.lowlevel import Task, current_task
 
 from trio_extreme.model.events import PersistentEvent
+
+
+def frame_of(task: Task) -> FrameType | None:
+    """Return the frame of a task's coroutine, or None if the task has ended."""
+    return getattr(task.coro, "cr_frame", None)
+
+
+def frames_of(error: BaseException) -> list[FrameType]:
+    """Return the frames that an error has passed through, outermost first."""
+    return [frame for frame, _ in walk_tb(error.__traceback__)]
 
 
 class Taker:
@@ -23,12 +30,15 @@ class Taker:
 
     def __init__(self, outer_nurseries: int) -> None:
         self.task = task = current_task()
+        self.frame = frame_of(task)
+        #: How many of its nurseries were opened before the subscription's block.
+        self.outer_nurseries = outer_nurseries
         #: The event or list that it took last.
         self.taken: PersistentEvent | Sequence[PersistentEvent] = ()
         #: True if its loop runs inside a nursery, so that an error may come from a task that has another event or none.
         self.has_children = len(task.child_nurseries) > outer_nurseries
-        #: The frames of its stack. An error that has one in its traceback went through this task.
-        self.frames = list(_stack(task))
+        #: The children that ran before its first event, and so were not started to handle one.
+        self.helpers = self.children()
 
     @property
     def events(self) -> Sequence[PersistentEvent]:
@@ -39,13 +49,10 @@ class Taker:
         """Return whether one of its events has one of these ids."""
         return any(event.ack_id_bytes in ack_ids for event in self.events)
 
-
-def _stack(task: Any) -> Iterator[FrameType]:
-    """Yield the frames of the running task, without those of Trio's scheduler below them."""
-    frame = currentframe()
-    while frame is not None:
-        yield frame
-        frame = None if frame is task.coro.cr_frame else frame.f_back
+    def children(self) -> set[FrameType | None]:
+        """Return the frames of the tasks in the nurseries that it has opened inside the subscription's block."""
+        nurseries = self.task.child_nurseries[self.outer_nurseries :]
+        return {frame_of(child) for nursery in nurseries for child in nursery.child_tasks}
 
 
 class Takers:
@@ -58,6 +65,9 @@ class Takers:
         self._by_task: dict[Task, Taker] = {}
         #: True if more than one task has taken events.
         self.several = False
+
+    def __iter__(self) -> Iterator[Taker]:
+        return iter(self._by_task.values())
 
     def current(self, held: Container[bytes]) -> Taker:
         """Return the current task's entry. Above the limit, forget the tasks that have none of the `held` events."""
@@ -73,52 +83,30 @@ class Takers:
         """Forget all tasks."""
         self._by_task.clear()
 
-    def failed(self, error: BaseException) -> dict[Taker, bool]:
-        """Return the tasks that `error` came from, each with whether it is certain that its own event caused it."""
-        owners = {frame: taker for taker in self._by_task.values() for frame in taker.frames}
+    def failed(self, error: BaseException, *, unacked: int) -> dict[Taker, bool]:
+        """Return the tasks that the block's error came from, each with whether its own event caused it for certain."""
+        by_frame = {taker.frame: taker for taker in self}
         failed: dict[Taker, bool] = {}
-        for taker, certain in _sources(error, owners, None):
-            failed[taker] = certain or failed.get(taker, False)
+        for taker, child in _origins(error, by_frame, self._by_task.get(self._owner), None):
+            is_for_event = child is None or not taker.has_children or (unacked == 1 and child not in taker.helpers)
+            failed[taker] = is_for_event or failed.get(taker, False)
         return failed
 
 
-def _sources(
-    error: BaseException, owners: dict[FrameType, Taker], parent: Taker | None
-) -> Iterator[tuple[Taker, bool]]:
-    """For each single error, yield the innermost taker that it went through. `parent` is that of its group."""
-    passed = [owners[frame] for frame, _ in walk_tb(error.__traceback__) if frame in owners]
+def _origins(
+    error: BaseException, by_frame: dict[FrameType | None, Taker], taker: Taker | None, child: FrameType | None
+) -> Iterator[tuple[Taker, FrameType | None]]:
+    """For each single error, yield the innermost taker that it passed through, and its child that raised it, if any.
+
+    `taker` and `child` say where the traceback of `error` starts.
+    """
+    frames = frames_of(error)
+    if passed := [by_frame[frame] for frame in frames if frame in by_frame]:
+        taker, child = passed[-1], None
     if isinstance(error, BaseExceptionGroup):
         for inner in error.exceptions:
-            yield from _sources(inner, owners, passed[-1] if passed else parent)
-    elif passed:
-        yield passed[-1], True
-    elif parent is not None:
-        yield parent, not parent.has_children
-
-
-class Surroundings:
-    """The cancel scopes around the current task when it took an event.
-
-    Trio has no public way to list them, and a scope that catches its cancellation leaves no other trace. So this reads
-    private attributes, which have been the same since Trio 0.12.
-    """
-
-    def __init__(self) -> None:
-        self.task: Any = current_task()
-        #: The task has this as its `_cancel_status` whenever it is in exactly these scopes.
-        self.status: Any = self.task._cancel_status  # noqa: SLF001 - see the class
-        self._scopes: list[trio.CancelScope] = []
-        status: Any = self.status
-        while status is not None:
-            self._scopes.append(status._scope)  # noqa: SLF001 - see the class
-            status = status.parent
-
-    @property
-    def task_ended(self) -> bool:
-        """True if the task has returned, failed or was cancelled."""
-        return self.task.coro.cr_frame is None
-
-    @property
-    def interrupted(self) -> bool:
-        """True if the task has left one of the scopes by a cancellation, or ended in a nursery that was cancelled."""
-        return any(scope.cancelled_caught or (self.task_ended and scope.cancel_called) for scope in self._scopes)
+            # An error of the nursery's own block starts in a frame that the group has passed through as well.
+            start = next((frame for frame in frames_of(inner)[:1] if frame not in frames), None)
+            yield from _origins(inner, by_frame, taker, child or start)
+    elif taker is not None:
+        yield taker, child
