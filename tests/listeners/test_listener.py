@@ -31,6 +31,26 @@ async def test_access_denied_is_raised_before_the_listener_has_started(node):
                 await listener.run(task_status=Mock(started=pytest.fail))
 
 
+async def test_caught_up_on_an_empty_stream_comes_before_what_is_appended_after_the_start(conn):
+    calls = []
+
+    async def handle(event):
+        calls.append(event.stream)
+
+    async def caught_up():
+        calls.append("caught up")
+
+    # It depends on the order in which Trio runs the tasks.
+    streams = [f"new-{number}" for number in range(12)]
+    for stream in streams:
+        listener = listen(conn, handle, stream, caught_up=caught_up)
+        async with trio.open_nursery() as nursery:
+            await nursery.start(listener.run)
+            await listener.reached(await conn.append(stream, new_events(1)))
+            nursery.cancel_scope.cancel()
+    assert calls == [call for stream in streams for call in ("caught up", stream)]
+
+
 @pytest.mark.parametrize("concurrency", [1, 3])
 async def test_caught_up_is_called_each_time_the_stored_events_are_handled(conn, node, concurrency):
     seen, calls = Seen(seconds=lambda event: 1), []

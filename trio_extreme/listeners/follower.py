@@ -27,7 +27,7 @@ from trio_extreme.listeners.progress import Progress
 from trio_extreme.listeners.source import Source
 from trio_extreme.listeners.status import ListenerState, Rate
 from trio_extreme.listeners.transactions import TransactionalProgress
-from trio_extreme.model.notices import CaughtUp, Checkpoint, FellBehind, Notice, Reconnected
+from trio_extreme.model.notices import CaughtUp, Checkpoint, FellBehind, Notice, Reconnected, StreamMissing
 from trio_extreme.model.values import END
 from trio_extreme.net.nursery import open_first_error_nursery
 
@@ -207,7 +207,9 @@ class Follower:
                         items = await events.next_list_with_notices()
                     lag.stop_receiving()
                     if items:
-                        self._report_started()
+                        # `CaughtUp` follows a missing stream, and must come before what is appended after the start.
+                        if not isinstance(items[0], StreamMissing):
+                            self._report_started()
                         await self._receive(items)
                     elif not brake.pulled:
                         # The checkpoint's deadline has passed.
