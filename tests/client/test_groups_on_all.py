@@ -1,5 +1,7 @@
 """Groups on `$all`."""
 
+import pickle
+
 import pytest
 import trio
 
@@ -23,6 +25,7 @@ from trio_extreme import (
     open_admin,
     open_connection,
 )
+from trio_extreme.embedded import open_node
 
 FROM_START = PersistentSettings(start_from=START, checkpoint_min_count=1, checkpoint_max_count=1)
 ORDERS = Filter.by_stream("order-")
@@ -156,3 +159,17 @@ async def test_an_older_server_and_tcp_name_the_version_that_is_needed(autojump_
                     await call(ALL, "g")
             with pytest.raises(Unsupported, match=text):
                 await drain(one)
+
+
+@pytest.mark.parametrize(
+    "method",
+    ["create_persistent", "update_persistent", "ensure_persistent", "delete_persistent", "subscribe_persistent"],
+)
+async def test_over_tcp_the_refusal_is_also_an_invalid_argument(method, autojump_clock):
+    settings = [PersistentSettings()] if method == "update_persistent" else []
+    async with open_node(port=None) as node, open_connection(node.settings, connect=node.connect) as conn:
+        with pytest.raises(InvalidArgument) as caught:
+            await getattr(conn, method)(ALL, "billing", *settings)
+    for error in (caught.value, pickle.loads(pickle.dumps(caught.value))):  # noqa: S301 - our own bytes
+        assert isinstance(error, Unsupported)
+        assert error.needs_grpc

@@ -9,6 +9,7 @@ import trio_extreme as te
 from tests.support.helpers import new_events
 from tests.support.link import open_link
 from trio_extreme import messages
+from trio_extreme.embedded import open_node
 
 
 async def numbers(reader):
@@ -129,9 +130,10 @@ async def checkpoints_until_caught_up(conn, **options):
     raise AssertionError
 
 
-async def test_positions_are_ones_that_other_clients_can_use(conn):
+async def test_checkpoints_are_positions_that_other_clients_can_use(conn):
     await conn.append("people", new_events(3))
-    positions = [await conn.head(), *await checkpoints_until_caught_up(conn)]
+    positions = await checkpoints_until_caught_up(conn)
+    assert positions
     assert [each for each in positions if each.prepare > each.commit] == []
 
 
@@ -147,14 +149,60 @@ async def test_a_checkpoint_just_after_an_event_resumes_exactly(conn):
         assert (await anext(events)).number == 3
 
 
-async def test_the_head_lies_between_the_last_event_and_the_next(conn):
+@pytest.fixture
+async def tcp_and_grpc(autojump_clock):
+    async with (
+        open_node(port=None, version="23.10") as node,
+        te.open_connection(node.settings, connect=node.connect) as tcp,
+        te.open_connection(node.connection_string, connect=node.connect) as grpc,
+    ):
+        yield {"tcp": tcp, "grpc": grpc}
+
+
+async def assert_is_after_three_events(conn, position, *, also_backwards=True):
+    assert await numbers(conn.read_all(start=position)) == [3]
+    if also_backwards:
+        assert await numbers(conn.read_all(start=position, backwards=True, count=1)) == [2]
+    for options in ({"after": position}, {"start": position}, {"after": position, "filter": te.Filter.by_stream("p")}):
+        async with conn.subscribe_all(**options) as events:
+            assert (await anext(events)).number == 3
+
+
+@pytest.mark.parametrize(
+    "saved",
+    [
+        lambda head: head,
+        lambda head: te.Position.parse(str(head)),
+        lambda head: te.Position(head.commit, head.prepare, head.inclusive),
+    ],
+    ids=["itself", "as text", "as three fields"],
+)
+async def test_the_head_lies_between_the_last_event_and_the_next(conn, saved):
     last = (await conn.append("people", new_events(3))).position
-    head = await conn.head()
+    head = saved(await conn.head())
+    assert head.inclusive
     assert last < head <= (await conn.append("people", new_events(1))).position
-    assert await numbers(conn.read_all(start=head)) == [3]
-    assert await numbers(conn.read_all(start=head, backwards=True, count=1)) == [2]
-    async with conn.subscribe_all(after=head) as events:
-        assert (await anext(events)).number == 3
+    await assert_is_after_three_events(conn, head)
+
+
+async def test_the_head_lies_after_an_explicit_transaction(tcp_and_grpc, protocol):
+    async with tcp_and_grpc["tcp"].transaction("people", expected=te.ANY) as transaction:
+        await transaction.write(new_events(3))
+    conn = tcp_and_grpc[protocol]
+    head = await conn.head()
+    await conn.append("people", new_events(1))
+    await assert_is_after_three_events(conn, head)
+
+
+@pytest.mark.parametrize("text", ["C:{0}/P:{0}/past", "C:{0}/P:{1}+"])
+async def test_a_head_that_was_saved_over_grpc_keeps_its_meaning(tcp_and_grpc, protocol, text):
+    conn = tcp_and_grpc[protocol]
+    last = (await conn.append("people", new_events(3))).position
+    saved = te.Position.parse(text.format(last.commit, last.commit + 1))
+    assert {saved} == {await tcp_and_grpc["grpc"].head()}
+    await conn.append("people", new_events(1))
+    # Over TCP, a backward read needs the position at which the event's record ends.
+    await assert_is_after_three_events(conn, saved, also_backwards=protocol == "grpc")
 
 
 @pytest.mark.long

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping
 from contextlib import asynccontextmanager, suppress
-from dataclasses import replace
 from datetime import timedelta
 from functools import partial
 from typing import Any, Literal, ParamSpec, TypeVar
@@ -54,7 +53,7 @@ from trio_extreme.net.nursery import open_plain_nursery
 from trio_extreme.net.transport import Connect, connect_tcp
 from trio_extreme.operations import validation
 from trio_extreme.operations.atomic import ATOMIC_APPENDS, CHECKS, plan_atomic_append
-from trio_extreme.operations.base import GROUPS_ON_ALL, INDEXES, Feature
+from trio_extreme.operations.base import GROUPS_ON_ALL, INDEXES, Feature, UnsupportedArgument
 from trio_extreme.operations.catch_up import FilteredCatchUpPosition, LogCatchUpPosition, StreamCatchUpPosition
 from trio_extreme.operations.metadata import ReadDefaultAcl, ReadMetadata, SetDefaultAcl, SetMetadata
 from trio_extreme.operations.node import Ping, Raw, Scavenge
@@ -695,8 +694,8 @@ class Connection:
         """Return the position at the end of the log, where the next event of any stream will be.
 
         It sorts after all events that are there, and before or at the next one: `start=` and `after=` with it begin
-        with that event. Over TCP it is `inclusive`, over gRPC `past` the last event. By default only `$admins` may ask;
-        others get `AccessDenied`.
+        with that event. It is `inclusive`. Over gRPC, servers name only the positions of events, so it is that of the
+        last event with 1 added to `prepare`. By default only `$admins` may ask; others get `AccessDenied`.
         """
         operation = ReadAll(_LOG_END, 1, backwards=False, resolve_links=False, require_master=require_master)
         page = await self._engine.requests.call(operation, credentials)
@@ -912,8 +911,8 @@ class Connection:
         return operation
 
     def _stream_of_group(self, stream: str) -> str:
-        if stream == ALL:
-            self._require_grpc(GROUPS_ON_ALL)
+        if stream == ALL and not self._engine.settings.grpc:
+            raise UnsupportedArgument(*GROUPS_ON_ALL, needs_grpc=True)
         return validation.check_stream_of_group(stream)
 
     def _filter(self, filter: Filter) -> Filter:
@@ -965,7 +964,7 @@ def _is_same(metadata: StreamMetadata, other: StreamMetadata) -> bool:
 
 def _including(position: Position) -> Position:
     """Return the position with which `after=` begins where a read from this one would."""
-    return position if position.past else replace(position, inclusive=True)
+    return Position(position.commit, position.prepare + position.past, inclusive=True)
 
 
 def _log_position(start: LogPlace) -> Position:

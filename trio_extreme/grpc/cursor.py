@@ -217,6 +217,9 @@ class LogRead(OpenRead):
 
     async def _locate(self, exchange: Exchange, start: Position, wanted: int, left: int) -> tuple[dict[str, Any], int]:
         start = real_position(start)
+        if self._backwards and start.inclusive and 0 < start.prepare < start.commit:
+            # From inside an explicit transaction, a backward read would leave all of it out.
+            start = Position(start.commit, start.prepare - 1, past=True)
         self._boundary = start if start.past else None
         # One more shows whether the log ends with the page.
         limit = min(wanted + 1, left)
@@ -271,7 +274,7 @@ async def find_end(exchange: Exchange, *, leader: bool = False) -> Position:
 
 
 def real_position(position: Position) -> Position:
-    """Return the position that servers know for one of release 0.1, which wrote C:100/P:101 for "past C:100/P:100"."""
+    """Return the position that servers know for one such as C:100/P:101, which means "past C:100/P:100"."""
     if 0 <= position.commit < position.prepare:
         return Position(position.commit, position.commit, past=True)
     return position

@@ -52,7 +52,7 @@ class AheadOfServer:
 class Checkpoint:
     """A position to save while no event matches the filter of a subscription.
 
-    You have received all matching events before `position`. It is inclusive: the next event may be exactly there, so
+    You have received all matching events before `position`. The next event may be exactly there, and
     `after=position` does not skip it (KurrentDB#4970).
     """
 

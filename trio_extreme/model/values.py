@@ -55,7 +55,7 @@ END: Final = Place.END
 _POSITION_TEXT = re.compile(r"C:(-?[0-9]{1,19})/P:(-?[0-9]{1,19})(\+|/past|)")
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True, eq=False)
 class Position:
     """A position in the log of all streams: the server's `(commit, prepare)` pair. Positions can be compared.
 
@@ -63,8 +63,9 @@ class Position:
     does not belong to an event that you have handled: the *next* event may be exactly there. So it sorts before an
     event at the same position, and `after=` starts with it.
 
-    Over gRPC, servers name only the positions of events, so the end of the log is given as `past` its last event (the
-    text ends in `/past`). Such a position sorts after that event, and a read that starts there leaves the event out.
+    A position that is `past` an event (its text ends in `/past`) sorts after that event, and a read that starts there
+    leaves the event out. Over gRPC, a `Checkpoint` can have one. It equals the inclusive position whose `prepare` is
+    larger by one.
     """
 
     commit: int
@@ -88,7 +89,13 @@ class Position:
         return f"Position(commit={self.commit!r}, prepare={self.prepare!r}, inclusive={self.inclusive!r}{past})"
 
     def _key(self) -> tuple[int, int, int]:
-        return self.commit, self.prepare, 1 if self.past else -self.inclusive
+        return self.commit, self.prepare + self.past, not (self.inclusive or self.past)
+
+    def __hash__(self) -> int:
+        return hash(self._key())
+
+    def __eq__(self, other: object) -> bool:
+        return self._key() == other._key() if isinstance(other, Position) else NotImplemented
 
     def __lt__(self, other: object) -> bool:
         return self._key() < other._key() if isinstance(other, Position) else NotImplemented

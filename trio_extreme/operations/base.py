@@ -12,6 +12,7 @@ from uuid import UUID
 
 from trio_extreme.errors import (
     AccessDenied,
+    InvalidArgument,
     NotAuthenticated,
     NotMaster,
     NotReady,
@@ -115,6 +116,10 @@ class Feature(NamedTuple):
 
     def missing_over_tcp(self) -> Unsupported:
         return Unsupported(self.name, self.since, needs_grpc=True)
+
+
+class UnsupportedArgument(Unsupported, InvalidArgument):
+    """A group on `$all` over TCP. Released programs catch that as either error."""
 
 
 TOKENS = Feature("bearer tokens", "20.6.0")
