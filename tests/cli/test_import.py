@@ -1,13 +1,12 @@
 """`trio-extreme import`."""
 
 import json
-from uuid import UUID
+from uuid import UUID, uuid4
 
 import pytest
 
 from tests.cli.shell import Subprocess, run
 from trio_extreme import NewEvent
-from trio_extreme.cli import import_
 
 
 def line(number, **more):
@@ -118,14 +117,17 @@ def test_a_repeated_id_is_imported_once(cli):
     assert read_data() == "01234"
 
 
-def test_large_events_go_in_smaller_batches(cli, monkeypatch):
-    monkeypatch.setattr(import_, "BATCH_BYTES", 5)
-    sizes = [1, 2, 2, 9, 4, 1, 1]
-    items = [import_.InputEvent("s", NewEvent("x", b"x" * size), None) for size in sizes]
-    batches = [[len(item.event.data) for item in batch] for batch in import_._batches(items)]
-    assert batches == [[1, 2, 2], [9], [4, 1], [1]]
-    assert cli("import", stdin=lines(20)).code == 0
-    assert read_data() == "".join(map(str, range(20)))
+@pytest.mark.parametrize("command", ["import", "append s"])
+def test_large_events_go_in_appends_that_a_grpc_server_accepts(cli, start_server, command):
+    """Together they have just 1 MiB of data, which is too much with their types and ids."""
+    target = start_server(version="23.10")
+    url = f"esdb://admin:changeit@127.0.0.1:{target.http_port}?tls=false"
+    line = {"stream": "s", "type": "Large", "data_text": "x" * 2**18}
+    result = cli(
+        f"{command} --url", url, stdin="".join(json.dumps(line | {"id": str(uuid4())}) + "\n" for _ in range(4))
+    )
+    assert result.code == 0
+    assert target.call(lambda conn: conn.last_number("s")) == 3
 
 
 # --- errors

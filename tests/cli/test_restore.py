@@ -10,7 +10,7 @@ import trio
 
 from tests.cli.shell import numbered
 from tests.copying.helpers import EAGER, EMITTED, read, shown
-from trio_extreme import Connection, Filter, NakAction, NewEvent, StreamDeleted, open_connection
+from trio_extreme import Acl, Connection, Filter, NakAction, NewEvent, StreamDeleted, StreamMetadata, open_connection
 
 
 @pytest.fixture
@@ -238,3 +238,22 @@ def test_an_import_leaves_out_what_servers_and_projections_write(admin, server, 
     assert "left out that servers write ('$" in result.err
     assert "1 stream left out that projections write ('invoices'); see --emitted" in result.err
     assert admin("import --emitted --url", other.admin_url, stdin=backup).values("imported") == [(0,), (1,)]
+
+
+def test_an_import_writes_an_applications_own_system_stream(admin, server, other):
+    server.append("$audit", *numbered(2))
+    server.call(lambda conn: conn.update_metadata("$audit", max_count=5))
+    for exported, imported in (("$audit", [("$audit", 2)]), ("$all", [("$audit", 0), ("$$$audit", 1)])):
+        result = admin("import --url", other.admin_url, stdin=admin(f"export {exported}").out)
+        assert result.values("stream", "imported") == imported
+
+
+@pytest.mark.parametrize("exported", ["$all", "$$$ce-order"])
+def test_an_import_writes_the_rights_that_an_operator_set_on_a_projected_stream(admin, server, other, exported):
+    for each in (server, other):
+        each.append("order-1", *numbered(2))
+        wait_for_links(each, "$ce-order", 2)
+    server.call(lambda conn: conn.update_metadata("$ce-order", acl=Acl(read=["jane"]), truncate_before=1))
+    result = admin("import --url", other.admin_url, stdin=admin(f"export {exported}").out)
+    assert [stream for (stream,) in result.values("stream") if stream != "order-1"] == ["$$$ce-order"]
+    assert other.call(lambda conn: conn.get_metadata("$ce-order")) == StreamMetadata(acl=Acl(read=["jane"]))

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
 
 import click
@@ -17,14 +17,10 @@ from trio_extreme.cli.shared.output import counted, notice, write_result
 from trio_extreme.cli.shared.target import Target, connect
 from trio_extreme.cli.shared.url_option import url_option
 from trio_extreme.client.connection import Connection
+from trio_extreme.copying.batches import cut_into_appends
 from trio_extreme.errors import TrioExtremeError
 from trio_extreme.model.events import NewEvent
 from trio_extreme.model.values import ANY, STREAM_EXISTS
-
-_BATCH_BYTES = 1_000_000
-"""The size of an append, unless one event is larger. Servers before 25.1 accept 1 MiB over gRPC, and so does nginx."""
-_EVENT_OVERHEAD = 128
-"""Bytes for the id and the framing of an event."""
 
 _EXAMPLE = '{"type": "PersonCreated", "data": {"name": "Pera"}}'
 _HINT = "the input from line {line} on, after correcting it"
@@ -52,20 +48,6 @@ def _parse_data(text: str) -> str:
     raise click.UsageError(msg)
 
 
-def _limit_bytes(events: Sequence[NewEvent]) -> Iterator[list[NewEvent]]:
-    """Yield the events in lists that a server accepts in one append."""
-    batch: list[NewEvent] = []
-    total = 0
-    for event in events:
-        size = len(event.data) + len(event.metadata) + 2 * len(event.type) + _EVENT_OVERHEAD
-        if batch and total + size > _BATCH_BYTES:
-            yield batch
-            batch, total = [], 0
-        batch.append(event)
-        total += size
-    yield batch
-
-
 @dataclass
 class _Appender:
     """Appends to one stream, and prints a result for each append."""
@@ -76,7 +58,8 @@ class _Appender:
     appended: int = 0
 
     async def append(self, events: Sequence[NewEvent]) -> None:
-        for batch in _limit_bytes(events):
+        for part in cut_into_appends(events):
+            batch = events[part]
             result = await self.conn.append(self.stream, batch, expected=self.expected)
             self.appended += len(batch)
             if self.expected not in (ANY, STREAM_EXISTS):

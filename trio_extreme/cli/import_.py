@@ -21,16 +21,15 @@ from trio_extreme.cli.shared.progress_bar import progress_bar
 from trio_extreme.cli.shared.target import Target, connect
 from trio_extreme.cli.shared.url_option import url_option
 from trio_extreme.copying.backup import HIDDEN
+from trio_extreme.copying.batches import cut_into_appends
 from trio_extreme.copying.emitted import is_emitted
 from trio_extreme.copying.selection import Selection
 from trio_extreme.copying.servers import Server
+from trio_extreme.copying.system_streams import is_set_by_operator, is_written_by_servers
 from trio_extreme.errors import InvalidArgument
 from trio_extreme.model.events import LINK_TYPE, NewEvent
 from trio_extreme.model.metadata import stream_of
 from trio_extreme.operations.validation import check_stream
-
-BATCH_BYTES = 1024 * 1024
-"""Bytes of data that are appended at once. A larger event is appended alone."""
 
 _COPIED = Selection()
 _NAMED = 10
@@ -119,7 +118,7 @@ async def _import(target: Target, file: str | None, lines: _Lines, expected: int
 
 @dataclass
 class _Lines:
-    """Parses the lines of the input, and leaves out what `copy` leaves out. `stream` replaces that of all events."""
+    """Parses the input, without what servers and projections write. `stream` replaces that of all events."""
 
     stream: str | None
     includes_emitted: bool
@@ -142,8 +141,9 @@ class _Lines:
         return InputEvent(stream, event, number, self._count_repeats(origin, event, number))
 
     def _leaves_out(self, stream: str, event: NewEvent) -> bool:
-        if not _COPIED.includes(stream_of(stream)):
-            self._of_servers.add(stream_of(stream))
+        owner = stream_of(stream)
+        if is_written_by_servers(owner) and not (_COPIED.includes(owner) or is_set_by_operator(stream, event)):
+            self._of_servers.add(owner)
             return True
         is_output = not self.includes_emitted and is_emitted(event)
         return self._is_emitted.setdefault(stream, is_output) and is_output
@@ -207,13 +207,6 @@ class _Importer:
 def _batches(events: Sequence[InputEvent]) -> Iterator[list[InputEvent]]:
     """Yield the events in their order, in lists that can be appended at once: of one stream, and not too large."""
     for _, group in groupby(events, lambda item: item.stream):
-        batch: list[InputEvent] = []
-        total = 0
-        for item in group:
-            size = len(item.event.data) + len(item.event.metadata)
-            if batch and total + size > BATCH_BYTES:
-                yield batch
-                batch, total = [], 0
-            batch.append(item)
-            total += size
-        yield batch
+        items = list(group)
+        for part in cut_into_appends([item.event for item in items]):
+            yield items[part]

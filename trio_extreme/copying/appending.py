@@ -9,7 +9,9 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
+from itertools import groupby
 
+from trio_extreme.copying.batches import APPEND_BYTES, cut_into_appends
 from trio_extreme.copying.calls import last_number, retry
 from trio_extreme.copying.placeholders import append_placeholders
 from trio_extreme.copying.selection import CopiedEvent, is_tombstone
@@ -19,8 +21,6 @@ from trio_extreme.model.appends import NewAppend
 from trio_extreme.model.values import ANY, NO_STREAM, Position, WriteResult
 
 BATCH_EVENTS = 500
-BATCH_BYTES = 1_000_000
-"""The size of an append. gRPC servers before 25.1 take 1 MiB."""
 
 _LONG_RUN = 32
 """From this many adjacent events of one stream on, one append and a wait are faster than an append for each."""
@@ -48,7 +48,7 @@ class Appender:
     target: Server
     #: Raise `CopyStopped` if the target stores events in another order.
     verifies_order: bool
-    batch_bytes: int = BATCH_BYTES
+    batch_bytes: int = APPEND_BYTES
     #: Streams whose appends must not be under way together with later ones.
     contested: set[str] = field(default_factory=set)
     #: Streams that are soft-deleted in this part.
@@ -148,20 +148,13 @@ def _size(event: CopiedEvent) -> int:
 
 def _runs(events: Sequence[CopiedEvent], most_bytes: int) -> Iterator[list[CopiedEvent]]:
     """Yield the events in lists that can be one append. Large events and small ones are never in the same."""
-    run: list[CopiedEvent] = []
-    total = 0
-    for event in events:
-        size = _size(event)
-        if run and not (
-            event.stream == run[0].stream
-            and event.at == run[-1].at + 1
-            and len(run) < BATCH_EVENTS
-            and total + size <= most_bytes
-            and (size >= _LARGE_EVENT) == (_size(run[0]) >= _LARGE_EVENT)
-        ):
-            yield run
-            run, total = [], 0
-        run.append(event)
-        total += size
-    if run:
-        yield run
+
+    def run_of(item: tuple[int, CopiedEvent]) -> tuple[str, int, bool]:
+        index, event = item
+        # The difference stays the same as long as the numbers have no gap.
+        return event.stream, event.at - index, _size(event) >= _LARGE_EVENT
+
+    for _, group in groupby(enumerate(events), run_of):
+        run = [event for _, event in group]
+        for part in cut_into_appends(run, most_events=BATCH_EVENTS, most_bytes=most_bytes):
+            yield run[part]

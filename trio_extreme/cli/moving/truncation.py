@@ -8,6 +8,7 @@ from typing import NamedTuple
 from trio_extreme.copying.metadata import without_truncation
 from trio_extreme.copying.selection import is_soft_delete, parse_metadata
 from trio_extreme.copying.servers import Server
+from trio_extreme.copying.system_streams import is_projected
 from trio_extreme.model.events import NewEvent
 from trio_extreme.model.metadata import dump, is_metastream, stream_of
 
@@ -44,7 +45,12 @@ class Truncations:
         for item in batch:
             if replaced := self._waiting.pop(owner, None):
                 ready.append(_untruncated(replaced))
-            if not parse_metadata(item.event).truncate_before or is_soft_delete(item.event):
+            if not parse_metadata(item.event).truncate_before:
+                ready.append(item)
+            elif is_projected(owner):
+                # The target numbers these links itself.
+                ready.append(_untruncated(item))
+            elif is_soft_delete(item.event):
                 ready.append(item)
             elif owner in self._last:
                 ready.append(item if await self._keeps_number(owner, *self._last[owner]) else _untruncated(item))
