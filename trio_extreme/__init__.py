@@ -1,5 +1,9 @@
 """The Trio client of Event Store (KurrentDB), over TCP or gRPC. `open_connection` is where to begin."""
 
+from trio_extreme.checkpoints.base import Checkpoints, MemoryCheckpoints
+from trio_extreme.checkpoints.file import FileCheckpoints
+from trio_extreme.checkpoints.postgres import PostgresCheckpoints, PostgresTransaction
+from trio_extreme.checkpoints.sqlite import SqliteCheckpoints, SqliteTransaction
 from trio_extreme.client.admin import Admin, open_admin
 from trio_extreme.client.connection import Connection, open_connection
 from trio_extreme.client.transaction import Transaction
@@ -48,13 +52,10 @@ from trio_extreme.errors import (
     UserNotFound,
     WrongExpectedVersion,
 )
-from trio_extreme.listeners.checkpoints import Checkpoints, FileCheckpoints, MemoryCheckpoints
 from trio_extreme.listeners.fanout import FanoutListener
 from trio_extreme.listeners.group import GroupListener
 from trio_extreme.listeners.handlers import STOP, Handler, Handlers, OnError, Park, Retry, Skip, Stop
 from trio_extreme.listeners.listener import Listener
-from trio_extreme.listeners.postgres_checkpoints import PostgresCheckpoints, PostgresTransaction
-from trio_extreme.listeners.sqlite_checkpoints import SqliteCheckpoints, SqliteTransaction
 from trio_extreme.listeners.status import ListenerState, ListenerStatus
 from trio_extreme.listeners.typed import TypedEvent
 from trio_extreme.model.admin import ProjectionDetails, UserDetails

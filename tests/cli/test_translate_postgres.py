@@ -5,7 +5,7 @@ import trio
 
 from tests.cli.shell import numbered
 from tests.support.postgres import dsn, postgres
-from trio_extreme.listeners.postgres_checkpoints import PostgresCheckpoints
+from trio_extreme.checkpoints.postgres import PostgresCheckpoints
 
 __all__ = ["dsn", "postgres"]
 

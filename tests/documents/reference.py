@@ -33,7 +33,7 @@ TOPICS = {
     "Reads and writes": ("reading.readers", "client", "model.appends"),
     "Subscriptions": ("reading", "model.groups"),
     "Notices and statistics": ("model.notices",),
-    "Listeners": ("listeners",),
+    "Listeners": ("listeners", "checkpoints"),
     "Administration": ("client.admin", "model.admin"),
     "Moving to another server": ("copying",),
     "Errors": ("errors",),

@@ -21,7 +21,8 @@ from trio_extreme import (
     Position,
     SqliteCheckpoints,
 )
-from trio_extreme.listeners.checkpoints import BEFORE_FIRST, filter_mark, from_text, run_inline, to_text
+from trio_extreme.checkpoints.texts import BEFORE_FIRST, filter_mark, from_text, to_text
+from trio_extreme.checkpoints.threads import run_inline
 from trio_extreme.testing import check_checkpoints
 
 SETUP = "CREATE TABLE IF NOT EXISTS counts (what TEXT PRIMARY KEY, many INTEGER NOT NULL)"

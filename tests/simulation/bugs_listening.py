@@ -2,8 +2,8 @@
 
 from unittest.mock import patch
 
+from trio_extreme.checkpoints.sqlite import _SqliteSession
 from trio_extreme.listeners.delivery import ConcurrentDelivery, Delivery
-from trio_extreme.listeners.sqlite_checkpoints import _SqliteSession
 
 
 def stored_before_it_was_handled():

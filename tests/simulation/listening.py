@@ -32,11 +32,11 @@ from trio_extreme import (
     SqliteCheckpoints,
     SqliteTransaction,
 )
+from trio_extreme.checkpoints.threads import run_inline
 from trio_extreme.client.connection import open_engine
 from trio_extreme.client.transports import transport_for
 from trio_extreme.embedded import VERSIONS, open_node
 from trio_extreme.engine.engine import Engine
-from trio_extreme.listeners.checkpoints import run_inline
 from trio_extreme.model.values import ALL
 
 EVENTS = 150

@@ -9,6 +9,10 @@ from pathlib import Path
 
 import click
 
+from trio_extreme.checkpoints.base import Checkpoints
+from trio_extreme.checkpoints.file import FileCheckpoints
+from trio_extreme.checkpoints.postgres import PostgresCheckpoints
+from trio_extreme.checkpoints.sqlite import SqliteCheckpoints
 from trio_extreme.cli.copy import TARGET_PASSWORD
 from trio_extreme.cli.moving.backups import read_backup
 from trio_extreme.cli.shared.options import json_option
@@ -17,9 +21,6 @@ from trio_extreme.cli.shared.running import run
 from trio_extreme.cli.shared.target import Target, connect
 from trio_extreme.cli.shared.url_option import find_target, parse_url
 from trio_extreme.copying.checkpoints import move_checkpoint, open_positions, translate_text
-from trio_extreme.listeners.checkpoints import Checkpoints, FileCheckpoints
-from trio_extreme.listeners.postgres_checkpoints import PostgresCheckpoints
-from trio_extreme.listeners.sqlite_checkpoints import SqliteCheckpoints
 from trio_extreme.model.settings import Settings
 
 _EPILOG = f"""\

@@ -6,12 +6,13 @@ import json
 from collections.abc import Iterable
 from typing import overload
 
+from trio_extreme.checkpoints.base import Checkpoints
+from trio_extreme.checkpoints.texts import from_text
 from trio_extreme.client.connection import Connection
 from trio_extreme.copying.pair import Pair, find_pair
 from trio_extreme.copying.positions import BEFORE_STREAM, Positions
 from trio_extreme.copying.servers import Source
 from trio_extreme.errors import CheckpointError, refuse
-from trio_extreme.listeners.checkpoints import Checkpoints, from_text
 from trio_extreme.model.values import ALL, MAX_NUMBER, Position, is_integer
 
 _MOVED = ":moved"

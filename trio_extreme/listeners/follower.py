@@ -18,8 +18,8 @@ from typing import Any
 
 import trio
 
+from trio_extreme.checkpoints.base import CheckpointMoved, Checkpoints, DatabaseUnavailable
 from trio_extreme.listeners.calling import call_handler
-from trio_extreme.listeners.checkpoints import CheckpointMoved, Checkpoints, DatabaseUnavailable
 from trio_extreme.listeners.control import Control
 from trio_extreme.listeners.delivery import Delivery, HandlerRunner
 from trio_extreme.listeners.lag import Lag

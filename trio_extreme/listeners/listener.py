@@ -9,10 +9,11 @@ from typing import Any, Literal
 
 import trio
 
+from trio_extreme.checkpoints.base import Checkpoints, check_name
+from trio_extreme.checkpoints.transactional import TransactionalCheckpoints
 from trio_extreme.client.connection import Connection
 from trio_extreme.errors import DropReason, InvalidArgument, SubscriptionDropped, refuse
 from trio_extreme.listeners.calling import call_handler
-from trio_extreme.listeners.checkpoints import Checkpoints, check_name
 from trio_extreme.listeners.control import Control
 from trio_extreme.listeners.delivery import HandlerRunner, check_event_count, make_delivery
 from trio_extreme.listeners.follower import Follower
@@ -21,7 +22,6 @@ from trio_extreme.listeners.parking import without_own_links
 from trio_extreme.listeners.progress import Progress
 from trio_extreme.listeners.source import Source
 from trio_extreme.listeners.status import ListenerState, ListenerStatus
-from trio_extreme.listeners.transactional_checkpoints import TransactionalCheckpoints
 from trio_extreme.listeners.transactions import TransactionalProgress
 from trio_extreme.model.filters import Filter
 from trio_extreme.model.values import ALL, END, START, Credentials, LogPlace, Position, StreamPlace, WriteResult

@@ -7,8 +7,9 @@ from math import inf
 
 import trio
 
+from trio_extreme.checkpoints.base import Checkpoints
+from trio_extreme.checkpoints.texts import BEFORE_FIRST, filter_mark, from_text, split_mark, to_text
 from trio_extreme.errors import DropReason, SubscriptionDropped
-from trio_extreme.listeners.checkpoints import BEFORE_FIRST, Checkpoints, filter_mark, from_text, split_mark, to_text
 from trio_extreme.model.filters import Filter
 from trio_extreme.model.values import Position
 

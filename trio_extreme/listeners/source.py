@@ -7,9 +7,9 @@ from typing import Any, Literal, NamedTuple
 
 import trio
 
+from trio_extreme.checkpoints.texts import BEFORE_FIRST
 from trio_extreme.client.connection import Connection
 from trio_extreme.errors import ConnectionLost, InvalidArgument, NotReady, OperationTimedOut, StreamNotFound, refuse
-from trio_extreme.listeners.checkpoints import BEFORE_FIRST
 from trio_extreme.listeners.delivery import RETRY_DELAY
 from trio_extreme.listeners.handlers import STOP
 from trio_extreme.model.events import Event

@@ -9,12 +9,12 @@ from typing import Any
 
 import trio
 
+from trio_extreme.checkpoints.base import CheckpointMoved, DatabaseUnavailable
+from trio_extreme.checkpoints.transactional import RollBack, TransactionalCheckpoints
 from trio_extreme.errors import CheckpointError
 from trio_extreme.listeners.calling import call_handler
-from trio_extreme.listeners.checkpoints import CheckpointMoved, DatabaseUnavailable
 from trio_extreme.listeners.handlers import STOP
 from trio_extreme.listeners.progress import Progress
-from trio_extreme.listeners.transactional_checkpoints import RollBack, TransactionalCheckpoints
 from trio_extreme.model.filters import Filter
 from trio_extreme.model.values import Position
 

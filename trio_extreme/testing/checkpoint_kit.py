@@ -8,9 +8,9 @@ from typing import Any
 
 import trio
 
+from trio_extreme.checkpoints.base import CheckpointMoved, Checkpoints
+from trio_extreme.checkpoints.transactional import RollBack, TransactionalCheckpoints
 from trio_extreme.errors import CheckpointError, InvalidArgument
-from trio_extreme.listeners.checkpoints import CheckpointMoved, Checkpoints
-from trio_extreme.listeners.transactional_checkpoints import RollBack, TransactionalCheckpoints
 
 _OLD, _NEW = "41@people", "C:9223372036854775807/P:9223372036854775807+@$all"
 _NAMES = ("people", "People", "people ", "$ce-orders/ж", "n" * 200)

@@ -12,10 +12,8 @@ from typing import Any, TypeVar, TypeVarTuple
 
 import trio
 
-from trio_extreme.errors import CheckpointError, InvalidArgument
-from trio_extreme.listeners.checkpoints import RunSync, run_blocking
-from trio_extreme.listeners.file_lock import FileLock
-from trio_extreme.listeners.sql_checkpoints import (
+from trio_extreme.checkpoints.file_lock import FileLock
+from trio_extreme.checkpoints.sql import (
     CLEANUP_TIME,
     OWN_TRANSACTION,
     TABLE,
@@ -24,7 +22,9 @@ from trio_extreme.listeners.sql_checkpoints import (
     SqlCheckpoints,
     SqlTransaction,
 )
-from trio_extreme.listeners.transactional_checkpoints import RollBack
+from trio_extreme.checkpoints.threads import RunSync, run_blocking
+from trio_extreme.checkpoints.transactional import RollBack
+from trio_extreme.errors import CheckpointError, InvalidArgument
 
 T = TypeVar("T")
 Ts = TypeVarTuple("Ts")

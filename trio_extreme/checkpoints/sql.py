@@ -13,9 +13,9 @@ from typing import Any, NamedTuple, TypeVar, TypeVarTuple
 
 import trio
 
+from trio_extreme.checkpoints.base import CheckpointMoved
+from trio_extreme.checkpoints.transactional import TransactionalCheckpoints
 from trio_extreme.errors import CheckpointError
-from trio_extreme.listeners.checkpoints import CheckpointMoved
-from trio_extreme.listeners.transactional_checkpoints import TransactionalCheckpoints
 
 T = TypeVar("T")
 Ts = TypeVarTuple("Ts")

@@ -9,8 +9,8 @@ from typing import Any
 
 import trio
 
+from trio_extreme.checkpoints.sql import OWN_TRANSACTION, Session, SqlCheckpoints, SqlTransaction
 from trio_extreme.errors import CheckpointError, InvalidArgument, refuse
-from trio_extreme.listeners.sql_checkpoints import OWN_TRANSACTION, Session, SqlCheckpoints, SqlTransaction
 
 # A row that does not exist cannot be locked, so it is created first, with an empty text.
 _LOCK_ROW = (
@@ -89,7 +89,7 @@ class PostgresCheckpoints(SqlCheckpoints[PostgresTransaction]):
 
     def __init__(self, dsn: str, *, setup: str = "", timeout: float = 10.0) -> None:
         try:
-            from trio_extreme.listeners.postgres_connection import Database  # noqa: PLC0415 - psycopg is optional
+            from trio_extreme.checkpoints.postgres_connection import Database  # noqa: PLC0415 - psycopg is optional
         except ImportError as error:
             msg = "PostgresCheckpoints needs the package psycopg: pip install 'trio-extreme[postgres]'"
             raise ImportError(msg) from error
@@ -119,6 +119,6 @@ class PostgresCheckpoints(SqlCheckpoints[PostgresTransaction]):
             await trio.sleep(_RETRY_DELAY)
 
     def _open(self, name: str) -> AbstractAsyncContextManager[Session]:
-        from trio_extreme.listeners.postgres_session import open_session  # noqa: PLC0415 - psycopg is optional
+        from trio_extreme.checkpoints.postgres_session import open_session  # noqa: PLC0415 - psycopg is optional
 
         return open_session(name, self, self._database, self._setup)

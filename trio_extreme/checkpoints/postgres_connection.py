@@ -15,8 +15,8 @@ import psycopg
 import trio
 from psycopg.conninfo import conninfo_to_dict
 
+from trio_extreme.checkpoints.base import DatabaseUnavailable
 from trio_extreme.errors import CheckpointError, InvalidArgument
-from trio_extreme.listeners.checkpoints import DatabaseUnavailable
 
 T = TypeVar("T")
 Ts = TypeVarTuple("Ts")

@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from typing import Generic, TypeVar
 
-from trio_extreme.listeners.checkpoints import CheckpointMoved, Checkpoints
+from trio_extreme.checkpoints.base import CheckpointMoved, Checkpoints
 
 Db = TypeVar("Db")
 

@@ -16,10 +16,10 @@ import trio
 from psycopg.pq import TransactionStatus
 from psycopg.rows import tuple_row
 
+from trio_extreme.checkpoints.base import DatabaseUnavailable
+from trio_extreme.checkpoints.postgres_connection import Connection, Database, first_line
+from trio_extreme.checkpoints.sql import OWN_TRANSACTION, TABLE, Move, Session
 from trio_extreme.errors import CheckpointError, InvalidArgument
-from trio_extreme.listeners.checkpoints import DatabaseUnavailable
-from trio_extreme.listeners.postgres_connection import Connection, Database, first_line
-from trio_extreme.listeners.sql_checkpoints import OWN_TRANSACTION, TABLE, Move, Session
 from trio_extreme.net.nursery import open_plain_nursery
 
 T = TypeVar("T")

@@ -1,0 +1,143 @@
+"""The interface that a listener needs of a store, and a store in memory."""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import AsyncIterator, Awaitable, Callable, Hashable
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from typing import Self
+
+import trio
+
+from trio_extreme.errors import CheckpointError, InvalidArgument
+from trio_extreme.model.values import utf8_size
+
+_held: set[tuple[Hashable, str]] = set()
+
+
+class DatabaseUnavailable(CheckpointError):
+    """The database cannot be used at the moment. A listener waits, and then continues from the stored checkpoint."""
+
+
+class CheckpointMoved(CheckpointError):
+    """The stored checkpoint is not the one that this listener saw last, so its transaction was rolled back."""
+
+    @classmethod
+    def of(cls, name: str, store: object) -> Self:
+        """Return the error for this checkpoint of a store."""
+        return cls(
+            f"checkpoint {name!r} in {store} was changed by another listener with the same name, perhaps in another "
+            "process; pass standby=True to both, or give each a name= of its own if their handlers differ"
+        )
+
+
+class Checkpoints(ABC):
+    """A store of checkpoints. It can serve many listeners, each with a name of its own.
+
+    Your own store needs `load` and `store`. `trio_extreme.testing.check_checkpoints` tests whether it does what
+    listeners need, and `trio_extreme.checkpoints.run_blocking` runs functions that block.
+    """
+
+    @abstractmethod
+    async def load(self, name: str) -> str | None:
+        """Return the text that was stored last under this name, or None. Raises `CheckpointError` if it is damaged."""
+
+    @abstractmethod
+    async def store(self, name: str, checkpoint: str) -> None:
+        """Replace what is stored under this name.
+
+        Only the holder of the name calls it. If it is cancelled or fails, either the old or the new checkpoint must
+        remain.
+        """
+
+    @asynccontextmanager
+    async def hold(self, name: str) -> AsyncIterator[None]:
+        """Reserve the name, as a listener does while it runs. Raises `CheckpointError` if another listener has it.
+
+        Unless a store overrides this, it knows only the listeners that use this very object.
+        """
+        claim = (self._identity, name)
+        if claim in _held:
+            msg = f"checkpoint {name!r} of {self}: another listener runs with it; give each a name= of its own"
+            raise CheckpointError(msg)
+        _held.add(claim)
+        try:
+            await trio.lowlevel.checkpoint()
+            yield
+        finally:
+            _held.discard(claim)
+
+    def stand_by(self, name: str) -> AbstractAsyncContextManager[Callable[[], Awaitable[bool]]]:
+        """Return the context manager that a listener with `standby=True` uses instead of `hold`.
+
+        Its value is a coroutine function that returns True if it could reserve the name against all processes. The
+        listener calls it until it does, and has the name until the block ends. Raises `InvalidArgument` unless a store
+        overrides this.
+        """
+        raise InvalidArgument(
+            f"standby=True needs a store that can lock {name!r} against other processes, and {type(self).__name__} "
+            "cannot: give it a method stand_by(), or derive it from TransactionalCheckpoints"
+        )
+
+    @asynccontextmanager
+    async def _stand_by(
+        self, name: str, try_lock: Callable[[], Awaitable[bool]] | None = None
+    ) -> AsyncIterator[Callable[[], Awaitable[bool]]]:
+        """Yield a function that reserves the name in this process and, with `try_lock`, against other processes."""
+        claim = (self._identity, name)
+        is_ours = False
+
+        async def try_hold() -> bool:
+            nonlocal is_ours
+            await trio.lowlevel.checkpoint()
+            if claim not in _held:
+                _held.add(claim)
+                try:
+                    is_ours = try_lock is None or await try_lock()
+                finally:
+                    if not is_ours:
+                        _held.discard(claim)
+            return is_ours
+
+        try:
+            yield try_hold
+        finally:
+            if is_ours:
+                _held.discard(claim)
+
+    @property
+    def _identity(self) -> Hashable:
+        """Equal for two objects that use the same storage."""
+        return id(self)
+
+
+class MemoryCheckpoints(Checkpoints):
+    """A store that is lost when the process ends: for tests, and for listeners that always start from the beginning."""
+
+    def __init__(self) -> None:
+        self._texts: dict[str, str] = {}
+
+    def __repr__(self) -> str:
+        return f"<MemoryCheckpoints of {len(self._texts)} names>"
+
+    async def load(self, name: str) -> str | None:
+        """Return the text that was stored last under this name, or None."""
+        await trio.lowlevel.checkpoint()
+        return self._texts.get(name)
+
+    async def store(self, name: str, checkpoint: str) -> None:
+        """Keep this text."""
+        # Listeners store after each event and let other tasks run by themselves.
+        await trio.lowlevel.checkpoint_if_cancelled()
+        self._texts[name] = checkpoint
+
+    def stand_by(self, name: str) -> AbstractAsyncContextManager[Callable[[], Awaitable[bool]]]:
+        """Wait for the other listeners that use this object."""
+        return self._stand_by(name)
+
+
+def check_name(name: str) -> str:
+    if not isinstance(name, str) or not name:
+        raise InvalidArgument(f"name must be a non-empty string, not {name!r}")
+    utf8_size("name", name)
+    return name

@@ -1,0 +1,63 @@
+"""The texts that listeners store as their checkpoints.
+
+A store keeps texts under names. Only listeners interpret a text. It says how far its listener has come and in which
+stream, so that a checkpoint of another stream is recognised: `41@people` is event number 41 of stream people, in the
+format of a link's data, and `C:1250/P:1250@$all` is a position in the log. Format 2 adds eight hex digits for a
+listener's filter, if it has one: `C:1250/P:1250@$all#5d41402a`.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from contextlib import suppress
+from hashlib import sha256
+
+from trio_extreme.errors import CheckpointError, InvalidArgument
+from trio_extreme.model.filters import Filter
+from trio_extreme.model.values import ALL, MAX_NUMBER, Position
+
+BEFORE_FIRST = -1
+"""The checkpoint of a listener that has found its stream empty: it starts with the first event that is ever written."""
+
+_NUMBER = re.compile(r"-1|[0-9]{1,19}")
+_WITH_FILTER = re.compile(r"(C:[^@]*@\$all)(#[0-9a-f]{8})")
+
+
+def to_text(checkpoint: int | Position, stream: str) -> str:
+    """Return the text that is stored for an event number or a position."""
+    if stream == ALL and isinstance(checkpoint, Position):
+        # As a checkpoint, a position just past an event means the same as that event's, which every release can read.
+        checkpoint = Position(checkpoint.commit, checkpoint.prepare, checkpoint.inclusive)
+    return f"{checkpoint}@{stream}"
+
+
+def filter_mark(filter: Filter | None) -> str:
+    """Return what a listener with this filter adds to its texts."""
+    if filter is None:
+        return ""
+    described = json.dumps([filter.by, sorted(set(filter.prefixes)), filter.regex])
+    return f"#{sha256(described.encode()).hexdigest()[:8]}"
+
+
+def split_mark(text: str) -> tuple[str, str]:
+    """Return a stored text without the mark of its filter, and that mark, which is empty if there is none."""
+    match = _WITH_FILTER.fullmatch(text)
+    return (text, "") if match is None else (match[1], match[2])
+
+
+def from_text(text: str, stream: str, where: str) -> int | Position:
+    """Return the event number or position of a stored text. `where` names the checkpoint in errors."""
+    found, _, other = split_mark(text)[0].partition("@")
+    if other and other != stream:
+        raise CheckpointError(
+            f"{where} belongs to a listener to {other!r}, not to {stream!r}: give this listener a name= of its own, or "
+            "remove the checkpoint to start from the beginning"
+        )
+    if other == ALL:
+        with suppress(InvalidArgument):
+            return Position.parse(found)
+    elif other and _NUMBER.fullmatch(found) and int(found) <= MAX_NUMBER:
+        return int(found)
+    msg = f"{where} is damaged: {text[:80]!r} is no checkpoint; repair it, or remove it to start from the beginning"
+    raise CheckpointError(msg)
