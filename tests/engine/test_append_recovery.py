@@ -1,6 +1,6 @@
 """Searching a stream for the events of an append whose outcome is unknown.
 
-The verdicts are tested in tests/operations/test_append_lookup.py.
+The verdicts are tested in tests/engine/test_append_lookup.py.
 """
 
 from typing import NamedTuple

@@ -21,8 +21,8 @@ from trio_extreme import (
     Settings,
     open_connection,
 )
+from trio_extreme.engine.gossip import MAX_GOSSIP
 from trio_extreme.engine.nodes import Discovery
-from trio_extreme.operations.gossip import MAX_GOSSIP
 from trio_extreme.tcp.transport import TcpTransport
 
 pytestmark = pytest.mark.usefixtures("autojump_clock")

@@ -5,7 +5,7 @@ from random import Random
 import pytest
 
 from trio_extreme import InvalidArgument, Settings
-from trio_extreme.operations.gossip import Member, choose
+from trio_extreme.engine.gossip import Member, choose
 
 
 @pytest.mark.parametrize("scheme", ["kdb", "kurrent", "kurrentdb", "KDB"])

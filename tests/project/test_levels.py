@@ -24,8 +24,9 @@ LEVELS = [
     ["tcp", "grpc"],
     ["reading"],
     ["client"],
+    ["admin", "checkpoints"],
     ["listeners"],
-    ["browsing", "checkpoints", "copying", "telemetry"],
+    ["browsing", "copying", "telemetry"],
     # The public names.
     [""],
     ["testing"],
@@ -35,6 +36,12 @@ LEVELS = [
 DEPTHS = {room: depth for depth, level in enumerate(LEVELS) for room in level}
 # These do not import Trio, not even its types.
 PURE = {"errors", "model", "wire", "messages", "operations"}
+# Nor do these modules of other rooms, so that they can be tested with plain values.
+PURE_MODULES = {
+    *("checkpoints.texts", "client.properties", "client.validation"),
+    *("engine.append_lookup", "engine.gossip", "engine.page_sizes", "tcp.gossip"),
+    *("reading.catch_up_position", "reading.group_events", "reading.unsent_acks"),
+}
 # The embedded node shares values, bytes and streams with the client and no logic, so that the two cannot agree on a
 # mistake.
 NODE = "embedded"
@@ -54,8 +61,10 @@ def violations(module, imported_names):
         top, target, *_ = f"{imported}.".split(".")
         if not top:
             yield f"{module} imports by a relative name"
-        elif top == "trio" and room in PURE:
+        elif top == "trio" and is_pure(module):
             yield f"{module} is pure and imports trio"
+        elif top == PACKAGE and module in PURE_MODULES and not is_pure(imported.removeprefix(f"{PACKAGE}.")):
+            yield f"{module} is pure and may not import {imported}"
         elif (room == NODE or module in BOTH_SIDES) and ".".join(imported.split(".")[1:3]) in BOTH_SIDES:
             continue
         elif module in BOTH_SIDES and top == PACKAGE and target not in NODE_MAY_IMPORT:
@@ -63,6 +72,11 @@ def violations(module, imported_names):
         # A name that is not a room is one of the public names.
         elif top == PACKAGE and not may_import(room, target if target in ROOMS else ""):
             yield f"{module} may not import {imported}"
+
+
+def is_pure(name):
+    """Return whether a module, or a name in it, is free of Trio."""
+    return name.partition(".")[0] in PURE or any(f"{name}.".startswith(f"{module}.") for module in PURE_MODULES)
 
 
 def may_import(name, target):
@@ -91,7 +105,7 @@ def package():
     """The imports of each module, by its dotted name inside the package."""
     paths = {path.relative_to(SOURCES).with_suffix("").parts: path for path in SOURCES.rglob("*.py")}
     found = {".".join(p for p in parts if p != "__init__"): imports(path.read_text()) for parts, path in paths.items()}
-    assert found["wire.framing"]
+    assert all(found[module] for module in PURE_MODULES)
     return found
 
 
@@ -130,6 +144,8 @@ def test_an_import_cycle_is_found():
         ("wire.framing", "from trio_extreme.net.http import x", "may not import trio_extreme.net.http"),
         ("model.settings", "if TYPE_CHECKING:\n    import trio", "is pure and imports trio"),
         ("operations.writing", "from trio.abc import Stream", "is pure and imports trio"),
+        ("engine.gossip", "import trio", "is pure and imports trio"),
+        ("engine.gossip", "from trio_extreme.engine.nodes import x", "is pure and may not import"),
         ("engine.engine", "from trio_extreme import Settings", "may not import trio_extreme"),
         ("engine.engine", "from trio_extreme import client", "may not import trio_extreme.client"),
         ("engine.engine", "from . import session", "relative name"),

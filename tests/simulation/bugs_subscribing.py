@@ -13,10 +13,10 @@ from trio_extreme.errors import StreamDeleted
 from trio_extreme.model.events import TOMBSTONE_TYPE, Events, LogEvent, PushedEvent
 from trio_extreme.model.notices import CaughtUp, Checkpoint
 from trio_extreme.model.values import Position
-from trio_extreme.operations.catch_up import FilteredCatchUpPosition, LogCatchUpPosition, StreamCatchUpPosition
 from trio_extreme.operations.subscribing import Subscribe
 from trio_extreme.reading import catch_up
 from trio_extreme.reading.catch_up import CatchUpSubscription
+from trio_extreme.reading.catch_up_position import FilteredCatchUpPosition, LogCatchUpPosition, StreamCatchUpPosition
 from trio_extreme.reading.filtered import FilteredSubscription
 from trio_extreme.reading.paging import MAX_READER_LOSSES
 

@@ -16,16 +16,10 @@ from trio_extreme.errors import (
 from trio_extreme.model.groups import ConsumerStrategy, NakAction, PersistentSettings
 from trio_extreme.model.values import END, START
 from trio_extreme.operations.base import RetryLater
-from trio_extreme.operations.persistent import (
-    MAX_IDS,
-    Connect,
-    CreateGroup,
-    DeleteGroup,
-    GroupEvents,
-    UnsentAcks,
-    UpdateGroup,
-)
+from trio_extreme.operations.persistent import Connect, CreateGroup, DeleteGroup, UpdateGroup
 from trio_extreme.operations.resending import Resend
+from trio_extreme.reading.group_events import GroupEvents
+from trio_extreme.reading.unsent_acks import MAX_IDS, UnsentAcks
 from trio_extreme.tcp.groups import decode_events, encode_settlements
 from trio_extreme.wire import schema
 from trio_extreme.wire.commands import Command

@@ -5,6 +5,7 @@ from hypothesis import given, strategies as st
 
 from tests.conformance.recorded import load
 from tests.tcp.coding import answer_to, decide, read_answer
+from trio_extreme.engine.page_sizes import FIRST_PAGE, MAX_FILTERED, PAGE_BYTES, PageSizer
 from trio_extreme.errors import (
     AccessDenied,
     EventNotFound,
@@ -17,16 +18,7 @@ from trio_extreme.errors import (
 from trio_extreme.model.metadata import StreamMetadata
 from trio_extreme.model.values import ANY, Position
 from trio_extreme.operations.metadata import ReadDefaultAcl, ReadMetadata, SetMetadata
-from trio_extreme.operations.reading import (
-    FIRST_PAGE,
-    LAST,
-    MAX_FILTERED,
-    PAGE_BYTES,
-    PageSizer,
-    ReadAll,
-    ReadEvent,
-    ReadStream,
-)
+from trio_extreme.operations.reading import LAST, ReadAll, ReadEvent, ReadStream
 from trio_extreme.wire import schema
 from trio_extreme.wire.commands import Command
 

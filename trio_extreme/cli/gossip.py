@@ -12,12 +12,12 @@ from trio_extreme.cli.shared.output import notice, wants_json, write_result, wri
 from trio_extreme.cli.shared.target import PORT, Target
 from trio_extreme.cli.shared.url_option import url_argument
 from trio_extreme.client.transports import transport_for
+from trio_extreme.engine.gossip import choose, is_usable
 from trio_extreme.engine.nodes import Discovery
 from trio_extreme.errors import TrioExtremeError
 from trio_extreme.model.nodes import join_address
 from trio_extreme.model.settings import Settings
 from trio_extreme.net.transport import connect_tcp
-from trio_extreme.operations.gossip import choose, is_usable
 
 _EPILOG = """\
 \b

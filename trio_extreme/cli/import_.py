@@ -20,6 +20,7 @@ from trio_extreme.cli.shared.output import counted, is_given, notice, write_resu
 from trio_extreme.cli.shared.progress_bar import progress_bar
 from trio_extreme.cli.shared.target import Target, connect
 from trio_extreme.cli.shared.url_option import url_option
+from trio_extreme.client.validation import check_stream
 from trio_extreme.copying.backup import HIDDEN
 from trio_extreme.copying.batches import cut_into_appends
 from trio_extreme.copying.emitted import is_emitted
@@ -29,7 +30,6 @@ from trio_extreme.copying.system_streams import is_set_by_operator, is_written_b
 from trio_extreme.errors import InvalidArgument
 from trio_extreme.model.events import LINK_TYPE, NewEvent
 from trio_extreme.model.metadata import stream_of
-from trio_extreme.operations.validation import check_stream
 
 _COPIED = Selection()
 _NAMED = 10

@@ -1,22 +1,30 @@
-"""Carries out an atomic append, and reads from its streams what the server's answer leaves open."""
+"""Checks and carries out an atomic append, and reads from its streams what the server's answer leaves open."""
 
 from __future__ import annotations
 
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 
+from trio_extreme.client import validation
+from trio_extreme.client.properties import to_properties
+from trio_extreme.engine.append_lookup import MAX_EVENTS, AppendLookup
+from trio_extreme.engine.page_sizes import PageSizer
 from trio_extreme.engine.requests import RequestManager
 from trio_extreme.errors import (
     AppendConflict,
+    InvalidArgument,
     OutcomeUnknown,
     ServerError,
     StreamDeleted,
     StreamNotFound,
     TrioExtremeError,
+    refuse,
 )
-from trio_extreme.model.values import STREAM_EXISTS, Credentials, WriteResult
-from trio_extreme.operations.append_lookup import MAX_EVENTS, AppendLookup
+from trio_extreme.model.appends import NewAppend
+from trio_extreme.model.events import NewEvent
+from trio_extreme.model.values import ANY, STREAM_EXISTS, Credentials, WriteResult, check_expected
 from trio_extreme.operations.atomic import AppendAtomically, AtomicRefusal, OneIsDeleted, Part
-from trio_extreme.operations.reading import LAST, PageSizer, ReadStream
+from trio_extreme.operations.reading import LAST, ReadStream
 
 
 class AtomicAppend:
@@ -74,3 +82,44 @@ class AtomicAppend:
             return numbers[1]  # noqa: ASYNC910 - a page was read
         msg = f"the append was written, but no answer came, and stream {part.stream!r} does not show its event numbers"
         raise OutcomeUnknown(f"{msg}; do not repeat it", self._operation.event_ids) from problem
+
+
+def plan_atomic_append(appends: Iterable[NewAppend], checks: Mapping[str, int] | None) -> AppendAtomically:
+    """Check the arguments, and return the operation. Raises `InvalidArgument`."""
+    parts = [_check_part(*append) for append in validation.check_appends(appends)]
+    if not parts:
+        raise InvalidArgument("appends must not be empty: servers check streams only together with an append")
+    if checks is not None and not isinstance(checks, Mapping):
+        refuse("checks", "a dict from the names of streams to their expected versions", checks)
+    checked = {validation.check_stream(stream): check_expected(one) for stream, one in (checks or {}).items()}
+    _check_names([*(part.stream for part in parts), *checked])
+    ids = [event.id_bytes for part in parts for event in part.events]
+    if len(set(ids)) < len(ids):
+        raise InvalidArgument("events: two have the same id, so a server would refuse a retry; give each its own")
+    return AppendAtomically(parts, {stream: expected for stream, expected in checked.items() if expected != ANY})
+
+
+def _check_part(stream: str, events: NewEvent | Iterable[NewEvent], expected: int) -> Part:
+    validation.check_stream(stream)
+    batch = validation.check_events(events)
+    if not batch:
+        raise InvalidArgument(f"events: stream {stream!r} has none; to check it without writing, put it into `checks`")
+    return Part(stream, check_expected(expected), batch, [to_properties(stream, one) for one in batch])
+
+
+def _check_names(streams: Sequence[str]) -> None:
+    """Refuse names that a server takes for one stream. It would write the events of both to the first."""
+    seen: dict[str, str] = {}
+    for stream in streams:
+        if not stream.strip():
+            refuse("stream", "more than white space in an atomic append", stream)
+        # .NET compares letter by letter, so "ß" does not become "SS".
+        key = "".join(letter.upper() if len(letter.upper()) == 1 else letter for letter in stream)
+        if seen.get(key) == stream:
+            raise InvalidArgument(
+                f"stream {stream!r} is given twice; put all its events into one NewAppend, and no check"
+            )
+        if key in seen:
+            msg = f"streams {seen[key]!r} and {stream!r} differ only in case, which servers confuse in an atomic append"
+            raise InvalidArgument(f"{msg}; append to them separately")
+        seen[key] = stream

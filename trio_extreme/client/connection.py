@@ -11,7 +11,8 @@ from typing import Any, Literal, ParamSpec, TypeVar
 import trio
 from google.protobuf.message import Message
 
-from trio_extreme.client.atomic import AtomicAppend
+from trio_extreme.client import validation
+from trio_extreme.client.atomic import AtomicAppend, plan_atomic_append
 from trio_extreme.client.transaction import Transaction
 from trio_extreme.client.transports import transport_for
 from trio_extreme.engine.changes import ChangeIterator
@@ -28,7 +29,7 @@ from trio_extreme.errors import (
 from trio_extreme.model.appends import NewAppend
 from trio_extreme.model.events import Event, LogEvent, NewEvent, PushedEvent
 from trio_extreme.model.filters import Filter
-from trio_extreme.model.groups import MAX_INT32, NakAction, PersistentSettings
+from trio_extreme.model.groups import MAX_INT32, NakAction, PersistentSettings, check_on_error
 from trio_extreme.model.metadata import KEEP, Acl, DefaultAcl, StreamMetadata
 from trio_extreme.model.notices import Statistics
 from trio_extreme.model.settings import NARROW_VERSION, Settings
@@ -47,14 +48,14 @@ from trio_extreme.model.values import (
     ScavengeResult,
     StreamPlace,
     WriteResult,
+    check_expected,
     check_integer,
+    check_narrow,
 )
 from trio_extreme.net.nursery import open_plain_nursery
 from trio_extreme.net.transport import Connect, connect_tcp
-from trio_extreme.operations import validation
-from trio_extreme.operations.atomic import ATOMIC_APPENDS, CHECKS, plan_atomic_append
+from trio_extreme.operations.atomic import ATOMIC_APPENDS, CHECKS
 from trio_extreme.operations.base import GROUPS_ON_ALL, INDEXES, Feature, UnsupportedArgument
-from trio_extreme.operations.catch_up import FilteredCatchUpPosition, LogCatchUpPosition, StreamCatchUpPosition
 from trio_extreme.operations.metadata import ReadDefaultAcl, ReadMetadata, SetDefaultAcl, SetMetadata
 from trio_extreme.operations.node import Ping, Raw, Scavenge
 from trio_extreme.operations.persistent import CreateGroup, DeleteGroup, UpdateGroup
@@ -62,6 +63,7 @@ from trio_extreme.operations.reading import LAST, ReadAll, ReadEvent, ReadStream
 from trio_extreme.operations.subscribing import ALL_STREAMS
 from trio_extreme.operations.writing import Append, Delete, TransactionOrigin
 from trio_extreme.reading.catch_up import CatchUpSubscription
+from trio_extreme.reading.catch_up_position import FilteredCatchUpPosition, LogCatchUpPosition, StreamCatchUpPosition
 from trio_extreme.reading.filtered import FilteredLogReader, FilteredSubscription
 from trio_extreme.reading.live import LiveSubscription
 from trio_extreme.reading.persistent import PersistentSubscription
@@ -229,7 +231,7 @@ class Connection:
         """
         batch = validation.check_events(events)
         validation.check_stream(stream)
-        expected = validation.check_expected(expected, narrow=self._is_narrow)
+        expected = check_expected(expected, narrow=self._is_narrow)
         # As `_requires_master`, without a call.
         for_master = self._writes_require_master if require_master is None else require_master
         operation = Append(stream, batch, expected, require_master=for_master)
@@ -310,7 +312,7 @@ class Connection:
         `StreamDeleted`, and `OutcomeUnknown` if no answer comes. If you cancel it, the stream may have been deleted.
         """
         validation.check_stream(stream)
-        expected = validation.check_expected(expected, narrow=self._is_narrow, exists=False)
+        expected = check_expected(expected, narrow=self._is_narrow, exists=False)
         operation = Delete(stream, expected, hard=hard, require_master=self._requires_master(require_master))
         return await self._engine.requests.call(operation, credentials)
 
@@ -335,7 +337,7 @@ class Connection:
         the first commit, with NO_STREAM, arrives only after the second and after a soft delete. If you cancel the
         commit, it may have happened.
         """
-        expected = validation.check_expected(expected, narrow=self._is_narrow, exists=False)
+        expected = check_expected(expected, narrow=self._is_narrow, exists=False)
         origin = TransactionOrigin(validation.check_stream(stream), expected)
         return self._transaction(origin, require_master=require_master, credentials=credentials)
 
@@ -494,7 +496,7 @@ class Connection:
         """
         validation.check_owner(stream)
         validation.check_type("metadata", metadata, StreamMetadata)
-        expected = validation.check_expected(expected, narrow=self._is_narrow)
+        expected = check_expected(expected, narrow=self._is_narrow)
         operation = SetMetadata(stream, metadata, expected, require_master=self._requires_master(require_master))
         return await self._engine.requests.call(operation, credentials)
 
@@ -581,7 +583,7 @@ class Connection:
         `append`.
         """
         validation.check_type("acl", acl, DefaultAcl)
-        expected = validation.check_expected(expected, narrow=self._is_narrow)
+        expected = check_expected(expected, narrow=self._is_narrow)
         operation = SetDefaultAcl(acl, expected, require_master=self._requires_master(require_master))
         return await self._engine.requests.call(operation, credentials)
 
@@ -740,7 +742,7 @@ class Connection:
         first = self._event_number("start", start)
         if after is not None:
             if self._is_narrow:
-                validation.check_narrow("after", after)
+                check_narrow("after", after)
             first = check_integer("after", after, 0, MAX_NUMBER - 2, wanted=_CHECKPOINT.format("number")) + 1
 
         async def find_start() -> StreamCatchUpPosition:
@@ -880,7 +882,7 @@ class Connection:
             validation.check_group(group),
             in_flight=check_integer("in_flight", in_flight, 1, MAX_INT32, wanted=f"from 1 to {MAX_INT32:,}"),
             auto_ack=auto_ack,
-            on_error=validation.check_on_error(on_error),
+            on_error=check_on_error(on_error),
             credentials=credentials,
         )
 
@@ -903,7 +905,7 @@ class Connection:
         """Return the request that gives a group these settings."""
         validation.check_type("settings", settings, PersistentSettings)
         if self._is_narrow:
-            validation.check_narrow("start_from", settings.start_from)
+            check_narrow("start_from", settings.start_from)
         operation = kind(self._stream_of_group(stream), validation.check_group(group), settings, repeatable=repeatable)
         validation.check_start_of_group(stream, settings.start_from)
         if filter is not None:
@@ -933,7 +935,7 @@ class Connection:
         if isinstance(number, Place):
             return LAST if number is END else 0
         if self._is_narrow:
-            validation.check_narrow(argument, number)
+            check_narrow(argument, number)
         return validation.check_number(number, argument)
 
     def _page_size(self, page_size: int | None) -> int:

@@ -9,11 +9,11 @@ from uuid import UUID
 
 import trio
 
+from trio_extreme.client.validation import check_events
 from trio_extreme.engine.requests import RequestManager
 from trio_extreme.errors import InvalidTransaction, OutcomeUnknown, TrioExtremeError
 from trio_extreme.model.events import NewEvent
 from trio_extreme.model.values import Credentials, WriteResult
-from trio_extreme.operations.validation import check_events
 from trio_extreme.operations.writing import CommitTransaction, StartTransaction, TransactionOrigin, WriteTransaction
 
 

@@ -15,8 +15,10 @@ from typing import Any, TypeVar
 
 import trio
 
+from trio_extreme.engine.append_lookup import MAX_EVENTS, AppendLookup
 from trio_extreme.engine.codec import EncodedCredentials
 from trio_extreme.engine.current_session import CurrentSession
+from trio_extreme.engine.page_sizes import PageSizer
 from trio_extreme.engine.pending import ELECTION_TIMEOUT, RETRY_DELAY, UNCERTAIN, PendingRequest
 from trio_extreme.errors import (
     AccessDenied,
@@ -29,9 +31,7 @@ from trio_extreme.errors import (
     TrioExtremeError,
 )
 from trio_extreme.model.values import ANY
-from trio_extreme.operations.append_lookup import MAX_EVENTS, AppendLookup
 from trio_extreme.operations.base import Operation, RetryLater
-from trio_extreme.operations.reading import PageSizer
 from trio_extreme.operations.writing import Append
 
 T = TypeVar("T")

@@ -10,10 +10,10 @@ from random import Random
 
 import trio
 
+from trio_extreme.engine.gossip import EXTERNAL_TCP
 from trio_extreme.errors import ConnectFailed, ConnectionLost, InvalidArgument, TrioExtremeError
 from trio_extreme.model.settings import Settings
 from trio_extreme.net.transport import Address, Connect, start_tls
-from trio_extreme.operations.gossip import EXTERNAL_TCP
 
 logger = logging.getLogger("trio_extreme.connection")
 

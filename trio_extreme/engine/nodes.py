@@ -15,6 +15,7 @@ from typing import NamedTuple
 import trio
 
 from trio_extreme.engine.connecting import Backoff, only_node, os_error_text
+from trio_extreme.engine.gossip import Member, choose, explain_no_choice, unknown_states
 from trio_extreme.engine.renewal import Renewal
 from trio_extreme.engine.transport import Transport
 from trio_extreme.errors import (
@@ -29,7 +30,6 @@ from trio_extreme.model.nodes import Endpoint, Seed, join_address, map_endpoint
 from trio_extreme.model.settings import Settings, seeds_of, web_tls_of
 from trio_extreme.model.values import Credentials
 from trio_extreme.net.transport import Address, Connect, Tls, start_tls
-from trio_extreme.operations.gossip import Member, choose, explain_no_choice, unknown_states
 
 logger = logging.getLogger("trio_extreme.connection")
 

@@ -9,16 +9,11 @@ from typing import Any, Generic, TypeVar
 
 import trio
 
+from trio_extreme.engine.append_lookup import AppendLookup
 from trio_extreme.engine.codec import Answer, Codec, EncodedCredentials
 from trio_extreme.engine.failures import Interrupted, Moved, copy_error
 from trio_extreme.engine.limiter import RequestLimiter
-from trio_extreme.errors import (
-    ConnectionLost,
-    OutcomeUnknown,
-    TrioExtremeError,
-    WrongExpectedVersion,
-)
-from trio_extreme.operations.append_lookup import AppendLookup
+from trio_extreme.errors import ConnectionLost, OutcomeUnknown, TrioExtremeError, WrongExpectedVersion
 from trio_extreme.operations.base import Operation, RetryLater
 from trio_extreme.operations.resending import Resend
 

@@ -12,10 +12,10 @@ from collections.abc import Awaitable, Callable
 import trio
 
 from trio_extreme.engine.codec import Codec
+from trio_extreme.engine.gossip import Member
 from trio_extreme.engine.session import Session, SessionContext
 from trio_extreme.model.values import Credentials
 from trio_extreme.net.transport import Address
-from trio_extreme.operations.gossip import Member
 
 
 class Transport(Codec):

@@ -14,8 +14,7 @@ from trio_extreme.grpc.exchange import Exchange
 from trio_extreme.model.events import JSON_CONTENT, Event, LogEvent, NewEvent, RecordedEvent
 from trio_extreme.model.filters import Filter
 from trio_extreme.model.groups import ConsumerStrategy, PersistentSettings
-from trio_extreme.model.values import END, MAX_READ, Position, ScavengeStatus, check_integer
-from trio_extreme.operations import validation
+from trio_extreme.model.values import END, MAX_READ, Position, ScavengeStatus, check_expected, check_integer
 from trio_extreme.operations.base import RetryLater
 from trio_extreme.operations.node import Raw, Scavenge
 from trio_extreme.operations.persistent import ChangeGroup, CreateGroup, DeleteGroup, UpdateGroup
@@ -75,7 +74,7 @@ async def _append(exchange: Exchange, raw: Raw, reply: Any) -> None:
         )
         for event in message.events
     ]
-    expected = validation.check_expected(message.expected_version)
+    expected = check_expected(message.expected_version)
     append = Append(message.event_stream_id, events, expected, require_master=message.require_master)
     exchange.mark_sent()
     try:
@@ -92,7 +91,7 @@ async def _append(exchange: Exchange, raw: Raw, reply: Any) -> None:
 
 async def _delete(exchange: Exchange, raw: Raw, reply: Any) -> None:
     message: Any = raw.message
-    expected = validation.check_expected(message.expected_version)
+    expected = check_expected(message.expected_version)
     delete = Delete(message.event_stream_id, expected, hard=message.hard_delete, require_master=message.require_master)
     deleted = await streams.delete_stream(exchange, delete)
     reply.result = schema.OperationResult.Success

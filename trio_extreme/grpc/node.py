@@ -5,12 +5,12 @@ from __future__ import annotations
 import re
 from typing import Any
 
+from trio_extreme.engine.gossip import Member
 from trio_extreme.grpc.calls import CallFailed
 from trio_extreme.grpc.exchange import Exchange, Features
 from trio_extreme.model.values import ScavengeResult, ScavengeStatus
 from trio_extreme.operations.base import read_endpoint
 from trio_extreme.operations.filtering import CheckFilterSupport, ServerTraits
-from trio_extreme.operations.gossip import Member
 from trio_extreme.operations.node import Ping, Scavenge
 
 SAYS_CAUGHT_UP = (23, 10)

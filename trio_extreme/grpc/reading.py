@@ -8,6 +8,7 @@ from typing import NoReturn, TypeVar
 
 import trio
 
+from trio_extreme.engine.page_sizes import PAGE_BYTES
 from trio_extreme.errors import AccessDenied, EventNotFound, ServerError, StreamDeleted, StreamNotFound
 from trio_extreme.grpc.calls import CallFailed, Status
 from trio_extreme.grpc.cursor import IndexRead, LogRead, OpenRead, StreamRead, find_end, read_log_now
@@ -23,7 +24,6 @@ from trio_extreme.operations.base import server_error
 from trio_extreme.operations.metadata import ReadMetadata
 from trio_extreme.operations.reading import (
     LAST,
-    PAGE_BYTES,
     LogPage,
     ProbeStream,
     ReadAll,

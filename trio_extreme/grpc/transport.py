@@ -10,6 +10,7 @@ import trio
 
 from trio_extreme.engine.codec import Answer, ByOperation, Encoder
 from trio_extreme.engine.failures import copy_error
+from trio_extreme.engine.gossip import MAX_GOSSIP, Member
 from trio_extreme.engine.session import SessionContext
 from trio_extreme.engine.transport import Transport
 from trio_extreme.errors import ConnectionLost, NotAuthenticated, ProtocolError, TrioExtremeError
@@ -27,7 +28,6 @@ from trio_extreme.operations.atomic import AppendAtomically
 from trio_extreme.operations.base import Operation
 from trio_extreme.operations.checks import CheckLeader
 from trio_extreme.operations.filtering import CheckFilterSupport
-from trio_extreme.operations.gossip import MAX_GOSSIP, Member
 from trio_extreme.operations.node import Ping, Raw, Scavenge
 from trio_extreme.operations.persistent import ChangeGroup, Connect, GroupColumns, UpdateGroup
 from trio_extreme.operations.reading import ProbeStream, ReadAll, ReadOne, ReadStream, SearchStream

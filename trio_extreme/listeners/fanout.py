@@ -9,13 +9,13 @@ from typing import Any
 
 import trio
 
+from trio_extreme.client import validation
 from trio_extreme.client.connection import Connection
 from trio_extreme.errors import ConnectionLost, DropReason, NotMaster, NotReady, OperationTimedOut, SubscriptionDropped
 from trio_extreme.listeners.delivery import RETRY_DELAY, logger
 from trio_extreme.listeners.handlers import STOP, check_awaitable, check_handler
 from trio_extreme.model.notices import Notice, Reconnected
 from trio_extreme.model.values import ALL, Credentials
-from trio_extreme.operations import validation
 from trio_extreme.reading.live import LiveSubscription
 
 

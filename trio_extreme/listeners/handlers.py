@@ -8,12 +8,12 @@ from enum import Enum
 from inspect import isasyncgenfunction, isawaitable, isgeneratorfunction, signature
 from typing import Any, Final, TypeAlias, TypeVar, cast
 
+from trio_extreme.client import validation
 from trio_extreme.errors import InvalidArgument, refuse
 from trio_extreme.listeners.typed import with_body
 from trio_extreme.model.bodies import converter
 from trio_extreme.model.events import Event
 from trio_extreme.model.values import check_integer
-from trio_extreme.operations import validation
 
 Handler: TypeAlias = Callable[[Any], Awaitable[object]] | Callable[[Any, Any], Awaitable[object]]
 """`handle(event)`, or `handle(event, db)` with a transactional store. With `batch=` it gets a list of events."""

@@ -8,7 +8,16 @@ from enum import IntEnum, StrEnum
 from typing import Any
 
 from trio_extreme.errors import InvalidArgument, refuse
-from trio_extreme.model.values import END, MAX_NUMBER, Place, Position, StreamPlace, check_integer, check_seconds
+from trio_extreme.model.values import (
+    END,
+    MAX_NUMBER,
+    Place,
+    Position,
+    StreamPlace,
+    check_integer,
+    check_seconds,
+    utf8_size,
+)
 
 MAX_INT32 = 2**31 - 1
 
@@ -172,3 +181,24 @@ class GroupDetails:
     retrying: int
     #: Number of parked events; None if the server does not report it, as some before 22.10.
     parked: int | None
+
+
+MAX_MESSAGE = 64 * 1024
+"""The largest reason of a nak, in bytes."""
+
+_ACTIONS = ", ".join(f"NakAction.{action.name}" for action in NakAction)
+
+
+def check_on_error(on_error: NakAction | None) -> NakAction | None:
+    if on_error is not None and not isinstance(on_error, NakAction):
+        refuse("on_error", f"one of {_ACTIONS} or None", on_error)
+    return on_error
+
+
+def check_nak(action: NakAction, message: str) -> tuple[NakAction, str]:
+    if not isinstance(action, NakAction):
+        refuse("action", f"one of {_ACTIONS}", action)
+    if (size := utf8_size("message", message)) > MAX_MESSAGE:
+        msg = f"message has {size:,} bytes in UTF-8; the limit is {MAX_MESSAGE:,}, as each parked event stores it"
+        raise InvalidArgument(msg)
+    return action, message

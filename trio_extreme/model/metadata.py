@@ -402,3 +402,12 @@ def _stored_number(document: Mapping[str, Any], key: str, least: int, most: int)
 
 def _unreadable(problem: str) -> NoReturn:
     raise ValueError(problem)
+
+
+_NAMELESS = metastream("")
+
+
+def refuse_harmful_stream(stream: str) -> None:
+    """Refuse the metastream of a stream without a name: the process of servers up to 22.10 ends at a write to it."""
+    if stream == _NAMELESS:
+        raise InvalidArgument(f"stream must not be {stream!r}: servers up to 22.10 stop if something is written to it")

@@ -245,3 +245,22 @@ class ScavengeResult:
     seconds: float | None = None
     space_saved: int | None = None
     scavenge_id: str | None = None
+
+
+def check_expected(expected: int, *, narrow: bool = False, exists: bool = True) -> int:
+    """Accept an expected version; `exists` says whether STREAM_EXISTS is allowed."""
+    if narrow:
+        check_narrow("expected", expected)
+    # No expected version lies between STREAM_EXISTS (-4) and ANY (-2).
+    least = STREAM_EXISTS if exists and expected == STREAM_EXISTS else ANY
+    if not is_integer(expected, least, MAX_NUMBER - 1):
+        names = "ANY, NO_STREAM or STREAM_EXISTS" if exists else "ANY or NO_STREAM"
+        refuse("expected", f"the number of the stream's last event, {names}", expected)
+    return int(expected)
+
+
+def check_narrow(argument: str, value: object) -> None:
+    """Accept event numbers that fit into 32 bits, except the last, which marks a hard-deleted stream."""
+    if is_integer(value, MAX_NARROW_NUMBER):
+        remedy = "connect with protocol_version=4 for larger ones"
+        refuse(argument, f"at most {MAX_NARROW_NUMBER - 1:,} with 32-bit event numbers", value, remedy)

@@ -1,1 +1,1 @@
-"""Requests and the meaning of their answers, without sockets, tasks or time."""
+"""Requests as plain data, each with its retry rule."""

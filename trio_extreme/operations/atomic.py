@@ -8,22 +8,26 @@ although it was written, and the engine then finds the events in the witness.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from itertools import dropwhile
-from typing import NamedTuple
+from typing import Any, NamedTuple
 from uuid import UUID
 
-from trio_extreme.errors import InvalidArgument, ServerError, StreamDeleted, WrongExpectedVersion, refuse
-from trio_extreme.model.appends import NewAppend
+from trio_extreme.errors import ServerError, StreamDeleted, WrongExpectedVersion
 from trio_extreme.model.events import NewEvent
-from trio_extreme.model.values import ANY, NO_STREAM, STREAM_EXISTS, Position, WriteResult
-from trio_extreme.operations import validation
+from trio_extreme.model.values import NO_STREAM, STREAM_EXISTS, Position, WriteResult
 from trio_extreme.operations.base import Feature, Operation
-from trio_extreme.operations.properties import Properties, to_properties
 from trio_extreme.operations.resending import rule_for_append
 
 ATOMIC_APPENDS = Feature("atomic appends to several streams", "25.1.0")
 CHECKS = Feature("checks on streams that an atomic append does not write to", "26.1.0")
+
+
+class Properties(NamedTuple):
+    """The metadata of an event, and the name of the format of its data."""
+
+    values: dict[str, Any]
+    format: str
 
 
 class Part(NamedTuple):
@@ -120,46 +124,3 @@ class AppendAtomically(Operation[AtomicResult]):
 
 def _has_passed(conflict: WrongExpectedVersion) -> bool:
     return conflict.expected is not None and conflict.actual is not None and 0 <= conflict.expected < conflict.actual
-
-
-def plan_atomic_append(appends: Iterable[NewAppend], checks: Mapping[str, int] | None) -> AppendAtomically:
-    """Check the arguments, and return the operation. Raises `InvalidArgument`."""
-    parts = [_check_part(*append) for append in validation.check_appends(appends)]
-    if not parts:
-        raise InvalidArgument("appends must not be empty: servers check streams only together with an append")
-    if checks is not None and not isinstance(checks, Mapping):
-        refuse("checks", "a dict from the names of streams to their expected versions", checks)
-    checked = {
-        validation.check_stream(stream): validation.check_expected(one) for stream, one in (checks or {}).items()
-    }
-    _check_names([*(part.stream for part in parts), *checked])
-    ids = [event.id_bytes for part in parts for event in part.events]
-    if len(set(ids)) < len(ids):
-        raise InvalidArgument("events: two have the same id, so a server would refuse a retry; give each its own")
-    return AppendAtomically(parts, {stream: expected for stream, expected in checked.items() if expected != ANY})
-
-
-def _check_part(stream: str, events: NewEvent | Iterable[NewEvent], expected: int) -> Part:
-    validation.check_stream(stream)
-    batch = validation.check_events(events)
-    if not batch:
-        raise InvalidArgument(f"events: stream {stream!r} has none; to check it without writing, put it into `checks`")
-    return Part(stream, validation.check_expected(expected), batch, [to_properties(stream, one) for one in batch])
-
-
-def _check_names(streams: Sequence[str]) -> None:
-    """Refuse names that a server takes for one stream. It would write the events of both to the first."""
-    seen: dict[str, str] = {}
-    for stream in streams:
-        if not stream.strip():
-            refuse("stream", "more than white space in an atomic append", stream)
-        # .NET compares letter by letter, so "ß" does not become "SS".
-        key = "".join(letter.upper() if len(letter.upper()) == 1 else letter for letter in stream)
-        if seen.get(key) == stream:
-            raise InvalidArgument(
-                f"stream {stream!r} is given twice; put all its events into one NewAppend, and no check"
-            )
-        if key in seen:
-            msg = f"streams {seen[key]!r} and {stream!r} differ only in case, which servers confuse in an atomic append"
-            raise InvalidArgument(f"{msg}; append to them separately")
-        seen[key] = stream

@@ -5,10 +5,10 @@ from __future__ import annotations
 from google.protobuf.message import Message
 
 from trio_extreme.errors import AccessDenied, InvalidArgument, refuse
+from trio_extreme.model.metadata import refuse_harmful_stream
 from trio_extreme.model.values import ScavengeResult
 from trio_extreme.operations.base import Operation, access_denied
 from trio_extreme.operations.resending import Resend
-from trio_extreme.operations.validation import refuse_harmful_stream
 from trio_extreme.wire import schema
 from trio_extreme.wire.commands import MESSAGES, READS, Command, command_name
 

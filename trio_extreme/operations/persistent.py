@@ -1,14 +1,9 @@
-"""Persistent subscription groups: creating, updating and deleting them, connecting to one, its events, acks and naks.
-
-Servers do not answer acks and naks, so these are no operations: `UnsentAcks` collects them.
-"""
+"""Requests about groups: creating, updating and deleting them, and connecting to one."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
-from functools import partial
-from itertools import repeat
-from typing import Any, NamedTuple, Self, TypeAlias
+from collections.abc import Sequence
+from typing import NamedTuple, TypeAlias
 
 from trio_extreme.errors import (
     AccessDenied,
@@ -20,7 +15,7 @@ from trio_extreme.errors import (
     TooManyConsumers,
     Unsupported,
 )
-from trio_extreme.model.events import Events, PersistentEvent, Record
+from trio_extreme.model.events import Record
 from trio_extreme.model.filters import Filter
 from trio_extreme.model.groups import ConsumerStrategy, NakAction, PersistentSettings
 from trio_extreme.operations.base import PINNED_BY_CORRELATION, Operation, access_denied
@@ -31,8 +26,6 @@ from trio_extreme.operations.subscribing import Subscribe
 Nak: TypeAlias = tuple[NakAction, str]
 """The action for an event that was not handled, and the reason."""
 
-MAX_IDS = 2000
-"""The number of events that one ack or nak may name, as in the .NET client (docs/protocol.md, 3.10)."""
 
 Settlement: TypeAlias = tuple[Sequence[bytes], Nak | None]
 """The content of one message: the ids of events, and their nak unless they are acked."""
@@ -145,66 +138,3 @@ class GroupColumns(NamedTuple):
     records: Sequence[Record]
     links: Sequence[Record | None]
     retry_counts: Sequence[int | None]
-
-
-class GroupEvents(Events[PersistentEvent]):
-    """Events that arrived together over one connection to a group, with their ids and numbers as columns."""
-
-    def __init__(self, connection: Any, *columns: Sequence[Any]) -> None:
-        super().__init__(partial(PersistentEvent, connection), *columns)
-        self.connection = connection
-        self.ids: Sequence[bytes] = columns[0]
-        self.numbers: Sequence[int] = columns[1]
-        self.unique_ids = set(self.ids)
-
-    def _of(self, columns: Sequence[Sequence[Any]]) -> Self:
-        return type(self)(self.connection, *columns)
-
-    def iterators(self) -> tuple[Iterator[PersistentEvent], Iterator[bytes]]:
-        """Return an iterator that makes events when they are needed, and one whose length hint is how many are left."""
-        ids = iter(self.ids)
-        return map(PersistentEvent, repeat(self.connection), ids, *self._columns[1:]), ids
-
-    def latest_deliveries(self) -> list[int]:
-        """Return the indexes of the events, without those that were delivered again later."""
-        # An id alone does not identify an event: a stream can have two events with the same one.
-        keys = zip(self.ids, self.numbers, strict=True)
-        return list({key: index for index, key in enumerate(keys)}.values())
-
-    def at(self, indexes: Sequence[int]) -> Self:
-        return self._of([[column[index] for index in indexes] for column in self._columns])
-
-
-class UnsentAcks:
-    """The unsent acks and naks of one connection to a group, joined into as few messages as possible."""
-
-    def __init__(self) -> None:
-        #: The ids of events that were handled.
-        self.acks: list[bytes] = []
-        self._naks: dict[Nak, list[bytes]] = {}
-
-    @property
-    def count(self) -> int:
-        """The number of events to ack or nak."""
-        return len(self.acks) + sum(map(len, self._naks.values()))
-
-    def add(self, ids: Sequence[bytes], nak: Nak | None) -> None:
-        """Add acks, or naks with an action and a reason."""
-        if nak is None:
-            self.acks += ids
-        else:
-            self._naks.setdefault(nak, []).extend(ids)
-
-    def take(self) -> list[Settlement]:
-        """Return the content of each message, and forget the acks and naks."""
-        messages: list[Settlement] = [(ids, None) for ids in _split(self.acks)]
-        messages += [(ids, nak) for nak, nacked in self._naks.items() for ids in _split(nacked)]
-        self.clear()
-        return messages
-
-    def clear(self) -> None:
-        self.acks, self._naks = [], {}
-
-
-def _split(ids: Sequence[bytes]) -> Iterator[Sequence[bytes]]:
-    return (ids[start : start + MAX_IDS] for start in range(0, len(ids), MAX_IDS))

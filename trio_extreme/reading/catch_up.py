@@ -42,8 +42,8 @@ from trio_extreme.model.notices import (
     SubscriptionStatistics,
 )
 from trio_extreme.model.values import ALL, Credentials
-from trio_extreme.operations.catch_up import CatchUpPosition, LogCatchUpPosition
 from trio_extreme.operations.subscribing import Subscribe, is_unsubscribed
+from trio_extreme.reading.catch_up_position import CatchUpPosition, LogCatchUpPosition
 from trio_extreme.reading.paging import MAX_SUBSCRIPTION_LOSSES, LogPager, Pager
 from trio_extreme.reading.subscription import SingleSubscription, logger
 

@@ -20,11 +20,11 @@ from trio_extreme.model.events import LogEvent, Positioned
 from trio_extreme.model.notices import CaughtUp, Checkpoint
 from trio_extreme.model.values import Position
 from trio_extreme.operations.base import INDEXES
-from trio_extreme.operations.catch_up import FilteredCatchUpPosition
 from trio_extreme.operations.filtering import CHECKPOINT_INTERVAL, SubscribeFiltered
 from trio_extreme.operations.reading import LogPage
 from trio_extreme.operations.subscribing import Subscribe
 from trio_extreme.reading.catch_up import CatchUpSubscription
+from trio_extreme.reading.catch_up_position import FilteredCatchUpPosition
 from trio_extreme.reading.paging import LogPager
 from trio_extreme.reading.readers import LogReader
 

@@ -12,12 +12,13 @@ from trio.lowlevel import cancel_shielded_checkpoint
 
 from trio_extreme.engine.failures import Interrupted
 from trio_extreme.engine.filter_support import FilterSupport
+from trio_extreme.engine.page_sizes import PAGE_BYTES, PageSizer
 from trio_extreme.engine.pending import PendingRequest
 from trio_extreme.engine.requests import RequestManager
 from trio_extreme.errors import ConnectionLost, FrameTooLarge, StreamNotFound, Unsupported
 from trio_extreme.model.values import Credentials, Position
 from trio_extreme.operations.base import INDEXES
-from trio_extreme.operations.reading import PAGE_BYTES, Cursor, PageSizer, ReadPage
+from trio_extreme.operations.reading import Cursor, ReadPage
 
 MakeRequest: TypeAlias = Callable[..., ReadPage[Any]]
 """Makes the request for a page from its start and its size. In `$all` it also takes `by_server`: who filters."""

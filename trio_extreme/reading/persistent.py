@@ -15,12 +15,12 @@ from trio_extreme.engine.failures import copy_error
 from trio_extreme.engine.mailbox import MAX_TAKE
 from trio_extreme.errors import InvalidArgument, ProtocolError, StreamDeleted, TrioExtremeError
 from trio_extreme.model.events import PersistentEvent
-from trio_extreme.model.groups import NakAction
+from trio_extreme.model.groups import NakAction, check_nak
 from trio_extreme.model.notices import FellBehind, Notice, StreamMissing, SubscriptionStatistics
 from trio_extreme.model.values import Credentials
-from trio_extreme.operations.persistent import Connect, GroupEvents, Nak
-from trio_extreme.operations.validation import check_nak
+from trio_extreme.operations.persistent import Connect, Nak
 from trio_extreme.reading.auto_ack import Surroundings, can_auto_ack
+from trio_extreme.reading.group_events import GroupEvents
 from trio_extreme.reading.persistent_buffer import PersistentBuffer
 from trio_extreme.reading.persistent_failures import count_failure
 from trio_extreme.reading.persistent_takers import Taker, Takers

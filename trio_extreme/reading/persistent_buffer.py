@@ -25,8 +25,10 @@ from trio_extreme.errors import ProtocolError, StreamDeleted, TrioExtremeError
 from trio_extreme.model.events import PersistentEvent
 from trio_extreme.model.notices import Notice, Reconnected
 from trio_extreme.model.values import ALL
-from trio_extreme.operations.persistent import GroupEvents, Settlement, UnsentAcks
+from trio_extreme.operations.persistent import Settlement
 from trio_extreme.operations.subscribing import TOMBSTONE_NUMBERS, is_tombstone
+from trio_extreme.reading.group_events import GroupEvents
+from trio_extreme.reading.unsent_acks import UnsentAcks
 
 _NOTHING = GroupEvents(None, (), (), (), (), ())
 _LEAST_TOMBSTONE = min(TOMBSTONE_NUMBERS)

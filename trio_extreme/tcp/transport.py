@@ -9,6 +9,7 @@ from typing import Any, NamedTuple, NoReturn, TypeVar
 import trio
 
 from trio_extreme.engine.codec import Answer, ByOperation, Encoder
+from trio_extreme.engine.gossip import MAX_GOSSIP, Member
 from trio_extreme.engine.session import SessionContext
 from trio_extreme.engine.transport import Transport
 from trio_extreme.errors import ProtocolError
@@ -19,7 +20,6 @@ from trio_extreme.net.transport import Address
 from trio_extreme.operations.base import Operation
 from trio_extreme.operations.checks import CheckLeader
 from trio_extreme.operations.filtering import CheckFilterSupport, ReadFiltered, SubscribeFiltered
-from trio_extreme.operations.gossip import MAX_GOSSIP, TARGET, Member, read_gossip
 from trio_extreme.operations.node import Ping, Raw, Scavenge
 from trio_extreme.operations.persistent import ConfigureGroup, Connect, DeleteGroup, GroupColumns
 from trio_extreme.operations.reading import ReadAll, ReadOne, ReadStream
@@ -27,6 +27,7 @@ from trio_extreme.operations.subscribing import Subscribe
 from trio_extreme.operations.writing import Append, CommitTransaction, Delete, StartTransaction, WriteTransaction
 from trio_extreme.tcp import groups, node, reading, subscribing, writing
 from trio_extreme.tcp.batch import Frames
+from trio_extreme.tcp.gossip import TARGET, read_gossip
 from trio_extreme.tcp.refusals import raise_refusal
 from trio_extreme.tcp.session import TcpSession
 from trio_extreme.wire.commands import Command

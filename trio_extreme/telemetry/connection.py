@@ -11,12 +11,12 @@ from uuid import uuid4
 from opentelemetry.trace import SpanContext, SpanKind, TracerProvider
 
 from trio_extreme.client.connection import Connection
+from trio_extreme.client.validation import check_appends, check_events
 from trio_extreme.listeners.handlers import check_awaitable
 from trio_extreme.model.appends import NewAppend
 from trio_extreme.model.events import Event, NewEvent
 from trio_extreme.model.metadata import SETTINGS
 from trio_extreme.model.values import ALL, ANY, Credentials, WriteResult
-from trio_extreme.operations.validation import check_appends, check_events
 from trio_extreme.telemetry.consuming import TRACED_SUBSCRIPTIONS
 from trio_extreme.telemetry.propagation import with_context
 from trio_extreme.telemetry.requesting import TRACED_REQUESTERS

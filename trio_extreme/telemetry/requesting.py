@@ -8,9 +8,9 @@ from typing import Any, Self, TypeVar
 from opentelemetry.trace import SpanKind
 
 from trio_extreme.client.transaction import Transaction
+from trio_extreme.client.validation import check_events
 from trio_extreme.model.events import Event, NewEvent
 from trio_extreme.model.values import ALL
-from trio_extreme.operations.validation import check_events
 from trio_extreme.reading.filtered import FilteredLogReader
 from trio_extreme.reading.readers import LogReader, Reader, StreamReader
 from trio_extreme.telemetry.propagation import with_context

@@ -8,10 +8,10 @@ from typing import Any
 import click
 
 from trio_extreme.cli.shared.options import Decorator, as_bad_parameter, combine, flag_of, with_option_names
+from trio_extreme.client.validation import check_group
 from trio_extreme.errors import InvalidArgument
 from trio_extreme.model.groups import ConsumerStrategy, PersistentSettings
 from trio_extreme.model.values import ALL, Place, Position
-from trio_extreme.operations.validation import check_group
 
 
 def _parse_start(text: str) -> int | Place | Position:

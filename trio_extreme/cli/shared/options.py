@@ -10,9 +10,9 @@ from typing import Any, TypeAlias
 import click
 
 from trio_extreme.cli.shared.output import can_ask
+from trio_extreme.client.validation import check_stream
 from trio_extreme.errors import InvalidArgument
 from trio_extreme.model.values import ALL, ANY, MAX_NUMBER, NO_STREAM, STREAM_EXISTS
-from trio_extreme.operations.validation import check_stream
 
 Decorator: TypeAlias = Callable[[Callable[..., Any]], Callable[..., Any]]
 

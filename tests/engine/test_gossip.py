@@ -8,8 +8,9 @@ from random import Random
 import pytest
 from hypothesis import given, settings, strategies as st
 
+from trio_extreme.engine.gossip import NEVER, RANKS, Member, choose, explain_no_choice, unknown_states
 from trio_extreme.errors import ProtocolError
-from trio_extreme.operations.gossip import NEVER, RANKS, Member, choose, explain_no_choice, read_gossip, unknown_states
+from trio_extreme.tcp.gossip import read_gossip
 
 RECORDED = Path(__file__).parent.parent / "conformance" / "recordings" / "gossip"
 STATES = sorted(RANKS["write"])

@@ -4,7 +4,7 @@ from numbers import Integral
 
 from tests.support.helpers import new_events
 from trio_extreme import Position
-from trio_extreme.operations.validation import check_events, check_position
+from trio_extreme.client.validation import check_events, check_position
 
 
 def test_a_position_may_hold_integers_like_those_of_numpy():

@@ -3,14 +3,14 @@
 import pytest
 from hypothesis import given, strategies as st
 
-from tests.operations.logs import LOGS, START, YES, Choices, Log, at, inclusive, positions_of, with_transaction
 from tests.support.answers import record
+from tests.support.logs import LOGS, START, YES, Choices, Log, at, inclusive, positions_of, with_transaction
 from tests.tcp.coding import payload_of, read_answer
 from trio_extreme.model.events import Events, LogEvent
 from trio_extreme.model.values import Position
-from trio_extreme.operations.catch_up import FilteredCatchUpPosition, LogCatchUpPosition, StreamCatchUpPosition
 from trio_extreme.operations.reading import LogPage
 from trio_extreme.operations.subscribing import Confirmation
+from trio_extreme.reading.catch_up_position import FilteredCatchUpPosition, LogCatchUpPosition, StreamCatchUpPosition
 from trio_extreme.wire import schema
 
 Read = schema.ReadStreamEventsCompleted.ReadStreamResult

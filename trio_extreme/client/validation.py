@@ -9,27 +9,8 @@ from trio_extreme.errors import InvalidArgument, refuse
 from trio_extreme.model.appends import NewAppend
 from trio_extreme.model.events import NewEvent
 from trio_extreme.model.filters import Filter
-from trio_extreme.model.groups import NakAction
-from trio_extreme.model.metadata import is_metastream, metastream, stream_of
-from trio_extreme.model.values import (
-    ALL,
-    ANY,
-    MAX_NARROW_NUMBER,
-    MAX_NUMBER,
-    STREAM_EXISTS,
-    Place,
-    Position,
-    check_integer,
-    is_integer,
-    utf8_size,
-)
-
-MAX_MESSAGE = 64 * 1024
-"""The largest reason of a nak, in bytes."""
-
-
-_NAMELESS = metastream("")
-_ACTIONS = ", ".join(f"NakAction.{action.name}" for action in NakAction)
+from trio_extreme.model.metadata import is_metastream, refuse_harmful_stream, stream_of
+from trio_extreme.model.values import ALL, MAX_NUMBER, Place, Position, check_expected, check_integer, utf8_size
 
 
 def check_stream(stream: str) -> str:
@@ -42,12 +23,6 @@ def check_stream(stream: str) -> str:
     if not stream.isascii():
         utf8_size("stream", stream)
     return stream
-
-
-def refuse_harmful_stream(stream: str) -> None:
-    """Refuse the metastream of a stream without a name: the process of servers up to 22.10 ends at a write to it."""
-    if stream == _NAMELESS:
-        raise InvalidArgument(f"stream must not be {stream!r}: servers up to 22.10 stop if something is written to it")
 
 
 def check_stream_of_group(stream: str) -> str:
@@ -92,21 +67,6 @@ def check_filter(filter: Filter) -> Filter:
     return filter
 
 
-def check_on_error(on_error: NakAction | None) -> NakAction | None:
-    if on_error is not None and not isinstance(on_error, NakAction):
-        refuse("on_error", f"one of {_ACTIONS} or None", on_error)
-    return on_error
-
-
-def check_nak(action: NakAction, message: str) -> tuple[NakAction, str]:
-    if not isinstance(action, NakAction):
-        refuse("action", f"one of {_ACTIONS}", action)
-    if (size := utf8_size("message", message)) > MAX_MESSAGE:
-        msg = f"message has {size:,} bytes in UTF-8; the limit is {MAX_MESSAGE:,}, as each parked event stores it"
-        raise InvalidArgument(msg)
-    return action, message
-
-
 def check_owner(stream: str) -> str:
     """Accept a name that can have metadata: that of a stream, or `$all`, whose metadata protects the log."""
     if stream == ALL:
@@ -140,25 +100,6 @@ def check_arguments(appends: Iterable[NewAppend], *, narrow: bool) -> list[tuple
             last_expected, number = expected, check_expected(expected, narrow=narrow)
         checked.append((stream, (events,) if isinstance(events, NewEvent) else check_events(events), number))
     return checked
-
-
-def check_expected(expected: int, *, narrow: bool = False, exists: bool = True) -> int:
-    """Accept an expected version; `exists` says whether STREAM_EXISTS is allowed."""
-    if narrow:
-        check_narrow("expected", expected)
-    # No expected version lies between STREAM_EXISTS (-4) and ANY (-2).
-    least = STREAM_EXISTS if exists and expected == STREAM_EXISTS else ANY
-    if not is_integer(expected, least, MAX_NUMBER - 1):
-        names = "ANY, NO_STREAM or STREAM_EXISTS" if exists else "ANY or NO_STREAM"
-        refuse("expected", f"the number of the stream's last event, {names}", expected)
-    return int(expected)
-
-
-def check_narrow(argument: str, value: object) -> None:
-    """Accept event numbers that fit into 32 bits, except the last, which marks a hard-deleted stream."""
-    if is_integer(value, MAX_NARROW_NUMBER):
-        remedy = "connect with protocol_version=4 for larger ones"
-        refuse(argument, f"at most {MAX_NARROW_NUMBER - 1:,} with 32-bit event numbers", value, remedy)
 
 
 def check_events(events: NewEvent | Iterable[NewEvent]) -> list[NewEvent]:

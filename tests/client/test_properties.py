@@ -3,7 +3,7 @@
 import pytest
 
 from trio_extreme import InvalidArgument, NewEvent
-from trio_extreme.operations.properties import to_properties
+from trio_extreme.client.properties import to_properties
 
 
 @pytest.mark.parametrize(

@@ -7,10 +7,11 @@ from __future__ import annotations
 
 import json
 from decimal import Decimal
-from typing import Any, NamedTuple
+from typing import Any
 
 from trio_extreme.errors import InvalidArgument
 from trio_extreme.model.events import NewEvent
+from trio_extreme.operations.atomic import Properties
 
 MAX_DEPTH = 30
 """Levels of objects and arrays. Each takes up to three of the 100 levels of messages that protobuf parses."""
@@ -18,13 +19,6 @@ MAX_INTEGER = 2**53
 
 _TYPE_KEY, _FORMAT_KEY = "$schema.name", "$schema.format"
 _JSON_FORMATS, _BINARY_FORMATS = ("Json",), ("Bytes", "Protobuf", "Avro")
-
-
-class Properties(NamedTuple):
-    """The metadata of an event, and the name of the format of its data."""
-
-    values: dict[str, Any]
-    format: str
 
 
 class _CannotTravel(Exception):

@@ -1,21 +1,14 @@
-"""Reads gossip, in which a node lists the members of its cluster, and chooses the one to connect to.
-
-Anybody could answer at the address that was asked, so every value is checked.
-"""
+"""The members that gossip lists for a cluster, and the choice of the one to connect to."""
 
 from __future__ import annotations
 
-import json
 from collections import Counter
 from collections.abc import Collection, Sequence
 from random import Random
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
-from trio_extreme.errors import ProtocolError
 from trio_extreme.model.nodes import Endpoint
-from trio_extreme.operations.base import read_endpoint
 
-TARGET = "/gossip?format=json"
 MAX_GOSSIP = 1024 * 1024
 """Bytes of a gossip document; a node takes less than a thousand."""
 
@@ -48,8 +41,6 @@ NEVER = {
 }
 """States of nodes that accept no requests, or do not know the master."""
 
-_MAX_SHOWN = 40
-
 
 class Member(NamedTuple):
     """A node of the cluster. An endpoint is None if the node has no such port."""
@@ -69,34 +60,6 @@ class Member(NamedTuple):
     def endpoint(self, *, tls: bool) -> Endpoint | None:
         """Return the endpoint for TCP, with TLS or without."""
         return self.secure if tls else self.plain
-
-
-def read_gossip(body: bytes) -> list[Member]:
-    """Return the members in a document.
-
-    Raises `ProtocolError` if it is no gossip; invalid members are left out.
-    """
-    try:
-        document = json.loads(body)
-    # RecursionError comes from thousands of nested brackets.
-    except (ValueError, RecursionError) as error:
-        raise ProtocolError("the answer is not valid JSON") from error
-    members = document.get("members") if isinstance(document, dict) else None
-    if not isinstance(members, list):
-        raise ProtocolError("the answer is JSON without a list of members")
-    return [_read_member(member) for member in members if isinstance(member, dict)]
-
-
-def _read_member(fields: dict[str, Any]) -> Member:
-    state = fields.get("state")
-    return Member(
-        state[:_MAX_SHOWN] if isinstance(state, str) and state.isprintable() else "Unknown",
-        fields.get("isAlive") is True,
-        read_endpoint(fields.get("externalTcpIp"), fields.get("externalTcpPort")),
-        read_endpoint(fields.get("externalTcpIp"), fields.get("externalSecureTcpPort")),
-        read_endpoint(fields.get("httpEndPointIp"), fields.get("httpEndPointPort"))
-        or read_endpoint(fields.get("externalHttpIp"), fields.get("externalHttpPort")),
-    )
 
 
 def is_usable(member: Member) -> bool:
