@@ -27,7 +27,7 @@ CHECKPOINT_RULES = [910, 911]
 INTERNAL = re.compile(
     r"^(tests|benchmarks|examples)/|/(cli|browsing|grpc)/|/copying/(?!copier)|/checkpoint_kit"
     r"|/listeners/(control|follower|lag|parking|source|transactions|group)|/checkpoints/(sql\.|postgres_connection)"
-    r"|/client/administration/|/embedded/(projections/own/|web/projection_pages)|/engine/pipeline|/reading/errand"
+    r"|/admin/(?!admin\.)|/embedded/(projections/own/|web/projection_pages)|/engine/pipeline|/reading/errand"
 )
 
 

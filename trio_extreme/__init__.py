@@ -1,10 +1,11 @@
 """The Trio client of Event Store (KurrentDB), over TCP or gRPC. `open_connection` is where to begin."""
 
+from trio_extreme.admin.admin import Admin, open_admin
+from trio_extreme.admin.details import ProjectionDetails, UserDetails
 from trio_extreme.checkpoints.base import Checkpoints, MemoryCheckpoints
 from trio_extreme.checkpoints.file import FileCheckpoints
 from trio_extreme.checkpoints.postgres import PostgresCheckpoints, PostgresTransaction
 from trio_extreme.checkpoints.sqlite import SqliteCheckpoints, SqliteTransaction
-from trio_extreme.client.admin import Admin, open_admin
 from trio_extreme.client.connection import Connection, open_connection
 from trio_extreme.client.transaction import Transaction
 from trio_extreme.copying.check import Difference, find_differences
@@ -58,7 +59,6 @@ from trio_extreme.listeners.handlers import STOP, Handler, Handlers, OnError, Pa
 from trio_extreme.listeners.listener import Listener
 from trio_extreme.listeners.status import ListenerState, ListenerStatus
 from trio_extreme.listeners.typed import TypedEvent
-from trio_extreme.model.admin import ProjectionDetails, UserDetails
 from trio_extreme.model.appends import NewAppend
 from trio_extreme.model.events import Event, Events, LogEvent, NewEvent, PersistentEvent, PushedEvent, RecordedEvent
 from trio_extreme.model.filters import Filter

@@ -34,7 +34,7 @@ TOPICS = {
     "Subscriptions": ("reading", "model.groups"),
     "Notices and statistics": ("model.notices",),
     "Listeners": ("listeners", "checkpoints"),
-    "Administration": ("client.admin", "model.admin"),
+    "Administration": ("admin",),
     "Moving to another server": ("copying",),
     "Errors": ("errors",),
     "Other names": ("",),

@@ -6,7 +6,7 @@ from random import Random
 import pytest
 import trio
 
-from tests.client.administering import PROTOCOLS, admin_of
+from tests.admin.administering import PROTOCOLS, admin_of
 from tests.client.grpc_server import Answer, GrpcServer, answer_with
 from tests.support.helpers import assert_nothing_left, new_events
 from trio_extreme import (

@@ -266,10 +266,10 @@ async def test_ask_decodes_the_answer_and_leaves_no_call(scene, nursery):
         await scene.peer.answer(3, b"\xff")
 
     nursery.start_soon(answer)
-    assert (await scene.channel.ask("Gossip/Read", shared.Empty(), {})).members[0].state == 7
+    assert (await scene.channel.ask("Gossip/Read", {}))[0].members[0].state == 7
     with pytest.raises(CallCut, match="cannot be decoded"):
-        await scene.channel.ask("Gossip/Read", shared.Empty(), {})
+        await scene.channel.ask("Gossip/Read", {})
     with trio.move_on_after(1):
-        await scene.channel.ask("Gossip/Read", shared.Empty(), {})
+        await scene.channel.ask("Gossip/Read", {})
     await wait_all_tasks_blocked()
     assert scene.peer.resets == {5: ErrorCode.CANCEL}

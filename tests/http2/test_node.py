@@ -11,7 +11,7 @@ from tests.support.helpers import new_events
 from trio_extreme import ANY, InvalidArgument
 from trio_extreme.grpc.calls import CallCut, CallFailed, CallNotProcessed
 from trio_extreme.grpc.channel import Channel
-from trio_extreme.grpc.messages import shared, streams
+from trio_extreme.grpc.messages import streams
 
 ADMIN = {"authorization": "Basic YWRtaW46Y2hhbmdlaXQ="}
 
@@ -41,7 +41,7 @@ async def subscribe(channel, stream):
 @pytest.mark.parametrize("name", ["Perić", "x\ny", "x\0"])
 async def test_an_error_about_a_name_that_is_not_printable_ascii_is_http_500(channel, name):
     with pytest.raises(CallFailed) as caught:
-        await channel.ask("Streams/Delete", streams.DeleteReq(options=named(name) | {"revision": 3}), ADMIN)
+        await channel.ask("Streams/Delete", ADMIN, options=named(name) | {"revision": 3})
     assert caught.value.http_status == 500
     assert caught.value.trailers == {":status": "500", "content-length": "0"}
 
@@ -59,13 +59,13 @@ async def test_after_go_away_open_calls_go_on_and_later_ones_are_ignored(node, c
     with node.faults.delay(0.1):
         node.faults.go_away()
         with pytest.raises(CallNotProcessed):
-            await channel.ask("Streams/Tombstone", streams.TombstoneReq(options=named("people") | {"any": {}}), ADMIN)
+            await channel.ask("Streams/Tombstone", ADMIN, options=named("people") | {"any": {}})
     await trio.sleep(60)
     subscription.take_nowait()
     await conn.append("people", new_events(1))
     assert streams.ReadResp.FromString((await subscription.receive())[0]).event.event.stream_revision == 1
     assert subscription.is_retiring
-    assert (await channel.ask("Gossip/Read", shared.Empty(), ADMIN)).members
+    assert (await channel.ask("Gossip/Read", ADMIN))[0].members
 
 
 async def test_after_go_away_the_node_closes_a_connection_without_calls(node):

@@ -38,8 +38,9 @@ DEPTHS = {room: depth for depth, level in enumerate(LEVELS) for room in level}
 PURE = {"errors", "model", "wire", "messages", "operations"}
 # Nor do these modules of other rooms, so that they can be tested with plain values.
 PURE_MODULES = {
+    *("admin.answers", "admin.details", "admin.requests"),
     *("checkpoints.texts", "client.properties", "client.validation"),
-    *("engine.append_lookup", "engine.gossip", "engine.page_sizes", "tcp.gossip"),
+    *("engine.append_lookup", "engine.gossip", "engine.page_sizes", "grpc.gossip", "tcp.gossip"),
     *("reading.catch_up_position", "reading.group_events", "reading.unsent_acks"),
 }
 # The embedded node shares values, bytes and streams with the client and no logic, so that the two cannot agree on a

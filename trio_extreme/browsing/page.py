@@ -14,8 +14,8 @@ from urllib.parse import parse_qsl, urlsplit
 
 import trio
 
+from trio_extreme.admin.admin import Admin
 from trio_extreme.browsing.views import Views
-from trio_extreme.client.admin import Admin
 from trio_extreme.client.connection import Connection
 from trio_extreme.errors import TrioExtremeError
 from trio_extreme.net.http import Handler, Request, Response

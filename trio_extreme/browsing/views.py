@@ -15,7 +15,7 @@ from typing import Any
 
 import trio
 
-from trio_extreme.client.admin import Admin
+from trio_extreme.admin.admin import Admin
 from trio_extreme.client.connection import Connection
 from trio_extreme.errors import AccessDenied, ConnectionClosed, StreamDeleted, StreamNotFound
 from trio_extreme.model.events import Event, RecordedEvent

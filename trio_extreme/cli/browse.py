@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import click
 
+from trio_extreme.admin.admin import open_admin
 from trio_extreme.browsing import make_page, serve_page
 from trio_extreme.cli.shared.errors import CommandFailed
 from trio_extreme.cli.shared.output import notice
 from trio_extreme.cli.shared.target import Target, connect
 from trio_extreme.cli.shared.url_option import url_argument
-from trio_extreme.client.admin import open_admin
 from trio_extreme.net.nursery import open_plain_nursery
 
 _EPILOG = """\

@@ -8,6 +8,7 @@ from typing import Any
 
 import click
 
+from trio_extreme.admin.admin import Admin
 from trio_extreme.cli.shared.event_json import parked_keys
 from trio_extreme.cli.shared.event_output import FORMAT_KEYS, EventPrinter, print_options
 from trio_extreme.cli.shared.filter_options import exclude_system_option, filter_options, make_filter, regex_explained
@@ -25,7 +26,6 @@ from trio_extreme.cli.shared.output import counted, notice, report_change, wants
 from trio_extreme.cli.shared.running import require_subcommand
 from trio_extreme.cli.shared.target import Target, connect
 from trio_extreme.cli.shared.url_option import WEB_EPILOG, admin_options, url_option
-from trio_extreme.client.admin import Admin
 from trio_extreme.errors import AccessDenied, GroupNotFound
 from trio_extreme.model.events import Event
 from trio_extreme.model.filters import Filter

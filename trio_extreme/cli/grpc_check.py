@@ -11,7 +11,6 @@ from trio_extreme.grpc.calls import CallFailed, NoHttp2, Status
 from trio_extreme.grpc.channel import Channel
 from trio_extreme.grpc.client_call import ClientCall
 from trio_extreme.grpc.messages import shared
-from trio_extreme.net.nursery import open_plain_nursery
 
 _NEEDS_CREDENTIALS = (Status.UNAUTHENTICATED, Status.PERMISSION_DENIED)
 _NO_ANSWER = (
@@ -28,12 +27,10 @@ async def check_grpc(
     started = trio.current_time()
     call = channel.call("Gossip/Read", {})
     call.send(shared.Empty(), end=True)
-    async with open_plain_nursery() as nursery:
-        nursery.start_soon(channel.run)
+    async with channel.running():
         with trio.move_on_after(seconds) as waiting:
             await _wait_for_end(call)
         lost, has_http2 = channel.error, channel.bytes_received > 0
-        nursery.cancel_scope.cancel()
     if isinstance(lost, NoHttp2):
         raise ConnectionLost(str(lost))
     if waiting.cancelled_caught and has_http2:

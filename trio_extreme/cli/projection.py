@@ -7,12 +7,12 @@ from dataclasses import asdict
 
 import click
 
+from trio_extreme.admin.admin import Admin
 from trio_extreme.cli.shared.event_json import dump
 from trio_extreme.cli.shared.input import confirm
 from trio_extreme.cli.shared.options import yes_option
 from trio_extreme.cli.shared.output import notice, report_change, write_result
 from trio_extreme.cli.shared.url_option import WEB_EPILOG, admin_options
-from trio_extreme.client.admin import Admin
 
 _LIST_EPILOG = f"""\
 Keys of a JSON line: name, status, reason, mode, position, progress (in percent, or

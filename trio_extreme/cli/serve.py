@@ -11,6 +11,7 @@ from typing import Any, NoReturn
 import click
 import trio
 
+from trio_extreme.admin.admin import open_admin
 from trio_extreme.browsing import LOCAL_HOSTS, PATH, make_page
 from trio_extreme.cli.shared.errors import CommandFailed
 from trio_extreme.cli.shared.log import library_warnings
@@ -19,7 +20,6 @@ from trio_extreme.cli.shared.output import is_given, notice, quote, write_result
 from trio_extreme.cli.shared.running import run
 from trio_extreme.cli.shared.target import PORT, WEB_PORT
 from trio_extreme.cli.shared.version_option import SERVERS, version_option
-from trio_extreme.client.admin import open_admin
 from trio_extreme.client.connection import open_connection
 from trio_extreme.embedded import Cluster, Node, User, open_cluster, open_node
 from trio_extreme.embedded.requests.acl import with_default_users

@@ -7,6 +7,8 @@ from dataclasses import asdict
 
 import click
 
+from trio_extreme.admin.admin import Admin
+from trio_extreme.admin.details import UserDetails
 from trio_extreme.cli.shared.decoding import Decoder
 from trio_extreme.cli.shared.errors import CommandFailed
 from trio_extreme.cli.shared.input import confirm
@@ -14,8 +16,6 @@ from trio_extreme.cli.shared.options import json_option, yes_option
 from trio_extreme.cli.shared.output import can_ask, clean, report_change, write_result
 from trio_extreme.cli.shared.target import Target, connect_web
 from trio_extreme.cli.shared.url_option import WEB_EPILOG, admin_options, url_option
-from trio_extreme.client.admin import Admin
-from trio_extreme.model.admin import UserDetails
 
 NEW_PASSWORD = "TRIO_EXTREME_NEW_PASSWORD"  # noqa: S105 - the name of the variable
 

@@ -51,6 +51,8 @@ class Member(NamedTuple):
     plain: Endpoint | None
     secure: Endpoint | None
     http: Endpoint | None
+    #: Tells two processes apart that advertise the same endpoint. Empty unless the gossip came over gRPC.
+    instance_id: bytes = b""
 
     @property
     def is_master(self) -> bool:

@@ -102,7 +102,7 @@ class NodeSelector:
         master = None
         if advertised := refusal.secure_endpoint if self._settings.tls else refusal.endpoint:
             with suppress(ConnectionLost):
-                master = _locate(self._settings, advertised, is_master=True)
+                master = locate(self._settings, advertised, is_master=True)
         if master and (master.address == self.address or master.advertised in self._unreachable):
             master = None
         if master is None and not (self.is_cluster or self.is_detour):
@@ -188,7 +188,7 @@ class Discovery:
                 member = choose(members, self._settings.mode, self._rng, tls=tls, avoid=avoid)
                 if member is None or (advertised := member.endpoint(tls=tls)) is None:
                     raise ConnectionLost(explain_no_choice(members, tls=tls))
-                return _locate(self._settings, advertised, is_master=member.is_master)
+                return locate(self._settings, advertised, is_master=member.is_master)
             except InvalidArgument:
                 raise
             except TrioExtremeError as error:
@@ -203,7 +203,7 @@ class Discovery:
         settings = self._settings
         seeds: Collection[Seed]
         if settings.cluster_dns:
-            seeds = [Seed(host, settings.gossip_port) for host in await self._resolve(settings.cluster_dns)]
+            seeds = [Seed(host, settings.gossip_port) for host in await resolve_cluster(settings)]
         else:
             seeds = seeds_of(settings) or _web_port_of_single_node(settings)
         addresses = []
@@ -213,22 +213,6 @@ class Discovery:
             addresses.append(SeedAddress(seed._replace(tls=bool(tls)), name, tls))
         self._rng.shuffle(addresses)
         return addresses  # noqa: ASYNC910 - the caller asks them next
-
-    async def _resolve(self, name: str) -> list[str]:
-        """Return all addresses of a name, IPv4 and IPv6, sorted so that only our own `Random` decides the order."""
-        seconds = self._settings.connect_timeout
-        try:
-            with trio.fail_after(seconds):
-                found = await trio.socket.getaddrinfo(name, None, type=socket.SOCK_STREAM)
-        except trio.TooSlowError as error:
-            msg = f"the name {name!r} was not looked up within {seconds:g} s (connect_timeout): check cluster_dns"
-            raise ConnectionLost(msg) from error
-        except OSError as error:
-            msg = f"the name {name!r} cannot be looked up ({error.strerror or error}): check cluster_dns"
-            raise ConnectionLost(msg) from error
-        except ValueError as error:
-            raise InvalidArgument(f"cluster_dns: {name!r} cannot be the name of a cluster: {error}") from error
-        return sorted({str(address[0]) for *_, address in found})
 
     async def ask(self, address: SeedAddress) -> list[Member]:
         """Return the gossip of one seed. Raises the reason if there is none within `gossip_timeout`."""
@@ -266,6 +250,24 @@ class Discovery:
             raise ConnectionLost(f"nothing accepts connections there ({os_error_text(error)})") from error
 
 
+async def resolve_cluster(settings: Settings) -> list[str]:
+    """Return all addresses of `cluster_dns`, IPv4 and IPv6. Raises `ConnectionLost` and `InvalidArgument`."""
+    name, seconds = settings.cluster_dns, settings.connect_timeout
+    try:
+        with trio.fail_after(seconds):
+            found = await trio.socket.getaddrinfo(name, None, type=socket.SOCK_STREAM)
+    except trio.TooSlowError as error:
+        msg = f"the name {name!r} was not looked up within {seconds:g} s (connect_timeout): check cluster_dns"
+        raise ConnectionLost(msg) from error
+    except OSError as error:
+        msg = f"the name {name!r} cannot be looked up ({error.strerror or error}): check cluster_dns"
+        raise ConnectionLost(msg) from error
+    except ValueError as error:
+        raise InvalidArgument(f"cluster_dns: {name!r} cannot be the name of a cluster: {error}") from error
+    # Sorted, so that only our own `Random` decides the order.
+    return sorted({str(address[0]) for *_, address in found})
+
+
 def _web_port_of_single_node(settings: Settings) -> list[Seed]:
     """Return where a single node has its gossip, or nothing if the settings do not say."""
     if settings.grpc:
@@ -276,7 +278,7 @@ def _web_port_of_single_node(settings: Settings) -> list[Seed]:
     return [Seed(*settings.web_endpoint)]
 
 
-def _locate(settings: Settings, advertised: Endpoint, *, is_master: bool) -> NodeAddress:
+def locate(settings: Settings, advertised: Endpoint, *, is_master: bool) -> NodeAddress:
     """Map a node's advertised endpoint to its address. Raises `ConnectionLost` for a wildcard address."""
     host, port = map_endpoint(settings.endpoint_map, *advertised)
     if host in _ALL_ADDRESSES:

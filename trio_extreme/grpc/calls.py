@@ -61,7 +61,11 @@ class CallCut(Exception):
     """The call ended without a status. The peer may or may not have acted on it."""
 
 
-class MessageTooLarge(CallCut):
+class AnswerUnreadable(CallCut):
+    """The call was given up because its answer is invalid or too large."""
+
+
+class MessageTooLarge(AnswerUnreadable):
     """The call was given up because the peer announced a message above the limit."""
 
     def __init__(self, size: int, limit: int) -> None:

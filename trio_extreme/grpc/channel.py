@@ -7,14 +7,15 @@ Rule 3: a call fails alone. The channel ends only if a connection breaks, or if 
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Mapping
-from typing import Any
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from contextlib import asynccontextmanager
+from typing import Any, Self
 
 import trio
-from google.protobuf.message import DecodeError, Message
+from google.protobuf.message import DecodeError
 
 from trio_extreme.errors import TrioExtremeError
-from trio_extreme.grpc.calls import CallCut, CallNotProcessed, ChannelLost
+from trio_extreme.grpc.calls import AnswerUnreadable, CallNotProcessed, ChannelLost
 from trio_extreme.grpc.client_call import ClientCall
 from trio_extreme.grpc.client_connection import ClientConnection
 from trio_extreme.grpc.frames import encode_headers
@@ -30,6 +31,8 @@ GRACE = 1.0
 _MAX_REFUSALS = 3
 """New connections in a row that may end without an answer. A proxy that reloads can refuse one."""
 _MAX_HEADER_BLOCKS = 256
+_ANSWER_OVERHEAD = 100
+"""Bytes that count for each answer, so that an endless series of empty ones ends too."""
 
 
 class Channel:
@@ -84,6 +87,14 @@ class Channel:
             for call in list(self.waiting):
                 call.finish(CallNotProcessed(str(self.error)))
 
+    @asynccontextmanager
+    async def running(self) -> AsyncIterator[Self]:
+        """Serve the calls of a block, for those who need no session."""
+        async with open_plain_nursery() as nursery:
+            await nursery.start(self.run)
+            yield self
+            nursery.cancel_scope.cancel()
+
     def call(self, name: str, headers: Mapping[str, str], *, window: int = WINDOW) -> ClientCall:
         """Return a new call of a method such as "Streams/Read". Nothing is sent before its first message.
 
@@ -99,22 +110,27 @@ class Channel:
             block = self._header_blocks[key] = encode_headers([*self._origin, *grpc, *headers.items()])
         return ClientCall(self, method, block, window, self._max_message)
 
-    async def ask(self, name: str, request: Message, headers: Mapping[str, str]) -> Any:
-        """Make a call with one message each way, and return the decoded answer. Cancelling cancels the call.
+    async def ask(self, name: str, headers: Mapping[str, str], /, **fields: Any) -> list[Any]:
+        """Make a call with one message of these fields, and return its decoded answers. Cancelling cancels the call.
 
-        Raises `CallNotProcessed`, `CallFailed` and `CallCut`.
+        Raises `CallNotProcessed`, `CallFailed` and `CallCut`. It is `AnswerUnreadable` if an answer cannot be decoded,
+        or if they exceed `max_message` together.
         """
         call = self.call(name, headers)
-        answer = b""
+        answers: list[Any] = []
+        size = 0
         try:
-            call.send(request, end=True)
+            call.send(call.method.request(**fields), end=True)
             while messages := await call.receive():
-                answer = messages[-1]
-            return call.method.response.FromString(answer)
+                answers += map(call.method.response.FromString, messages)
+                size += sum(map(len, messages)) + _ANSWER_OVERHEAD * len(messages)
+                if size > self._max_message + _ANSWER_OVERHEAD:
+                    raise AnswerUnreadable(f"the answers have more than {self._max_message:,} bytes")
         except DecodeError as error:
-            raise CallCut(f"the answer cannot be decoded: {error}") from error
+            raise AnswerUnreadable(f"the answer cannot be decoded: {error}") from error
         finally:
             call.cancel()
+        return answers
 
     @property
     def heard_at(self) -> float:

@@ -5,11 +5,9 @@ from __future__ import annotations
 import re
 from typing import Any
 
-from trio_extreme.engine.gossip import Member
 from trio_extreme.grpc.calls import CallFailed
 from trio_extreme.grpc.exchange import Exchange, Features
 from trio_extreme.model.values import ScavengeResult, ScavengeStatus
-from trio_extreme.operations.base import read_endpoint
 from trio_extreme.operations.filtering import CheckFilterSupport, ServerTraits
 from trio_extreme.operations.node import Ping, Scavenge
 
@@ -44,14 +42,3 @@ def read_features(answer: Any) -> Features:
     match = _VERSION.match(answer.event_store_server_version)
     methods = frozenset(f"{each.service_name.rpartition('.')[2]}/{each.method_name}".lower() for each in answer.methods)
     return Features(tuple(map(int, match.groups())) if match else (), methods)
-
-
-def read_members(answer: Any) -> list[Member]:
-    """Return the members in a `ClusterInfo`. Each has one port for everything."""
-    members = []
-    for member in answer.members:
-        states = member.DESCRIPTOR.enum_types_by_name["VNodeState"].values_by_number
-        state = states[member.state].name if member.state in states else f"state {member.state}"
-        endpoint = read_endpoint(member.http_end_point.address, member.http_end_point.port)
-        members.append(Member(state, member.is_alive, endpoint, endpoint, endpoint))
-    return members

@@ -10,6 +10,7 @@ from typing import Any
 
 from trio_extreme.errors import BadRequest, ConnectionLost, FrameTooLarge, NotReady, TrioExtremeError, Unsupported
 from trio_extreme.grpc.calls import CallCut, CallFailed, CallNotProcessed, MessageTooLarge, Status
+from trio_extreme.model.nodes import Endpoint, read_port
 from trio_extreme.operations.base import (
     Operation,
     RetryLater,
@@ -26,7 +27,6 @@ CALL_ERRORS = (CallFailed, CallCut, CallNotProcessed)
 
 _REFUSED = (Status.INVALID_ARGUMENT, Status.PERMISSION_DENIED, Status.RESOURCE_EXHAUSTED)
 _REFUSED_BY_HTTP = (400, 403, 404, 405, 413, 415, 431)
-_MAX_PORT_DIGITS = 5
 
 
 def explain(error: CallFailed | CallCut | CallNotProcessed, operation: Operation[Any]) -> RetryLater | TrioExtremeError:
@@ -62,9 +62,7 @@ def find_refusal(failure: CallFailed) -> RetryLater | TrioExtremeError | None:  
         is_refused = failure.http_status in _REFUSED_BY_HTTP
         return BadRequest(f"the call was refused, perhaps by a proxy: {text}") if is_refused else None
     if failure.exception == "not-leader":
-        port = failure.trailers.get("leader-endpoint-port", "")
-        is_number = port.isdecimal() and len(port) <= _MAX_PORT_DIGITS
-        leader = read_endpoint(failure.trailers.get("leader-endpoint-host"), int(port) if is_number else None)
+        leader = leader_in(failure)
         return not_master(leader, leader)
     if text.startswith("Server Is "):
         return not_ready(is_busy="Busy" in text)
@@ -75,6 +73,12 @@ def find_refusal(failure: CallFailed) -> RetryLater | TrioExtremeError | None:  
     return BadRequest(text) if failure.exception or failure.status in _REFUSED else None
 
 
+def leader_in(failure: CallFailed) -> Endpoint | None:
+    """Return the endpoint that the refusal `not-leader` names, or None if it has no valid one."""
+    trailers = failure.trailers
+    return read_endpoint(trailers.get("leader-endpoint-host"), read_port(trailers.get("leader-endpoint-port")))
+
+
 def reason_of(failure: CallFailed) -> str:
     """Return the peer's text, made safe to print."""
     return decode_text(failure.details.encode())
@@ -82,5 +86,8 @@ def reason_of(failure: CallFailed) -> str:
 
 def hides_its_cause(failure: CallFailed, *names: str) -> bool:
     """True if a server could not send its error, because one of these names cannot be the value of a trailer."""
-    is_sendable = all(name.isascii() and name.isprintable() for name in names)
-    return failure.http_status == HTTPStatus.INTERNAL_SERVER_ERROR and not is_sendable
+    return failure.http_status == HTTPStatus.INTERNAL_SERVER_ERROR and not all(map(fits_in_trailer, names))
+
+
+def fits_in_trailer(name: str) -> bool:
+    return name.isascii() and name.isprintable()

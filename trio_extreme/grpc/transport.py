@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from base64 import b64encode
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, NoReturn, TypeVar
 
@@ -17,12 +16,12 @@ from trio_extreme.errors import ConnectionLost, NotAuthenticated, ProtocolError,
 from trio_extreme.grpc import appends, atomic, consuming, events, execute, groups, node, reading, streams, subscribing
 from trio_extreme.grpc.calls import CallCut, CallFailed, CallNotProcessed, Status
 from trio_extreme.grpc.channel import Channel
-from trio_extreme.grpc.messages import shared
+from trio_extreme.grpc.gossip import read_members
 from trio_extreme.grpc.refusals import reason_of
 from trio_extreme.grpc.session import AskFeatures, GrpcSession, Handler, ask_features
 from trio_extreme.model.events import Positioned
 from trio_extreme.model.values import Credentials
-from trio_extreme.net.nursery import open_plain_nursery
+from trio_extreme.net.http import authorization
 from trio_extreme.net.transport import Address
 from trio_extreme.operations.atomic import AppendAtomically
 from trio_extreme.operations.base import Operation
@@ -78,9 +77,7 @@ class GrpcTransport(Transport):
 
     def encode_credentials(self, credentials: Credentials) -> bytes:
         """Return the value of the header `authorization`."""
-        if credentials.token:
-            return f"Bearer {credentials.token}".encode()
-        return b"Basic " + b64encode(f"{credentials.login}:{credentials.password}".encode())
+        return authorization(credentials).encode()
 
     def decide(self, operation: Operation[T], command: int, answer: Answer) -> T:  # noqa: ARG002 - there are no commands
         value: Any
@@ -111,30 +108,28 @@ class GrpcTransport(Transport):
     async def read_gossip(
         self, stream: trio.abc.Stream, authority: str, credentials: Credentials | None, *, secure: bool
     ) -> list[Member]:
-        channel = Channel(stream, _refuse_to_reopen, authority, secure=secure, max_message=MAX_GOSSIP)
-        async with open_plain_nursery() as nursery:
-            await nursery.start(channel.run)
+        async with Channel(
+            stream, _refuse_to_reopen, authority, secure=secure, max_message=MAX_GOSSIP
+        ).running() as channel:
             try:
-                return node.read_members(await self._ask_for_gossip(channel, credentials))
+                return read_members(await self._ask_for_gossip(channel, credentials))
             except CallFailed as failure:
                 is_refused = failure.status in (Status.UNAUTHENTICATED, Status.PERMISSION_DENIED)
                 kind = NotAuthenticated if is_refused else ProtocolError
                 raise kind(f"it answers Gossip/Read with: {reason_of(failure)}") from None
             except (CallCut, CallNotProcessed) as error:
                 raise ConnectionLost(str(channel.error or error)) from None
-            finally:
-                nursery.cancel_scope.cancel()
 
-    async def _ask_for_gossip(self, channel: Channel, credentials: Credentials | None) -> Any:
+    async def _ask_for_gossip(self, channel: Channel, credentials: Credentials | None) -> list[Any]:
         """Ask as the user, and else as nobody: a new cluster has no users, and a wrong password has a better error."""
         if credentials is not None:
             try:
-                headers = {"authorization": self.encode_credentials(credentials).decode()}
-                return await channel.ask("Gossip/Read", shared.Empty(), headers)
+                headers = {"authorization": authorization(credentials)}
+                return await channel.ask("Gossip/Read", headers)
             except CallFailed as failure:
                 if failure.status not in (Status.UNAUTHENTICATED, Status.UNAVAILABLE):
                     raise
-        return await channel.ask("Gossip/Read", shared.Empty(), {})
+        return await channel.ask("Gossip/Read", {})
 
 
 async def _refuse_to_reopen() -> NoReturn:

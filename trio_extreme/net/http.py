@@ -6,6 +6,7 @@ caller of `exchange` limits the time.
 
 from __future__ import annotations
 
+from base64 import b64encode
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import dataclass
@@ -16,6 +17,7 @@ import h11
 import trio
 
 from trio_extreme.errors import ConnectionLost, InvalidArgument, ProtocolError, ServerError
+from trio_extreme.model.values import Credentials
 
 Headers: TypeAlias = tuple[tuple[str, str], ...]
 """Names and values. Received names are in lower case."""
@@ -84,6 +86,13 @@ def _find(headers: Headers, name: str) -> str | None:
 
 
 # --- the client's side
+
+
+def authorization(credentials: Credentials) -> str:
+    """Return the value of the header `authorization`, which gRPC has too."""
+    if credentials.token:
+        return f"Bearer {credentials.token}"
+    return "Basic " + b64encode(f"{credentials.login}:{credentials.password}".encode()).decode()
 
 
 async def exchange(stream: trio.abc.Stream, host: str, request: Request, *, max_body: int = MAX_BODY) -> Response:

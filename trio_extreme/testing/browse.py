@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import trio
 
+from trio_extreme.admin.admin import open_admin
 from trio_extreme.browsing import make_page, serve_page
-from trio_extreme.client.admin import open_admin
 from trio_extreme.client.connection import open_connection
 from trio_extreme.embedded import Node
 from trio_extreme.errors import InvalidArgument

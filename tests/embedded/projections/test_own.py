@@ -6,7 +6,7 @@ import time
 import pytest
 import trio
 
-from tests.client.administering import admin_of
+from tests.admin.administering import admin_of
 from tests.grpc.client import open_client
 from trio_extreme import (
     ANY,

@@ -9,7 +9,7 @@ from subprocess import PIPE, Popen
 import pytest
 import trio
 
-from tests.client.administering import admin_of
+from tests.admin.administering import admin_of
 from trio_extreme import ANY, NewEvent, open_connection
 from trio_extreme.embedded import open_node, run_inline
 

@@ -7,15 +7,15 @@ from dataclasses import asdict, dataclass
 from typing import Any
 from urllib.parse import quote as urlquote
 
+from trio_extreme.admin.admin import open_admin
+from trio_extreme.admin.details import UserDetails
 from trio_extreme.cli.shared.options import flag_of
 from trio_extreme.cli.shared.output import notice, quote
 from trio_extreme.cli.shared.target import Target
-from trio_extreme.client.admin import open_admin
 from trio_extreme.copying.backup import Backup
 from trio_extreme.copying.placing import UncopiedGroup
 from trio_extreme.copying.servers import Source
 from trio_extreme.errors import ProjectionsNotRunning, TrioExtremeError
-from trio_extreme.model.admin import UserDetails
 from trio_extreme.model.groups import PersistentSettings
 from trio_extreme.model.nodes import join_address
 from trio_extreme.model.settings import web_tls_of

@@ -9,10 +9,10 @@ from urllib.parse import quote as urlquote
 
 import trio
 
+from trio_extreme.admin.admin import Admin, open_admin
 from trio_extreme.cli.shared.errors import NO_CONNECTION, CommandFailed
 from trio_extreme.cli.shared.log import library_warnings
 from trio_extreme.cli.shared.output import quote
-from trio_extreme.client.admin import Admin, open_admin
 from trio_extreme.client.connection import Connection, open_connection
 from trio_extreme.engine.connecting import open_stream
 from trio_extreme.errors import ConnectFailed, ProtocolError, TrioExtremeError

@@ -2,17 +2,38 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from contextlib import suppress
 from http import HTTPStatus
 from typing import Any
+from urllib.parse import urlsplit
 
 import trio
 
-from trio_extreme.client.administration.call import MAX_ANSWER, Call, probe_timeout
-from trio_extreme.errors import ConnectionLost, TrioExtremeError
+from trio_extreme.admin import answers
+from trio_extreme.admin.call import MAX_ANSWER, Call, probe_timeout
+from trio_extreme.admin.requests import AdminRequest, Refusal, not_leader
+from trio_extreme.errors import ConnectionLost, NotMaster, TrioExtremeError
 from trio_extreme.model.settings import Settings
 from trio_extreme.net.http import Redirected, Request, Response, exchange
-from trio_extreme.operations import admin
+
+_REFUSALS: Mapping[int, Refusal] = {
+    HTTPStatus.BAD_REQUEST: Refusal.INVALID,
+    HTTPStatus.UNAUTHORIZED: Refusal.NOT_AUTHENTICATED,
+    HTTPStatus.FORBIDDEN: Refusal.DENIED,
+    HTTPStatus.NOT_FOUND: Refusal.NOT_FOUND,
+    HTTPStatus.REQUEST_TIMEOUT: Refusal.TIMED_OUT,
+    HTTPStatus.CONFLICT: Refusal.EXISTS,
+    HTTPStatus.UNSUPPORTED_MEDIA_TYPE: Refusal.INVALID,
+    HTTPStatus.BAD_GATEWAY: Refusal.UNANSWERED,
+    HTTPStatus.SERVICE_UNAVAILABLE: Refusal.NOT_READY,
+    HTTPStatus.GATEWAY_TIMEOUT: Refusal.UNANSWERED,
+}
+
+
+def refusal_of(status: int) -> Refusal:
+    """Return what an HTTP status means."""
+    return _REFUSALS.get(status, Refusal.OTHER)
 
 
 class Web:
@@ -22,13 +43,17 @@ class Web:
         self._call = call
         self._node = node
 
-    async def send(self, request: admin.AdminRequest) -> Any:
+    async def send(self, request: AdminRequest) -> Any:
         """Send a request, and return the JSON of the answer."""
         call = self._call
         response = await self.exchange(request.method, request.target, request.encoded_body)
         call.may_have_changed = False
-        if response.status not in (HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN):
-            return request.read(response.status, response.body, call.secrets)
+        if response.status in answers.SUCCESS:
+            return None if request.changes else answers.parse_json(call.action, response.body)
+        refusal = refusal_of(response.status)
+        if refusal not in (Refusal.NOT_AUTHENTICATED, Refusal.DENIED):
+            text = response.body.decode("utf-8", "replace")
+            raise request.error_for(refusal, str(response.status), text, call.secrets)
         # Servers answer 401 both to a wrong password and to a user who lacks the right. Every user may ping.
         if call.user is not None and (await self.exchange("GET", "/ping")).status == HTTPStatus.UNAUTHORIZED:
             raise call.rejected()
@@ -46,7 +71,7 @@ class Web:
             return await exchange(stream, self._node.address, http, max_body=MAX_ANSWER)
         except Redirected as error:
             call.may_have_changed = False
-            raise admin.redirected(call.action, error.location) from None
+            raise _redirected(call.action, error.location) from None
         except ConnectionLost as error:
             raise call.failure(error) from error
         finally:
@@ -55,10 +80,20 @@ class Web:
     async def is_ready(self) -> bool:
         """Return whether the node says that it serves requests."""
         info = await self.exchange("GET", "/info")
-        return admin.is_ready(info.status, info.body)
+        return answers.is_ready(info.status, info.body)
 
     async def is_offered(self) -> bool:
         """Return whether there is a web interface at this address. A proxy's port for gRPC has none."""
         with trio.move_on_after(probe_timeout(self._node)), suppress(TrioExtremeError):
             return (await self.exchange("GET", "/ping")).status in (HTTPStatus.OK, HTTPStatus.UNAUTHORIZED)
         return False
+
+
+def _redirected(action: str, location: str) -> NotMaster:
+    """Return the error for a redirect, with which a node answers what only its master (leader) does."""
+    try:
+        url = urlsplit(location)
+        endpoint = (url.hostname, url.port) if url.hostname and url.port else None
+    except ValueError:
+        endpoint = None
+    return not_leader(action, endpoint)

@@ -11,13 +11,14 @@ from typing import TypeVar
 
 import trio
 
-from trio_extreme.client.administration.call import Call, probe_timeout
-from trio_extreme.client.administration.grpc import FAILURES, Leader, NotOverGrpc, open_grpc
-from trio_extreme.client.administration.nodes import Node
-from trio_extreme.client.administration.operation import Operation
-from trio_extreme.client.administration.web import Web
-from trio_extreme.errors import ConnectFailed, NotMaster, NotReady
-from trio_extreme.model.nodes import map_endpoint
+from trio_extreme.admin.call import Call, probe_timeout
+from trio_extreme.admin.grpc import FAILURES, NotOverGrpc, open_grpc
+from trio_extreme.admin.http import Web
+from trio_extreme.admin.nodes import Node
+from trio_extreme.admin.operation import Operation
+from trio_extreme.engine.gossip import Member
+from trio_extreme.engine.nodes import locate
+from trio_extreme.errors import ConnectFailed, ConnectionLost, NotMaster, NotReady
 from trio_extreme.model.settings import Settings
 from trio_extreme.net.transport import Address
 
@@ -27,14 +28,13 @@ _UNREACHABLE_TIME = 60.0
 """Seconds for which a leader that could not be reached is not tried again. Behind a proxy, none ever can."""
 _BALANCER_ATTEMPTS = 20
 """If each leads to one of three nodes at random, one call in 3,000 misses the leader."""
-_WILDCARDS = ("0.0.0.0", "::")  # noqa: S104 - to avoid them
 
 
 class Routes:
     """The ways to the nodes of one `Admin`."""
 
     def __init__(self) -> None:
-        self._unreachable: Leader | None = None
+        self._unreachable: Member | None = None
         self._unreachable_until = 0.0
 
     async def is_ready(self, call: Call, node: Node) -> bool:
@@ -70,22 +70,19 @@ class Routes:
             leader, has_others, _ = await grpc.gossip()
             if leader is None or not has_others:
                 return await operation.over_grpc(grpc)
-            host, port = map_endpoint(node.endpoint_map, *leader.endpoint)
-            if (host, port) == (node.host, node.port):
+            address = _address_of(leader, node)
+            if address is not None and (address.host, address.port) == (node.host, node.port):
                 return await operation.over_grpc(grpc)
-            address = Address(host, port, node.tls_server_name or leader.endpoint[0])
-            if await self._can_reach(call, node, web, leader, address):
+            if address is not None and await self._can_reach(call, node, web, leader, address):
                 async with open_grpc(call, node, web, address) as at_leader:
                     return await operation.over_grpc(at_leader)
         if await web.is_offered():
             return await operation.over_http(web)
         return await _try_balancer(call, node, web, operation)
 
-    async def _can_reach(self, call: Call, node: Settings, web: Web, leader: Leader, address: Address) -> bool:
+    async def _can_reach(self, call: Call, node: Settings, web: Web, leader: Member, address: Address) -> bool:
         """Return whether this leader is at the address. With forwarded ports, another server may be there."""
-        if address.host in _WILDCARDS or (
-            leader == self._unreachable and trio.current_time() < self._unreachable_until
-        ):
+        if leader == self._unreachable and trio.current_time() < self._unreachable_until:
             return False
         with trio.move_on_after(probe_timeout(node)), suppress(*FAILURES):
             async with open_grpc(call, node, web, address) as grpc:
@@ -93,6 +90,15 @@ class Routes:
                     return True
         self._unreachable, self._unreachable_until = leader, trio.current_time() + _UNREACHABLE_TIME
         return False
+
+
+def _address_of(leader: Member, node: Settings) -> Address | None:
+    """Return where to connect to the leader, or None if it advertises a wildcard."""
+    assert leader.http is not None
+    try:
+        return locate(node, leader.http, is_master=True).address
+    except ConnectionLost:
+        return None
 
 
 async def _try_balancer(call: Call, node: Settings, web: Web, operation: Operation[T]) -> T:

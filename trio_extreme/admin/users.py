@@ -7,13 +7,14 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Any
 
-from trio_extreme.client.administration.grpc import FAILURES, Grpc, NotOverGrpc, Unexplained
-from trio_extreme.client.administration.operation import Operation, change, watching_silence
-from trio_extreme.client.administration.web import Web
+from trio_extreme.admin import answers
+from trio_extreme.admin.details import UserDetails
+from trio_extreme.admin.grpc import FAILURES, Grpc, NotOverGrpc, Unexplained
+from trio_extreme.admin.http import Web
+from trio_extreme.admin.operation import Operation, change, watching_silence
+from trio_extreme.admin.requests import AdminRequest, about_user, check_password, escape, user_profile
 from trio_extreme.errors import AccessDenied, InvalidArgument, OperationTimedOut, UserExists, UserNotFound
-from trio_extreme.model.admin import UserDetails
-from trio_extreme.operations import admin
-from trio_extreme.operations.admin import AdminRequest, about_user
+from trio_extreme.grpc.refusals import fits_in_trailer
 
 _CURRENT, _ADMINS = "$current", "$admins"
 _LISTING = AdminRequest("listing users", "GET", "/users/")
@@ -21,7 +22,7 @@ _LISTING = AdminRequest("listing users", "GET", "/users/")
 
 def list_all() -> Operation[list[UserDetails]]:
     async def over_http(web: Web) -> list[UserDetails]:
-        return [admin.read_user(user) for user in admin.items(await web.send(_LISTING), "data")]
+        return [answers.read_user(user) for user in answers.items(await web.send(_LISTING), "data")]
 
     async def over_grpc(grpc: Grpc) -> list[UserDetails]:
         await _require_admin(grpc, _LISTING)
@@ -34,7 +35,7 @@ def look_up(login: str) -> Operation[UserDetails]:
     request = about_user("looking up", login, "GET")
 
     async def over_http(web: Web) -> UserDetails:
-        return admin.read_user(admin.member(await web.send(request), "data", dict))
+        return answers.read_user(answers.member(await web.send(request), "data", dict))
 
     async def over_grpc(grpc: Grpc) -> UserDetails:
         user, name = grpc.call.user, login
@@ -58,16 +59,17 @@ def look_up(login: str) -> Operation[UserDetails]:
 
 
 def create(login: str, password: str, full_name: str, groups: Iterable[str]) -> Operation[None]:
-    admin.escape("login", login)  # other requests have the name in their path
-    admin.check_password("password", login, password)
-    profile = admin.user_profile(full_name, groups)
+    escape("login", login)  # other requests have the name in their path
+    check_password("password", login, password)
+    profile = user_profile(full_name, groups)
     body = {"loginName": login, **profile, "password": password}
-    request = AdminRequest(f"creating user {login!r}", "POST", "/users/", body, {409: UserExists(login)})
+    action = f"creating user {login!r}"
+    request = AdminRequest(action, "POST", "/users/", body, names=(login,), if_exists=UserExists(login))
     return _change(request, "Create", login, password=password, full_name=full_name, groups=profile["groups"])
 
 
 def update(login: str, full_name: str, groups: Iterable[str]) -> Operation[None]:
-    profile = admin.user_profile(full_name, groups)
+    profile = user_profile(full_name, groups)
     request = about_user("changing", login, "PUT", body=profile)
     return _change(request, "Update", login, full_name=full_name, groups=profile["groups"])
 
@@ -85,15 +87,15 @@ def delete(login: str) -> Operation[None]:
 
 
 def reset_password(login: str, password: str) -> Operation[None]:
-    admin.check_password("password", login, password)
+    check_password("password", login, password)
     body = {"newPassword": password}
     request = about_user("resetting the password of", login, "POST", "/command/reset-password", body)
     return _change(request, "ResetPassword", login, new_password=password)
 
 
 def change_password(login: str, current: str, new: str) -> Operation[None]:
-    admin.check_password("current", login, current)
-    admin.check_password("new", login, new)
+    check_password("current", login, current)
+    check_password("new", login, new)
     body = {"currentPassword": current, "newPassword": new}
     request = about_user("changing the password of", login, "POST", "/command/change-password", body)
     operation = _change(request, "ChangePassword", login, current_password=current, new_password=new)
@@ -138,9 +140,9 @@ async def _require_admin(grpc: Grpc, request: AdminRequest) -> None:
 
 async def _find(grpc: Grpc, request: AdminRequest, login: str) -> UserDetails | None:
     # Servers could not say that a user with such a name is missing, so look at all of them.
-    is_odd = not (login.isascii() and login.isprintable())
+    wanted = login if fits_in_trailer(login) else ""
     try:
-        found = await _details(grpc, replace(request, refusals={404: UserNotFound(login)}), "" if is_odd else login)
+        found = await _details(grpc, replace(request, if_missing=UserNotFound(login)), wanted)
     except UserNotFound:
         return None
     return next((user for user in found if user.login == login), None)
@@ -156,6 +158,6 @@ async def _details(grpc: Grpc, request: AdminRequest, login: str = "") -> list[U
             )
 
     async with watching_silence(prefer_web):
-        answers = await grpc.send(request, "Users/Details", login_name=login)
-    users = [answer.user_details for answer in answers]
+        messages = await grpc.send(request, "Users/Details", login_name=login)
+    users = [answer.user_details for answer in messages]
     return [UserDetails(user.login_name, user.full_name, tuple(user.groups), user.disabled) for user in users]

@@ -11,9 +11,12 @@ from math import isfinite
 from typing import Any, Literal, NamedTuple
 from urllib.parse import quote, urlencode
 
-from trio_extreme.client.administration.grpc import FAILURES, Grpc, NotOverGrpc
-from trio_extreme.client.administration.operation import Operation, change, watching_silence
-from trio_extreme.client.administration.web import Web
+from trio_extreme.admin import answers
+from trio_extreme.admin.details import ProjectionDetails
+from trio_extreme.admin.grpc import FAILURES, Grpc, NotOverGrpc
+from trio_extreme.admin.http import Web
+from trio_extreme.admin.operation import Operation, change, watching_silence
+from trio_extreme.admin.requests import AdminRequest, about_projection, escape
 from trio_extreme.errors import (
     AccessDenied,
     InvalidArgument,
@@ -23,10 +26,7 @@ from trio_extreme.errors import (
     ProjectionsNotRunning,
     refuse,
 )
-from trio_extreme.model.admin import ProjectionDetails
 from trio_extreme.model.values import utf8_size
-from trio_extreme.operations import admin
-from trio_extreme.operations.admin import AdminRequest, about_projection
 
 _STANDARD = ("$streams", "$stream_by_category", "$by_category", "$by_event_type", "$by_correlation_id")
 _LARGEST_PLAIN = 1e21
@@ -46,10 +46,10 @@ class Definition(NamedTuple):
 
 
 def list_all() -> Operation[list[ProjectionDetails]]:
-    request = AdminRequest("listing projections", "GET", "/projections/any", None, {404: ProjectionsNotRunning()})
+    request = AdminRequest("listing projections", "GET", "/projections/any", if_missing=ProjectionsNotRunning())
 
     async def over_http(web: Web) -> list[ProjectionDetails]:
-        return [admin.read_projection(one) for one in admin.items(await web.send(request), "projections")]
+        return [answers.read_projection(one) for one in answers.items(await web.send(request), "projections")]
 
     async def over_grpc(grpc: Grpc) -> list[ProjectionDetails]:
         return [_read_details(one.details) for one in await grpc.send(request, "Projections/Statistics", all={})]
@@ -61,7 +61,7 @@ def look_up(name: str) -> Operation[ProjectionDetails]:
     request = about_projection("looking up", name, "GET")
 
     async def over_http(web: Web) -> ProjectionDetails:
-        return admin.read_projection(await web.send(request))
+        return answers.read_projection(await web.send(request))
 
     async def over_grpc(grpc: Grpc) -> ProjectionDetails:
         return _read_details((await grpc.send_for_one(request, "Projections/Statistics", name=name)).details)
@@ -71,7 +71,7 @@ def look_up(name: str) -> Operation[ProjectionDetails]:
 
 def _read_details(details: Any) -> ProjectionDetails:
     page = {field.name: value for field, value in details.ListFields()}
-    return admin.read_projection(page | {"progress": _shortest(details.progress)})
+    return answers.read_projection(page | {"progress": _shortest(details.progress)})
 
 
 def _shortest(number: float) -> float:
@@ -146,30 +146,33 @@ def read_definition(name: str) -> Operation[Definition | None]:
         start = {"stream_identifier": {"stream_name": stream.encode()}, "end": {}}
         options = {"read_direction": "Backwards", "count": 1, "no_filter": {}, "uuid_option": {"string": {}}}
         try:
-            answers = await grpc.send(request, "Streams/Read", stream=start, **options)
+            messages = await grpc.send(request, "Streams/Read", stream=start, **options)
         except AccessDenied as error:
             msg = f"{error}: over gRPC that needs the right to read {stream!r}, which only admins have by default"
             raise NotOverGrpc(AccessDenied(msg, stream, "$r")) from None
-        for answer in answers:
+        for answer in messages:
             if answer.HasField("event"):
-                document = admin.parse_json(request.action, answer.event.event.data)
-                return None if admin.member(document, "deleted", bool, default=False) else _read_definition(document)
+                document = answers.parse_json(request.action, answer.event.event.data)
+                return None if answers.member(document, "deleted", bool, default=False) else _read_definition(document)
         return None
 
     return Operation(request, over_http, over_grpc)
 
 
 def _read_definition(document: Any) -> Definition:
-    query, emit = admin.member(document, "query", str, ""), admin.member(document, "emitEnabled", bool, default=False)
+    query, emit = (
+        answers.member(document, "query", str, ""),
+        answers.member(document, "emitEnabled", bool, default=False),
+    )
     is_said = document.get("trackEmittedStreams") is not None
-    return Definition(query, emit, admin.member(document, "trackEmittedStreams", bool) if is_said else None)
+    return Definition(query, emit, answers.member(document, "trackEmittedStreams", bool) if is_said else None)
 
 
 # --- changing
 
 
 def create(name: str, query: str, *, emit: bool, track_emitted_streams: bool) -> Operation[None]:
-    admin.escape("name", name)  # other requests have the name in their path
+    escape("name", name)  # other requests have the name in their path
     query = check_query(query)
     _check_flags(emit=emit, track_emitted_streams=track_emitted_streams)
     if track_emitted_streams and not emit:
@@ -177,9 +180,15 @@ def create(name: str, query: str, *, emit: bool, track_emitted_streams: bool) ->
     parameters = _parameters(name=name, type="JS", enabled=True, emit=emit)
     if track_emitted_streams:
         parameters += "&trackemittedstreams=true"
-    refusals = {404: ProjectionsNotRunning(), 409: ProjectionExists(name)}
-    action = f"creating projection {name!r}"
-    request = AdminRequest(action, "POST", f"/projections/continuous?{parameters}", query, refusals)
+    request = AdminRequest(
+        f"creating projection {name!r}",
+        "POST",
+        f"/projections/continuous?{parameters}",
+        query,
+        names=(name,),
+        if_missing=ProjectionsNotRunning(),
+        if_exists=ProjectionExists(name),
+    )
     continuous = {"name": name, "emit_enabled": emit, "track_emitted_streams": track_emitted_streams}
     return change(request, "Projections/Create", continuous=continuous, query=query)
 

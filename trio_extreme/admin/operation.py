@@ -9,10 +9,10 @@ from typing import Any, Generic, TypeVar
 
 import trio
 
-from trio_extreme.client.administration.grpc import Grpc
-from trio_extreme.client.administration.web import Web
+from trio_extreme.admin.grpc import Grpc
+from trio_extreme.admin.http import Web
+from trio_extreme.admin.requests import AdminRequest
 from trio_extreme.net.nursery import open_plain_nursery
-from trio_extreme.operations.admin import AdminRequest
 
 T = TypeVar("T")
 

@@ -1,58 +1,52 @@
-"""One call of an `Admin` to the gRPC services of one node.
-
-A failure is translated into the HTTP status of the same refusal, so that both protocols raise the same errors.
-"""
+"""One call of an `Admin` to the gRPC services of one node."""
 
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager
 from functools import partial
-from http import HTTPStatus
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from google.protobuf.message import DecodeError
-
-from trio_extreme.client.administration.call import MAX_ANSWER, Call
-from trio_extreme.client.administration.web import Web
+from trio_extreme.admin.call import MAX_ANSWER, Call
+from trio_extreme.admin.http import Web, refusal_of
+from trio_extreme.admin.requests import AdminRequest, Refusal, not_leader
+from trio_extreme.engine.gossip import Member
 from trio_extreme.errors import (
     ConnectFailed,
     ConnectionLost,
-    NotMaster,
     NotReady,
     ProtocolError,
     ServerError,
     TrioExtremeError,
     Unsupported,
 )
-from trio_extreme.grpc.calls import CallCut, CallFailed, CallNotProcessed, ChannelLost, MessageTooLarge, Status
-from trio_extreme.model.nodes import Endpoint, is_host, is_port, read_port
+from trio_extreme.grpc.calls import AnswerUnreadable, CallCut, CallFailed, CallNotProcessed, ChannelLost, Status
+from trio_extreme.grpc.gossip import read_members
+from trio_extreme.grpc.refusals import hides_its_cause, leader_in
 from trio_extreme.model.settings import Settings
-from trio_extreme.net.nursery import open_plain_nursery
 from trio_extreme.net.transport import Address
-from trio_extreme.operations.admin import AdminRequest, not_leader
 
 if TYPE_CHECKING:
     from trio_extreme.grpc.channel import Channel
 
 _NOT_READY = "Server Is Not Ready"
-_LIKE_HTTP: Mapping[int, int] = {
-    Status.INVALID_ARGUMENT: HTTPStatus.BAD_REQUEST,
-    Status.NOT_FOUND: HTTPStatus.NOT_FOUND,
-    Status.ALREADY_EXISTS: HTTPStatus.CONFLICT,
-    Status.PERMISSION_DENIED: HTTPStatus.FORBIDDEN,
-    Status.UNAUTHENTICATED: HTTPStatus.UNAUTHORIZED,
-    Status.CANCELLED: HTTPStatus.REQUEST_TIMEOUT,
-    Status.DEADLINE_EXCEEDED: HTTPStatus.REQUEST_TIMEOUT,
-    Status.ABORTED: HTTPStatus.REQUEST_TIMEOUT,
-    Status.UNAVAILABLE: HTTPStatus.BAD_GATEWAY,
+_BY_STATUS: Mapping[int, Refusal] = {
+    Status.INVALID_ARGUMENT: Refusal.INVALID,
+    Status.NOT_FOUND: Refusal.NOT_FOUND,
+    Status.ALREADY_EXISTS: Refusal.EXISTS,
+    Status.PERMISSION_DENIED: Refusal.DENIED,
+    Status.UNAUTHENTICATED: Refusal.NOT_AUTHENTICATED,
+    Status.CANCELLED: Refusal.TIMED_OUT,
+    Status.DEADLINE_EXCEEDED: Refusal.TIMED_OUT,
+    Status.ABORTED: Refusal.TIMED_OUT,
+    Status.UNAVAILABLE: Refusal.UNANSWERED,
 }
-_BY_TEXT: Mapping[str, int] = {
-    "received NotFound instead": HTTPStatus.NOT_FOUND,
-    "received Conflict instead": HTTPStatus.CONFLICT,
-    "received NotAuthorized instead": HTTPStatus.FORBIDDEN,
-    "Conflict.": HTTPStatus.CONFLICT,
-    _NOT_READY: HTTPStatus.SERVICE_UNAVAILABLE,
+_BY_TEXT = {
+    "received NotFound instead": Refusal.NOT_FOUND,
+    "received Conflict instead": Refusal.EXISTS,
+    "received NotAuthorized instead": Refusal.DENIED,
+    "Conflict.": Refusal.EXISTS,
+    _NOT_READY: Refusal.NOT_READY,
 }
 """Refusals that have no status of their own, by the end of their text."""
 
@@ -73,18 +67,11 @@ class Unexplained(ServerError):
     """The server's answer is HTTP 500, as it is for every refusal that would repeat a name that is not ASCII."""
 
 
-class Leader(NamedTuple):
-    """The leader of a cluster, as gossip names it."""
-
-    endpoint: Endpoint
-    instance_id: bytes
-
-
 class Gossip(NamedTuple):
     """A node's view of its cluster."""
 
     #: None during an election, and if the node does not say.
-    leader: Leader | None = None
+    leader: Member | None = None
     has_others: bool = False
     is_ready: bool = True
 
@@ -98,15 +85,13 @@ async def open_grpc(call: Call, node: Settings, web: Web, address: Address | Non
     connect = partial(call.connect, node, address)
     authority = str(address or node.address)
     channel = Channel(await connect(), connect, authority, secure=bool(node.tls), max_message=MAX_ANSWER)
-    async with open_plain_nursery() as nursery:
-        nursery.start_soon(channel.run)
+    async with channel.running():
         try:
             await channel.ping()
         except ChannelLost as error:
             msg = f"{call.action}: could not connect to {authority}: {error}"
             raise NotOverGrpc(ConnectFailed(msg, [error])) from None
         yield Grpc(call, channel, web)
-        nursery.cancel_scope.cancel()
 
 
 class Grpc:
@@ -124,12 +109,9 @@ class Grpc:
             answers = await self._exchange("Gossip/Read", {}, changes=False)
         except CallFailed as failure:
             return Gossip(is_ready=failure.status != Status.UNAVAILABLE)
-        members = [member for answer in answers for member in answer.members]
-        for member in members:
-            host, port = member.http_end_point.address, member.http_end_point.port
-            if member.is_alive and member.state == member.Leader and is_host(host) and is_port(port):
-                return Gossip(Leader((host, port), member.instance_id.SerializeToString()), len(members) > 1)
-        return Gossip(has_others=len(members) > 1, is_ready=False)
+        members = read_members(answers)
+        leader = next((member for member in members if member.is_master and member.http), None)
+        return Gossip(leader, has_others=len(members) > 1, is_ready=leader is not None)
 
     async def lists_its_methods(self) -> bool:
         """Return whether the server has the service ServerFeatures, which came with 21.10."""
@@ -159,24 +141,14 @@ class Grpc:
     async def _exchange(self, method: str, fields: Mapping[str, Any], *, changes: bool) -> list[Any]:
         """Make a call, and return its answers. Raises `CallFailed` if the peer refuses it."""
         call = self.call
-        running = self._channel.call(method, call.authorization)
-        answers, size = [], 0
+        call.may_have_changed = changes
         try:
-            running.send(running.method.request(**fields), end=True)
-            call.may_have_changed = changes
-            while messages := await running.receive():
-                # An endless series of empty messages has to end too.
-                size += sum(len(message) + 100 for message in messages)
-                if size > MAX_ANSWER:
-                    raise ProtocolError(f"{call.action}: the server's answer has more than {MAX_ANSWER:,} bytes")
-                answers += [running.method.response.FromString(message) for message in messages]
-        except (DecodeError, MessageTooLarge) as error:
+            answers = await self._channel.ask(method, call.authorization, **fields)
+        except AnswerUnreadable as error:
             raise ProtocolError(f"{call.action}: the server's answer cannot be read: {error}") from error
         except (CallNotProcessed, CallCut) as error:
             call.may_have_changed = changes and isinstance(error, CallCut)
             raise call.failure(ConnectionLost(str(error))) from error
-        finally:
-            running.cancel()
         call.may_have_changed = False
         return answers
 
@@ -184,24 +156,22 @@ class Grpc:
         """Return the exception for a refusal."""
         call = self.call
         if failure.exception == "not-leader":
-            return NotOverGrpc(_not_leader(call.action, failure))
+            return NotOverGrpc(not_leader(call.action, leader_in(failure)))
         if failure.status == Status.UNIMPLEMENTED:
-            if method.startswith("Projections/"):
-                return NotOverGrpc(request.refusals[HTTPStatus.NOT_FOUND])
+            if method.startswith("Projections/") and request.if_missing is not None:
+                return NotOverGrpc(request.if_missing)
             return NotOverGrpc(Unsupported(f"the gRPC method {method}", "21.10"))
-        status = _like_http(failure)
-        if status in (HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN):
-            is_rejected = status == HTTPStatus.UNAUTHORIZED or await self._is_token_rejected()
-            error = call.rejected() if is_rejected else call.denied()
+        refusal = _refusal_of(failure)
+        if refusal in (Refusal.NOT_AUTHENTICATED, Refusal.DENIED):
+            is_rejected = refusal is Refusal.NOT_AUTHENTICATED or await self._is_token_rejected()
+            denial = call.rejected() if is_rejected else call.denied()
             # A proxy may admit only some methods.
-            return error if failure.http_status is None else NotOverGrpc(error)
-        names = {code.value: code.name for code in Status}
-        shown = f"HTTP {status}" if failure.http_status else names.get(failure.status, str(failure.status))
-        refusal = request.refusal(status, failure.details, call.secrets, shown)
-        if failure.http_status == HTTPStatus.INTERNAL_SERVER_ERROR and _has_odd_name(request):
-            return Unexplained(f"{refusal}; servers cannot say why they refuse a name that is not ASCII")
+            return denial if failure.http_status is None else NotOverGrpc(denial)
+        error = request.error_for(refusal, _status_text(failure), failure.details, call.secrets)
+        if hides_its_cause(failure, *request.names):
+            return Unexplained(f"{error}; servers cannot say why they refuse a name that is not ASCII")
         # A follower says this about groups, and its web interface asks the leader.
-        return NotOverGrpc(refusal) if isinstance(refusal, NotReady) and failure.details == _NOT_READY else refusal
+        return NotOverGrpc(error) if isinstance(error, NotReady) and failure.details == _NOT_READY else error
 
     async def _is_token_rejected(self) -> bool:
         """Servers take the sender of an unknown token for anonymous. Every user may look up users."""
@@ -214,21 +184,18 @@ class Grpc:
         return False
 
 
-def _like_http(failure: CallFailed) -> int:
+def _refusal_of(failure: CallFailed) -> Refusal:
     if failure.http_status is not None:
-        return failure.http_status
+        # The answer did not come from a gRPC service.
+        return refusal_of(failure.http_status)
     if failure.status in (Status.UNKNOWN, Status.FAILED_PRECONDITION, Status.UNAVAILABLE):
-        for text, status in _BY_TEXT.items():
+        for text, refusal in _BY_TEXT.items():
             if failure.details.endswith(text):
-                return status
-    return _LIKE_HTTP.get(failure.status, HTTPStatus.INTERNAL_SERVER_ERROR)
+                return refusal
+    return _BY_STATUS.get(failure.status, Refusal.OTHER)
 
 
-def _has_odd_name(request: AdminRequest) -> bool:
-    # The action shows each name as its repr, which escapes what is not printable.
-    return not request.action.isascii() or "\\" in request.action
-
-
-def _not_leader(action: str, failure: CallFailed) -> NotMaster:
-    host, port = failure.trailers.get("leader-endpoint-host"), read_port(failure.trailers.get("leader-endpoint-port"))
-    return not_leader(action, (host, port) if is_host(host) and port else None)
+def _status_text(failure: CallFailed) -> str:
+    if failure.http_status:
+        return f"HTTP {failure.http_status}"
+    return next((status.name for status in Status if status == failure.status), str(failure.status))

@@ -6,11 +6,11 @@ from collections.abc import AsyncIterator, Iterable
 from contextlib import asynccontextmanager
 from typing import Any, Literal
 
-from trio_extreme.client.administration import groups, projections, users
-from trio_extreme.client.administration.deploying import Deployment
-from trio_extreme.client.administration.sending import Sender
+from trio_extreme.admin import groups, projections, users
+from trio_extreme.admin.deploying import Deployment
+from trio_extreme.admin.details import ProjectionDetails, UserDetails
+from trio_extreme.admin.sending import Sender
 from trio_extreme.client.connection import check_opening
-from trio_extreme.model.admin import ProjectionDetails, UserDetails
 from trio_extreme.model.groups import GroupDetails, GroupSummary
 from trio_extreme.model.settings import Settings
 from trio_extreme.model.values import Credentials

@@ -12,9 +12,10 @@ from typing import Literal, TypeAlias, TypeVar
 
 import trio
 
-from trio_extreme.client.administration import projections
-from trio_extreme.client.administration.operation import Operation
-from trio_extreme.client.administration.sending import Sender
+from trio_extreme.admin import projections
+from trio_extreme.admin.details import ProjectionDetails
+from trio_extreme.admin.operation import Operation
+from trio_extreme.admin.sending import Sender
 from trio_extreme.errors import (
     ConnectFailed,
     ConnectionLost,
@@ -30,7 +31,6 @@ from trio_extreme.errors import (
     TrioExtremeError,
     refuse,
 )
-from trio_extreme.model.admin import ProjectionDetails
 from trio_extreme.model.values import Credentials
 
 T = TypeVar("T")

@@ -5,15 +5,7 @@ import trio
 
 from tests.engine.test_discovery import Names
 from tests.support.web_server import WebServer, told
-from trio_extreme import (
-    ConnectFailed,
-    NotAuthenticated,
-    NotMaster,
-    NotReady,
-    OutcomeUnknown,
-    Settings,
-    open_admin,
-)
+from trio_extreme import ConnectFailed, NotAuthenticated, NotMaster, NotReady, OutcomeUnknown, Settings, open_admin
 from trio_extreme.embedded import open_cluster
 from trio_extreme.net.http import Response
 

@@ -7,14 +7,14 @@ from contextlib import asynccontextmanager, suppress
 from http import HTTPStatus
 from typing import Any
 
-from trio_extreme.client.administration.grpc import FAILURES, Grpc, Unexplained
-from trio_extreme.client.administration.operation import Operation
-from trio_extreme.client.administration.web import Web
+from trio_extreme.admin import answers
+from trio_extreme.admin.grpc import FAILURES, Grpc, Unexplained
+from trio_extreme.admin.http import Web
+from trio_extreme.admin.operation import Operation
+from trio_extreme.admin.requests import AdminRequest, about_group, escape
 from trio_extreme.errors import GroupNotFound, Unsupported
 from trio_extreme.model.groups import GroupDetails, GroupSummary
-from trio_extreme.model.values import MAX_NUMBER, check_integer, utf8_size
-from trio_extreme.operations import admin
-from trio_extreme.operations.admin import ALL, AdminRequest, about_group
+from trio_extreme.model.values import ALL, MAX_NUMBER, check_integer, utf8_size
 
 # The servers refuse to list the groups of a stream that has none.
 _LISTING = AdminRequest("listing groups", "GET", "/subscriptions")
@@ -25,7 +25,7 @@ def list_all(stream: str | None) -> Operation[list[GroupSummary]]:
         utf8_size("stream", stream)
 
     async def over_http(web: Web) -> list[GroupSummary]:
-        groups = map(admin.read_summary, admin.items({"groups": await web.send(_LISTING)}, "groups"))
+        groups = map(answers.read_summary, answers.items({"groups": await web.send(_LISTING)}, "groups"))
         return [group for group in groups if stream in (None, group.stream)]
 
     async def over_grpc(grpc: Grpc) -> list[GroupSummary]:
@@ -38,12 +38,12 @@ def look_up(stream: str, group: str) -> Operation[GroupDetails]:
     request = about_group("looking up", stream, group, "GET", "/info")
 
     async def over_http(web: Web) -> GroupDetails:
-        return admin.read_group(await web.send(request))
+        return answers.read_group(await web.send(request))
 
     async def over_grpc(grpc: Grpc) -> GroupDetails:
         async with _explaining(grpc, stream, group):
             answer = await grpc.send_for_one(request, "PersistentSubscriptions/GetInfo", **_name(stream, group))
-        return admin.read_group(_as_page(answer.subscription_info))
+        return answers.read_group(_as_page(answer.subscription_info))
 
     return Operation(request, over_http, over_grpc)
 
@@ -57,13 +57,13 @@ def replay_parked(stream: str, group: str, stop_at: int | None) -> Operation[Non
 
     async def over_http(web: Web) -> None:
         info = await web.exchange("GET", "/info")
-        version = admin.read_version(info.status, info.body)
+        version = answers.read_version(info.status, info.body)
         if version and version < (20, 10) and stop_at is not None:
             raise Unsupported("a replay of only some parked events", "20.10")
         if version and version < (4, 0):
             # There a replay never ends if no event was ever parked, and the group then ignores all later ones.
             details = await web.exchange("GET", request.target.removesuffix(page) + "/info")
-            name = admin.escape("group", f"$persistentsubscription-{stream}::{group}-parked")
+            name = escape("group", f"$persistentsubscription-{stream}::{group}-parked")
             parked = await web.exchange("GET", f"/streams/{name}")
             if parked.status == HTTPStatus.NOT_FOUND and details.status != HTTPStatus.NOT_FOUND:
                 return
@@ -84,7 +84,7 @@ def _name(stream: str, group: str) -> dict[str, Any]:
 
 async def _summaries(grpc: Grpc) -> list[GroupSummary]:
     answer = await grpc.send_for_one(_LISTING, "PersistentSubscriptions/List", list_all_subscriptions={})
-    return [admin.read_summary(_as_page(info)) for info in answer.subscriptions]
+    return [answers.read_summary(_as_page(info)) for info in answer.subscriptions]
 
 
 @asynccontextmanager

@@ -105,7 +105,7 @@ async def test_calls_over_grpc(version, name, nursery):
 
 @pytest.mark.parametrize("version", VERSIONS)
 async def test_the_stored_definition_decides_what_ensure_does(version, nursery, monkeypatch):
-    monkeypatch.setattr("trio_extreme.client.administration.deploying._ROUNDS", 2)
+    monkeypatch.setattr("trio_extreme.admin.deploying._ROUNDS", 2)
     reads = [call for call in recorded_calls(version, "grpc_projection_definition") if "Read" in call[0]["method"]]
     query = next(
         line[">"]["options"]["query"]

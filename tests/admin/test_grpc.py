@@ -6,7 +6,7 @@ from random import Random
 import pytest
 import trio
 
-from tests.client.administering import PROTOCOLS, admin_of, http2_only
+from tests.admin.administering import PROTOCOLS, admin_of, http2_only
 from tests.grpc.client import open_client, proposed
 from tests.support.helpers import new_events
 from tests.support.web_server import WebServer, told
@@ -178,8 +178,22 @@ async def test_the_usual_web_port_is_used_if_the_grpc_port_is_closed():
             assert await admin.groups() == []
 
 
+async def test_an_address_with_the_usual_tcp_port_speaks_grpc():
+    async with open_node(port=None, version="26.1") as node:
+        connect = http2_only(lambda host, _: node.connect(host, node.http_port))
+        async with open_admin("esdb://admin:changeit@db:1113?tls=false", connect=connect) as admin:
+            assert await admin.groups() == []
+
+
+async def test_settings_without_a_port_use_the_usual_web_port(nursery):
+    server = WebServer(nursery, told([]))
+    async with open_admin(Settings(host="db", grpc=True), connect=server.connect) as admin:
+        assert await admin.groups() == []
+    assert server.addresses == [("db", 2113)]
+
+
 async def test_the_web_interface_is_used_without_the_extra_grpc(nursery, monkeypatch):
-    monkeypatch.setattr("trio_extreme.client.administration.nodes.find_spec", lambda _: None)
+    monkeypatch.setattr("trio_extreme.admin.nodes.find_spec", lambda _: None)
     async with open_admin("esdb://db:2113?tls=false", connect=WebServer(nursery, told([])).connect) as admin:
         assert await admin.groups() == []
 

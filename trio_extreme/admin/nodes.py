@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-import socket
 import ssl
 from importlib.util import find_spec
 from typing import NamedTuple
 
 import trio
 
+from trio_extreme.engine.nodes import resolve_cluster
+from trio_extreme.errors import ConnectionLost, InvalidArgument
 from trio_extreme.model.settings import Settings, seeds_of, web_tls_of
 
 
@@ -32,7 +33,8 @@ class Nodes:
         self._settings = settings
         # Users name another web interface for a reason, such as a proxy that admits only some methods.
         names_web = bool(settings.http_host) or settings.http_port not in (settings.port, Settings.http_port)
-        names_port = settings.is_cluster or settings.port != Settings.port
+        # `Settings(grpc=True)` alone has TCP's port. A URL gives its port to `http_port` too.
+        names_port = settings.is_cluster or settings.port != Settings.port or settings.port == settings.http_port
         self._uses_grpc = settings.grpc and names_port and not names_web and find_spec("hpack") is not None
         self._name = "" if settings.http_host else settings.cluster_dns
         if settings.nodes and not settings.http_host:
@@ -69,10 +71,8 @@ class Nodes:
         if not name:
             return []
         try:
-            with trio.fail_after(settings.connect_timeout):
-                found = await trio.socket.getaddrinfo(name, None, type=socket.SOCK_STREAM)
-        except (OSError, ValueError, trio.TooSlowError):
+            hosts = [host for host in await resolve_cluster(settings) if host != name]
+        except (ConnectionLost, InvalidArgument):
             # The attempt to connect to the name has reported this already.
             return []
-        hosts = sorted({str(address[0]) for *_, address in found} - {name})
         return [self._node(host, settings.gossip_port, web_tls_of(settings), name) for host in hosts]

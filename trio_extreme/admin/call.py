@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from base64 import b64encode
-
 import trio
 
 from trio_extreme.engine.connecting import open_stream
@@ -18,6 +16,7 @@ from trio_extreme.errors import (
 )
 from trio_extreme.model.settings import Settings
 from trio_extreme.model.values import Credentials, check_credentials
+from trio_extreme.net.http import authorization
 from trio_extreme.net.transport import Address, Connect
 
 MAX_ANSWER = 8 * 1024 * 1024
@@ -50,9 +49,9 @@ class Call:
                 raise InvalidArgument(f"username: {user.login!r} contains a colon, which HTTP cannot express")
             if not (user.token.isascii() and user.token.isprintable()):
                 raise InvalidArgument("token: it has a character that HTTP does not allow")
-            secret = user.token or b64encode(f"{user.login}:{user.password}".encode()).decode()
-            self.secrets = (secret, user.password)
-            self.authorization = {"authorization": f"{'Bearer' if user.token else 'Basic'} {secret}"}
+            header = authorization(user)
+            self.secrets = (header.partition(" ")[2], user.password)
+            self.authorization = {"authorization": header}
 
     async def connect(self, node: Settings, address: Address | None = None) -> trio.abc.Stream:
         """Open a stream to a node, or with its settings to `address`. Raises `ConnectFailed`."""

@@ -12,10 +12,10 @@ from typing import Any, TypeVar
 
 import trio
 
-from trio_extreme.client.administration.call import Call, probe_timeout
-from trio_extreme.client.administration.nodes import Node, Nodes
-from trio_extreme.client.administration.operation import Operation
-from trio_extreme.client.administration.routes import Routes
+from trio_extreme.admin.call import Call, probe_timeout
+from trio_extreme.admin.nodes import Node, Nodes
+from trio_extreme.admin.operation import Operation
+from trio_extreme.admin.routes import Routes
 from trio_extreme.engine.renewal import Renewal
 from trio_extreme.errors import (
     AccessDenied,

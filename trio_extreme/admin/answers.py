@@ -1,128 +1,26 @@
-"""Requests to a server's web interface, and what the answers mean (docs/protocol.md, 5).
-
-Answers are untrusted: every value is checked, and errors show only the beginning of a server's text, without secrets.
-"""
+"""Reads the JSON of a server's web interface (docs/protocol.md, 5). It is untrusted, so every value is checked."""
 
 from __future__ import annotations
 
 import json
 import re
 import warnings
-from collections.abc import Iterable, Mapping
 from contextlib import suppress
-from dataclasses import dataclass, field
+from http import HTTPStatus
 from math import inf, isfinite
 from typing import Any, TypeVar
-from urllib.parse import quote, urlsplit
 
-from trio_extreme.errors import (
-    BadRequest,
-    GroupNotFound,
-    InvalidArgument,
-    NotMaster,
-    NotReady,
-    OperationTimedOut,
-    OutcomeUnknown,
-    ProjectionNotFound,
-    ProtocolError,
-    ServerError,
-    TrioExtremeError,
-    UserNotFound,
-    refuse,
-)
-from trio_extreme.model.admin import ProjectionDetails, UserDetails
+from trio_extreme.admin.details import ProjectionDetails, UserDetails
+from trio_extreme.errors import InvalidArgument, ProtocolError
 from trio_extreme.model.groups import ConsumerStrategy, GroupConsumer, GroupDetails, GroupSummary, PersistentSettings
-from trio_extreme.model.values import END, START, Credentials, Place, Position, utf8_size
+from trio_extreme.model.values import ALL, END, START, Place, Position
 
 V = TypeVar("V")
 
-ALL = "$all"
 
-_SHOWN = 200
-"""How many characters of a server's text an error shows."""
 _MAX_DIGITS = 19
-_SUCCESS = range(200, 300)
-_TIMED_OUT, _FAILED = 408, 500
-_LOST_BY_PROXY = (502, 504)
+SUCCESS = range(200, 300)
 _READY = ("master", "leader", "slave", "follower", "clone", "readonlyreplica")
-_ERRORS: dict[int, type[TrioExtremeError]] = {400: BadRequest, 415: BadRequest, 503: NotReady}
-
-
-@dataclass(frozen=True)
-class AdminRequest:
-    """A request to the web interface."""
-
-    #: For errors: "listing users".
-    action: str
-    method: str
-    #: The escaped path with its query.
-    target: str
-    #: The JSON or the text to send.
-    body: Mapping[str, object] | str | None = field(default=None, repr=False)
-    #: Errors for statuses that have a special meaning here.
-    refusals: Mapping[int, ServerError] = field(default_factory=dict)
-
-    @property
-    def changes(self) -> bool:
-        """True if it changes something. If no answer comes, the change may have been made."""
-        return self.method != "GET"
-
-    @property
-    def encoded_body(self) -> bytes:
-        """The bytes of `body`."""
-        if self.body is None:
-            return b""
-        return (self.body if isinstance(self.body, str) else json.dumps(self.body)).encode()
-
-    def read(self, status: int, body: bytes, secrets: tuple[str, ...] = ()) -> Any:
-        """Return the JSON of an answer, or None for a change. Raises for a refusal; the caller handles 401 and 403."""
-        if status in _SUCCESS:
-            return None if self.changes else parse_json(self.action, body)
-        raise self.refusal(status, body.decode("utf-8", "replace"), secrets, str(status))
-
-    def refusal(self, status: int, text: str, secrets: tuple[str, ...], shown_status: str) -> TrioExtremeError:
-        """Return the error for an HTTP status with the server's text."""
-        if status in self.refusals:
-            return self.refusals[status]
-        members = self.body if isinstance(self.body, Mapping) else {}
-        # A server may repeat passwords. The longest first, because one secret may contain another.
-        passwords = [str(value) for name, value in members.items() if "password" in name.lower()]
-        for secret in sorted(filter(None, (*secrets, *passwords)), key=len, reverse=True):
-            text = text.replace(secret, "…").replace(json.dumps(secret)[1:-1], "…")
-        text = " ".join("".join(character if character.isprintable() else " " for character in text).split())
-        shown = f": {text if len(text) <= _SHOWN else text[:_SHOWN] + '…'}" if text else ""
-        message = f"{self.action}: the server answers {shown_status}{shown}"
-        if status == _TIMED_OUT:
-            return OutcomeUnknown(message) if self.changes else OperationTimedOut(message)
-        if status in _LOST_BY_PROXY:
-            return OutcomeUnknown(message) if self.changes else NotReady(message)
-        return _ERRORS.get(status, ServerError)(message)
-
-
-def redirected(action: str, location: str) -> NotMaster:
-    """Return the error for a redirect, with which a node answers what only its master (leader) does."""
-    try:
-        url = urlsplit(location)
-        endpoint = (url.hostname, url.port) if url.hostname and url.port else None
-    except ValueError:
-        endpoint = None
-    return not_leader(action, endpoint)
-
-
-def not_leader(action: str, endpoint: tuple[str, int] | None) -> NotMaster:
-    where = f", which is at {endpoint[0]}:{endpoint[1]}: connect there" if endpoint else ""
-    return NotMaster(f"{action}: only the cluster's master (leader) does this{where}", endpoint)
-
-
-def escape(argument: str, name: str) -> str:
-    """Return a name as it must be in a path: escaped twice, because all servers decode it twice.
-
-    `a%20b`, escaped once, would reach `a b`. The `$` of `$current` and of system streams stays as it is.
-    """
-    utf8_size(argument, name)
-    if name in ("", ".", ".."):
-        refuse(argument, "a name that can be in a path", name)
-    return quote(quote(name, safe="$"), safe="$")
 
 
 # --- JSON
@@ -158,29 +56,6 @@ def _invalid(name: str) -> ProtocolError:
 # --- users
 
 
-def about_user(
-    doing: str, login: str, method: str, page: str = "", body: Mapping[str, object] | None = None
-) -> AdminRequest:
-    target = f"/users/{escape('login', login)}{page}"
-    return AdminRequest(f"{doing} user {login!r}", method, target, body, {404: UserNotFound(login)})
-
-
-def check_password(argument: str, login: str, password: str) -> None:
-    """Refuse a password that does not fit the protocol, because nobody could log in with it. Servers accept it here."""
-    utf8_size(argument, password)
-    Credentials(login, password)
-
-
-def user_profile(full_name: str, groups: Iterable[str]) -> dict[str, object]:
-    if isinstance(groups, str) or not isinstance(groups, Iterable):
-        refuse("groups", "several names, like ('staff',)", groups)
-    utf8_size("full_name", full_name)
-    names = list(groups)
-    if any(utf8_size("groups", name) == 0 for name in names):
-        raise InvalidArgument("groups must not contain ''")
-    return {"fullName": full_name, "groups": names}
-
-
 def read_user(document: Any) -> UserDetails:
     groups = items(document, "groups", [])
     if not all(isinstance(group, str) for group in groups):
@@ -194,11 +69,6 @@ def read_user(document: Any) -> UserDetails:
 
 
 # --- projections
-
-
-def about_projection(doing: str, name: str, method: str, page: str = "", query: str | None = None) -> AdminRequest:
-    target = f"/projection/{escape('name', name)}{page}"
-    return AdminRequest(f"{doing} projection {name!r}", method, target, query, {404: ProjectionNotFound(name)})
 
 
 def read_projection(document: Any) -> ProjectionDetails:
@@ -223,15 +93,9 @@ def read_projection(document: Any) -> ProjectionDetails:
 # --- groups
 
 
-def about_group(doing: str, stream: str, group: str, method: str, page: str) -> AdminRequest:
-    target = f"/subscriptions/{escape('stream', stream)}/{escape('group', group)}{page}"
-    action = f"{doing} group {group!r} of stream {stream!r}"
-    return AdminRequest(action, method, target, refusals={404: GroupNotFound(stream, group)})
-
-
 def read_version(status: int, body: bytes) -> tuple[int, int] | None:
     """Return a server's version, such as (20, 10), from its page `/info`. None if it does not say."""
-    if status not in _SUCCESS:
+    if status not in SUCCESS:
         return None
     version = member(parse_json("asking for the server's version", body), "esVersion", str, "")
     match = re.match(r"([0-9]{1,9})\.([0-9]{1,9})", version)
@@ -240,8 +104,8 @@ def read_version(status: int, body: bytes) -> tuple[int, int] | None:
 
 def is_ready(status: int, body: bytes) -> bool:
     """Return whether a node's page `/info` says that it serves requests. A node that hides the page may do so."""
-    if status not in _SUCCESS:
-        return status < _FAILED
+    if status not in SUCCESS:
+        return status < HTTPStatus.INTERNAL_SERVER_ERROR
     return member(parse_json("asking for the node's state", body), "state", str, "").lower() in _READY
 
 

@@ -1,0 +1,1 @@
+"""`Admin`: users, projections and groups, over HTTP or gRPC."""

@@ -1,1 +1,0 @@
-"""How an `Admin` carries out its methods: which node it asks, and over which protocol."""

@@ -1,0 +1,21 @@
+"""Reads the answer of `Gossip/Read`, for connections and for `Admin`."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Any
+
+from trio_extreme.engine.gossip import Member
+from trio_extreme.operations.base import read_endpoint
+
+
+def read_members(answers: Iterable[Any]) -> list[Member]:
+    """Return the members in the `ClusterInfo` of a call. Each has one port for everything."""
+    members = []
+    for member in (member for answer in answers for member in answer.members):
+        states = member.DESCRIPTOR.enum_types_by_name["VNodeState"].values_by_number
+        state = states[member.state].name if member.state in states else f"state {member.state}"
+        endpoint = read_endpoint(member.http_end_point.address, member.http_end_point.port)
+        instance_id = member.instance_id.SerializeToString()
+        members.append(Member(state, member.is_alive, endpoint, endpoint, endpoint, instance_id))
+    return members
