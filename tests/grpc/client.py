@@ -7,7 +7,8 @@ from uuid import uuid4
 import trio
 from google.protobuf.json_format import MessageToDict
 
-from trio_extreme.grpc.http2 import Http2Connection, RequestReset
+from tests.support.http2_client import Http2Client
+from trio_extreme.embedded.grpc.http2 import RequestReset
 from trio_extreme.grpc.messages import METHODS, Method, error_details, shared
 
 # Written out, so that the recordings also check the numbers in the package.
@@ -83,7 +84,7 @@ class GrpcClient:
 async def open_client(node, login=None):
     """Connect to a node."""
     async with trio.open_nursery() as nursery:
-        connection = Http2Connection(await node.connect("node", node.http_port))
+        connection = Http2Client(await node.connect("node", node.http_port))
         await nursery.start(connection.run)
         yield GrpcClient(connection, nursery, login)
         nursery.cancel_scope.cancel()

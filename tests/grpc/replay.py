@@ -21,7 +21,7 @@ from google.protobuf.message_factory import GetMessageClass
 
 from tests.grpc.client import frame, named, open_client, proposed
 from trio_extreme.embedded.cluster.states import State
-from trio_extreme.grpc.http2 import RequestReset
+from trio_extreme.embedded.grpc.http2 import RequestReset
 
 FOLDER = Path(__file__).with_name("recordings")
 LABEL = re.compile(r"~(p|id)\d+")

@@ -10,7 +10,7 @@ from google.protobuf.message_factory import GetMessageClass
 
 from tests.grpc.client import frame, named, open_client, proposed, read_options
 from trio_extreme.embedded import open_node, run_inline
-from trio_extreme.grpc.http2 import RequestReset
+from trio_extreme.embedded.grpc.http2 import RequestReset
 from trio_extreme.grpc.messages import METHODS
 
 SIGNED_32, SIGNED_64 = (-(2**31), -1, 0, 1, 2**31 - 1), (-(2**63), -2, -1, 0, 1, 2**63 - 1)

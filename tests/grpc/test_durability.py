@@ -6,7 +6,7 @@ import trio
 from tests.grpc.client import named, open_client, proposed, read_options
 from tests.grpc.test_several_streams import append, lengths, record, start_append, to_new_streams
 from trio_extreme.embedded import open_node
-from trio_extreme.grpc import http2
+from trio_extreme.embedded.grpc import http2
 
 ALL = {"all": {"start": {}}, "uuid_option": {"string": {}}}
 INDEX = {"filter": {"stream_identifier": {"prefix": ["$idx-all"]}, "max": 32}}

@@ -6,7 +6,7 @@ import pytest
 import trio
 
 from tests.grpc.client import named, open_client, proposed, read_options
-from trio_extreme.grpc.http2 import RequestReset
+from trio_extreme.embedded.grpc.http2 import RequestReset
 from trio_extreme.wire.commands import Command
 
 

@@ -6,7 +6,8 @@ import pytest
 import trio
 from trio.testing import memory_stream_pair, wait_all_tasks_blocked
 
-from trio_extreme.grpc.http2 import WINDOW, Http2Connection, RequestReset
+from tests.support.http2_client import Http2Client
+from trio_extreme.embedded.grpc.http2 import WINDOW, Http2Connection, RequestReset
 
 REQUEST = {":method": "POST", ":path": "/x", ":scheme": "http", ":authority": "h"}
 
@@ -16,7 +17,7 @@ class Pair:
 
     def __init__(self, nursery):
         ours, theirs = memory_stream_pair()
-        self.client = Http2Connection(ours)
+        self.client = Http2Client(ours)
         self.server = Http2Connection(theirs, on_request=lambda request: nursery.start_soon(self.serve, request))
 
     async def serve(self, request):

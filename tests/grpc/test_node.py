@@ -6,16 +6,16 @@ import pytest
 import trio
 
 from tests.grpc.client import GrpcClient, proposed, read_options
+from tests.support.http2_client import Http2Client
 from trio_extreme.embedded import open_cluster, open_node
 from trio_extreme.errors import InvalidArgument
-from trio_extreme.grpc.http2 import Http2Connection
 
 
 async def test_a_server_without_tcp_answers_on_its_web_port(nursery):
     async with open_node(version="26.1", insecure=True) as node:
         assert node.port == 0
         assert node.connection_string == f"esdb://admin:changeit@127.0.0.1:{node.http_port}?tls=false"
-        connection = Http2Connection(await trio.open_tcp_stream(node.host, node.http_port))
+        connection = Http2Client(await trio.open_tcp_stream(node.host, node.http_port))
         await nursery.start(connection.run)
         client = GrpcClient(connection, nursery)
         await client.append("people", proposed(b'"Ann"'))

@@ -11,8 +11,8 @@ from tests.conformance.replay import open_recorded_node
 from tests.grpc.client import frame, open_client, proposed
 from tests.grpc.replay import FOLDER, Labels, encode, load, replay, versions_of
 from trio_extreme.embedded import open_cluster, open_node
+from trio_extreme.embedded.grpc import http2
 from trio_extreme.embedded.versions import ALL_VERSIONS
-from trio_extreme.grpc import http2
 from trio_extreme.grpc.messages import streams
 
 pytestmark = pytest.mark.slow

@@ -48,7 +48,7 @@ PURE_MODULES = {
 NODE = "embedded"
 NODE_MAY_IMPORT = {"errors", "model", "wire", "messages", "net"}
 # Of `grpc/` it may use what both sides of a call need, and not the client's transport.
-BOTH_SIDES = {"grpc.calls", "grpc.frames", "grpc.http2", "grpc.messages"}
+BOTH_SIDES = {"grpc.calls", "grpc.frames", "grpc.messages"}
 MAY_IMPORT_NODE = {"testing", "cli"}
 ROOMS = {*DEPTHS, NODE}
 
@@ -155,7 +155,7 @@ def test_an_import_cycle_is_found():
         ("embedded.node", "from trio_extreme.operations import x", "may not import trio_extreme.operations"),
         ("embedded.node", "from trio_extreme.client.connection import x", "may not import trio_extreme.client"),
         ("embedded.node", "from trio_extreme.grpc.reading import x", "may not import trio_extreme.grpc.reading"),
-        ("grpc.http2", "from trio_extreme.grpc.session import x", "is shared with the node"),
+        ("grpc.frames", "from trio_extreme.grpc.session import x", "is shared with the node"),
         ("engine.engine", "from trio_extreme.tcp.session import x", "may not import trio_extreme.tcp"),
         ("grpc.session", "from trio_extreme.tcp.session import x", "may not import trio_extreme.tcp"),
         ("client.connection", "from trio_extreme.cli import main", "may not import trio_extreme.cli"),

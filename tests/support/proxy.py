@@ -6,9 +6,10 @@ from contextlib import asynccontextmanager, suppress
 import trio
 from h2.errors import ErrorCodes
 
+from tests.support.http2_client import Http2Client
+from trio_extreme.embedded.grpc.http2 import Http2Connection, RequestReset
 from trio_extreme.embedded.network.memory import memory_connection
 from trio_extreme.grpc import frames
-from trio_extreme.grpc.http2 import Http2Connection, RequestReset
 from trio_extreme.net.nursery import open_plain_nursery
 
 SERVER = "nginx/1.22.1"
@@ -80,7 +81,7 @@ class Frontend(Http2Connection):
     async def _open_upstream(self, headers):
         async with self._connecting:
             if self._backend is None or self._backend.error is not None:
-                backend = Http2Connection(await self._connect())
+                backend = Http2Client(await self._connect())
                 with trio.CancelScope(shield=True):
                     await self._nursery.start(backend.run)
                 self._backend = backend

@@ -14,10 +14,10 @@ from urllib.parse import quote
 from h2.errors import ErrorCodes
 
 from trio_extreme.embedded.grpc.errors import access_denied, handler_failed
+from trio_extreme.embedded.grpc.http2 import Http2Request
 from trio_extreme.embedded.requests.acl import Identity
 from trio_extreme.embedded.web.http import may_see
 from trio_extreme.grpc.calls import PREFIX, CallFailed, Status
-from trio_extreme.grpc.http2 import Http2Request
 from trio_extreme.grpc.messages import Method
 
 MAX_MESSAGE = 17 * 1024 * 1024

@@ -9,11 +9,11 @@ from functools import partial
 import trio
 from h2.errors import ErrorCodes
 
+from trio_extreme.embedded.grpc.http2 import Http2Connection, Http2Request, RequestReset
 from trio_extreme.embedded.network.fault_injection import FaultInjector
 from trio_extreme.embedded.requests.clients import Client
 from trio_extreme.embedded.versions import ServerVersion
 from trio_extreme.grpc import frames
-from trio_extreme.grpc.http2 import Http2Connection, Http2Request, RequestReset
 from trio_extreme.wire.framing import Frame
 
 _KEEP_ALIVE = 10.0

@@ -15,10 +15,10 @@ from trio_extreme.embedded.grpc.calls import Call
 from trio_extreme.embedded.grpc.connection import GrpcConnection
 from trio_extreme.embedded.grpc.core import Core
 from trio_extreme.embedded.grpc.errors import handler_failed
+from trio_extreme.embedded.grpc.http2 import Http2Request, RequestReset
 from trio_extreme.embedded.grpc.v2 import appends
 from trio_extreme.embedded.storage.storage import StorageError
 from trio_extreme.grpc.calls import CallFailed, Status
-from trio_extreme.grpc.http2 import Http2Request, RequestReset
 from trio_extreme.grpc.messages import METHODS
 
 logger = logging.getLogger("trio_extreme.embedded")

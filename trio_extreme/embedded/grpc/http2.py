@@ -1,4 +1,4 @@
-"""HTTP/2 on a Trio stream, for both sides: many requests at a time, each a pair of byte streams with flow control.
+"""The server's side of HTTP/2: many requests at a time, each a pair of byte streams with flow control.
 
 Rule 1: only the writer task sends, so no cancelled caller can cut a frame.
 Rule 2: each request has a window of its own, which opens as its data is taken. The connection's window always stays
@@ -36,9 +36,8 @@ class Http2Request:
 
     def __init__(self, connection: Http2Connection, id: int) -> None:
         self.id = id
-        #: The peer's headers, and the trailers that follow its data. Both are empty until they arrive.
+        #: The peer's headers.
         self.headers: dict[str, str] = {}
-        self.trailers: dict[str, str] = {}
         #: True once the peer has sent everything, and once we have.
         self.ended = self._sent_end = False
         self.error: RequestReset | None = None
@@ -112,10 +111,8 @@ class Http2Request:
         match event:
             case h2.events.DataReceived() if event.data:
                 self._data.append(event.data)
-            case h2.events.RequestReceived() | h2.events.ResponseReceived():
-                self.headers = _decode(event.headers)
-            case h2.events.TrailersReceived():
-                self.trailers = _decode(event.headers)
+            case h2.events.RequestReceived():
+                self.headers = decode_headers(event.headers)
             case h2.events.StreamEnded():
                 self.ended = True
                 if self._sent_end:
@@ -135,22 +132,24 @@ class Http2Request:
             raise error
 
 
-def _decode(headers: Iterable[tuple[bytes, bytes]]) -> dict[str, str]:
+def decode_headers(headers: Iterable[tuple[bytes, bytes]]) -> dict[str, str]:
     return {name.decode("latin-1"): value.decode("latin-1") for name, value in headers}
 
 
 class Http2Connection:
-    """One side of an HTTP/2 connection. `run` serves it; `on_request` is called for each request of a client."""
+    """One HTTP/2 connection. `run` serves it; `on_request` is called for each request of the client."""
 
-    def __init__(self, stream: trio.abc.Stream, *, on_request: Callable[[Http2Request], None] | None = None) -> None:
-        config = h2.config.H2Configuration(client_side=on_request is None, header_encoding=None)
+    _is_client = False
+
+    def __init__(self, stream: trio.abc.Stream, *, on_request: Callable[[Http2Request], None]) -> None:
+        config = h2.config.H2Configuration(client_side=self._is_client, header_encoding=None)
         self.h2 = h2.connection.H2Connection(config)
         #: Tasks whose data does not fit into the peer's window.
         self.window_grew = trio.lowlevel.ParkingLot()
         self.error: RequestReset | None = None
         #: When bytes last came from the peer.
         self.heard_at = trio.current_time()
-        #: Tasks that wait until the peer allows another request.
+        #: Tasks that wait for the end of a request.
         self._request_ended = trio.lowlevel.ParkingLot()
         self._stream = stream
         self._on_request = on_request
@@ -168,7 +167,7 @@ class Http2Connection:
         """Serve until the connection ends or this is cancelled. Every open request then raises `RequestReset`."""
         codes = h2.settings.SettingCodes
         self.h2.local_settings = h2.settings.Settings(
-            client=self._on_request is None,
+            client=self._is_client,
             initial_values={codes.INITIAL_WINDOW_SIZE: WINDOW, codes.MAX_CONCURRENT_STREAMS: MAX_REQUESTS},
         )
         self.h2.initiate_connection()
@@ -184,26 +183,6 @@ class Http2Connection:
             self._end("the connection has ended")
             with trio.CancelScope(shield=True):
                 await trio.aclose_forcefully(self._stream)
-
-    @property
-    def max_requests(self) -> int:
-        """The peer's limit for open requests."""
-        return self.h2.remote_settings.max_concurrent_streams
-
-    async def wait_for_turn(self) -> None:
-        """Wait until the peer allows another request."""
-        while len(self._requests) >= self.max_requests and self.error is None:
-            await self._request_ended.park()
-
-    def open_request(self, headers: Mapping[str, str]) -> Http2Request:
-        """Begin a request. Raises `RequestReset` if the connection has ended."""
-        if self.error is not None:
-            raise self.error
-        request = Http2Request(self, self.h2.get_next_available_stream_id())
-        self.h2.send_headers(request.id, list(headers.items()))
-        self._requests[request.id] = request
-        self.flush()
-        return request
 
     async def ping(self) -> None:
         """Wait until the peer answers a ping. Raises `RequestReset` if the connection ends first."""
@@ -295,7 +274,7 @@ class Http2Connection:
                 self._end("the peer is closing the connection")
         if request := self._requests.get(getattr(event, "stream_id", 0)):
             request.handle(event)
-            if self._on_request is not None and isinstance(event, h2.events.RequestReceived):
+            if isinstance(event, h2.events.RequestReceived):
                 self._on_request(request)
 
     def _end(self, reason: str) -> None:
