@@ -55,8 +55,9 @@ from trio_extreme.errors import (
 )
 from trio_extreme.listeners.fanout import FanoutListener
 from trio_extreme.listeners.group import GroupListener
-from trio_extreme.listeners.handlers import STOP, Handler, Handlers, OnError, Park, Retry, Skip, Stop
+from trio_extreme.listeners.handlers import STOP, Handler, Handlers
 from trio_extreme.listeners.listener import Listener
+from trio_extreme.listeners.on_error import OnError, Park, Retry, Skip, Stop
 from trio_extreme.listeners.status import ListenerState, ListenerStatus
 from trio_extreme.listeners.typed import TypedEvent
 from trio_extreme.model.appends import NewAppend

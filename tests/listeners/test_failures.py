@@ -15,10 +15,14 @@ from trio_extreme import (
     ALL,
     END,
     CheckpointError,
+    ConnectionLost,
     Filter,
     InvalidArgument,
     ListenerState,
     NewEvent,
+    NotMaster,
+    NotReady,
+    OutcomeUnknown,
     Park,
     Retry,
     Skip,
@@ -165,6 +169,19 @@ async def test_a_type_error_inside_a_handler_is_the_events_fault(conn, path, see
     async with running(listener):
         await listener.reached(await conn.append("people", new_events(2)))
     assert (seen.checkpoints, listener.status.errors) == ([1], 1)
+
+
+async def test_parking_waits_for_a_server_but_not_for_a_replica_to_lead(conn, seen, monkeypatch):
+    async def append(*_, **__):
+        await trio.lowlevel.checkpoint()
+        raise refusals.pop(0)
+
+    await conn.append("people", new_events(1))
+    refusals = [NotReady(""), ConnectionLost(""), OutcomeUnknown(""), NotMaster("", None)]
+    monkeypatch.setattr(conn, "append", append)
+    seen.errors = {0: [KeyError()]}
+    with pytest.raises(NotMaster):
+        await listen(conn, seen, on_error=Park("parked")).run()
 
 
 # --- stores

@@ -18,10 +18,7 @@ from trio_extreme.admin.operation import Operation
 from trio_extreme.admin.sending import Sender
 from trio_extreme.errors import (
     ConnectFailed,
-    ConnectionLost,
     InvalidArgument,
-    NotMaster,
-    NotReady,
     OperationTimedOut,
     OutcomeUnknown,
     ProjectionExists,
@@ -32,6 +29,7 @@ from trio_extreme.errors import (
     refuse,
 )
 from trio_extreme.model.values import Credentials
+from trio_extreme.operations.base import UNAVAILABLE
 
 T = TypeVar("T")
 Outcome: TypeAlias = Literal["created", "updated", "unchanged"]
@@ -41,7 +39,6 @@ _SPREAD = 0.5
 """Replicas that start together wait up to this many seconds before an update, so that one of them sees the other's."""
 _ROUNDS = 50
 _DONE = 100.0
-_UNANSWERED = (ConnectFailed, ConnectionLost, NotMaster, NotReady, OperationTimedOut)
 _AT_REST = ("Stopped", "Aborted", "Completed")
 
 
@@ -69,7 +66,7 @@ class Deployment:
         end, pause = trio.current_time() + self._watch, _FIRST_POLL
         while True:
             # The change is made, and these errors would say that it is not.
-            with suppress(*_UNANSWERED):
+            with suppress(ConnectFailed, *UNAVAILABLE):
                 details = await self._send(projections.look_up(self._name))
                 _raise_fault(details)
                 if (details.is_running and details.progress >= _DONE) or details.status.startswith(_AT_REST):

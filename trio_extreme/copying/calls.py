@@ -9,25 +9,15 @@ from typing import ParamSpec, TypeVar
 import trio
 
 from trio_extreme.client.connection import Connection
-from trio_extreme.errors import (
-    ConnectionLost,
-    NotMaster,
-    NotReady,
-    OperationTimedOut,
-    OutcomeUnknown,
-    StreamNotFound,
-    WrongExpectedVersion,
-)
+from trio_extreme.errors import OutcomeUnknown, StreamNotFound, WrongExpectedVersion
 from trio_extreme.model.values import MAX_NARROW_NUMBER, NO_STREAM
 from trio_extreme.net.nursery import open_plain_nursery
+from trio_extreme.operations.base import NO_ANSWER
 
 T = TypeVar("T")
 P = ParamSpec("P")
 
 logger = logging.getLogger("trio_extreme.copying")
-
-NO_ANSWER = (ConnectionLost, NotMaster, NotReady, OperationTimedOut, OutcomeUnknown)
-"""Errors after which the same call may succeed."""
 
 WORKERS = 32
 """Streams that are copied or compared at the same time."""

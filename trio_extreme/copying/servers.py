@@ -10,19 +10,13 @@ from typing import Generic, Self, TypeVar
 import trio
 
 from trio_extreme.client.connection import Connection
-from trio_extreme.copying.calls import NO_ANSWER, logger, read_events, retry
+from trio_extreme.copying.calls import logger, read_events, retry
 from trio_extreme.copying.record import Mark
-from trio_extreme.errors import (
-    BadRequest,
-    EventNotFound,
-    InvalidArgument,
-    ServerError,
-    StreamDeleted,
-    StreamNotFound,
-)
+from trio_extreme.errors import BadRequest, EventNotFound, InvalidArgument, ServerError, StreamDeleted, StreamNotFound
 from trio_extreme.model.events import Event, LogEvent
 from trio_extreme.model.metadata import StreamMetadata, metastream, stream_of
 from trio_extreme.model.values import END, Position
+from trio_extreme.operations.base import NO_ANSWER
 
 E = TypeVar("E", bound=Event)
 

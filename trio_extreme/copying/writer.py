@@ -18,7 +18,7 @@ import trio
 
 from trio_extreme.copying.appending import Appender, TooLarge
 from trio_extreme.copying.assigning import Assigner
-from trio_extreme.copying.calls import NO_ANSWER, delays, logger, run_concurrently
+from trio_extreme.copying.calls import delays, logger, run_concurrently
 from trio_extreme.copying.links import Links
 from trio_extreme.copying.lists import RENUMBERED, NamedStreams
 from trio_extreme.copying.metadata import MetadataWriter
@@ -28,6 +28,7 @@ from trio_extreme.copying.record import Entry
 from trio_extreme.copying.selection import Changes, CopiedEvent, Selection, is_soft_delete
 from trio_extreme.errors import CopyStopped, StreamDeleted, WrongExpectedVersion
 from trio_extreme.model.events import LINK_TYPE, LogEvent
+from trio_extreme.operations.base import NO_ANSWER
 
 _RENUMBERED = "stream {} is renumbered: its events have other numbers on the target"
 

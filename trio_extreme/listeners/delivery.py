@@ -12,13 +12,16 @@ from typing import Any
 
 import trio
 
-from trio_extreme.errors import CheckpointError, InvalidArgument, NotReady, OperationTimedOut, OutcomeUnknown
-from trio_extreme.listeners.handlers import STOP, OnError, Park, Retry, Stop, UnusableHandler, check_awaitable
-from trio_extreme.listeners.parking import may_come_from_parking, parked_link
+from trio_extreme.errors import CheckpointError, InvalidArgument, NotMaster
+from trio_extreme.listeners.handlers import STOP, UnusableHandler, check_awaitable
+from trio_extreme.listeners.on_error import OnError, Park, Retry, Stop, decide
+from trio_extreme.listeners.parking import parked_link
 from trio_extreme.listeners.progress import Progress
 from trio_extreme.model.events import Event, NewEvent
+from trio_extreme.model.groups import NakAction
 from trio_extreme.model.values import ALL, Position, check_integer
 from trio_extreme.net.nursery import open_first_error_nursery
+from trio_extreme.operations.base import NO_ANSWER
 from trio_extreme.reading.readers import ITEMS_PER_TURN, TURN
 
 logger = logging.getLogger("trio_extreme.listeners")
@@ -96,13 +99,15 @@ class HandlerRunner:
                     check_awaitable(result, self.call)
                 self.last_error = error
                 self.errors += 1
-                if not isinstance(self.on_error, Retry) or retries >= self.on_error.times:
-                    return await self._give_up(given, error)
+                event = given[0] if isinstance(given, list) else given
+                policy = decide(self.on_error, retries, event, is_of_log=self.progress.stream == ALL)
+                if not isinstance(policy, Retry):
+                    return await self._give_up(policy, given, error)
             else:
                 if outcome is STOP:
                     self.brake.stop()
                 return outcome is not STOP  # noqa: ASYNC910 - as above
-            await self._wait(self.on_error.delay(retries))
+            await self._wait(policy.delay(retries))
             if self.brake.pulled:
                 return False
             retries += 1
@@ -121,9 +126,8 @@ class HandlerRunner:
         with self.brake.waiting():
             await trio.sleep_until(end)
 
-    async def _give_up(self, given: Any, error: Exception) -> bool:
-        """Apply `on_error` after the last retry."""
-        policy = self.on_error.then if isinstance(self.on_error, Retry) else self.on_error
+    async def _give_up(self, policy: OnError | NakAction, given: Any, error: Exception) -> bool:
+        """Apply the policy that follows the last retry."""
         if policy is None:
             raise error
         if isinstance(policy, Stop):
@@ -140,7 +144,7 @@ class HandlerRunner:
                     await self.progress.store()
             return True  # noqa: ASYNC910 - the list is not empty
         event = given[0] if isinstance(given, list) else given
-        if isinstance(policy, Park) and not (self.progress.stream == ALL and may_come_from_parking(event)):
+        if isinstance(policy, Park):
             assert policy.stream is not None
             return await self._park(policy.stream, event, error)
         await trio.lowlevel.checkpoint()
@@ -155,7 +159,10 @@ class HandlerRunner:
         while True:
             try:
                 await self.append(stream, link)
-            except (NotReady, OperationTimedOut, OutcomeUnknown):
+            except NotMaster:
+                # A connection that stays with a replica would wait for ever.
+                raise
+            except NO_ANSWER:
                 await self._wait(RETRY_DELAY)
             else:
                 self._log(f"parked in {stream!r}", event, error)

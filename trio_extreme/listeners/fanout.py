@@ -11,11 +11,12 @@ import trio
 
 from trio_extreme.client import validation
 from trio_extreme.client.connection import Connection
-from trio_extreme.errors import ConnectionLost, DropReason, NotMaster, NotReady, OperationTimedOut, SubscriptionDropped
+from trio_extreme.errors import DropReason, SubscriptionDropped
 from trio_extreme.listeners.delivery import RETRY_DELAY, logger
 from trio_extreme.listeners.handlers import STOP, check_awaitable, check_handler
 from trio_extreme.model.notices import Notice, Reconnected
 from trio_extreme.model.values import ALL, Credentials
+from trio_extreme.operations.base import UNAVAILABLE
 from trio_extreme.reading.live import LiveSubscription
 
 
@@ -86,7 +87,7 @@ class FanoutListener:
         while True:
             try:
                 return await stack.enter_async_context(self._subscribe())
-            except (ConnectionLost, NotMaster, NotReady, OperationTimedOut):
+            except UNAVAILABLE:
                 await trio.sleep(RETRY_DELAY)
 
     async def _handle_all(self, events: LiveSubscription[Any]) -> bool:

@@ -11,39 +11,21 @@ from typing import Any
 import trio
 
 from trio_extreme.client.connection import Connection
-from trio_extreme.errors import (
-    ConnectionLost,
-    NotMaster,
-    NotReady,
-    OperationTimedOut,
-    OutcomeUnknown,
-    TooManyConsumers,
-    TrioExtremeError,
-    refuse,
-)
+from trio_extreme.errors import TooManyConsumers, TrioExtremeError, refuse
 from trio_extreme.listeners.calling import call_handler
 from trio_extreme.listeners.delivery import MAX_CONCURRENCY, RETRY_DELAY, Brake, logger
-from trio_extreme.listeners.handlers import (
-    STOP,
-    OnError,
-    Park,
-    Retry,
-    Skip,
-    Stop,
-    UnusableHandler,
-    check_handler,
-    check_parameters,
-)
-from trio_extreme.listeners.parking import MAX_REASON, is_parked_by, may_come_from_parking, parked_link
+from trio_extreme.listeners.handlers import STOP, UnusableHandler, check_handler, check_parameters
+from trio_extreme.listeners.on_error import OnError, Park, Retry, Skip, Stop, decide
+from trio_extreme.listeners.parking import MAX_REASON, is_parked_by, parked_link
 from trio_extreme.listeners.status import ListenerState, ListenerStatus, Rate
 from trio_extreme.model.events import PersistentEvent
 from trio_extreme.model.groups import NakAction
 from trio_extreme.model.values import ALL, Credentials, check_integer
 from trio_extreme.net.nursery import open_plain_nursery
+from trio_extreme.operations.base import NO_ANSWER, UNAVAILABLE
 from trio_extreme.reading.persistent import PersistentSubscription
 
 _RETRY_THEN_PARK = Retry(then=Park())
-_OFFLINE = (ConnectionLost, NotMaster, NotReady, OperationTimedOut)
 
 
 class GroupListener:
@@ -91,8 +73,7 @@ class GroupListener:
         self._name = f"{stream}::{group}"
         self._is_of_log = stream == ALL
         self._handle = handle
-        self._retry = on_error if isinstance(on_error, Retry) else None
-        self._policy = on_error.then if isinstance(on_error, Retry) else on_error
+        self._on_error = on_error
         self._state = ListenerState.STOPPED
         self._brake = Brake()
         self._task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
@@ -144,7 +125,7 @@ class GroupListener:
                         logger.warning("listener %r waits for another consumer to leave: %s", self._name, error)
                     self._answered(ListenerState.WAITING)
                     await self._sleep(RETRY_DELAY)
-                except _OFFLINE:
+                except UNAVAILABLE:
                     self._state = ListenerState.OFFLINE
                     await self._sleep(RETRY_DELAY)
         finally:
@@ -207,8 +188,9 @@ class GroupListener:
             except Exception as error:  # noqa: BLE001 - `on_error` decides
                 self._last_error = error
                 self._errors += 1
-                if self._retry is None or retries >= self._retry.times:
-                    await self._give_up(events, event, error)
+                policy = decide(self._on_error, retries, event, is_of_log=self._is_of_log)
+                if not isinstance(policy, Retry):
+                    await self._give_up(policy, events, event, error)
                     return
             else:
                 if outcome is STOP:
@@ -216,7 +198,7 @@ class GroupListener:
                 else:
                     await self._ack(events, event)
                 return
-            await self._sleep(self._retry.delay(retries))
+            await self._sleep(policy.delay(retries))
             if self._brake.stopped:
                 return
 
@@ -229,17 +211,21 @@ class GroupListener:
         self._failure = self._failure or error
         self.stop()
 
-    async def _give_up(self, events: PersistentSubscription, event: PersistentEvent, error: Exception) -> None:
-        """Apply `on_error` after the last retry."""
-        policy = self._policy
+    async def _give_up(
+        self,
+        policy: Skip | Stop | Park | NakAction | None,
+        events: PersistentSubscription,
+        event: PersistentEvent,
+        error: Exception,
+    ) -> None:
+        """Apply the policy that follows the last retry."""
         if policy is None:
             self._fail(error)
             await events.nak(event, message=_reason(error))
         elif isinstance(policy, Stop):
             self._log("ends at", event, error)
             self.stop()
-        elif isinstance(policy, Skip) or (self._is_of_log and may_come_from_parking(event)):
-            # In the log, each parked link is another event, which could fail and be parked in turn.
+        elif isinstance(policy, Skip):
             self._log("skipped", event, error)
             await self._ack(events, event)
         elif isinstance(policy, Park) and policy.stream is not None:
@@ -257,7 +243,7 @@ class GroupListener:
         while True:
             try:
                 await self._append(stream, link)
-            except (*_OFFLINE, OutcomeUnknown):
+            except NO_ANSWER:
                 await self._sleep(RETRY_DELAY)
             except TrioExtremeError as refusal:
                 self._fail(refusal)

@@ -1,19 +1,16 @@
-"""Handlers, and the policies for their errors."""
+"""Handlers, and the checks that they can be called."""
 
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
-from dataclasses import dataclass
 from enum import Enum
 from inspect import isasyncgenfunction, isawaitable, isgeneratorfunction, signature
-from typing import Any, Final, TypeAlias, TypeVar, cast
+from typing import Any, Final, TypeAlias, TypeVar
 
-from trio_extreme.client import validation
 from trio_extreme.errors import InvalidArgument, refuse
 from trio_extreme.listeners.typed import with_body
 from trio_extreme.model.bodies import converter
 from trio_extreme.model.events import Event
-from trio_extreme.model.values import check_integer
 
 Handler: TypeAlias = Callable[[Any], Awaitable[object]] | Callable[[Any, Any], Awaitable[object]]
 """`handle(event)`, or `handle(event, db)` with a transactional store. With `batch=` it gets a list of events."""
@@ -150,60 +147,3 @@ def check_awaitable(result: object, handler: object, argument: str = "handle") -
 
 async def _ignore(*_: object) -> None:  # noqa: ASYNC910 - the listener lets other tasks run
     """Handle an event by doing nothing."""
-
-
-@dataclass(frozen=True, slots=True)
-class Skip:
-    """Skip the event and continue with the next. This is logged as an ERROR, and `status` keeps the error."""
-
-
-@dataclass(frozen=True, slots=True)
-class Stop:
-    """End the listener without an error: `run` returns, and the next run starts with the same event."""
-
-
-@dataclass(frozen=True, slots=True)
-class Park:
-    """Append a link to the event to `stream` and continue with the next.
-
-    The link's metadata is JSON with the fields `listener`, `error` (its type) and `reason` (its text, which may quote
-    the event's data). Only a `GroupListener` accepts `Park()` without a stream: the group parks the event.
-    """
-
-    stream: str | None = None
-
-    def __post_init__(self) -> None:
-        if self.stream is not None:
-            validation.check_stream(self.stream)
-
-
-@dataclass(frozen=True, slots=True)
-class Retry:
-    """Call the handler again up to `times` times, then do what `then` says. None raises the error.
-
-    The delay is `backoff` seconds before the first retry and doubles each time, up to `max_backoff`.
-    """
-
-    times: int = 3
-    backoff: float = 0.1
-    max_backoff: float = 30.0
-    then: Skip | Stop | Park | None = None
-
-    def __post_init__(self) -> None:
-        check_integer("times", self.times, 1, wanted="1 or more")
-        for policy in (Skip, Stop):
-            # Released programs may pass the class.
-            if cast("object", self.then) is policy:
-                object.__setattr__(self, "then", policy())
-        if not isinstance(self.then, Skip | Stop | Park | None):
-            refuse("then", "Skip(), Park(…), Stop() or None", self.then)
-        if not 0 <= self.backoff <= self.max_backoff:
-            refuse("backoff", f"between 0 and max_backoff ({self.max_backoff!r} seconds)", self.backoff)
-
-    def delay(self, attempt: int) -> float:
-        """Return how many seconds to wait before this retry. The first retry is number 0."""
-        return min(self.max_backoff, self.backoff * 2.0 ** min(attempt, 60))
-
-
-OnError: TypeAlias = Retry | Skip | Stop | Park | None
-"""The policy for an event whose handler raised an exception. None ends the listener with that exception."""

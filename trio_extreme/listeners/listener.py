@@ -17,7 +17,8 @@ from trio_extreme.listeners.calling import call_handler
 from trio_extreme.listeners.control import Control
 from trio_extreme.listeners.delivery import HandlerRunner, check_event_count, make_delivery
 from trio_extreme.listeners.follower import Follower
-from trio_extreme.listeners.handlers import Handler, Handlers, OnError, Park, Retry, check_handler, check_parameters
+from trio_extreme.listeners.handlers import Handler, Handlers, check_handler, check_parameters
+from trio_extreme.listeners.on_error import OnError, Park, Retry
 from trio_extreme.listeners.parking import without_own_links
 from trio_extreme.listeners.progress import Progress
 from trio_extreme.listeners.source import Source

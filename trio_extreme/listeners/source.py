@@ -9,16 +9,15 @@ import trio
 
 from trio_extreme.checkpoints.texts import BEFORE_FIRST
 from trio_extreme.client.connection import Connection
-from trio_extreme.errors import ConnectionLost, InvalidArgument, NotReady, OperationTimedOut, StreamNotFound, refuse
+from trio_extreme.errors import InvalidArgument, StreamNotFound, refuse
 from trio_extreme.listeners.delivery import RETRY_DELAY
 from trio_extreme.listeners.handlers import STOP
 from trio_extreme.model.events import Event
 from trio_extreme.model.filters import Filter
 from trio_extreme.model.notices import CaughtUp, Notice, StreamMissing
 from trio_extreme.model.values import ALL, START, Credentials, LogPlace, Position, StreamPlace, WriteResult
+from trio_extreme.operations.base import UNAVAILABLE
 from trio_extreme.reading.catch_up import CatchUpSubscription
-
-_OFFLINE = (ConnectionLost, NotReady, OperationTimedOut)
 
 _LOG_START = Position(0, 0, inclusive=True)
 
@@ -112,7 +111,7 @@ class Source:
                 if self.stream == ALL:
                     return await self.conn.head(credentials=self._credentials)
                 last = await self.conn.last_number(self.stream, credentials=self._credentials)
-            except _OFFLINE:
+            except UNAVAILABLE:
                 await trio.sleep(RETRY_DELAY)
             else:
                 return BEFORE_FIRST if last is None else last
@@ -144,7 +143,7 @@ class Source:
             if isinstance(checkpoint, Position):
                 return await self._none_left_in_log(after, checkpoint)
             return await self._none_left_in_stream(after, checkpoint)
-        except _OFFLINE:
+        except UNAVAILABLE:
             return False
 
     async def look_ahead(self, after: int | Position) -> Ahead:
