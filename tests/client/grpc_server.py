@@ -5,6 +5,7 @@ from typing import NamedTuple
 import h2.events
 import h2.exceptions
 import trio
+from h2.errors import ErrorCodes
 
 from tests.http2.peer import GRPC, Peer, message
 from trio_extreme.embedded.network.memory import memory_connection
@@ -12,7 +13,7 @@ from trio_extreme.grpc.calls import PREFIX, Status
 from trio_extreme.grpc.messages import METHODS
 
 NAMES = {method.path: name for name, method in METHODS.items()}
-SILENCE, RESET = "silence", "reset"
+SILENCE, RESET, REFUSED = "silence", "reset", "refused"
 
 
 class Answer(NamedTuple):
@@ -66,8 +67,8 @@ class _AnsweringPeer(Peer):
         if name != "Gossip/Read":
             self._server.requests.append((name, METHODS[name].request.FromString(self.bodies[number][PREFIX.size :])))
         answer = self._server.answers.get(name, Answer(status="UNIMPLEMENTED"))
-        if answer == RESET:
-            self.h2.reset_stream(number, 2)
+        if answer in (RESET, REFUSED):
+            self.h2.reset_stream(number, ErrorCodes.INTERNAL_ERROR if answer == RESET else ErrorCodes.REFUSED_STREAM)
         elif answer != SILENCE:
             self._answer(number, answer)
 

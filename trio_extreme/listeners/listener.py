@@ -175,7 +175,7 @@ class Listener:
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Handle events until it is cancelled, a handler returns STOP, or an error ends it.
 
-        `await nursery.start(listener.run)` returns when the server has answered for the first time, or, if the listener
+        `await nursery.start(listener.run)` returns with the first events or once it has caught up, or, if the listener
         starts paused or has to wait for another replica, when its checkpoint is loaded. Raises what the handler raised,
         not wrapped in a group (the first error, if concurrent handlers fail together); `InvalidArgument` if it returns
         nothing awaitable; `CheckpointError` for a checkpoint that cannot be used; and what iterating over a
