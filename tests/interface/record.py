@@ -1,36 +1,53 @@
-"""The public interface as a flat table, and what a later one may not take away.
+"""The public interface as a flat table. compare.py says what a later one may not take away.
 
-`python -m tests.interface.record NAME` writes released/NAME.json. Do that when a version is released, and never change
-a record to silence a failure.
+`python -m tests.interface.record COMMIT` writes released/COMMIT.json. Do that when a version is released, and never
+change a record to silence a failure.
 
-A function is recorded as the parameters of a lambda (`...` is a default without a short literal), a command as a
-function whose arguments are positional, and everything else by its name alone: attributes, members of enums, base
-classes, choices. So a missing name is a break, and a new name never is.
+A key is something that a program can name, and its value says how the program uses it:
+
+    "async def(self, count=1)"  it is called; also "def", "with", "async with", "class", "command", …
+    "= 7"                       it has this value
+    "attribute", "class"        it is read, or only named
+    null                        the key says it all: a base class, a flag, a choice
+
+A record names no internal module or class, so these can move.
 """
 
 from __future__ import annotations
 
-import ast
+import dataclasses
 import dis
 import importlib
 import inspect
 import json
-import math
 import sys
+from collections.abc import Mapping
 from enum import Enum
-from importlib.metadata import entry_points
+from functools import cache
+from importlib.metadata import entry_points, metadata
 from keyword import iskeyword
 from pathlib import Path
+from types import UnionType
+from typing import Generic, Literal, Union, get_args, get_origin
 
 import click
-import trio
 
+from trio_extreme import Settings
 from trio_extreme.cli.root import commands
-from trio_extreme.embedded import open_node
+from trio_extreme.embedded.faults import Faults, Happening, Lasting
+from trio_extreme.testing.threaded import EventStoreServer
 
 RELEASED = Path(__file__).with_name("released")
 MODULES = ["", ".embedded", ".testing", ".telemetry", ".messages", ".errors", ".checkpoints", ".copying"]
 """Every module that the documents import from."""
+UNEXPORTED = {
+    "trio_extreme.embedded.Node.faults": Faults,
+    "trio_extreme.embedded.Node.faults.history[0]": Happening,
+    "trio_extreme.embedded.Node.faults.pause()": Lasting,
+    "trio_extreme.Settings.nodes[0]": type(Settings(nodes=["seed"]).nodes[0]),
+    "event_store_server": EventStoreServer,
+}
+"""Classes that no module exports, by the way in which a program gets their objects."""
 NOT_CALLED = {
     *("Admin", "Batches", "CatchUpSubscription", "ChangeIterator", "Cluster", "Connection", "Event", "Events"),
     *("Faults", "LiveSubscription", "LogEvent", "LogReader", "Node", "PersistentEvent", "PersistentSubscription"),
@@ -39,36 +56,46 @@ NOT_CALLED = {
 }
 """Classes whose objects the library hands out: their constructors are its own affair."""
 OF_NODES = {
-    *("connect", "cut_connections", "faults", "host", "http_port", "isolate", "kill", "lag", "master", "nodes", "port"),
-    *("rejoin", "replicas", "settings", "start", "version", "wait_for_master", "web_address"),
+    *("connect", "connection_string", "cut_connections", "faults", "host", "http_port", "isolate", "kill", "lag"),
+    *("master", "nodes", "port", "rejoin", "replicas", "resign", "settings", "start", "version", "wait_for_master"),
+    *("wait_for_projections", "web_address"),
 }
 """Of the many attributes of `Node` and `Cluster`, those that are for users."""
-HIDDEN = {"ack_id_bytes", "lease", "named", "watch"}
+HIDDEN = {"ack_id_bytes", "lease", "named", "watch", "Lasting.begin"}
 """Names without an underscore that only the library uses."""
 SPECIAL = {
-    *("__aenter__", "__aexit__", "__aiter__", "__anext__", "__await__", "__call__", "__enter__", "__exit__"),
-    *("__getitem__", "__iter__", "__len__", "__lt__"),
+    *("__aenter__", "__aexit__", "__aiter__", "__anext__", "__await__", "__bool__", "__call__", "__contains__"),
+    *("__enter__", "__eq__", "__exit__", "__ge__", "__getitem__", "__gt__", "__hash__", "__iter__", "__le__"),
+    *("__len__", "__lt__", "__next__", "__str__"),
 }
 
 
 def interface():
     """Return what users can name or call."""
     table = {}
-    for module in (importlib.import_module(f"trio_extreme{name}") for name in MODULES):
-        for name in getattr(module, "__all__", None) or defined_in(module):
-            table |= describe(f"{module.__name__}.{name}", getattr(module, name))
+    for path, value in (exports() | UNEXPORTED).items():
+        table |= describe(path, value)
     for group, name in [("console_scripts", "trio-extreme"), ("pytest11", "trio_extreme")]:
         (point,) = entry_points(group=group, name=name)
         table[f"entry point {group} {name}"] = None
         if group == "pytest11":
             table |= {f"fixture {fixture}": None for fixture in defined_in(point.load())}
-    table |= describe("trio_extreme.embedded.Node.faults", trio.run(class_of_faults))
-    return table | describe_command("trio-extreme", commands)
+    extras = set(metadata("trio-extreme").get_all("Provides-Extra")) - {"check", "docs", "test"}
+    return table | {f"extra {extra}": None for extra in extras} | describe_command("trio-extreme", commands)
 
 
-async def class_of_faults():
-    async with open_node(port=None) as node:
-        return type(node.faults)
+def exports():
+    modules = [importlib.import_module(f"trio_extreme{name}") for name in MODULES]
+    return {
+        f"{module.__name__}.{name}": getattr(module, name)
+        for module in modules
+        for name in getattr(module, "__all__", None) or defined_in(module)
+    }
+
+
+@cache
+def exported_classes():
+    return set(filter(inspect.isclass, exports().values()))
 
 
 def defined_in(module):
@@ -81,24 +108,51 @@ def defined_in(module):
 
 def describe(path, value):
     if inspect.isroutine(value):
-        return {path: parameters_of(value)}
-    if not inspect.isclass(value):
-        return {path: None}
-    called = value.__name__ not in NOT_CALLED and not issubclass(value, Enum) and not hasattr(value, "DESCRIPTOR")
-    table = {path: parameters_of(value) if called else None}
-    table |= {f"{path} is a {base.__name__}": None for base in value.__mro__[1:-1] if is_public(base)}
-    for name in members_of(value):
-        member = inspect.getattr_static(value, name, None)
-        table[f"{path}.{name}"] = parameters_of(getattr(value, name)) if is_method(member) else None
+        return {path: describe_function(value)}
+    if inspect.isclass(value):
+        return describe_class(path, value)
+    if isinstance(value, Mapping):
+        return {path: None} | {f"{path}[{key!r}]": None for key in value}
+    if get_origin(value) in (Union, UnionType):
+        return {path: None} | {f"{path} can be {choice}": None for choice in choices_of(value)}
+    return {path: None if get_origin(value) or path.endswith(".__version__") else f"= {text_of(value)}"}
+
+
+def choices_of(alias):
+    """Return the names of the classes and values in a union."""
+    if get_origin(alias) in (Union, UnionType):
+        return [choice for part in get_args(alias) for choice in choices_of(part)]
+    if get_origin(alias) is Literal:
+        return map(text_of, get_args(alias))
+    return [alias.__name__]
+
+
+def describe_class(path, kind):
+    table = {path: "class"} | {f"{path} is a {base.__name__}": None for base in kind.__mro__[1:-1] if is_public(base)}
+    if hasattr(kind, "DESCRIPTOR"):
+        for enum in kind.DESCRIPTOR.enum_types:
+            table |= {f"{path}.{enum.name}.{value.name}": f"= {value.number}" for value in enum.values}
+        return table | {f"{path}.{name}": "attribute" for name in members_of(kind)}
+    if kind.__name__ not in NOT_CALLED and kind not in UNEXPORTED.values() and not issubclass(kind, Enum):
+        table[path] = f"class({parameters_of(kind)})"
+        if not issubclass(kind, Exception):
+            # One more abstract method breaks every subclass that users have written.
+            table[f"{path} leaves to subclasses"] = f"= {sorted(getattr(kind, '__abstractmethods__', ()))}"
+    if issubclass(kind, tuple):
+        table[f"{path} unpacks to"] = f"= {list(kind._fields)}"
+    for name in members_of(kind):
+        member = inspect.getattr_static(kind, name, None)
+        if inspect.isfunction(member) or isinstance(member, (classmethod, staticmethod)):
+            table[f"{path}.{name}"] = describe_function(getattr(kind, name))
+        elif issubclass(kind, Enum) and name in kind.__members__:
+            table[f"{path}.{name}"] = f"= {text_of(kind[name].value)}"
+        else:
+            table[f"{path}.{name}"] = "attribute"
     return table
 
 
 def is_public(base):
-    return base.__module__ == "builtins" or base.__name__ in importlib.import_module("trio_extreme").__all__
-
-
-def is_method(member):
-    return inspect.isfunction(member) or isinstance(member, (classmethod, staticmethod))
+    return base.__module__ == "builtins" or base in (Enum, Generic) or base in exported_classes()
 
 
 def members_of(value):
@@ -112,7 +166,26 @@ def members_of(value):
             names |= {step.argval for step in dis.get_instructions(made) if step.opname == "STORE_ATTR"}
     if value.__name__ in ("Cluster", "Node"):
         names &= OF_NODES
-    return sorted(name for name in names - HIDDEN if not name.startswith("_") or name in SPECIAL)
+    names = {name for name in names if not {name, f"{value.__name__}.{name}"} & HIDDEN}
+    special = {name for name in names & SPECIAL if inspect.isfunction(inspect.getattr_static(value, name))}
+    return sorted(name for name in names if not name.startswith("_") or name in special)
+
+
+def describe_function(function):
+    return f"{use_of(function)}({parameters_of(function)})"
+
+
+def use_of(function):
+    """Return how a program uses what the function returns."""
+    if inspect.iscoroutinefunction(function):
+        return "async def"
+    if inspect.isasyncgenfunction(function):
+        return "async for"
+    # The decorators of contextlib wrap a generator in a plain function.
+    inner = inspect.unwrap(function)
+    if inspect.isasyncgenfunction(inner):
+        return "async with"
+    return "with" if inspect.isgeneratorfunction(inner) and inner is not function else "def"
 
 
 def parameters_of(function):
@@ -120,25 +193,37 @@ def parameters_of(function):
     if inspect.isclass(function) and issubclass(function, Exception) and not inspect.isfunction(function.__init__):
         return "*args"
     signature = inspect.signature(function)
-    plain = [
-        parameter.replace(annotation=parameter.empty, default=short(parameter.default))
-        for parameter in signature.parameters.values()
-    ]
+    plain = []
+    for parameter in signature.parameters.values():
+        default = default_of(function, parameter)
+        default = default if default is parameter.empty else Verbatim(text_of(default))
+        plain.append(parameter.replace(annotation=parameter.empty, default=default))
     return str(signature.replace(parameters=plain, return_annotation=signature.empty))[1:-1]
 
 
-def short(default):
-    if default is inspect.Parameter.empty or default == math.inf:
-        return default
-    try:
-        return default if ast.literal_eval(repr(default)) == default else Dots()
-    except (SyntaxError, ValueError):
-        return Dots()
+class Verbatim(str):
+    __slots__ = ()
+    __repr__ = str.__str__
 
 
-class Dots:
-    def __repr__(self):
-        return "..."
+def default_of(function, parameter):
+    field = getattr(function, "__dataclass_fields__", {}).get(parameter.name)
+    return field.default_factory() if field and callable(field.default_factory) else parameter.default
+
+
+def text_of(value):
+    """Return an expression that differs for different values, and that has only public names."""
+    if isinstance(value, Enum):
+        return f"{type(value).__name__}.{value.name}" if type(value) in exported_classes() else value.name
+    if inspect.isroutine(value):
+        return value.__name__ if value.__module__.startswith("trio_extreme") else f"{value.__module__}.{value.__name__}"
+    if dataclasses.is_dataclass(value):
+        # Without the fields that have their defaults, so that the class can get more of them.
+        kind = type(value)
+        parameters = inspect.signature(kind).parameters.values()
+        given = [each.name for each in parameters if getattr(value, each.name) != default_of(kind, each)]
+        return f"{kind.__name__}({', '.join(f'{name}={text_of(getattr(value, name))}' for name in given)})"
+    return repr(dict(value) if isinstance(value, Mapping) else value)
 
 
 def describe_command(path, command):
@@ -148,70 +233,31 @@ def describe_command(path, command):
         is_argument = isinstance(given, click.Argument)
         name = given.name if is_argument else max(given.opts, key=len).strip("-").replace("-", "_")
         name += "_" if iskeyword(name) else ""
-        default = Dots() if given.default in (None, False) else short(given.default)
+        # Not `given.default`, which can be a sentinel of click's own.
+        default = text_of(given.to_info_dict()["default"])
         if is_argument and given.nargs == -1 and not given.required:
             table[f"{path} without {name}"] = None
         (arguments if is_argument else options).append(
-            f"*{name}" if given.nargs == -1 else name if given.required else f"{name}={default!r}"
+            f"*{name}" if given.nargs == -1 else name if given.required else f"{name}={default}"
         )
         for flag in [name] if is_argument else [*given.opts, *given.secondary_opts]:
-            kind = "flag" if getattr(given, "is_flag", False) else f"{given.nargs} value"
-            table |= {} if is_argument else {f"{path} {flag} ({kind})": None}
-            table |= {f"{path} {flag} {choice}": None for choice in getattr(given.type, "choices", ())}
+            table |= {f"{path} {flag} {fact}": None for fact in facts_of(given)}
     if options and not any(name.startswith("*") for name in arguments):
         arguments.append("*")
-    table[path] = ", ".join([*arguments, *options])
+    table[path] = f"command({', '.join([*arguments, *options])})"
     for name, below in getattr(command, "commands", {}).items():
         table |= describe_command(f"{path} {name}", below)
     return table
 
 
-def breaks(released, table):
-    """Yield a line for each thing that is gone, or can no longer be called as it could."""
-    for path, parameters in released.items():
-        if path not in table:
-            yield f"{path} is gone"
-        elif parameters is not None and (reason := why_not(parameters, table[path], named=" " not in path)):
-            yield f"{path}({parameters}) is now ({table[path]}): {reason}"
-
-
-def why_not(released, offered, *, named):
-    """Say why a call that the released parameters take fails today, or means something else."""
-    before, after = signature(released), signature(offered or "")
-    for given in before.parameters.values():
-        today = after.parameters.get(given.name)
-        if today is not None and given.default not in (given.empty, ..., today.default):
-            return f"the default of {given.name} changed"
-    for needed_only in (True, False):
-        for by_name in (True, False):
-            positional, keywords = call(before, needed_only=needed_only, by_name=by_name)
-            try:
-                taken = after.bind(*positional, **keywords).arguments
-            except TypeError as error:
-                return str(error)
-            if named and (wrong := [name for name, value in taken.items() if isinstance(value, str) and value != name]):
-                return f"{wrong} took the place of others"
-    return ""
-
-
-def signature(parameters):
-    return inspect.signature(eval(f"lambda {parameters}: 0", {"inf": math.inf}))  # noqa: S307 - our own record
-
-
-def call(before, *, needed_only, by_name):
-    """Return arguments that the signature takes, each its own name."""
-    positional, keywords = [], {}
-    for given in before.parameters.values():
-        is_needed = given.default is given.empty and given.kind not in (given.VAR_POSITIONAL, given.VAR_KEYWORD)
-        if needed_only and not is_needed:
-            continue
-        if given.kind is given.VAR_POSITIONAL:
-            positional += [] if by_name else [0, 0]
-        elif given.kind is given.POSITIONAL_ONLY or (given.kind is given.POSITIONAL_OR_KEYWORD and not by_name):
-            positional.append(given.name)
-        else:
-            keywords[given.name if given.kind is not given.VAR_KEYWORD else "any_other_name"] = given.name
-    return positional, keywords
+def facts_of(given):
+    yield from getattr(given.type, "choices", ())
+    if isinstance(given, click.Option):
+        yield "(flag)" if given.is_flag else f"({given.nargs} value)"
+    if given.multiple:
+        yield "(repeated)"
+    for variable in [given.envvar] if isinstance(given.envvar, str) else given.envvar or ():
+        yield f"(from {variable})"
 
 
 if __name__ == "__main__":
