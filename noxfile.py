@@ -67,6 +67,14 @@ def proxies(session: nox.Session) -> None:
 
 
 @nox.session(python=LOWEST_PYTHON)
+def released(session: nox.Session) -> None:
+    """The examples and the documents' programs of each release, unchanged. It needs git's history and PostgreSQL."""
+    # The tests of fffb429 read its pages with Sybil.
+    session.install("-e", ".[test]", "sybil>=9.0")
+    session.run("python", "-m", "tests.released.programs", *session.posargs)
+
+
+@nox.session(python=LOWEST_PYTHON)
 def lint(session: nox.Session) -> None:
     session.install("-e", ".[test,check]")
     session.run("ruff", "check", ".")
