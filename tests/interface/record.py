@@ -73,7 +73,11 @@ SPECIAL = {
 def interface():
     """Return what users can name or call."""
     table = {}
-    for path, value in (exports() | UNEXPORTED).items():
+    for path, kind in UNEXPORTED.items():
+        table |= describe(path, kind)
+        # The attribute that leads to the object is recorded with its owner.
+        del table[path]
+    for path, value in exports().items():
         table |= describe(path, value)
     for group, name in [("console_scripts", "trio-extreme"), ("pytest11", "trio_extreme")]:
         (point,) = entry_points(group=group, name=name)

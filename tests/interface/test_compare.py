@@ -95,7 +95,7 @@ def generator(self):
     yield
 
 
-async def async_generator(self):
+async def async_generator(self):  # noqa: ASYNC900 - it is never called
     yield
 
 
