@@ -1,0 +1,288 @@
+"""What a release has stored opens whole. write.py says what that is, and had each release write its folder."""
+
+import gzip
+import json
+import sqlite3
+import subprocess
+from contextlib import closing
+
+import pytest
+import trio
+
+from tests.cli.shell import PROGRAM, Server, run
+from tests.released.programs import COMMITS
+from tests.released.write import (
+    AFTER,
+    BEFORE,
+    GROUP,
+    LISTENERS,
+    METADATA,
+    NOW,
+    STORED,
+    TIMEOUT,
+    id_of,
+    listen,
+    log_of,
+    opened,
+    run_listeners,
+)
+from tests.support.postgres import dsn, find_programs, postgres, query
+from trio_extreme import (
+    ALL,
+    Credentials,
+    FileCheckpoints,
+    NewEvent,
+    Position,
+    PostgresCheckpoints,
+    SqliteCheckpoints,
+    StreamDeleted,
+    find_differences,
+    open_admin,
+    open_copier,
+)
+from trio_extreme.copying import move_checkpoints
+
+__all__ = ["dsn", "postgres"]
+
+pytestmark = pytest.mark.slow
+
+NOT_HANDLED = {
+    "stream": ["Shipped"],
+    "category": ["Shipped", "Opened"],
+    "all": ["Shipped", "Added", "Opened"],
+    "filtered": ["Shipped", "Opened"],
+    "from the end": ["Shipped", "Added", "Opened"],
+    "from the end of nothing": ["Opened"],
+}
+"""The events after each listener's checkpoint."""
+PARKED = {"listener": "picky", "error": "ValueError", "reason": "out of tea"}
+
+
+def releases(*, but=()):
+    """Run a test for each release, so also for a new one, but for those that could not store such data."""
+    return pytest.mark.parametrize("commit", [commit for commit in COMMITS if commit not in but])
+
+
+since_4c35b40 = releases(but=["fffb429"])
+since_74bb5c2 = releases(but=["fffb429", "4c35b40"])
+
+
+@pytest.fixture
+def folder(commit, tmp_path):
+    for file in (STORED / commit).iterdir():
+        (tmp_path / file.stem).write_bytes(gzip.decompress(file.read_bytes()))
+    return tmp_path
+
+
+@pytest.fixture
+async def source(folder):
+    async with opened(folder / "source.db", "4.1.1") as (_, conn):
+        yield conn
+
+
+@pytest.fixture
+async def target(folder, source):
+    """The other server, after today's package has continued the copy and cut over."""
+    async with opened(folder / "target.db", "26.1") as (node, conn):
+        async with open_copier(source, conn) as copier:
+            await copier.cut_over()
+        await node.wait_for_projections()
+        yield conn
+
+
+@pytest.fixture
+def server():
+    server = Server(now=lambda: NOW)
+    yield server
+    server.stop()
+
+
+async def read(conn, stream):
+    return [event async for event in conn.read_stream(stream, resolve_links=False, missing_ok=True)]
+
+
+async def assert_events(conn, streams=("order-1", "order-2", "order-3", "фото", "links", "cut"), *, first_kept=1):
+    """`first_kept` is the number of the first event that is left of the stream `cut`."""
+    for stream in streams:
+        written = [event for event in BEFORE + AFTER if event[0] == stream and event[1] != "Cut"]
+        first = first_kept if stream == "cut" else 0
+        assert [
+            (event.number, event.id, event.stream, event.type, event.data, event.metadata, event.is_json)
+            for event in await read(conn, stream)
+        ] == [(number, id_of(*event[:2]), *event) for number, event in enumerate(written, first)]
+
+
+async def assert_content(conn, *, first_kept=1):
+    await assert_events(conn, first_kept=first_kept)
+    assert (await conn.get_metadata("order-2")).replace(version=METADATA.version) == METADATA
+    assert await read(conn, "soft") == []
+    (parked,) = await read(conn, "parked")
+    assert (parked.type, parked.data, json.loads(parked.metadata)) == ("$>", b"0@order-2", PARKED)
+
+
+async def assert_deletes(conn):
+    assert (await conn.append("soft", NewEvent("Born"))).last == 1
+    with pytest.raises(StreamDeleted):
+        await read(conn, "hard")
+
+
+async def assert_group(conn, types):
+    """The group has its parked event, and delivers these events first."""
+    assert [link.data for link in await read(conn, "$persistentsubscription-order-1::mail-parked")] == [b"1@order-1"]
+    with trio.fail_after(TIMEOUT):
+        async with conn.subscribe_persistent("order-1", "mail") as events:
+            assert [(await anext(events)).type for _ in types] == types
+
+
+# --- the node's file
+
+
+@releases()
+async def test_a_node_has_its_whole_log(folder, source):
+    assert await log_of(source) == (folder / "source.log").read_text("utf-8").splitlines()
+    await assert_content(source)
+    await assert_deletes(source)
+    await assert_group(source, ["Shipped"])
+
+
+@releases()
+async def test_a_node_has_its_users_and_the_settings_of_groups(folder):
+    async with (
+        opened(folder / "source.db", "4.1.1") as (node, _),
+        open_admin(node.settings) as admin,
+    ):
+        jane = await admin.user("jane", credentials=Credentials("jane", "secret"))
+        assert (await admin.group("order-1", "mail")).settings == GROUP.replace(start_from=0)
+    assert (jane.full_name, jane.groups, jane.disabled) == ("Jane Doe", ("staff",), False)
+
+
+@since_4c35b40
+async def test_a_node_without_tcp_has_its_whole_log(folder):
+    async with opened(folder / "grpc.db", "26.1") as (_, conn):
+        assert await log_of(conn) == (folder / "grpc.log").read_text("utf-8").splitlines()
+
+
+@since_74bb5c2
+async def test_a_projection_and_a_group_on_all_continue(folder):
+    async with opened(folder / "grpc.db", "26.1") as (node, conn), open_admin(node.settings) as admin:
+        await conn.append("others", NewEvent("Filtered"))
+        await conn.append("people", NewEvent.json("Moved", {}))
+        await node.wait_for_projections()
+        assert await admin.projection_state("counter") == {"count": 2}
+        with trio.fail_after(TIMEOUT):
+            async with conn.subscribe_persistent(ALL, "mail") as events:
+                assert (await anext(events)).type == "Moved"
+
+
+# --- checkpoints
+
+
+@releases()
+async def test_listeners_continue_from_a_file(folder, source):
+    assert await run_listeners(source, FileCheckpoints(folder / "checkpoints.json")) == NOT_HANDLED
+
+
+def rows_of(found):
+    return [(name, type_) for name, types in found.items() for type_ in types]
+
+
+@releases()
+async def test_listeners_continue_from_sqlite(folder, source):
+    with closing(sqlite3.connect(folder / "checkpoints.db")) as db:
+        before = db.execute("SELECT * FROM handled").fetchall()
+        assert await run_listeners(source, SqliteCheckpoints(folder / "checkpoints.db")) == NOT_HANDLED
+        assert db.execute("SELECT * FROM handled").fetchall() == before + rows_of(NOT_HANDLED)
+
+
+@pytest.fixture
+def restored_dsn(folder, dsn):
+    command = [find_programs() / "psql", "--no-psqlrc", "--set=ON_ERROR_STOP=1", "--file", folder / "postgres.sql", dsn]
+    subprocess.run(command, check=True)
+    return dsn
+
+
+@pytest.mark.postgres
+@since_74bb5c2
+async def test_listeners_continue_from_postgres(restored_dsn, source):
+    before = query(restored_dsn, "SELECT * FROM handled")
+    assert await run_listeners(source, PostgresCheckpoints(restored_dsn)) == NOT_HANDLED
+    assert sorted(query(restored_dsn, "SELECT * FROM handled")) == sorted(before + rows_of(NOT_HANDLED))
+
+
+@since_4c35b40
+async def test_the_end_of_the_log_over_grpc_keeps_its_meaning(folder):
+    async def handle(event):
+        handled.append(event)
+
+    handled, head = [], Position.parse((folder / "head.txt").read_text())
+    async with opened(folder / "grpc.db", "26.1") as (_, conn):
+        written = await conn.append("people", NewEvent("Moved"))
+        assert (await anext(conn.read_all(start=head))).position == written.position
+        await listen(conn, ALL, handle, checkpoints=FileCheckpoints(folder / "grpc.json"))
+    assert handled[0].position == written.position
+
+
+# --- copies
+
+
+@since_4c35b40
+async def test_a_copy_is_continued(commit, source, target):
+    assert await find_differences(source, target) == []
+    # Format 1 has no placeholders for scavenged events.
+    await assert_content(target, first_kept=0 if commit == "4c35b40" else 1)
+    await assert_deletes(target)
+    await assert_group(target, ["Packed", "Shipped"])
+
+
+@since_4c35b40
+async def test_checkpoints_are_translated_with_the_record_of_a_copy(folder, source, target):
+    checkpoints = FileCheckpoints(folder / "checkpoints.json")
+    await move_checkpoints(source, target, checkpoints, LISTENERS)
+    assert await run_listeners(target, checkpoints) == NOT_HANDLED
+
+
+@since_74bb5c2
+async def test_translated_checkpoints_are_not_translated_again(folder, source, target):
+    stored, checkpoints = json.loads((folder / "moved.json").read_text()), FileCheckpoints(folder / "moved.json")
+    assert await move_checkpoints(source, target, checkpoints, LISTENERS) == {name: stored[name] for name in LISTENERS}
+    assert await run_listeners(target, checkpoints) == NOT_HANDLED
+
+
+# --- exports
+
+
+def succeeds(*arguments):
+    result = run("", *arguments)
+    assert result.code == 0, result.err
+
+
+@releases()
+def test_exported_streams_are_imported(folder, server):
+    succeeds("import", "--url", server.admin_url, folder / "streams.jsonl")
+    server.call(lambda conn: assert_events(conn, ["order-1", "фото", "cut"], first_kept=0))
+
+
+@releases()
+def test_an_exported_log_is_imported(folder, server):
+    succeeds("import", "--url", server.admin_url, folder / "all.jsonl")
+    server.call(lambda conn: assert_content(conn, first_kept=0))
+
+
+@releases()
+def test_an_exported_log_is_restored(folder, server):
+    succeeds("import", "--restore", "--url", server.admin_url, folder / "all.jsonl")
+    server.call(assert_content)
+    server.call(lambda conn: assert_group(conn, ["Packed", "Shipped"]))
+
+
+@since_74bb5c2
+async def test_a_restored_backup_has_its_deletes_and_translates_checkpoints(folder):
+    backup, checkpoints = folder / "all.jsonl", folder / "checkpoints.json"
+    async with opened(folder / "new.db", "4.1.1") as (node, conn):
+        url = f"eventstore://admin:changeit@{node.settings.address}?http_port={node.http_port}"
+        command = [*PROGRAM, "import", "--restore", "--url", url, backup]
+        await trio.run_process(command)
+        await node.wait_for_projections()
+        await trio.run_process([*PROGRAM, "translate", backup, url, "--file", checkpoints, *LISTENERS])
+        assert await run_listeners(conn, FileCheckpoints(checkpoints)) == NOT_HANDLED
+        await assert_deletes(conn)

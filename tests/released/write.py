@@ -1,0 +1,242 @@
+"""Has a release store some of everything, for test_stored.py: `python -m tests.released.write COMMIT`.
+
+The package of that commit comes from git, and writes stored/COMMIT. Never write a folder again to silence a failure.
+This program runs with each release, so it asks what the package has.
+
+Listeners and a copy stop after the events of `BEFORE`. Then `AFTER` is appended, and the node is exported.
+"""
+
+import gzip
+import os
+import subprocess
+import sys
+from contextlib import asynccontextmanager
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from uuid import NAMESPACE_URL, uuid5
+
+import trio
+
+import trio_extreme
+from tests.released.programs import ROOT, extract
+from tests.support.postgres import find_programs, running_postgres
+from trio_extreme import (
+    ALL,
+    ANY,
+    END,
+    START,
+    Acl,
+    FileCheckpoints,
+    Filter,
+    Listener,
+    MemoryCheckpoints,
+    NakAction,
+    NewEvent,
+    Park,
+    PersistentSettings,
+    SqliteCheckpoints,
+    StreamMetadata,
+    open_admin,
+    open_connection,
+)
+from trio_extreme.embedded import open_node
+
+STORED = Path(__file__).with_name("stored")
+NOW = 1_700_000_000
+TIMEOUT = 30
+
+BEFORE = [
+    ("order-1", "Placed", '{"name":"Perić"}'.encode(), b'{"$correlationId":"x"}', True),
+    ("order-2", "Placed", b'{\n "spaced": 1.10 }', b"", True),
+    ("order-1", "Paid", b"not JSON", b"", True),
+    ("order-1", "Packed", b"", b"", False),
+    ("фото", "Taken", bytes(range(256)), b"\xff", False),
+    ("links", "$>", b"1@order-1", b"", False),
+    ("cut", "Cut", b"0", b"", False),
+    ("cut", "Kept", b"1", b"", False),
+    ("soft", "Deleted", b"", b"", False),
+    ("hard", "Deleted", b"", b"", False),
+]
+AFTER = [
+    ("order-1", "Shipped", b"{}", b"", True),
+    ("cut", "Added", b"2", b"", False),
+    ("order-3", "Opened", b"{}", b"", True),
+]
+"""Events: stream, type, data, metadata, and whether they claim to be JSON."""
+METADATA = StreamMetadata(max_count=10, acl=Acl(read=("jane", "$ops")), custom={"owner": "Pera"})
+GROUP = PersistentSettings(start_from=START, max_retry_count=3, checkpoint_min_count=1, checkpoint_max_count=1)
+LISTENERS = {
+    "stream": ("order-1", {}),
+    "category": ("$ce-order", {}),
+    "all": (ALL, {}),
+    "filtered": (ALL, {"filter": Filter.by_stream("order-")}),
+    "from the end": (ALL, {"start": END}),
+    "from the end of nothing": ("order-3", {"start": END}),
+}
+SETUP = "CREATE TABLE IF NOT EXISTS handled (listener TEXT, type TEXT)"
+COUNTER = "fromStream('people').when({$init: () => ({count: 0}), $any: state => { state.count += 1 }})"
+
+
+def id_of(stream, type_):
+    return uuid5(NAMESPACE_URL, f"{stream} {type_}")
+
+
+async def append(conn, events):
+    for stream, type_, data, metadata, is_json in events:
+        await conn.append(stream, NewEvent(type_, data, metadata, id=id_of(stream, type_), is_json=is_json))
+
+
+async def log_of(conn):
+    """Return a line for each event of the log, with all that it has."""
+    return [
+        f"{event.position} {event.number}@{event.stream} {event.type} {event.id} {event.created} {event.is_json} "
+        f"{event.data!r} {event.metadata!r}"
+        async for event in conn.read_all()
+    ]
+
+
+@asynccontextmanager
+async def opened(path, version):
+    async with (
+        open_node(path=path, version=version, projections=True, now=lambda: NOW) as node,
+        open_connection(node.settings) as conn,
+    ):
+        yield node, conn
+
+
+async def listen(conn, stream, handle, **options):
+    """Run a listener until it has caught up."""
+    done = trio.Event()
+
+    async def caught_up():
+        done.set()
+
+    listener = Listener(conn, stream, handle, caught_up=caught_up, **options)
+    with trio.fail_after(TIMEOUT):
+        async with trio.open_nursery() as nursery:
+            await nursery.start(listener.run)
+            await done.wait()
+            await listener.pause()
+            nursery.cancel_scope.cancel()
+
+
+async def run_listeners(conn, checkpoints):
+    """Run each listener to the end. Return the types of our events that it got, which a database also gets."""
+    found = {}
+    for name, (stream, options) in LISTENERS.items():
+        types = found[name] = []
+
+        async def handle(event, db=None, name=name, types=types):
+            if not event.stream.startswith("$"):
+                types.append(event.type)
+                if db is not None:
+                    await db.execute(f"INSERT INTO handled VALUES ('{name}', '{event.type}')")  # noqa: S608 - our names
+
+        await listen(conn, stream, handle, checkpoints=checkpoints, name=name, **options)
+    return found
+
+
+async def fill(node, conn):
+    await append(conn, BEFORE)
+    await conn.set_metadata("order-2", METADATA)
+    await conn.set_metadata("cut", StreamMetadata(truncate_before=1))
+    await conn.delete_stream("soft", expected=ANY)
+    await conn.delete_stream("hard", expected=ANY, hard=True)
+    await conn.scavenge()
+    async with open_admin(node.settings) as admin:
+        await admin.create_user("jane", "secret", full_name="Jane Doe", groups=["staff"])
+    await conn.create_persistent("order-1", "mail", GROUP)
+    async with conn.subscribe_persistent("order-1", "mail") as events:
+        await events.ack(await anext(events))
+        await events.nak(await anext(events), action=NakAction.PARK)
+        await events.ack(await anext(events))
+    await listen(conn, "order-2", fail, checkpoints=MemoryCheckpoints(), name="picky", on_error=Park("parked"))
+    await settle()
+
+
+async def fail(event):
+    raise ValueError("out of tea")
+
+
+async def settle():
+    """Give projections and groups time to write: old releases have no call that waits for them."""
+    await trio.sleep(3)
+
+
+async def store_in_postgres(conn, folder):
+    with running_postgres() as server:
+        await run_listeners(conn, trio_extreme.PostgresCheckpoints(server.dsn, setup=SETUP))
+        dump = [find_programs() / "pg_dump", "--no-owner", "--no-acl", "--file", folder / "postgres.sql", server.dsn]
+        await trio.run_process(dump)
+
+
+async def copy(conn, folder):
+    async with opened(folder / "target.db", "26.1") as (_, target):
+        async with trio_extreme.open_copier(conn, target) as copier:
+            await copier.caught_up()
+        await settle()
+        if move := getattr(trio_extreme.copying, "move_checkpoints", None):
+            (folder / "moved.json").write_bytes((folder / "checkpoints.json").read_bytes())
+            await move(conn, target, FileCheckpoints(folder / "moved.json"), list(LISTENERS))
+
+
+async def write_over_grpc(folder):
+    """Write what only a newer server has. Its end of the log is another kind of position."""
+    async with opened(folder / "grpc.db", "26.1") as (node, conn):
+        await conn.append("people", NewEvent.json("Born", {}))
+        if hasattr(trio_extreme.Admin, "create_projection"):
+            await conn.create_persistent(ALL, "mail", GROUP, filter=Filter.by_stream("people"))
+            async with conn.subscribe_persistent(ALL, "mail") as events:
+                await events.ack(await anext(events))
+            async with open_admin(node.settings) as admin:
+                await admin.create_projection("counter", COUNTER)
+        await settle()
+        (folder / "head.txt").write_text(str(await conn.head()))
+        await listen(conn, ALL, fail, checkpoints=FileCheckpoints(folder / "grpc.json"), start=END)
+        (folder / "grpc.log").write_text("\n".join(await log_of(conn)), "utf-8")
+
+
+async def write(folder):
+    async with opened(folder / "source.db", "4.1.1") as (node, conn):
+        await fill(node, conn)
+        await run_listeners(conn, FileCheckpoints(folder / "checkpoints.json"))
+        await run_listeners(conn, SqliteCheckpoints(folder / "checkpoints.db", setup=SETUP))
+        if hasattr(trio_extreme, "PostgresCheckpoints"):
+            await store_in_postgres(conn, folder)
+        if hasattr(trio_extreme, "open_copier"):
+            await copy(conn, folder)
+            await write_over_grpc(folder)
+        await append(conn, AFTER)
+        await settle()
+        export = [
+            sys.executable,
+            "-m",
+            "trio_extreme",
+            "export",
+            "--url",
+            f"eventstore://admin:changeit@{node.settings.address}",
+        ]
+        for name, streams in {"all.jsonl": [ALL], "streams.jsonl": ["order-1", "фото", "cut"]}.items():
+            (folder / name).write_bytes((await trio.run_process([*export, *streams], capture_stdout=True)).stdout)
+        (folder / "source.log").write_text("\n".join(await log_of(conn)), "utf-8")
+
+
+def main(commit):
+    with TemporaryDirectory() as package, TemporaryDirectory() as folder:
+        extract(commit, ["trio_extreme"], package)
+        # Python looks in the current folder first, so the child finds that package and today's tests.
+        command = [sys.executable, "-m", "tests.released.write", commit, folder]
+        subprocess.run(command, cwd=package, env=os.environ | {"PYTHONPATH": str(ROOT)}, check=True)
+        (STORED / commit).mkdir(parents=True)
+        for file in Path(folder).iterdir():
+            # The others are locks.
+            if content := file.read_bytes():
+                (STORED / commit / f"{file.name}.gz").write_bytes(gzip.compress(content, mtime=0))
+
+
+if __name__ == "__main__":
+    if len(sys.argv) == 2:
+        main(sys.argv[1])
+    else:
+        assert Path(trio_extreme.__file__).is_relative_to(Path.cwd())
+        trio.run(write, Path(sys.argv[2]))
