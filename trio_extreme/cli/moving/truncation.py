@@ -39,7 +39,8 @@ class Truncations:
             self._last[owner] = batch[-1].number, batch[-1].event.id_bytes
             if (waiting := self._waiting.pop(owner, None)) is None:
                 return [batch]
-            keeps_numbers = await self._keeps_number(owner, first.number, first.event.id_bytes)
+            is_next = first.number == await self._following(owner)
+            keeps_numbers = is_next or await self._has_number(owner, first.number, first.event.id_bytes)
             return [[waiting if keeps_numbers else _untruncated(waiting)], batch]
         ready = []
         for item in batch:
@@ -53,7 +54,7 @@ class Truncations:
             elif is_soft_delete(item.event):
                 ready.append(item)
             elif owner in self._last:
-                ready.append(item if await self._keeps_number(owner, *self._last[owner]) else _untruncated(item))
+                ready.append(item if await self._has_number(owner, *self._last[owner]) else _untruncated(item))
             else:
                 self._waiting[owner] = item
         return [ready] if ready else []
@@ -66,12 +67,12 @@ class Truncations:
             batches.append([item if is_reached else _untruncated(item)])
         return batches
 
-    async def _keeps_number(self, stream: str, number: object, id_bytes: bytes) -> bool:
-        """Return whether an event of the input has its old number on the target, or is about to get it."""
-        if not isinstance(number, int) or number > (following := await self._following(stream)):
+    async def _has_number(self, stream: str, number: object, id_bytes: bytes) -> bool:
+        """Return whether an event of the input is on the target, with its old number."""
+        if not isinstance(number, int) or not 0 <= number < await self._following(stream):
             return False
-        found = await self._target.event(stream, number) if 0 <= number < following else None
-        return number == following or (found is not None and found.id_bytes == id_bytes)
+        found = await self._target.event(stream, number)
+        return found is not None and found.id_bytes == id_bytes
 
     async def _following(self, stream: str) -> int:
         last = await self._target.last_number(stream)
