@@ -227,6 +227,21 @@ async def test_a_stored_checkpoint_is_translated_once(servers, tmp_path, kind):
     assert await listen(servers.new, "$ce-order", store) == ""
 
 
+async def test_a_moved_listener_is_not_rewound_when_it_reaches_the_number_of_its_old_checkpoint(servers):
+    old, new, store = servers.old, servers.new, MemoryCheckpoints()
+    await lose_orders(old)
+    await place(old, "ab")
+    await listen(old, "$ce-order", store)
+    on_source = await store.load("$ce-order")
+    await servers.cut_over()
+    await move_checkpoints(old, new, store, ["$ce-order"])
+    await place(new, "cde")
+    assert await listen(new, "$ce-order", store) == "cde"
+    assert await store.load("$ce-order") == on_source
+    await move_checkpoints(old, new, store, ["$ce-order"])
+    assert await listen(new, "$ce-order", store) == ""
+
+
 async def test_checkpoints_before_the_first_event_and_at_the_head(servers):
     translate = lambda *args: translate_checkpoint(servers.old, servers.new, *args)  # noqa: E731
     start = await servers.old.head()

@@ -126,6 +126,23 @@ async def test_the_call_of_a_cancelled_append_is_closed_once_it_is_answered(node
     assert await open_calls(conn) == 1
 
 
+async def test_an_ended_call_stays_open_until_the_last_late_answer_of_its_cancelled_appends(node, conn):
+    """The node has answered before it sees the end of the call, so it leaves the call open."""
+    await conn.append("s", new_events(1))
+    await trio.sleep(appends.MAX_AGE - 0.4)
+    node.faults.delay(1)
+    for _ in range(2):
+        with trio.move_on_after(0.2):
+            await conn.append("s", new_events(1))
+    counts = []
+    # The idle call ends at MAX_AGE, and the answers arrive 0.6 and 0.8 seconds later.
+    for seconds in (0.5, 0.7, 0.9):
+        await trio.sleep_until(appends.MAX_AGE + seconds)
+        counts.append(await open_calls(conn))
+    assert counts == [1, 1, 0]
+    assert await conn.last_number("s") == 2
+
+
 @pytest.mark.parametrize("status", [Status.UNAVAILABLE, Status.ABORTED, Status.UNKNOWN])
 async def test_a_write_whose_call_fails_may_have_happened(conn, handlers, status):
     async def fail(call):

@@ -134,12 +134,26 @@ async def test_a_goaway_with_an_error_ends_the_channel(scene):
     assert "ENHANCE_YOUR_CALM" in str(scene.channel.error)
 
 
-async def test_a_goaway_is_still_read_after_a_write_has_failed(scene):
-    await scene.peer.stream.send_all(frame(frames.GOAWAY, 0, 0, bytes(8)))
+async def fail_a_write(scene):
     scene.peer.stream._incoming.is_closed = True
     scene.channel.send_ping()
+    await wait_all_tasks_blocked()
+
+
+async def test_a_goaway_is_still_read_after_a_write_has_failed(scene):
+    await fail_a_write(scene)
+    await trio.sleep(0.5)
+    assert scene.channel.error is None
+    await scene.peer.go_away(0)
     await trio.sleep(2)
     await scene.channel.ping()
+    assert len(scene.peers) == 2
+
+
+async def test_a_failed_write_ends_the_channel_if_no_goaway_follows(scene):
+    await fail_a_write(scene)
+    await trio.sleep(2)
+    assert "the connection broke" in str(scene.channel.error)
 
 
 async def test_the_connection_that_is_silent_longest_counts(autojump_clock):

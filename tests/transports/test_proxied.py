@@ -130,6 +130,20 @@ async def test_a_reload_disturbs_nothing_and_frees_the_old_connection(node):
     assert [item for item in caught_up if isinstance(item, int)] == live == list(range(5))
 
 
+async def test_a_slow_consumer_leaves_a_reloaded_proxy_after_its_acks_and_gets_no_event_twice(node, conn):
+    await conn.create_persistent("people", "g")
+    await conn.append("people", new_events(3))
+    async with behind_proxy(node) as (proxy, proxied), proxied.subscribe_persistent("people", "g") as group:
+        held = [await anext(group) for _ in range(3)]
+        proxy.reload()
+        await trio.sleep(MIN_STAY + 1)
+        await group.ack(*held)
+        await trio.sleep(1)
+        assert proxy.calls["PersistentSubscriptions/Read"] == 2
+        await conn.append("people", new_events(1))
+        assert (await anext(group)).number == 3
+
+
 async def test_the_timeout_of_quiet_calls_disturbs_no_other(node, conn):
     async with behind_proxy(node, timeout=20) as (proxy, proxied):
         await proxied.append("once", new_events(1))
@@ -193,6 +207,16 @@ async def test_a_read_whose_call_is_reset_goes_on(node, conn):
             node.faults.reset_call("Streams/Read")
     assert any(entry.details.startswith("hit") for entry in node.faults.history)
     assert (seen, conn.statistics().reconnects) == (list(range(80)), 0)
+
+
+async def test_a_live_subscription_whose_call_is_reset_resumes_after_the_last_event_of_a_batch(node, conn):
+    async with following(conn.subscribe_live("people")) as seen:
+        for _ in range(2):
+            await conn.append("people", new_events(3))
+            await wait_all_tasks_blocked()
+            node.faults.reset_call("Streams/Read")
+            await wait_all_tasks_blocked()
+    assert seen == list(range(6))
 
 
 async def test_a_delete_that_crosses_a_goaway_is_sent_again(node, conn):
