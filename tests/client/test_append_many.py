@@ -118,6 +118,33 @@ async def test_a_later_change_waits_for_the_appends_that_are_under_way(node, con
     assert await stored(conn) == list(range(21))
 
 
+@pytest.mark.parametrize("stream", ["s-1", "$$s-1"])
+async def test_a_batch_does_not_overtake_a_change_that_waits_for_its_turn(node, conn, stream):
+    node.faults.answer_late(2, Command.WRITE_EVENTS)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(lambda: conn.append("s-1", NewEvent("slow"), credentials=JANE))
+        await trio.sleep(ROUND_TRIP)
+        nursery.start_soon(conn.append, "s-1", NewEvent("waiting"))
+        await trio.sleep(ROUND_TRIP)
+        await conn.append_many([NewAppend("s-0", NewEvent("alone")), NewAppend(stream, NewEvent.json("$metadata", {}))])
+    found = [event.type async for event in conn.read_all() if event.stream.endswith("s-1")]
+    assert found == ["slow", "waiting", "$metadata"]
+
+
+async def test_batches_that_have_not_left_stay_unsent_after_a_refusal(node):
+    appends = [NewAppend(f"s-{n}", NewEvent(str(n), bytes(250_000))) for n in range(13)]
+    appends[1] = appends[1]._replace(expected=3)
+    async with (
+        open_link(node.connect, rate=1_000_000) as link,
+        open_connection(node.settings, connect=link.connect) as conn,
+    ):
+        with pytest.raises(AppendsFailed) as info:
+            await conn.append_many(appends)
+        assert (info.value.not_written[0], info.value.not_written[-1], info.value.in_doubt) == (1, 12, [])
+        assert await conn.last_number("s-12") is None
+        assert_nothing_left(conn)
+
+
 async def test_large_appends_keep_their_place(conn):
     sizes = [0, 0, 600_000, 600_000, 0, 1_040_000, 1_040_000, 0, 0]
     await conn.append_many([NewAppend(f"s-{n % 2}", NewEvent(str(n), bytes(size))) for n, size in enumerate(sizes)])

@@ -5,8 +5,14 @@ import trio
 
 from tests.engine.scripting import WRITE, start
 from tests.support.helpers import assert_nothing_left, new_events
-from trio_extreme import NewEvent, open_connection
+from trio_extreme import NewEvent, StreamMetadata, open_connection
+from trio_extreme.client.connection import open_engine
+from trio_extreme.client.transports import transport_for
 from trio_extreme.embedded import open_node
+from trio_extreme.engine.engine import Engine
+
+FIRST_PAGE = 8
+"""Events that a search reads at first."""
 
 
 @pytest.fixture(params=["23.10", "26.1"], ids=["tcp", "grpc"])
@@ -44,10 +50,14 @@ async def test_two_lost_appends_are_found_with_many_events_between_them(nursery,
 
 async def test_a_lost_append_is_found_after_a_restore_to_a_shorter_stream(nursery, node, version):
     serving = node
+
+    async def connect(host, port):
+        return await serving.connect(host, port)
+
     async with (
         open_node(port=None, version=version) as restored,
         open_connection(restored.settings, connect=restored.connect) as other,
-        open_connection(node.settings, connect=lambda *address: serving.connect(*address)) as conn,
+        open_connection(node.settings, connect=connect) as conn,
     ):
         await conn.append("s", new_events(50))
         await other.append("s", new_events(1))
@@ -63,3 +73,37 @@ async def test_a_lost_append_is_found_after_a_restore_to_a_shorter_stream(nurser
         assert (await lost.value()).last == 1
         assert await conn.last_number("s") == 21
         assert_nothing_left(conn)
+
+
+async def test_a_lost_append_is_found_in_a_stream_that_is_shorter_than_its_metadata(nursery, node, conn):
+    async with open_connection(node.settings, connect=node.connect) as other:
+        for _ in range(3):
+            await conn.set_metadata("s", StreamMetadata())
+        lost = await append_without_an_answer(nursery, node, conn, "lost")
+        await other.append("s", new_events(FIRST_PAGE))
+    node.faults.restart()
+    assert (await lost.value()).last == 0
+    assert await conn.last_number("s") == FIRST_PAGE
+
+
+async def test_a_lost_append_is_found_although_the_machine_slept_before_the_next(nursery, version, autojump_clock):
+    """The events between them are so much older than the second append that its search could stop there."""
+    time_of_day = 1_700_000_000.0
+    async with open_node(port=None, version=version, now=lambda: time_of_day) as node:
+        engine = Engine(node.settings, node.connect, transport_for(node.settings), now=lambda: time_of_day)
+        async with open_engine(engine) as conn, open_connection(node.settings, connect=node.connect) as other:
+            first = await append_without_an_answer(nursery, node, conn, "first")
+            await other.append("s", new_events(600))
+            time_of_day += 3600
+            second = await append_without_an_answer(nursery, node, conn, "second")
+            node.faults.restart()
+            assert [(await call.value()).last for call in (first, second)] == [0, 601]
+            assert_nothing_left(conn)
+
+
+async def test_a_search_that_waits_for_a_node_that_is_not_ready_goes_on_in_the_next_session(nursery, node, conn):
+    lost = await append_without_an_answer(nursery, node, conn, "lost")
+    with node.faults.not_ready():
+        await trio.sleep(node.settings.attempt_timeout + 0.1)
+        node.faults.kill_connections()
+    assert (await lost.value()).last == 0

@@ -253,3 +253,37 @@ async def test_append_that_times_out_as_its_search_ends_is_not_retried(nursery, 
             assert isinstance(await call.error(), OutcomeUnknown)
             await settle()
             assert streams(second, WRITE) == []
+
+
+# --- how far a later search reads
+
+
+async def test_search_for_a_second_attempt_reads_back_to_where_the_first_search_ended(nursery, conn, peer):
+    events = new_events(1)
+    call = Call(nursery, conn.append, "s", events)
+    await peer.receive(WRITE)
+    peer.reply(await peer.receive(SEARCH), stored([2, 1, 0], end=True))
+    await peer.receive(WRITE)
+    peer.reply(await peer.receive(SEARCH), stored(range(11, 3, -1)))
+    peer.reply(await peer.receive(SEARCH), stored([3, 2, 1, 0], events, last=11, end=True))
+    assert await call.value() == WriteResult(3, 3, None)
+
+
+async def test_search_for_a_second_attempt_does_not_need_the_events_that_the_first_search_saw(nursery, conn, peer):
+    """They were truncated meanwhile."""
+    call = await append(nursery, conn, peer)
+    peer.reply(await peer.receive(SEARCH), stored([2, 1, 0], end=True))
+    await peer.receive(WRITE)
+    peer.always(SEARCH, Command.READ_STREAM_EVENTS_BACKWARD_COMPLETED, stored([2], end=True))
+    peer.always(WRITE, Command.WRITE_EVENTS_COMPLETED, written(3, 3))
+    assert (await call.value()).last == 3
+
+
+@pytest.mark.parametrize(("last", "error"), [(3, OutcomeUnknown), (4, WrongExpectedVersion)])
+async def test_refused_retry_is_final_only_after_the_expected_number(last, error, *, nursery, conn, peer, second):
+    """While the stream ends at that number, the first attempt can still succeed."""
+    call = await append(nursery, conn, peer, expected=3)
+    peer.hang_up()
+    second.reply(await second.receive(WRITE), not_written(Written.WrongExpectedVersion))
+    second.reply(await second.receive(SEARCH), stored(range(last, -1, -1), end=True))
+    assert type(await call.error()) is error

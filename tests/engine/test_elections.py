@@ -4,7 +4,10 @@ import pytest
 import trio
 import trio.testing
 
+from tests.engine.scripting import READ, WRITE
+from tests.support.answers import event_read, written
 from tests.support.helpers import assert_nothing_left
+from tests.support.lost import open_over
 from trio_extreme import (
     ANY,
     NO_STREAM,
@@ -84,6 +87,18 @@ async def test_appends_keep_their_order_through_an_election(cluster, conn):
     assert await types(conn) == names
 
 
+async def test_append_that_the_next_leader_commits_is_found_just_behind_a_page(cluster, conn):
+    """The first page of a search has eight events."""
+    await conn.append("s", NewEvent("Opened"))
+    async with open_connection(seeds(cluster), connect=cluster.connect) as other, trio.open_nursery() as nursery:
+        cluster.resign(keep=True, late=60)
+        nursery.start_soon(conn.append, "s", NewEvent("Paid"))
+        await trio.testing.wait_all_tasks_blocked()
+        with trio.move_on_after(0.1):
+            await other.append("s", [NewEvent("Other") for _ in range(8)])
+    assert await types(conn) == ["Opened", "Paid", *["Other"] * 8]
+
+
 async def test_appends_keep_their_order_after_not_ready(version):
     names = [str(number) for number in range(20)]
     async with (
@@ -155,6 +170,26 @@ async def test_follower_passes_appends_on_if_the_leader_cannot_be_reached(cluste
     assert await types(conn) == names
 
 
+async def test_leader_that_could_not_be_reached_is_tried_again_in_the_next_session(cluster):
+    follower, reachable = cluster.replicas[0], {cluster.replicas[0].settings.port}
+
+    async def through_firewall(host, port):
+        if port not in reachable:
+            raise ConnectionRefusedError
+        return await cluster.connect(host, port)
+
+    async with open_connection(follower.settings, connect=through_firewall) as conn:
+        await conn.append("s", NewEvent("Forwarded"))
+        leader = cluster.master.settings
+        reachable.add(leader.port)
+        follower.faults.kill_connections()
+        await trio.sleep(5)
+        await conn.append("s", NewEvent("Direct"))
+        assert await anext(conn.changes()) == Connected(leader.host, leader.port)
+        assert await conn.keeps_order()
+        assert_nothing_left(conn)
+
+
 # --- a new cluster
 
 
@@ -192,6 +227,25 @@ async def test_update_of_metadata_is_not_skipped_for_a_stale_read(cluster, conn,
     await conn.update_metadata("s", max_count=1)
     await cluster.wait_for_master()
     assert (await conn.get_metadata("s", require_master=True)).max_count == 1
+
+
+async def test_read_that_another_node_answers_is_repeated_after_a_new_check_for_the_leader(peer, second, third):
+    def metadata(version, max_count):
+        answer = event_read(version, b'{"$maxCount":%d}' % max_count)
+        answer.event.event.data_content_type = 1
+        return answer
+
+    async with open_over(peer, second, third) as conn, trio.open_nursery() as nursery:
+        await peer.disconnect()
+        nursery.start_soon(lambda: conn.update_metadata("s", max_count=1))
+        second.reply(await second.receive(READ), metadata(0, 1))
+        # This node has passed the check, and the read behind it goes to one that is still electing.
+        await second.receive(READ)
+        second.hang_up()
+        with trio.fail_after(5):
+            third.reply(await third.receive(READ), metadata(0, 1))
+            third.reply(await third.receive(READ), metadata(1, 2))
+            third.reply(await third.receive(WRITE), written(2, 2))
 
 
 @pytest.mark.parametrize("moment", [0, 0.2, 0.45, 0.7])

@@ -4,7 +4,7 @@ import pytest
 import trio
 import trio.lowlevel
 
-from tests.engine.scripting import SEARCH, WRITE, finish, serve, start, streams
+from tests.engine.scripting import READ, SEARCH, WRITE, finish, serve, start, streams
 from tests.engine.test_discovery import Web, answer, gossip
 from tests.support.helpers import assert_nothing_left, new_events
 from tests.support.peer import Call, Peer, encode
@@ -138,6 +138,19 @@ async def test_requests_in_flight_get_their_answers_before_the_move(nursery):
         await other.value()
         await refused.value()
     assert 0.5 <= trio.current_time() < 0.6
+
+
+async def test_moves_to_the_master_do_not_count_as_lost_connections_of_a_request(nursery):
+    peers = {
+        "n1": refuse(Peer(), not_master("n2", 1113)),
+        "n2": refuse(Peer(), not_master("n3", 1113)),
+        "n3": serve(Peer(), WRITE, READ),
+    }
+    async with open_connection(SEED, connect=Web(nursery, {"s": slaves("n1")}, peers).connect) as conn:
+        unanswered = await start(nursery, conn.read_event, "t", 7)
+        await conn.append("s", NewEvent("x"))
+        assert (await unanswered.value()).number == 7
+    assert [len(peer.requests(READ)) for peer in peers.values()] == [1, 1, 1]
 
 
 async def test_unanswered_unsafe_request_is_unknown_after_the_move(nursery):

@@ -76,6 +76,33 @@ async def test_appends_without_numbers_do_not_wait_for_each_other(conn):
     assert await start_in_order(*[partial(conn.append, "s", NewEvent("E"), credentials=JANE)] * 30) == 1
 
 
+async def test_an_append_waits_for_one_that_differs_in_require_master(conn):
+    """Over gRPC they are in different calls, and a follower passes only one of them on."""
+    calls = [partial(conn.append, "s", NewEvent(str(n)), require_master=bool(n % 2)) for n in range(6)]
+    assert await start_in_order(*calls) == 6
+    assert [event.type async for event in conn.read_stream("s")] == list("012345")
+
+
+async def test_the_next_session_asks_again_whether_the_order_of_a_user_is_kept(autojump_clock):
+    async with (
+        open_node(port=None, version="23.10", users={"boss": User("x", groups=("$admins",))}) as node,
+        open_node(port=None, version="23.10", users={"boss": User("x")}) as successor,
+    ):
+        serving = node
+
+        async def connect(host, port):
+            return await serving.connect(host, port)
+
+        async with open_connection(node.settings, connect=connect) as conn:
+            assert await conn.keeps_order(credentials=BOSS)
+            serving = successor
+            node.faults.kill()
+            await conn.ping()
+            await start_in_order(*chain(conn, 30, credentials=BOSS))
+            assert await conn.last_number("s") == 29
+            assert_nothing_left(conn)
+
+
 async def test_other_streams_do_not_wait(conn):
     calls = [partial(conn.delete_stream, f"s-{number}", expected=ANY, hard=True) for number in range(10)]
     assert await start_in_order(*calls) == 1

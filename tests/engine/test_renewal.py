@@ -95,6 +95,15 @@ async def test_refused_requests_share_one_call_and_keep_their_order(connect, pro
         assert provider.calls == 3
 
 
+async def test_no_append_overtakes_a_refused_one_if_its_token_is_accepted_again(connect, provider):
+    async with connect() as conn, trio.open_nursery() as nursery:
+        await expire(provider)
+        nursery.start_soon(conn.append, "s", NewEvent("refused"))
+        await trio.sleep(provider.seconds / 2)
+        provider.tokens["t"] = "admin"
+        assert (await conn.append("s", NewEvent("later"))).last == 1
+
+
 async def test_subscriptions_and_groups_go_on_after_a_reconnect(connect, provider, node):
     async with connect() as conn:
         await conn.create_persistent("s", "g")

@@ -10,7 +10,7 @@ from tests.engine.scripting import NOT_AUTHENTICATED, fail_to_open
 from tests.support import grouping
 from tests.support.lost import AT_ONCE, open_over
 from tests.support.peer import ADMIN, ANONYMOUS, Network, Peer, answering, ignore, open_to
-from trio_extreme import GroupExists
+from trio_extreme import GroupExists, open_connection
 from trio_extreme.wire import schema
 from trio_extreme.wire.commands import Command
 
@@ -75,3 +75,14 @@ async def test_a_group_is_created_on_a_server_that_has_not_loaded_its_groups(exi
     with pytest.raises(GroupExists) if exists else nullcontext():
         await conn.create_persistent("s", "g")
     assert trio.current_time() <= 8
+
+
+@pytest.mark.parametrize("version", ["4.1.1", "26.1"])
+async def test_each_start_of_a_server_may_refuse_the_password_for_a_moment(node):
+    async with open_connection(node.settings.replace(max_attempts=1), connect=node.connect) as conn:
+        for _ in range(2):
+            node.faults.restart()
+            node.faults.starting(silent=0, refusing=1)
+            await trio.sleep(10)
+            await conn.ping()
+        assert conn.statistics().reconnects == 2

@@ -12,10 +12,11 @@ import trio
 
 from tests.engine.scripting import READ, SOON, serve
 from tests.support.answers import Drop, NotHandled, confirm, confirmed, dropped
-from tests.support.helpers import assert_nothing_left
+from tests.support.helpers import assert_nothing_left, new_events
 from tests.support.lost import AT_ONCE, asked, lose, not_handled_by, open_over, settle
 from tests.support.peer import ANONYMOUS, Call, Peer, encode, open_to
-from trio_extreme.engine.mailbox import Mailbox, Opened
+from trio_extreme import PersistentSettings, Reconnected, StreamMissing, open_connection
+from trio_extreme.engine.mailbox import MIN_MARKS, Mailbox, Opened
 from trio_extreme.engine.pending import RETRY_DELAY
 from trio_extreme.operations.subscribing import Subscribe
 from trio_extreme.wire.commands import Command
@@ -134,6 +135,36 @@ async def test_subscription_dropped_with_its_confirmation_is_reopened(nursery, p
         await trio.sleep(10 * RETRY_DELAY)
         subscription.close()
     assert commands(peer) == [SUBSCRIBE, SUBSCRIBE, UNSUBSCRIBE]
+
+
+@pytest.mark.parametrize("version", ["4.1.1", "26.1"])
+async def test_old_consumer_that_is_dropped_waits_for_room_in_its_group(node):
+    settings = PersistentSettings(subscriber_max_count=1)
+    async with open_connection(node.settings, connect=node.connect) as conn:
+        await conn.create_persistent("s", "g", settings)
+        async with conn.subscribe_persistent("s", "g") as events:
+            await trio.sleep(node.settings.operation_timeout + 1)
+            # An update drops the consumers of a group.
+            await conn.update_persistent("s", "g", settings)
+            async with conn.subscribe_persistent("s", "g"):
+                await trio.sleep(2)
+            await trio.sleep(2)
+            await conn.append("s", new_events(1))
+            assert (await anext(events)).number == 0
+        assert_nothing_left(conn)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("version", ["4.1.1", "26.1"])
+async def test_notices_that_were_taken_do_not_fill_the_buffer(node):
+    async with open_connection(node.settings.replace(live_buffer_events=1), connect=node.connect) as conn:
+        async with conn.subscribe_live("s") as events:
+            items = events.with_notices()
+            assert isinstance(await anext(items), StreamMissing)
+            for _ in range(MIN_MARKS + 1):
+                node.faults.kill_connections()
+                assert isinstance(await anext(items), Reconnected)
+        assert_nothing_left(conn)
 
 
 # --- closing
