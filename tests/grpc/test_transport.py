@@ -12,6 +12,7 @@ from trio_extreme import (
     START,
     AccessDenied,
     BadRequest,
+    CaughtUp,
     Credentials,
     Filter,
     InvalidArgument,
@@ -78,6 +79,19 @@ async def test_a_call_that_has_read_ahead_hides_no_later_change(conn, is_deleted
     assert await numbers(conn.read_stream("s", start=4)) == ([7] if is_deleted else [4, 5, 6, 7])
 
 
+async def test_a_call_that_has_read_ahead_does_not_make_a_slow_subscription_catch_up_early(conn):
+    await conn.append("s", new_events(9))
+    seen = []
+    async with conn.subscribe("s", page_size=2) as events:
+        items = events.with_notices()
+        while not isinstance(item := await anext(items), CaughtUp):
+            seen.append(item.number)
+            await trio.sleep(0.1)
+            if item.number == 4:
+                await conn.append("s", new_events(3))
+    assert seen == list(range(12))
+
+
 async def test_requests_beyond_the_limit_for_calls_wait_their_turn(conn):
     await conn.append("s", new_events(1))
     async with trio.open_nursery() as nursery:
@@ -105,6 +119,14 @@ async def test_each_user_has_a_call_for_appends_and_not_for_long(autojump_clock)
         assert await open_calls(conn) == 0
 
 
+async def test_an_old_call_is_not_closed_while_an_append_waits_for_its_answer(node, conn):
+    await conn.append("s", new_events(1))
+    await trio.sleep(appends.MAX_AGE - 1)
+    node.faults.answer_late(2)
+    assert (await conn.append("s", new_events(1))).position is not None
+    assert trio.current_time() == pytest.approx(appends.MAX_AGE + 1)
+
+
 async def test_a_call_without_an_answer_is_cancelled(node, conn):
     node.faults.drop_reply()
     assert await conn.last_number("s") is None
@@ -129,14 +151,14 @@ async def test_the_call_of_a_cancelled_append_is_closed_once_it_is_answered(node
 async def test_an_ended_call_stays_open_until_the_last_late_answer_of_its_cancelled_appends(node, conn):
     """The node has answered before it sees the end of the call, so it leaves the call open."""
     await conn.append("s", new_events(1))
-    await trio.sleep(appends.MAX_AGE - 0.4)
+    await trio.sleep(appends.MAX_AGE - 0.5)
     node.faults.delay(1)
     for _ in range(2):
         with trio.move_on_after(0.2):
             await conn.append("s", new_events(1))
     counts = []
-    # The idle call ends at MAX_AGE, and the answers arrive 0.6 and 0.8 seconds later.
-    for seconds in (0.5, 0.7, 0.9):
+    # The idle call ends at MAX_AGE, and the answers arrive 0.5 and 0.7 seconds later.
+    for seconds in (0.4, 0.6, 0.8):
         await trio.sleep_until(appends.MAX_AGE + seconds)
         counts.append(await open_calls(conn))
     assert counts == [1, 1, 0]
@@ -196,6 +218,34 @@ async def test_the_last_ack_of_a_cancelled_program_arrives(node, conn):
         ):
             await events.ack(await anext(events))
             scope.cancel()
+    async with conn.subscribe_persistent("s", "g") as events:
+        assert (await anext(events)).number == 1
+
+
+async def test_the_last_ack_arrives_at_a_node_that_reads_it_late(node, conn, handlers):
+    """A server that finds the end of a call right behind its acks discards them."""
+    consume = handlers["PersistentSubscriptions/Read"]
+
+    async def consume_like_a_server(call):
+        async def receive_unless_ended(receive=call.receive):
+            message = await receive()
+            return message if call._request.error is None else None
+
+        call.receive = receive_unless_ended
+        await consume(call)
+
+    handlers["PersistentSubscriptions/Read"] = consume_like_a_server
+    await conn.append("s", new_events(2))
+    await conn.create_persistent("s", "g", PersistentSettings(start_from=START))
+    async with (
+        open_connection(node.settings, connect=node.connect) as other,
+        other.subscribe_persistent("s", "g") as events,
+    ):
+        first = await anext(events)
+        pause = node.faults.pause(0.2)
+        await events.ack(first)
+    assert not pause.active, "the connection was closed before the node had read the ack"
+    await trio.sleep(1)
     async with conn.subscribe_persistent("s", "g") as events:
         assert (await anext(events)).number == 1
 
@@ -291,6 +341,13 @@ async def test_a_filtered_read_does_not_hide_a_dead_connection(node, conn, handl
     with trio.fail_after(20):
         assert await numbers(conn.read_all(filter=wanted, start=start)) == []
     assert conn.statistics().reconnects == 1
+
+
+async def test_a_reader_replaces_a_call_that_stays_silent(node, conn):
+    await conn.append("s", new_events(2))
+    node.faults.drop_reply()
+    assert await numbers(conn.read_stream("s")) == [0, 1]
+    assert conn.statistics().reconnects == 0
 
 
 async def test_pages_that_were_read_ahead_do_not_hide_a_dead_connection(node):

@@ -72,6 +72,27 @@ async def test_a_subscription_whose_call_fails_is_opened_again(conn, handlers, n
     assert len(calls) == 2
 
 
+async def test_an_event_at_the_position_of_the_last_checkpoint_is_not_skipped(node, conn, handlers):
+    """Servers can send a checkpoint at the position where the next event will be written."""
+    calls = []
+
+    async def end_after_a_checkpoint(call):
+        calls.append(call)
+        if len(calls) == 1:
+            await call.send(confirmation={})
+            position = (await conn.append("s", new_events(1))).position
+            await call.send(checkpoint={"commit_position": position.commit, "prepare_position": position.prepare})
+            await trio.sleep(2)
+            node.faults.reset_call("Streams/Read")
+            await trio.sleep_forever()
+
+    await conn.append("other", new_events(1))
+    intercept(handlers, "subscription", end_after_a_checkpoint)
+    with trio.fail_after(10):
+        async with conn.subscribe_all(filter=Filter.by_stream("s")) as events:
+            assert (await anext(events)).stream == "s"
+
+
 @pytest.mark.parametrize("version", ["23.10", "26.1"])
 async def test_a_filtered_subscription_with_the_smallest_buffer_catches_up(node):
     settings = Settings.from_url(node.connection_string).replace(buffer_events=1)

@@ -91,6 +91,16 @@ async def test_a_peer_that_refuses_every_connection_ends_the_channel(scene):
     assert (len(scene.peers), scene.has_returned) == (3, True)
 
 
+async def test_refused_connections_do_not_add_up_if_others_answer_between_them(scene):
+    for _ in range(4):
+        await scene.start()
+        await scene.peer.go_away(0)
+        call = await scene.start()
+        await scene.peer.answer(1)
+        assert (call.is_done, call.error) == (True, None)
+        await scene.peer.go_away(1)
+
+
 @pytest.mark.parametrize("is_answered", [True, False])
 async def test_accepted_calls_get_time_if_no_connection_can_be_opened(scene, is_answered):
     accepted = await scene.start()

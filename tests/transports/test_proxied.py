@@ -8,6 +8,7 @@ from trio.testing import wait_all_tasks_blocked
 
 import trio_extreme as te
 from tests.support.helpers import assert_nothing_left, new_events
+from tests.support.peer import Call
 from tests.support.proxy import open_proxy
 from trio_extreme.grpc import client_connection, consuming
 from trio_extreme.grpc.subscribing import MIN_STAY
@@ -76,6 +77,17 @@ async def test_an_append_above_the_limit_is_uploaded_once_and_names_the_proxy(no
         await conn.append("small", new_events(1))
 
 
+async def test_an_append_above_the_limit_does_not_fail_a_stored_one_that_waits_for_its_answer(node):
+    async with behind_proxy(node, max_body=10_000) as (_, conn), trio.open_nursery() as nursery:
+        node.faults.answer_late(1)
+        small = Call(nursery, conn.append, "small", new_events(1))
+        await wait_all_tasks_blocked()
+        with pytest.raises(te.TrioExtremeError):
+            await conn.append("large", te.NewEvent("happened", bytes(20_000)))
+        assert (await small.value()).last == 0
+        assert await conn.last_number("large") is None
+
+
 async def test_acks_stay_below_the_limit_for_a_body(node, conn, monkeypatch):
     """With a hundredth of the limit. tests/proxies has the real one."""
     monkeypatch.setattr(consuming, "MAX_BODY", consuming.MAX_BODY // 100)
@@ -90,6 +102,24 @@ async def test_acks_stay_below_the_limit_for_a_body(node, conn, monkeypatch):
                     await events.ack(event)
         assert sorted(seen) == list(range(600))
         assert not proxy.refusals
+
+
+async def test_a_busy_consumer_whose_call_is_full_takes_no_more_events_until_it_has_another(node, conn, monkeypatch):
+    monkeypatch.setattr(consuming, "MAX_BODY", 1000)
+    await conn.create_persistent("work", "g", te.PersistentSettings(start_from=0))
+    await conn.append("work", new_events(60))
+    async with (
+        behind_proxy(node, max_body=1000) as (proxy, proxied),
+        proxied.subscribe_persistent("work", "g", in_flight=5) as events,
+    ):
+        seen = []
+        for _ in range(60):
+            seen.append(await anext(events))
+            await trio.sleep(0.1)
+            await events.ack(seen[-1])
+        assert sorted(event.number for event in seen) == list(range(60))
+        assert not proxy.refusals
+        assert proxy.calls["PersistentSubscriptions/Read"] > 2
 
 
 async def test_calls_and_subscriptions_outlast_the_limit_for_calls_on_a_connection(node, conn):
@@ -217,6 +247,51 @@ async def test_a_live_subscription_whose_call_is_reset_resumes_after_the_last_ev
             node.faults.reset_call("Streams/Read")
             await wait_all_tasks_blocked()
     assert seen == list(range(6))
+
+
+async def test_a_live_subscription_has_no_gap_however_often_its_next_call_crosses_a_goaway(node, conn):
+    node.faults.delay(0.1)
+    async with following(conn.subscribe_live("people")) as seen:
+        for _ in range(6):
+            await trio.sleep(2)
+            node.faults.reset_call("Streams/Read")
+            await trio.sleep(0.05)
+            node.faults.go_away()
+        await conn.append("people", new_events(1))
+    assert seen == [0]
+
+
+async def test_a_consumer_is_told_if_its_call_is_reset_while_it_holds_events(node, conn):
+    await conn.create_persistent("people", "g")
+    async with following(conn.subscribe_persistent("people", "g")) as seen:
+        await conn.append("people", new_events(1))
+        await trio.sleep(2)
+        node.faults.reset_call("PersistentSubscriptions/Read")
+    assert seen == [0, "Reconnected", 0]
+
+
+@pytest.mark.slow
+async def test_no_append_overtakes_those_whose_call_has_just_been_reset(node, conn):
+    """One append begins at each turn of the event loop. In some rounds it runs before the failed ones' callers."""
+    for stream in map(str, range(20)):
+        # After a failure, a connection sends the first append of a burst alone.
+        async with te.open_connection(node.settings, connect=node.connect) as fresh, trio.open_nursery() as nursery:
+            await fresh.append(stream, new_events(1))
+            node.faults.reset_call("Streams/BatchAppend")
+            for number in range(1, 8):
+                nursery.start_soon(fresh.append, stream, new_events(1, number))
+                await trio.lowlevel.checkpoint()
+        assert [int(event.data) async for event in conn.read_stream(stream)] == list(range(8))
+
+
+async def test_appends_that_cross_a_goaway_keep_their_order(node, conn):
+    with node.faults.delay(0.1):
+        node.faults.go_away()
+        async with trio.open_nursery() as nursery:
+            for number in range(5):
+                nursery.start_soon(conn.append, "people", new_events(1, number))
+                await wait_all_tasks_blocked()
+    assert [int(event.data) async for event in conn.read_stream("people")] == list(range(5))
 
 
 async def test_a_delete_that_crosses_a_goaway_is_sent_again(node, conn):
