@@ -20,6 +20,13 @@ async def test_other_numbers(servers):
     assert await texts(servers) == ["event 3 is event 1 on the target"]
 
 
+async def test_an_event_that_is_marked_as_json_on_one_side_only(servers):
+    event = NewEvent.json("a", {})
+    await servers.old.append("s", event)
+    await servers.new.append("s", NewEvent("a", event.data, id=event.id))
+    assert await texts(servers) == ["event 0 has another content on the target"]
+
+
 async def test_events_in_front(servers):
     written = events(*"abcd")
     await servers.old.append("s", written)

@@ -123,6 +123,71 @@ async def test_parked_events_of_a_category_lead_to_the_same_events(servers, reso
     assert await parked_ids(servers.old) == []
 
 
+@pytest.mark.slow
+async def test_the_next_cut_over_brings_the_events_that_were_parked_since(servers):
+    await servers.old.create_persistent("$ce-order", "g", EAGER.replace(resolve_link_tos=True))
+    for kind, parked in (("a", "a"), ("b", "ab")):
+        await place(servers.old, kind)
+        await consume(servers.old, "$ce-order", "g", park=lambda _: True)
+        await servers.cut_over()
+        assert letters(await read(servers.new, PARKED)) == parked
+
+
+async def test_a_group_that_is_further_on_the_target_does_not_get_the_parked_events_of_the_source(servers):
+    await servers.old.create_persistent("$ce-order", "g", EAGER.replace(resolve_link_tos=True))
+    await place(servers.old, "abc")
+    await servers.cut_over()
+    assert letters(await consume(servers.new, "$ce-order", "g")) == "abc"
+    await consume(servers.old, "$ce-order", "g", count=1, park=lambda _: True)
+    await servers.cut_over()
+    assert letters(await read(servers.old, PARKED)) == "a"
+    assert await read(servers.new, PARKED) == []
+
+
+@pytest.mark.parametrize("projections", [False])
+@pytest.mark.slow
+async def test_more_parked_events_than_fit_into_an_append_are_copied(servers):
+    """Projections would take long for these links, so the test writes the category itself."""
+    # If a copy tried for ever, the clock would not move without this.
+    servers.new_node.faults.delay(0.01)
+    await servers.old.append("s", events("a"))
+    parked = [NewEvent("$>", b"0@s") for _ in range(501)]
+    for conn in (servers.old, servers.new):
+        await conn.append("$ce-order", NewEvent("$>", b"0@s"))
+    await servers.old.create_persistent("$ce-order", "g", EAGER)
+    await servers.old.append(PARKED, parked)
+    with trio.fail_after(3):
+        assert await servers.cut_over() == []
+    assert [link.id for link in await read(servers.new, PARKED, resolve_links=False)] == [link.id for link in parked]
+
+
+async def test_the_next_cut_over_brings_the_changed_settings_of_a_group(servers):
+    await servers.old.create_persistent("s", "g", EAGER.replace(start_from=0))
+    await servers.cut_over()
+    await servers.old.update_persistent("s", "g", EAGER.replace(start_from=0, max_retry_count=3))
+    await servers.cut_over()
+    assert await servers.differences() == []
+
+
+async def test_a_group_that_goes_on_during_the_cut_over_skips_nothing_in_a_renumbered_stream(servers, monkeypatch):
+    async def record_gaps_late(stream, *args, append=servers.new.append, **options):
+        await trio.sleep(30 if stream == "$copy-renumbered" else 0)
+        return await append(stream, *args, **options)
+
+    monkeypatch.setattr(servers.new, "append", record_gaps_late)
+    await servers.old.create_persistent("s", "g", EAGER)
+    await servers.old.append("s", events("a"))
+    async with servers.open(filter=Filter.by_type(regex="[^x]")) as copier:
+        async with trio.open_nursery() as nursery:
+            servers.new_node.faults.pause(2)
+            nursery.start_soon(copier.copy_groups)
+            await trio.sleep(0.1)
+            await servers.old.append("s", events(*"xxxbc"))
+            await consume(servers.old, "s", "g", count=5)
+        await copier.caught_up()
+    assert letters(await consume(servers.new, "s", "g")).endswith("c")
+
+
 async def test_a_group_waits_for_its_projection(servers):
     node = servers.new_node
     await servers.old.create_persistent("$ce-order", "g", settings := EAGER.replace(resolve_link_tos=True))
@@ -240,6 +305,39 @@ async def test_a_moved_listener_is_not_rewound_when_it_reaches_the_number_of_its
     assert await store.load("$ce-order") == on_source
     await move_checkpoints(old, new, store, ["$ce-order"])
     assert await listen(new, "$ce-order", store) == ""
+
+
+async def test_a_listener_that_went_on_after_an_interrupted_move_is_not_rewound(servers):
+    class Interrupted(MemoryCheckpoints):
+        async def store(self, name, text):
+            if '"done"' in text:
+                raise OSError("the disk is full")
+            await super().store(name, text)
+
+    old, new, store = servers.old, servers.new, Interrupted()
+    await place(old, "a")
+    await listen(old, "$ce-order", store)
+    await servers.cut_over()
+    with pytest.raises(OSError, match="the disk is full"):
+        await move_checkpoints(old, new, store, ["$ce-order"])
+    await place(new, "b")
+    assert await listen(new, "$ce-order", store) == "b"
+    await move_checkpoints(old, new, store, ["$ce-order"])
+    assert await listen(new, "$ce-order", store) == ""
+
+
+async def test_a_checkpoint_among_left_out_events_skips_none_of_the_others(servers):
+    await servers.old.append("s", events(*"axxxbc"))
+    await servers.cut_over(filter=Filter.by_type(regex="[^x]"))
+    assert [await translate_checkpoint(servers.old, servers.new, "s", n) for n in range(6)] == [0, 0, 0, 0, 1, 2]
+
+
+async def test_a_checkpoint_is_translated_up_to_the_end_of_the_latest_of_several_copies(servers):
+    await place(servers.old, "a")
+    await servers.copy(filter=Filter.by_stream("order-1"))
+    await place(servers.old, "b")
+    await servers.cut_over(merge=True)
+    assert await translate_checkpoint(servers.old, servers.new, "$ce-order", 1) == 1
 
 
 async def test_checkpoints_before_the_first_event_and_at_the_head(servers):

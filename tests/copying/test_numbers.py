@@ -3,6 +3,7 @@
 from datetime import timedelta
 
 import pytest
+import trio
 
 from tests.copying.helpers import EMITTED, events, log, read, scavenge, shown, types
 from trio_extreme import ANY, Acl, CopyStopped, Filter, NewEvent, StreamMetadata, open_copier
@@ -156,6 +157,19 @@ async def test_the_way_back_appends_after_events_that_a_filter_left_out(servers,
     assert await servers.differences(back=True, filter=chosen) == []
 
 
+@pytest.mark.slow
+async def test_a_link_to_an_early_event_is_translated_after_many_gaps(servers):
+    """Each part of the log adds a record of gaps, and the records are read twenty at a time."""
+    async with servers.open(filter=Filter.by_type(regex="[^x]")) as copier:
+        for _ in range(21):
+            await servers.old.append("s", events(*"xa"))
+            await trio.sleep(0.01)
+        await servers.old.append("links", NewEvent("$>", b"1@s"))
+        await copier.caught_up()
+    assert len(await read(servers.new, "$copy-gaps-s")) == 21
+    assert [event.data for event in await read(servers.new, "links", resolve_links=False)] == [b"0@s"]
+
+
 async def test_renumbered_streams_are_named_and_listed(servers):
     for number in range(12):
         await servers.old.append(f"s{number}", events(*"ab"))
@@ -214,6 +228,16 @@ async def test_the_cut_over_hides_what_has_expired_since_it_was_copied(servers):
     assert await servers.differences() == []
     await servers.cut_over()
     assert await types(servers.new, "s") == "b"
+
+
+async def test_the_cut_over_hides_nothing_in_a_stream_whose_age_limit_was_raised_on_the_target(servers):
+    await servers.old.update_metadata("s", max_age=timedelta(days=30))
+    await servers.old.append("s", events("a"))
+    await servers.cut_over()
+    await servers.new.update_metadata("s", max_age=timedelta(days=90))
+    servers.old_clock.days_ago = -40
+    await servers.cut_over()
+    assert [await types(conn, "s") for conn in (servers.old, servers.new)] == ["", "a"]
 
 
 # --- what projections have emitted

@@ -110,3 +110,58 @@ async def test_a_slow_copy_does_not_delete_a_stream_that_has_come_back(servers, 
     await overtake(recreate_and_copy, "append_many", "$$s")
     await trio.sleep(1)
     assert await servers.numbers("s") == [(1, "b")]
+
+
+async def test_a_slow_copy_keeps_the_note_that_another_has_given_up_the_order(servers, overtake):
+    async def append_and_copy():
+        for stream in "stst":
+            await servers.old.append(stream, events("a"))
+        await servers.copy(keep_order=False)
+
+    await servers.old.append("first", events("a"))
+    await overtake(append_and_copy, "append_many", "first")
+    assert await shown(servers.new) != await shown(servers.old)
+    assert await servers.differences() == []
+
+
+async def test_a_slow_copy_keeps_the_note_that_another_has_written_placeholders(servers, overtake):
+    async def truncate_and_copy():
+        await servers.old.append("t", events(*"abc"))
+        await servers.old.update_metadata("t", truncate_before=2)
+        await scavenge(servers.old)
+        await servers.copy()
+
+    await servers.old.append("s", events("a"))
+    await overtake(truncate_and_copy, "append_many", "s")
+    await servers.cut_over()
+    assert servers.said("the target has hidden placeholders")
+
+
+async def test_a_slow_copy_does_not_move_the_checkpoint_of_another_back(servers, overtake):
+    async def append_and_copy():
+        await servers.old.append("t", events(*"ab"))
+        await servers.copy()
+        servers.new_node.faults.delay(0.1)
+
+    await servers.old.append("s", events("a"))
+    await overtake(append_and_copy, "append_many", "s")
+    assert (await servers.copy()).events == 0
+
+
+async def test_events_that_are_copied_while_a_checkpoint_is_stored_get_the_next_one(servers, monkeypatch):
+    append = servers.new.append
+
+    async def append_late(stream, *args, **options):
+        if stream == "$copy-progress":
+            monkeypatch.undo()
+            await servers.old.append("s", events("b"))
+            await trio.sleep(1)
+        return await append(stream, *args, **options)
+
+    async with servers.open() as copier:
+        monkeypatch.setattr(servers.new, "append", append_late)
+        await servers.old.append("s", events("a"))
+        await trio.sleep(5)
+        await copier.caught_up()
+        assert copier.status.events == 2
+    assert (await servers.copy()).events == 0

@@ -3,6 +3,7 @@
 from functools import partial
 
 import pytest
+import trio
 
 from tests.copying.helpers import events, log, scavenge, shown, types
 from trio_extreme import (
@@ -58,6 +59,19 @@ async def test_swapped_servers_are_refused_until_everything_is_copied(servers, c
     await servers.copy()
     await servers.copy(back=True)
     assert await servers.differences() == []
+
+
+async def test_the_way_back_accepts_a_hidden_event_that_was_copied_after_the_last_checkpoint(servers):
+    await servers.old.append("s", events("a"))
+    async with servers.open():
+        # A checkpoint is stored at once, and the next one a second later.
+        await trio.sleep(0.1)
+        await servers.old.append("s", events("b"))
+        await trio.sleep(0.1)
+    assert await types(servers.new, "s") == "ab"
+    await servers.new.update_metadata("s", truncate_before=2)
+    await servers.copy(back=True)
+    assert await types(servers.old, "s") == ""
 
 
 async def test_a_running_reversal_never_brings_old_metadata_back(servers):
@@ -216,6 +230,13 @@ async def test_a_trial_that_was_soft_deleted_is_refused(servers, deleted):
     for stream in deleted:
         await servers.new.delete_stream(stream, expected=ANY)
     await assert_refused(servers.old, servers.new, "'s' was deleted or truncated on the target.*an empty server")
+
+
+async def test_a_soft_deleted_trial_of_a_single_event_is_refused(servers):
+    await servers.old.append("s", events("a"))
+    await servers.copy()
+    await servers.new.delete_stream("s", expected=ANY)
+    await assert_refused(servers.old, servers.new, "'s' was deleted or truncated on the target")
 
 
 async def test_the_gaps_of_a_filtered_trial_do_not_swallow_events(servers):
