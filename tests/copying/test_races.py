@@ -4,7 +4,7 @@ import pytest
 import trio
 
 from tests.copying.helpers import events, log, scavenge, shown
-from trio_extreme import ANY, NewEvent, StreamMetadata, open_connection, open_copier
+from trio_extreme import ANY, Connection, NewEvent, StreamMetadata, open_connection, open_copier
 
 
 @pytest.fixture
@@ -137,14 +137,21 @@ async def test_a_slow_copy_keeps_the_note_that_another_has_written_placeholders(
     assert servers.said("the target has hidden placeholders")
 
 
-async def test_a_slow_copy_does_not_move_the_checkpoint_of_another_back(servers, overtake):
+async def test_a_slow_copy_does_not_move_the_checkpoint_of_another_back(servers, overtake, monkeypatch):
+    async def append_except_to_t(conn, stream, *args, append=Connection.append, **options):
+        if stream == "t":
+            await trio.sleep_forever()
+        return await append(conn, stream, *args, **options)
+
     async def append_and_copy():
         await servers.old.append("t", events(*"ab"))
         await servers.copy()
-        servers.new_node.faults.delay(0.1)
+        # So the slow copy never gets as far as the other.
+        monkeypatch.setattr(Connection, "append", append_except_to_t)
 
     await servers.old.append("s", events("a"))
     await overtake(append_and_copy, "append_many", "s")
+    monkeypatch.undo()
     assert (await servers.copy()).events == 0
 
 
