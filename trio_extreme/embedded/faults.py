@@ -33,6 +33,7 @@ from trio_extreme.wire.framing import Frame
 if TYPE_CHECKING:
     # It needs the extra `grpc`.
     from trio_extreme.embedded.grpc.connection import GrpcConnection
+    from trio_extreme.embedded.grpc.proxy import Proxy
 
 logger = logging.getLogger("trio_extreme.embedded")
 
@@ -113,6 +114,7 @@ class Faults:
         *,
         scheduler: Scheduler,
         random: Random,
+        open_proxy: Callable[[int], Proxy],
     ) -> None:
         #: Every start, end and hit of a fault, oldest first.
         self.history: list[Happening] = []
@@ -125,6 +127,7 @@ class Faults:
         self._http = http
         self._injector = injector
         self._random = random
+        self._open_proxy = open_proxy
         self._scheduler = scheduler
         self._pause = self._lasting("pause", self._resume)
         self._refusal = self._lasting("refuse")
@@ -204,6 +207,17 @@ class Faults:
             name, reset = self._random.choice(calls)
             self._record("reset_call", f"hit: {name}")
             reset()
+
+    def proxy(self, *, status: int = 502) -> Proxy:
+        """Return a proxy for gRPC, whose connections stay open while the node is killed, restarted or paused.
+
+        Pass its `connect` to `open_connection`. While the node is down, it answers calls with this HTTP status; Traefik
+        also uses 404 and 500. Its method `switch(other)` leads new calls to another node, such as an upgraded or a
+        restored one. The proxy ends with this node's block.
+        """
+        proxy = self._open_proxy(status)
+        self._record("proxy", f"status {status}")
+        return proxy
 
     def refuse(self, seconds: float | None = None) -> Lasting:
         """Refuse new connections, and keep the open ones.

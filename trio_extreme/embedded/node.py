@@ -13,7 +13,7 @@ from random import Random
 from ssl import SSLContext
 from typing import TYPE_CHECKING
 from urllib.parse import quote
-from uuid import UUID
+from uuid import UUID, uuid5
 
 import trio
 
@@ -47,6 +47,7 @@ from trio_extreme.net.nursery import open_plain_nursery
 
 if TYPE_CHECKING:
     # It needs the extra `grpc`.
+    from trio_extreme.embedded.grpc.proxy import Backend, Proxy
     from trio_extreme.embedded.grpc.server import GrpcServer
 
 _DEFAULT_PORT, _DEFAULT_HTTP_PORT = 1113, 2113
@@ -158,7 +159,15 @@ class Node:
             ProjectionPages(service.projections, self.store, web)
         self._http = HttpConnections(web, injector, committer, self._serve_grpc)
         #: Fault injection for tests, for example `node.faults.pause()`.
-        self.faults = Faults(service, self._connections, self._http, injector, scheduler=scheduler, random=random)
+        self.faults = Faults(
+            service,
+            self._connections,
+            self._http,
+            injector,
+            scheduler=scheduler,
+            random=random,
+            open_proxy=self._open_proxy,
+        )
 
     def __repr__(self) -> str:
         return f"<Node {self.store.version.name} at {self.host}:{self.port}, {len(self._connections)} connections>"
@@ -228,6 +237,9 @@ class Node:
     def member(self) -> Member:
         """Return its own entry in gossip."""
         epoch_id, instance_id = self._ids
+        if self.faults.deaths:
+            # Each process of a server has an id of its own.
+            instance_id = uuid5(instance_id, str(self.faults.deaths))
         log, epoch = self.store.log, self.epoch or Epoch(0, 0, epoch_id)
         return Member(instance_id, self.store.now(), self._service.state, self.endpoints, log.last, log.end, epoch)
 
@@ -306,6 +318,24 @@ class Node:
 
         insecure = self._options.insecure
         return GrpcServer(Core(self._service, self, self._committer, self._injector, self._random, insecure=insecure))
+
+    def as_backend(self) -> Backend:
+        """Return what a proxy needs of this node. Raises `InvalidArgument` for a version without gRPC."""
+        from trio_extreme.embedded.grpc.proxy import Backend  # noqa: PLC0415 - `h2` is optional
+
+        if not self.store.version.has_grpc:
+            raise InvalidArgument(
+                f"a proxy needs a node with gRPC, not version {self.version}: open it as '22.10' or later"
+            )
+        return Backend(
+            self._grpc, self._http, self._injector, lambda: self._nursery is None or self.faults.refuses_http
+        )
+
+    def _open_proxy(self, status: int) -> Proxy:
+        from trio_extreme.embedded.grpc.proxy import Proxy  # noqa: PLC0415 - `h2` is optional
+
+        assert self._nursery is not None
+        return Proxy(self.as_backend(), status, self._nursery)
 
     async def _serve_grpc(self, stream: trio.abc.Stream) -> None:
         """Serve gRPC, or hang up if the version is too old for it or `h2` is not installed."""

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
 from math import inf
@@ -45,7 +45,9 @@ class GrpcServer:
 
     async def serve(self, stream: trio.abc.Stream, connections: dict[GrpcConnection, None]) -> None:
         """Serve one HTTP/2 connection until either side ends it. Until then it is one of `connections`."""
-        connection = GrpcConnection(stream, self._answer, self._version, self._core.injector)
+        connection = GrpcConnection(
+            stream, lambda request, peer: self.answer(request, peer.cut), self._version, self._core.injector
+        )
         connections[connection] = None
         try:
             await connection.serve()
@@ -54,8 +56,9 @@ class GrpcServer:
             connections.pop(connection, None)
             self._core.injector.forget(connection)
 
-    async def _answer(self, request: Http2Request, connection: GrpcConnection) -> None:
-        call = Call(request, connection.cut, compresses=self._version.compresses_answers)
+    async def answer(self, request: Http2Request, cut_connection: Callable[[], None]) -> None:
+        """Serve one call."""
+        call = Call(request, cut_connection, compresses=self._version.compresses_answers)
         # A handler may wait for something other than its request, and would not notice that the client has left.
         with suppress(RequestReset), trio.CancelScope() as scope:  # noqa: ASYNC912 - it is only for handlers that wait
             request.on_error = scope.cancel

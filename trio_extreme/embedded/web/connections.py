@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
-from contextlib import suppress
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING
 
 import trio
@@ -81,8 +81,7 @@ class HttpConnections:
 
     async def serve(self, stream: trio.abc.Stream) -> None:
         """Answer requests until either side closes the stream. Any exception is a bug."""
-        with trio.CancelScope() as scope:
-            self._open[scope] = None
+        with self.until_cut():
             peeked = HttpStream(stream, self._injector)
             try:
                 first = b""
@@ -90,8 +89,17 @@ class HttpConnections:
                     first = await peeked.peek(len(_HTTP_2))
                 await (self._serve_grpc(peeked) if first.startswith(_HTTP_2) else serve(peeked, self._answer))
             finally:
-                del self._open[scope]
                 await trio.aclose_forcefully(stream)
+
+    @contextmanager
+    def until_cut(self) -> Iterator[trio.CancelScope]:
+        """Cancel the block when `cut` is called."""
+        with trio.CancelScope() as scope:
+            self._open[scope] = None
+            try:
+                yield scope
+            finally:
+                del self._open[scope]
 
     def cut(self) -> None:
         """Close all connections at once."""
