@@ -76,6 +76,11 @@ class AppendRecovery:
             is_lagging = committed < inf
             if unproven and lookup.last_number < committed:
                 committed = min(committed, await self._ask_leader(unproven[0]))
+            if outdated := [request for request in unproven if request.floor > committed + 1]:
+                # The stream is shorter than it was: behind a proxy, they may have gone to a restored server.
+                for request in outdated:
+                    request.floor = floor = 0
+                continue
             if lookup.last_number >= committed:
                 unproven = []
             if trio.current_time() < patience:

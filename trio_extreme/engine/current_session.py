@@ -37,6 +37,8 @@ class CurrentSession:
         self.forwards = False
         #: The number of sessions so far.
         self.sessions = 0
+        #: The number of servers so far. Each session may have another, and behind a proxy it can outlive several.
+        self.servers = 0
         #: The default credentials.
         self.credentials = ANONYMOUS
         self.update_credentials()
@@ -60,8 +62,13 @@ class CurrentSession:
         """Use this session. Its tasks run in this nursery."""
         self._session = session
         self._nursery = nursery
-        self.is_left = self.forwards = False
+        self.is_left = False
         self.sessions += 1
+        self.note_new_server()
+
+    def note_new_server(self) -> None:
+        self.forwards = False
+        self.servers += 1
 
     def disconnect(self) -> None:
         """Keep nothing of a session that has ended."""
@@ -81,7 +88,7 @@ class CurrentSession:
     @property
     def may_elect(self) -> bool:
         """True if the server may be electing a leader: it is a cluster, or something has happened to it before."""
-        return self._nodes.is_cluster or self.sessions > 1
+        return self._nodes.is_cluster or self.servers > 1
 
     def begin(self, function: Callable[[*Ts], Awaitable[Any]], *args: *Ts) -> None:
         """Start a task that ends with the session. There must be one."""

@@ -148,8 +148,9 @@ class Engine:
             address = await self._nodes.next()
             self.current.update_credentials()
             stream = await open_stream(self.settings, self._connect, address, is_first=not self.current.sessions)
+            number = self.current.sessions + 1
             context = SessionContext(
-                self.settings, self.transport, self._counters, self._rng, self.current.sessions + 1
+                self.settings, self.transport, self._counters, self._rng, number, self._forget_server
             )
             reopen = partial(open_stream, self.settings, self._connect, address, is_first=False)
             session = self.transport.open_session(context, stream, address, reopen)
@@ -174,6 +175,12 @@ class Engine:
             self.current.disconnect()
             return session.cause or ConnectionLost("the connection is lost")
         raise ConnectionLost("there was neither a connection nor a refusal before the time was over")
+
+    def _forget_server(self) -> None:
+        """Forget what a new session would forget, because this one has a new server."""
+        logger.info("the server behind %s has restarted, or was replaced", self._nodes.address)
+        self.current.note_new_server()
+        self.requests.order.forget_server()
 
     async def _check_credentials(self, session: Session) -> None:
         with trio.fail_after(self.settings.attempt_timeout):

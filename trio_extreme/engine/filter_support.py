@@ -1,6 +1,6 @@
-"""Finds out, once for each session, whether the server supports filters, and whether it skips events without one.
+"""Finds out, once for each server, whether it supports filters, and whether it skips events without one.
 
-The next session may be with a server of another version.
+The next session, or the next server behind a proxy, may have another version.
 """
 
 from __future__ import annotations
@@ -30,19 +30,19 @@ class FilterSupport:
         self._current = current
         self._asking = trio.Lock()
         self._traits = ServerTraits(filters=False, skips_events=False)
-        # The number of the session that gave the answer.
-        self._session = 0
+        # The number of the server that gave the answer.
+        self._server = 0
         self._logged = False
 
     @property
     def known(self) -> bool | None:
-        """True if the server supports filters; None if it was not asked in this session."""
-        return self._traits.filters if self._session == self._current.sessions else None
+        """True if the server supports filters; None if it was not asked."""
+        return self._traits.filters if self._server == self._current.servers else None
 
     @property
     def skips_events(self) -> bool | None:
-        """True if `$all` must be read with a filter that matches everything; None if unknown in this session."""
-        return self._traits.skips_events if self._session == self._current.sessions else None
+        """True if `$all` must be read with a filter that matches everything; None if the server was not asked."""
+        return self._traits.skips_events if self._server == self._current.servers else None
 
     @property
     def searches(self) -> bool:
@@ -57,7 +57,7 @@ class FilterSupport:
         return traits.filters
 
     async def find_traits(self, credentials: Credentials | None, deadline: float) -> ServerTraits:
-        """Return what the server can do. Only the first caller of a session asks it.
+        """Return what the server can do. Only the first caller asks it.
 
         Raises the errors of a read. If cancelled, the next caller asks.
         """
@@ -71,7 +71,7 @@ class FilterSupport:
                 try:
                     probe = CheckFilterSupport()
                     self._traits = await self._requests.call(probe, credentials, deadline=deadline, is_page=True)
-                    self._session = self._current.sessions
+                    self._server = self._current.servers
                 except Interrupted as lost:
                     losses += lost.died
                     if losses >= MAX_PROBE_LOSSES:
@@ -83,7 +83,7 @@ class FilterSupport:
     def mark_unsupported(self) -> None:
         """Note that the server did not know a filtered request, which was meant for an earlier, newer server."""
         self._traits = ServerTraits(filters=False, skips_events=False)
-        self._session = self._current.sessions
+        self._server = self._current.servers
         self._log_missing()
 
     def _log_missing(self) -> None:

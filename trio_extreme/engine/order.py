@@ -190,14 +190,18 @@ class ChangeOrder:
         """Prepare for a new session. `submit` is then called for every change that waits."""
         self._recovery = AppendRecovery(self._current, self._attempt_timeout)
         self.write_order = WriteOrder(self._current, self._attempt_timeout, self._advance_all)
-        self._is_wary |= self._current.may_elect
         self._forget_idle()
+        self.forget_server()
         for queue in self._queues.values():
             for request in tuple(queue.under_way):
                 queue.take_back(request)
-            # The server may have been restored from a backup.
-            queue.last_number = -1
             queue.is_flowing, queue.search = False, None
+
+    def forget_server(self) -> None:
+        """Rely on nothing that the last server has said. The next may have been restored from a backup."""
+        self._is_wary |= self._current.may_elect
+        for queue in self._queues.values():
+            queue.last_number = -1
 
     def _add_queue(self, stream: str) -> StreamQueue:
         if len(self._queues) >= self._max_queues:

@@ -87,9 +87,9 @@ class RequestManager:
         self._sleep_scope = trio.CancelScope()
 
     @property
-    def sessions(self) -> int:
-        """The number of sessions so far."""
-        return self._current.sessions
+    def servers(self) -> int:
+        """The number of servers so far: at least one for each session."""
+        return self._current.servers
 
     @property
     def may_elect(self) -> bool:
@@ -144,9 +144,9 @@ class RequestManager:
             except ServerError:
                 # Nothing more can be learnt, and the request itself has the better error.
                 pass
-            session = self.sessions
+            server = self.servers
             value = await self.call(operation, credentials, deadline=deadline)
-            if self.sessions == session:
+            if self.servers == server:
                 return value
 
     async def why_order_is_lost(self, require_master: bool | None, credentials: Credentials | None) -> str:  # noqa: FBT001 - passed on from the caller

@@ -53,6 +53,8 @@ class SessionContext(NamedTuple):
     counters: Counters
     rng: Random
     number: int
+    #: Called if the session lives on with a new server, as it can behind a proxy.
+    on_new_server: Callable[[], None] = lambda: None
 
 
 class Session(ABC):

@@ -25,7 +25,7 @@ from trio_extreme.grpc.client_call import ClientCall
 from trio_extreme.grpc.events import set_id
 from trio_extreme.grpc.exchange import MAX_BODY, MAX_UNPROCESSED, Carrier
 from trio_extreme.grpc.messages import shared, streams
-from trio_extreme.grpc.refusals import CALL_ERRORS, cut_off, explain, find_refusal, reason_of
+from trio_extreme.grpc.refusals import CALL_ERRORS, cut_off, explain, find_refusal, reason_of, was_not_begun
 from trio_extreme.model.events import NewEvent
 from trio_extreme.model.values import ANY, NO_STREAM, STREAM_EXISTS, Position, WriteResult
 from trio_extreme.operations.base import RetryLater, right_denied
@@ -269,7 +269,7 @@ class AppendCalls:
         )
         is_of_call = not (self._has_answered or is_of_size or error.status == Status.UNAVAILABLE)
         # Unless the call was refused as a whole, the error may be about only one of the appends.
-        if refusal is not None and (len(self._unanswered) == 1 or is_of_call):
+        if refusal is not None and (len(self._unanswered) == 1 or is_of_call or was_not_begun(error)):
             return refusal
         return RetryLater(NotReady(f"the server did not answer the append: {reason_of(error)}"), executed=True)
 

@@ -53,6 +53,10 @@ class CallFailed(Exception):
         self.server = trailers.get("server", "")
 
 
+class CallNotRouted(CallFailed):
+    """A proxy had no route for the call, and had none for a call that worked before either."""
+
+
 class CallNotProcessed(Exception):
     """The peer has surely not acted on this call, so it can be made again."""
 

@@ -48,6 +48,19 @@ class Carrier(Protocol):
         """Allow the peer to send this many more bytes."""
 
 
+class _NoCarrier:
+    """The owner of a call whose stream has ended, while its error is held."""
+
+    def schedule(self, call: ClientCall) -> None: ...
+
+    def release(self, call: ClientCall) -> None: ...
+
+    def grant(self, call: ClientCall, size: int) -> None: ...
+
+
+_HELD = _NoCarrier()
+
+
 class ClientCall:
     """One call. Only `receive` waits."""
 
@@ -57,6 +70,8 @@ class ClientCall:
         self.window = window
         #: Called when messages have arrived, when the call has ended, and when it begins to retire. It must not wait.
         self.on_receive: Callable[[], object] | None = None
+        #: Sees the error before the owner does. If it returns True, the call stays open until it calls `finish`.
+        self.screen: Callable[[ClientCall, CallError], bool] | None = None
         #: True once nothing more will arrive. Messages may still wait to be taken.
         self.is_done = False
         #: Why the call failed. None while it runs, and after status OK.
@@ -114,7 +129,7 @@ class ClientCall:
 
     def cancel(self) -> None:
         """Give the call up, with what is queued and what was not taken. Harmless after its end."""
-        self.on_receive = None
+        self.on_receive = self.screen = None
         self._messages = []
         if not self.is_done:
             kind = CallCut if self.stream_id else CallNotProcessed
@@ -189,6 +204,8 @@ class ClientCall:
 
     def deliver(self) -> None:
         """Cut the data that was added into messages, and tell the owner what is new."""
+        if self.carrier is _HELD:
+            return
         had = len(self._messages)
         error = self._cut_messages()
         if error is not None:
@@ -206,6 +223,11 @@ class ClientCall:
 
     def finish(self, error: CallError | None) -> None:
         if self.is_done:
+            return
+        screen, self.screen = self.screen, None
+        if error is not None and screen is not None and screen(self, error):
+            self.carrier.release(self)
+            self.carrier = _HELD
             return
         self.is_done = True
         self.error = error

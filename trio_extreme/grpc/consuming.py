@@ -103,6 +103,7 @@ class Consumer:
     async def run(self) -> None:
         """Return when the server ends the subscription, or its events must be delivered again."""
         exchange, stream = self._exchange, self._operation.stream
+        await exchange.session.watch.confirm()
         self._joining = _join_request(
             await name_group(exchange, stream, self._operation.group), self._operation.in_flight
         )
@@ -161,10 +162,8 @@ class Consumer:
                 is_due = self._drain_until < inf or (call.is_retiring and trio.current_time() >= began + MIN_STAY)
                 if is_due and self._request.mailbox.is_settled:
                     return True
-                self._changed = trio.Event()
                 is_early = call.is_retiring and not is_due
-                with trio.move_on_at(began + MIN_STAY if is_early else self._drain_until):
-                    await self._changed.wait()
+                await self._wait_until(began + MIN_STAY if is_early else self._drain_until)
             if type(call.error) is CallCut and trio.current_time() >= began + SHORT_LIFE:
                 # A proxy ends a call that is silent for long.
                 return self._request.mailbox.is_settled
@@ -173,6 +172,15 @@ class Consumer:
             return False
         finally:
             self._leave(call)
+
+    async def _wait_until(self, deadline: float) -> None:
+        """Wait for a change. Ack nothing if the call is idle: Traefik reports a broken one only when more is sent."""
+        self._changed, sent = trio.Event(), self._call.bytes_sent
+        idle_at = trio.current_time() + self._exchange.session.settings.heartbeat_interval
+        with trio.move_on_at(min(deadline, idle_at)):
+            await self._changed.wait()
+        if trio.current_time() >= idle_at and self._call.bytes_sent == sent and not self._call.has_data:
+            self._call.send_later(partial(self._make_acks, lambda: [((), None)]))
 
     def _receive(self) -> None:
         self._push(self._call.take_nowait())

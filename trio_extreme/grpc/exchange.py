@@ -14,6 +14,7 @@ from trio_extreme.grpc.calls import CallNotProcessed, prefixed
 from trio_extreme.grpc.channel import Channel
 from trio_extreme.grpc.client_call import ClientCall
 from trio_extreme.grpc.messages import METHODS
+from trio_extreme.grpc.server_watch import ServerWatch
 from trio_extreme.model.settings import Settings
 from trio_extreme.operations.base import Feature, Operation
 from trio_extreme.operations.persistent import Settlement
@@ -39,6 +40,7 @@ class Carrier(Protocol):
 
     channel: Channel
     settings: Settings
+    watch: ServerWatch
     requests: dict[Any, PendingRequest[Any]]
 
     def call(self, name: str, credentials: EncodedCredentials, *, leader: bool) -> ClientCall:

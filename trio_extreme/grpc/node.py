@@ -19,7 +19,7 @@ _VERSION = re.compile(r"([0-9]{1,4})\.([0-9]{1,4})")
 
 async def ping(exchange: Exchange, _: Ping) -> None:
     """Read the gossip, which everybody may. Servers check the credentials of every call."""
-    await exchange.ask("Gossip/Read")
+    exchange.session.watch.begin(await exchange.ask("Gossip/Read"))
 
 
 async def check_filter_support(exchange: Exchange, _: CheckFilterSupport) -> ServerTraits:

@@ -9,7 +9,7 @@ from http import HTTPStatus
 from typing import Any
 
 from trio_extreme.errors import BadRequest, ConnectionLost, FrameTooLarge, NotReady, TrioExtremeError, Unsupported
-from trio_extreme.grpc.calls import CallCut, CallFailed, CallNotProcessed, MessageTooLarge, Status
+from trio_extreme.grpc.calls import CallCut, CallFailed, CallNotProcessed, CallNotRouted, MessageTooLarge, Status
 from trio_extreme.model.nodes import Endpoint, read_port
 from trio_extreme.operations.base import (
     Operation,
@@ -64,13 +64,21 @@ def find_refusal(failure: CallFailed) -> RetryLater | TrioExtremeError | None:  
     if failure.exception == "not-leader":
         leader = leader_in(failure)
         return not_master(leader, leader)
-    if text.startswith("Server Is "):
+    if isinstance(failure, CallNotRouted):
+        return RetryLater(NotReady(f"a proxy has no route to the server: {text}"), executed=False)
+    if text.startswith("Server Is ") or was_not_begun(failure):
         return not_ready(is_busy="Busy" in text)
     if failure.status == Status.UNIMPLEMENTED:
         return Unsupported("this gRPC method", "21.10")
     if failure.exception == "access-denied":
         return access_denied("do this")
     return BadRequest(text) if failure.exception or failure.status in _REFUSED else None
+
+
+def was_not_begun(failure: CallFailed) -> bool:
+    """True if a proxy, or the server's check of the login, has refused a whole call for now."""
+    is_of_login = failure.status == Status.UNAVAILABLE and failure.details == "Server not ready"
+    return is_of_login or isinstance(failure, CallNotRouted)
 
 
 def leader_in(failure: CallFailed) -> Endpoint | None:

@@ -1,13 +1,15 @@
 """One connection to a gRPC server. Each request has calls of its own, and fails alone.
 
 Appends go to the open call of their user. Any other request is a function in a task of the session, which makes its
-calls and returns the value. The session ends only if the channel does, or the server is silent.
+calls and returns the value. The session ends only if the channel does, or the peer is silent. If the peer is a
+proxy, the server may change meanwhile: `server_watch.py` notices that.
 """
 
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Coroutine, Hashable, Mapping
 from contextlib import suppress
+from functools import partial
 from math import inf
 from string import punctuation
 from typing import Any, TypeAlias
@@ -28,6 +30,7 @@ from trio_extreme.grpc.client_call import ClientCall
 from trio_extreme.grpc.exchange import Exchange, Features
 from trio_extreme.grpc.node import read_features
 from trio_extreme.grpc.refusals import CALL_ERRORS, explain
+from trio_extreme.grpc.server_watch import ServerWatch
 from trio_extreme.net.nursery import open_plain_nursery
 from trio_extreme.operations.base import Operation, RetryLater
 from trio_extreme.operations.persistent import Settlement
@@ -57,6 +60,8 @@ class GrpcSession(Session):
     def __init__(self, context: SessionContext, channel: Channel, handlers: Mapping[type, Handler]) -> None:
         super().__init__(context)
         self.channel = channel
+        self.watch = ServerWatch(channel, self.settings, self._note_restart)
+        self._on_new_server = context.on_new_server
         self._handlers = handlers
         self._headers = {"connection-name": quote(self.connection_name.strip(), safe=f" {punctuation}")}
         self._last_id = 0
@@ -75,6 +80,7 @@ class GrpcSession(Session):
             with trio.move_on_after(self.settings.identify_timeout), suppress(RetryLater, TrioExtremeError):
                 await self.features(credentials)
 
+        self.watch.authorization = credentials.data
         await self._has_started.wait()
         try:
             async with open_plain_nursery() as nursery:
@@ -137,9 +143,12 @@ class GrpcSession(Session):
             headers["authorization"] = credentials.data.decode()
         if leader:
             headers["requires-leader"] = "true"
-        return self.channel.call(name, headers)
+        call = self.channel.call(name, headers)
+        call.screen = partial(self.watch.screen, self.watch.returns)
+        return call
 
     async def features(self, credentials: EncodedCredentials) -> Features:
+        await self.watch.confirm()
         if self._features is None:
             self._features = await self.ask(AskFeatures(), credentials)
         return self._features
@@ -183,6 +192,8 @@ class GrpcSession(Session):
     # --- tasks
 
     def _start(self, request: PendingRequest[Any]) -> None:
+        if request.credentials.renewable:
+            self.watch.authorization = request.credentials.data
         exchange = Exchange(self, request)
         self._exchanges.setdefault(request.correlation, []).append(exchange)
         self._nursery.start_soon(self._carry_out, exchange)
@@ -224,9 +235,22 @@ class GrpcSession(Session):
     async def _serve(self, nursery: trio.Nursery) -> None:
         self._nursery = nursery
         nursery.start_soon(self._close_idle_calls)
+        nursery.start_soon(self.watch.run, lambda: bool(self._open_subscriptions()))
         self._has_started.set()
         await self.channel.run()
         self.end(self._lost(str(self.channel.error), self.channel.error))
+
+    def _open_subscriptions(self) -> list[int]:
+        return [correlation for correlation, request in self.requests.items() if request.state is OPEN]
+
+    def _note_restart(self, is_new_server: bool) -> None:  # noqa: FBT001 - a callback
+        """Forget what was learnt. A new server may have other events, so the engine opens each subscription again."""
+        self._features = None
+        if is_new_server:
+            self._on_new_server()
+            for correlation in self._open_subscriptions():
+                self._cancel_exchanges(correlation)
+                self.finish(correlation, None, None)
 
     async def _close_idle_calls(self) -> None:
         while True:

@@ -1,7 +1,7 @@
 """Subscriptions to a stream or to the log over gRPC.
 
 A subscription always names the event after which it begins. So if a proxy resets its call, or its connection is about
-to close, another call goes on from there, and the subscriber notices nothing.
+to close, another call goes on from there, and the subscriber notices nothing, unless the server is a new one.
 """
 
 from __future__ import annotations
@@ -80,6 +80,7 @@ class Feed:
     async def run(self) -> None:
         """Return when the server ends the subscription. Raises the error of a call that cannot be replaced."""
         exchange, attempts = self._exchange, 1
+        await exchange.session.watch.confirm()
         is_index = self.filter is not None and self.filter.by == "index"
         if is_index:
             await exchange.require(INDEXES)
@@ -106,6 +107,9 @@ class Feed:
                 attempts = 1
             else:
                 raise error
+            # A new server ends the subscription here, because its position may mean nothing there.
+            exchange.session.watch.doubt()
+            await exchange.session.watch.confirm()
 
     async def _wait_for_end(self, stay_until: float) -> None:
         """Wait until the call ends, or it is time to leave its connection."""

@@ -106,10 +106,10 @@ class CatchUpSubscription(SingleSubscription[E]):
         # After the server has ended the subscription, the delay before the next one.
         self._backoff = engine.backoff()
         self._pause = 0.0
-        # The session of the last answer.
-        self._session = 0
+        # The server of the last answer.
+        self._server = 0
         self._interrupted = False
-        # True once this session has shown that we are not beyond the server's end.
+        # True once this server has shown that we are not beyond its end.
         self._end_checked = False
         self._caught_up_reported = False
         self._missing_reported = False
@@ -247,10 +247,10 @@ class CatchUpSubscription(SingleSubscription[E]):
 
     def _report_reconnect(self) -> None:
         """The server has answered. Report it if there was an interruption before."""
-        if self._session not in (0, self._engine.current.sessions) or self._interrupted:
+        if self._server not in (0, self._engine.current.servers) or self._interrupted:
             self._queue.append(Reconnected(gap_possible=False))
             self._caught_up_reported = self._interrupted = self._end_checked = False
-        self._session = self._engine.current.sessions
+        self._server = self._engine.current.servers
 
     # --- live
 
@@ -352,7 +352,7 @@ class CatchUpSubscription(SingleSubscription[E]):
     # --- a checkpoint beyond the server's end
 
     async def _check_end(self, page: Any) -> None:  # noqa: ASYNC910 - the caller has waited
-        """Once in each session, find out whether we are beyond the last event that the server has.
+        """Once for each server, find out whether we are beyond the last event that the server has.
 
         A replica that lags looks the same, and so does a node that is about to lead. So the master is asked.
         For a missing stream, `page` is the error.

@@ -51,7 +51,7 @@ class Pager:
         self._trio: trio.lowlevel.TrioToken | None = None
         self._ahead: PendingRequest[Any] | None = None
         self._requested = 0
-        self._session = 0
+        self._server = 0
 
     def __del__(self) -> None:
         if self._trio is not None and (self._ahead is not None or self.cursor.read is not None):
@@ -111,11 +111,11 @@ class Pager:
         try:
             return await self._requests.call(operation, self._credentials, deadline=deadline, is_page=True)
         finally:
-            self._session = self._requests.sessions
+            self._server = self._requests.servers
 
     async def fetch_ahead(self, start: int | Position, limit: int = sys.maxsize) -> None:
         """Request the next page, so that it arrives while the current one is processed."""
-        self._session = self._requests.sessions
+        self._server = self._requests.servers
         self._ahead = self._requests.begin(self._next_operation(start, limit), self._credentials)
         # Let the writer send it: a loop whose body never waits would keep it from running. Twice, because trio runs the
         # tasks of a turn in random order. Shielded, because cancelling here would lose the current page.
@@ -124,8 +124,8 @@ class Pager:
 
     @property
     def is_fresh(self) -> bool:
-        """True if the last page was requested in the current session."""
-        return self._session == self._requests.sessions
+        """True if the last page was requested from the current server."""
+        return self._server == self._requests.servers
 
     def drop(self) -> None:
         """Forget the page that was requested ahead, and what the server has sent beyond it."""

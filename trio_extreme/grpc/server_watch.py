@@ -1,0 +1,149 @@
+"""Finds out whether the server behind a living connection answers, and whether it is still the same one.
+
+A proxy keeps our connection, and answers its pings, while the server restarts, is upgraded or is restored. So this
+reads the gossip, which worked when the session began. Each process of a server has an instance id of its own there.
+
+Rule 1: a subscription begins or resumes, and the server's features are used, only after a recent check, and after one
+that began later than the last call that broke.
+Rule 2: HTTP 404 and 500 come from servers too. They mean "unavailable" only if the server was, by this check. Until
+that is known, their call is held.
+Rule 3: silence proves nothing. A frozen server keeps its calls, until another one answers in its place.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from http import HTTPStatus
+from math import inf
+from typing import Any
+
+import trio
+
+from trio_extreme.errors import NotReady
+from trio_extreme.grpc.calls import CallCut, CallFailed, CallNotRouted, Status
+from trio_extreme.grpc.channel import Channel
+from trio_extreme.grpc.client_call import CallError, ClientCall
+from trio_extreme.grpc.gossip import read_members
+from trio_extreme.grpc.refusals import CALL_ERRORS
+from trio_extreme.model.settings import Settings
+from trio_extreme.operations.base import RetryLater
+from trio_extreme.wire.commands import decode_text
+
+_AMBIGUOUS = (HTTPStatus.NOT_FOUND, HTTPStatus.INTERNAL_SERVER_ERROR)
+_DENIED = (Status.UNAUTHENTICATED, Status.PERMISSION_DENIED)
+
+
+class ServerWatch:
+    """The checks of one session. `run` makes them, one at a time, for all who wait.
+
+    `on_restart` is called if a node has restarted or left, with True if none of the earlier ones remains.
+    """
+
+    def __init__(self, channel: Channel, settings: Settings, on_restart: Callable[[bool], None]) -> None:
+        #: The header with the default credentials; empty for nobody.
+        self.authorization = b""
+        #: Counts the times that the server was found again after a failed check, or was found to be a new one.
+        self.returns = 0
+        self._channel = channel
+        self._interval = settings.heartbeat_interval + settings.heartbeat_timeout
+        self._timeout = settings.attempt_timeout
+        self._on_restart = on_restart
+        # None until the gossip was read for the first time.
+        self._instances: set[bytes] | None = None
+        self._trusted_until = inf
+        self._is_doubted = False
+        # Why the last check failed; empty if it did not.
+        self._problem = ""
+        # The calls that wait for the next check, each with its failure and the value of `returns` when it began.
+        self._held: list[tuple[ClientCall, CallFailed, int]] = []
+        self._wanted = trio.Event()
+        self._checked = trio.Event()
+
+    def begin(self, gossip: Any) -> None:
+        """Take the answer of a ping. The first one says which server the session is with."""
+        if self._instances is None:
+            self._instances = _instances_in([gossip])
+            self._trusted_until = trio.current_time() + self._interval
+
+    def doubt(self) -> None:
+        """Note that the next call may reach another server."""
+        self._is_doubted = True
+
+    async def confirm(self) -> None:
+        """Check the server unless it is trusted. Raises `RetryLater` if it does not answer."""
+        if self._instances is None or (not self._is_doubted and trio.current_time() < self._trusted_until):
+            return
+        self._wanted.set()
+        await self._checked.wait()
+        if self._problem:
+            raise RetryLater(NotReady(f"the server is unavailable: {self._problem}"), executed=False)
+
+    def screen(self, returns: int, call: ClientCall, error: CallError) -> bool:
+        """Note why a call fails that began at this value of `returns`. Return True to hold it until the next check."""
+        if isinstance(error, CallFailed) and error.http_status in _AMBIGUOUS and self._instances is not None:
+            self._held.append((call, error, returns))
+            self._wanted.set()
+            return True
+        is_of_proxy = isinstance(error, CallFailed) and (error.http_status or error.status == Status.UNAVAILABLE)
+        if is_of_proxy or isinstance(error, CallCut):
+            self.doubt()
+        return False
+
+    async def run(self, has_subscriptions: Callable[[], bool]) -> None:
+        """Check on request, and at intervals while subscriptions are open: their calls may be with an old server."""
+        began = trio.current_time()
+        while True:
+            with trio.move_on_at(began + self._interval):
+                await self._wanted.wait()
+            began = trio.current_time()
+            if self._wanted.is_set() or has_subscriptions():
+                await self._check()
+
+    async def _check(self) -> None:
+        # Whoever asks from here on needs the next check.
+        held, checked = self._held, self._checked
+        self._held, self._wanted, self._checked = [], trio.Event(), trio.Event()
+        was_failing, self._is_doubted, self._trusted_until = bool(self._problem), False, -inf
+        self._problem = await self._ask()
+        if not self._problem:
+            self.returns += was_failing
+            self._trusted_until = trio.current_time() + self._interval
+        for call, failure, returns in held:
+            call.finish(_as_unavailable(failure) if self._problem or returns != self.returns else failure)
+        checked.set()
+
+    async def _ask(self) -> str:
+        """Read the gossip. Return why that failed, or "" if the server has answered."""
+        headers = {"authorization": self.authorization.decode()} if self.authorization else {}
+        try:
+            with trio.fail_after(self._timeout):
+                self._compare(_instances_in(await self._channel.ask("Gossip/Read", headers)))
+        except trio.TooSlowError:
+            return f"no answer within {self._timeout:g} s (attempt_timeout)"
+        except CALL_ERRORS as error:
+            if not isinstance(error, CallFailed) or error.status not in _DENIED:
+                return decode_text(str(error).encode())
+            # The token may have expired. By default, everybody may read the gossip.
+            self.authorization = b""
+        else:
+            return ""
+        return await self._ask() if headers else ""
+
+    def _compare(self, instances: set[bytes]) -> None:
+        known = self._instances
+        if instances:
+            self._instances = instances
+            if known and not known <= instances:
+                is_new = known.isdisjoint(instances)
+                self.returns += is_new
+                self._on_restart(is_new)
+
+
+def _instances_in(answers: Sequence[Any]) -> set[bytes]:
+    return {member.instance_id for member in read_members(answers) if member.is_alive and member.instance_id}
+
+
+def _as_unavailable(failure: CallFailed) -> CallFailed:
+    """Return a proxy's answer as the failure that it stands for. Only without a route was the call surely not made."""
+    kind = CallNotRouted if failure.http_status == HTTPStatus.NOT_FOUND else CallFailed
+    return kind(Status.UNAVAILABLE, failure.details)
