@@ -24,13 +24,7 @@ from typing import TYPE_CHECKING
 
 from trio_extreme.wire import schema
 from trio_extreme.wire.commands import Command
-from trio_extreme.wire.framing import (
-    AUTHENTICATED,
-    NO_CORRELATION,
-    decode_credentials,
-    encode_frame,
-    encode_head,
-)
+from trio_extreme.wire.framing import AUTHENTICATED, NO_CORRELATION, decode_credentials, encode_frame, encode_head
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator

@@ -9,16 +9,7 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from trio_extreme import (
-    CaughtUp,
-    Connection,
-    Event,
-    FellBehind,
-    NewEvent,
-    Reconnected,
-    StreamMissing,
-    open_connection,
-)
+from trio_extreme import CaughtUp, Connection, Event, FellBehind, NewEvent, Reconnected, StreamMissing, open_connection
 from trio_extreme.embedded import open_node
 
 if TYPE_CHECKING:

@@ -9,16 +9,7 @@ from inspect import isawaitable
 
 import trio
 
-from trio_extreme import (
-    CaughtUp,
-    Event,
-    LogEvent,
-    NakAction,
-    NewEvent,
-    Position,
-    TrioExtremeError,
-    WriteResult,
-)
+from trio_extreme import CaughtUp, Event, LogEvent, NakAction, NewEvent, Position, TrioExtremeError, WriteResult
 
 _FREE = {r"Position\(.*?\)": "POS", r"problem='.*'": "problem"}
 _ATTRIBUTES = ("stream", "right", "actual", "last_number")

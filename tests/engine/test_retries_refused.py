@@ -11,16 +11,7 @@ from tests.engine.scripting import NOT_READY, READ, SEARCH, SEARCH_DONE, WRITE, 
 from tests.support.answers import NotHandled, Written, not_handled, not_written
 from tests.support.helpers import assert_nothing_left, new_events
 from tests.support.kinds import EVENTS, KINDS, each, each_kind, of_kind, refusal, sample, send
-from tests.support.lost import (
-    AT_ONCE,
-    MUCH_LATER,
-    asked,
-    block_writer,
-    lose,
-    not_handled_by,
-    open_over,
-    settle,
-)
+from tests.support.lost import AT_ONCE, MUCH_LATER, asked, block_writer, lose, not_handled_by, open_over, settle
 from tests.support.peer import Call, Network, Peer
 from trio_extreme import (
     AccessDenied,

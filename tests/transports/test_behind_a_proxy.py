@@ -323,18 +323,17 @@ async def test_a_lost_append_to_a_restored_server_is_written_once(node, is_notic
         assert [event.type async for event in conn.read_stream("people")].count("Lost") == 1
 
 
-async def test_the_server_is_watched_after_the_token_has_expired(autojump_clock):
-    tokens = {"short": "admin"}
+async def test_the_server_is_watched_after_the_password_has_changed(node):
     async with (
-        open_node(port=None, version="26.1", tokens=tokens) as node,
-        proxied(node, username="", password="", token="short") as (_, conn),
+        proxied(node) as (_, conn),
         conn.subscribe_live("people") as events,
+        te.open_admin(node.settings, connect=node.connect) as admin,
     ):
+        await admin.reset_password("admin", "another")
         members = node.members
         node.members = lambda: [member._replace(instance=uuid4()) for member in members()]
-        node._service.tokens.clear()
-        # Opening it again shows that the token has expired.
-        with trio.fail_after(NOTICED + 1), pytest.raises(te.AccessDenied):
+        # It is opened again, which the old password does not allow.
+        with trio.fail_after(NOTICED + 1), pytest.raises(te.NotAuthenticated):
             await anext(events)
 
 

@@ -6,13 +6,7 @@ from typing import Any
 
 from google.protobuf.message import Message
 
-from trio_extreme.errors import (
-    BadRequest,
-    ProtocolError,
-    StreamDeleted,
-    TrioExtremeError,
-    WrongExpectedVersion,
-)
+from trio_extreme.errors import BadRequest, ProtocolError, StreamDeleted, TrioExtremeError, WrongExpectedVersion
 from trio_extreme.grpc.calls import CallFailed
 from trio_extreme.grpc.exchange import Exchange
 from trio_extreme.grpc.messages import METHODS, server_errors, stream_errors, streams_v2

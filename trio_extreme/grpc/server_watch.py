@@ -123,7 +123,7 @@ class ServerWatch:
         except CALL_ERRORS as error:
             if not isinstance(error, CallFailed) or error.status not in _DENIED:
                 return decode_text(str(error).encode())
-            # The token may have expired. By default, everybody may read the gossip.
+            # Open calls outlive their credentials. By default, everybody may read the gossip.
             self.authorization = b""
         else:
             return ""
