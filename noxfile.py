@@ -61,8 +61,9 @@ def postgres(session: nox.Session) -> None:
 
 @nox.session(python=LOWEST_PYTHON)
 def proxies(session: nox.Session) -> None:
-    """The tests that start a real nginx or haproxy, also the long ones. Both must be installed."""
+    """The tests that start a real nginx, haproxy or Traefik, also the long ones. The first two must be installed."""
     session.install("-e", ".[test]")
+    session.run(".ci/install-traefik", external=True)
     session.run("pytest", "-m", "proxies", *PATIENT, *session.posargs)
 
 

@@ -1,4 +1,4 @@
-"""Starts nginx and haproxy on loopback, with the configurations of docs/proxies.md."""
+"""Starts nginx, haproxy and Traefik on loopback, with the configurations of docs/proxies.md."""
 
 import os
 import re
@@ -9,10 +9,12 @@ import subprocess
 from contextlib import asynccontextmanager
 from pathlib import Path
 
+import pytest
 import trio
 
-GUIDE = (Path(__file__).parents[2] / "docs" / "proxies.md").read_text()
-NGINX, HAPROXY = re.findall(r"^```(?:nginx|none)\n(.*?)^```$", GUIDE, re.DOTALL | re.MULTILINE)
+ROOT = Path(__file__).parents[2]
+GUIDE = (ROOT / "docs" / "proxies.md").read_text()
+NGINX, HAPROXY, TRAEFIK = re.findall(r"^```(?:nginx|none|yaml)\n(.*?)^```$", GUIDE, re.DOTALL | re.MULTILINE)
 PATIENCE = 30
 
 
@@ -58,20 +60,36 @@ def run_haproxy(folder, backend, *, bind="proto h2"):
     return _run([find_program("haproxy"), "-W", "-db", "-f", config], port, signal.SIGUSR2)
 
 
+def run_traefik(folder, backend):
+    program = shutil.which("traefik", path=f"{os.environ['PATH']}{os.pathsep}{ROOT / 'build/traefik/bin'}")
+    if program is None:
+        pytest.skip("Debian has no Traefik; .ci/run and `nox -s proxies` install it only where micromamba exists")
+    port, routes = free_port(), folder / "routes.yml"
+    routes.write_text(TRAEFIK.replace("10.0.0.1:2113", f"127.0.0.1:{backend}"))
+    options = [f"--entrypoints.grpc.address=127.0.0.1:{port}", f"--providers.file.filename={routes}"]
+    # Otherwise it asks the internet for a newer version, and takes ten seconds to stop.
+    options += ["--global.checknewversion=false", "--entrypoints.grpc.transport.lifecycle.gracetimeout=1s"]
+    return _run([program, *options], port, signal.SIGHUP)
+
+
 @asynccontextmanager
 async def _run(command, port, reload_signal):
     process = await trio.lowlevel.open_process(command, stdin=subprocess.DEVNULL)
     try:
-        with trio.fail_after(PATIENCE):
-            while not await _accepts(port):
-                assert process.poll() is None, f"{command[0]} did not start"
-                await trio.sleep(0.02)
+        await wait_for_port(process, port)
         yield RunningProxy(process, port, reload_signal)
     finally:
-        # Both end their workers before they exit.
+        # They end their workers before they exit.
         process.terminate()
         with trio.fail_after(PATIENCE, shield=True):
             await process.wait()
+
+
+async def wait_for_port(process, port):
+    with trio.fail_after(PATIENCE):
+        while not await _accepts(port):
+            assert process.poll() is None, f"{process.args[0]} did not start"
+            await trio.sleep(0.02)
 
 
 async def _accepts(port):
