@@ -233,11 +233,12 @@ def simulation(session: nox.Session) -> None:
     """An hour of simulated days on which everything breaks."""
     session.install("-e", ".[test]")
     session.run("pytest", "-m", "long", "-n", "2", *PATIENT, "tests/simulation")
-    session.run("python", "-m", "tests.simulation", "--minutes", "30", "--jobs", "2", "--at-least", "5000")
+    session.run("python", "-m", "tests.simulation", "--minutes", "28", "--jobs", "2", "--at-least", "5000")
     session.run("python", "-m", "tests.simulation", "--minutes", "10", "--jobs", "2", "--persist")
     session.run("python", "-m", "tests.simulation", "--minutes", "5", "--jobs", "2", "--grpc")
     session.run("python", "-m", "tests.simulation", "--minutes", "5", "--jobs", "2", "--cluster")
     session.run("python", "-m", "tests.simulation", "--minutes", "2", "--jobs", "2", "--listen")
+    session.run("python", "-m", "tests.simulation", "--minutes", "2", "--jobs", "2", "--proxy")
     session.run("python", "-m", "tests.simulation", "--seeds", "2000", "--jobs", "2", "--elect")
 
 

@@ -22,7 +22,15 @@ from tests.simulation.day import Day, command
 from tests.simulation.elections import simulate_elections
 from tests.simulation.listening import simulate_listeners
 from tests.simulation.pinning import pin
+from tests.simulation.proxied import simulate_proxy
 from tests.simulation.simulation import simulate
+
+OTHER_DAYS = {
+    "cluster": simulate_cluster,
+    "elect": simulate_elections,
+    "listen": simulate_listeners,
+    "proxy": simulate_proxy,
+}
 
 
 def main(arguments: list[str] | None = None) -> int:
@@ -45,7 +53,7 @@ def main(arguments: list[str] | None = None) -> int:
 
 def run_day(seed: int, kind: str, bug: str) -> Day:
     with planted(bug):
-        if other := {"cluster": simulate_cluster, "elect": simulate_elections, "listen": simulate_listeners}.get(kind):
+        if other := OTHER_DAYS.get(kind):
             return other(seed)
         return simulate(seed, persists=kind == "persist", grpc=kind == "grpc")
 
@@ -99,6 +107,7 @@ def _parser() -> argparse.ArgumentParser:
         ("cluster", "days of a cluster"),
         ("elect", "short days of elections, over both protocols"),
         ("listen", "days of listeners"),
+        ("proxy", "days behind a proxy, whose server restarts, freezes, is upgraded or is restored"),
     ):
         kinds.add_argument(f"--{kind}", dest="kind", action="store_const", const=kind, default="", help=words)
     parser.add_argument("--jobs", type=int, default=1, help="processes (1)")

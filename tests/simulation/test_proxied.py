@@ -1,0 +1,33 @@
+"""Days behind a proxy: no subscription ends, nothing is lost or doubled, and everything flows again."""
+
+from collections import Counter
+from unittest.mock import patch
+
+import pytest
+
+from tests.simulation.proxied import FAULTS, simulate_proxy
+from trio_extreme.grpc.server_watch import ServerWatch
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.mark.parametrize("days", [8, pytest.param(300, marks=pytest.mark.long)])
+def test_days_behind_a_proxy(days):
+    counts = Counter()
+    for seed in range(days):
+        day = simulate_proxy(seed)
+        if day.problems:
+            pytest.fail("\n".join(day.report()), pytrace=False)
+        counts += day.counts
+    assert counts.keys() == set(FAULTS)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("method", ["screen", "_compare"])
+def test_a_watch_that_overlooks_something_is_found_within_twenty_seeds(method):
+    with patch.object(ServerWatch, method, return_value=False):
+        assert any(simulate_proxy(seed).problems for seed in range(20))
+
+
+def test_a_seed_always_gives_the_same_day():
+    assert simulate_proxy(0).trace.digest() == simulate_proxy(0).trace.digest()
