@@ -75,9 +75,10 @@ class Http2Request:
     async def send(self, data: bytes, *, end: bool = False) -> None:
         """Send data, as fast as the peer and the network take it. Raises `RequestReset`."""
         connection, rest = self._connection, memoryview(data)
+        self._check()
         try:
-            while True:
-                self._check()
+            # Proxies take empty frames that end nothing for an attack: Envoy closes the connection at the second.
+            while rest or end:
                 room = min(connection.h2.local_flow_control_window(self.id), connection.h2.max_outbound_frame_size)
                 if not rest or room > 0:
                     piece, rest = rest[:room], rest[room:]
@@ -87,6 +88,7 @@ class Http2Request:
                 else:
                     connection.flush()
                     await connection.window_grew.park()
+                    self._check()
         except h2.exceptions.StreamClosedError:
             raise RequestReset("the request has ended") from None
         await self._flush(end=end)
