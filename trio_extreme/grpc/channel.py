@@ -17,7 +17,7 @@ from google.protobuf.message import DecodeError
 from trio_extreme.errors import TrioExtremeError
 from trio_extreme.grpc.calls import AnswerUnreadable, CallNotProcessed, ChannelLost
 from trio_extreme.grpc.client_call import ClientCall
-from trio_extreme.grpc.client_connection import ClientConnection
+from trio_extreme.grpc.client_connection import ClientConnection, PingPolicy
 from trio_extreme.grpc.frames import encode_headers
 from trio_extreme.grpc.messages import METHODS
 from trio_extreme.net.nursery import open_plain_nursery
@@ -50,12 +50,14 @@ class Channel:
         *,
         secure: bool,
         max_message: int = MAX_MESSAGE,
+        ping_policy: PingPolicy | None = None,
     ) -> None:
         #: Why the channel has ended.
         self.error: ChannelLost | None = None
         self.bytes_sent = self.bytes_received = 0
         #: The calls that have something to send and no stream yet, in order.
         self.waiting: dict[ClientCall, None] = {}
+        self.ping_policy = ping_policy or PingPolicy()
         self._open_stream = open_stream
         self._origin = [(":method", "POST"), (":scheme", "https" if secure else "http"), (":authority", authority)]
         self._max_message = max_message
@@ -235,7 +237,7 @@ class Channel:
             return
         self._connections.remove(connection)
         self._heard_at = connection.heard_at
-        was_refused = not connection.has_answered and (self.waiting or connection.next_stream_id > 1)
+        was_refused = not connection.has_answered and (self.waiting or connection.calls_begun > 0)
         self._refusals = self._refusals + 1 if was_refused else 0
         connection.cut_calls()
         self.review()
@@ -246,9 +248,9 @@ class Channel:
             await trio.sleep(IDLE_TIME)
             extra = [each for each in self._connections if not each.is_retiring][1:]
             for connection in extra:
-                if idle.get(connection) == connection.next_stream_id:
+                if idle.get(connection) == connection.calls_begun:
                     connection.retire()
-            idle = {each: each.next_stream_id for each in extra if not each.calls}
+            idle = {each: each.calls_begun for each in extra if not each.calls}
 
     async def _wait_until(self, condition: Callable[[], bool]) -> None:
         await trio.lowlevel.checkpoint()

@@ -1,6 +1,7 @@
 """One gRPC call at the client: messages out, messages in, and how it ended.
 
 Rule 1: a message is made only when the writer can begin to write it, so whatever is cancelled earlier is never sent.
+The first message is made with the call's headers, because a peer may open the call's window only after them.
 Rule 2: the peer may send one window beyond the message that the owner waits for, and no more until that is taken.
 Rule 3: a call ends once: with status OK, `CallNotProcessed`, `CallFailed` or `CallCut`. Earlier messages are kept.
 """
@@ -33,6 +34,8 @@ _STATUS_FOR_HTTP = {
 }
 """gRPC's own table, for answers that have no gRPC status."""
 _PREFIX_SIZE = PREFIX.size
+_MAX_PIECES = 16_384
+"""More pieces of one message are joined early, because each tiny one takes many times its size in memory."""
 
 
 class Carrier(Protocol):
@@ -191,7 +194,10 @@ class ClientCall:
     def add_headers(self, headers: dict[str, str]) -> None:
         """Take the answer's headers or its trailers."""
         status = headers.get(":status", "")
-        if self.headers:
+        if self.headers and not self.received_end:
+            # No window limits header blocks, so each further one would be kept.
+            self.cut_off(CallCut("the peer sent trailers that do not end the call"))
+        elif self.headers:
             self.headers |= headers
         elif status == "200" and headers.get("content-type", "").startswith("application/grpc"):
             self.headers = headers
@@ -246,8 +252,10 @@ class ClientCall:
             self.on_receive()
 
     def _cut_messages(self) -> CallCut | None:
-        """Move whole messages from the pieces to the messages. Pieces are joined once, however large a message is."""
+        """Move whole messages from the pieces to the messages. Pieces of a usual size are joined only once."""
         if self.bytes_received < self._whole_at:
+            if len(self._pieces) > _MAX_PIECES:
+                self._pieces = [b"".join(self._pieces)]
             return None
         if self.bytes_received > self._allowed:
             return CallCut("the peer sent more than the call's window allows")

@@ -3,13 +3,15 @@
 Rule 1: only the writer sends, so no cancelled caller can cut a frame.
 Rule 2: the reader waits only for the socket. The connection's window stays open, so a slow call stops no other.
 Rule 3: no call begins before the peer's settings are known, or after its GOAWAY. Calls that it has accepted go on.
+Rule 4: once a peer has complained of too many pings, a probe stands for each: a small call, which it does not count.
 """
 
 from __future__ import annotations
 
 import re
 import struct
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
 from typing import ClassVar, Protocol
 
 import trio
@@ -33,8 +35,20 @@ _MAX_HEADER_BLOCK = 65_536
 _MAX_OUTPUT = 1 << 20
 """Only a peer that asks for answers and does not read them can make this many bytes wait."""
 _LAST_WORDS = 1.0
-"""Seconds for the reader to find a GOAWAY after the writer has failed."""
+"""Seconds for the reader to find a GOAWAY after the writer has failed, and for the writer to send ours."""
+_PROBE = "Gossip/Read"
+"""Needs no credentials. A refusal would do as well as an answer."""
 _SERVER_HEADER = re.compile(rb"\r\nserver: *([^\r]{1,100})", re.IGNORECASE)
+
+
+@dataclass(slots=True)
+class PingPolicy:
+    """What a peer has said about pings. The channels of one client share it, because the complaint ends a channel.
+
+    gRPC's own servers allow a ping every five minutes by default, which is too rare for a heartbeat.
+    """
+
+    is_strict: bool = False
 
 
 class Pool(Protocol):
@@ -44,6 +58,10 @@ class Pool(Protocol):
     waiting: dict[ClientCall, None]
     bytes_sent: int
     bytes_received: int
+    ping_policy: PingPolicy
+
+    def call(self, name: str, headers: Mapping[str, str]) -> ClientCall:
+        """Return a new call."""
 
     def find_room(self) -> ClientConnection | None:
         """Return the connection on which the next call begins."""
@@ -67,8 +85,10 @@ class ClientConnection:
         #: Why the connection ended, unless it was retiring.
         self.error: ChannelLost | None = None
         self.heard_at = trio.current_time()
-        #: Pings that were sent, and answers to them, which come in order.
+        #: Signs of life that were asked for, and how many of these requests are answered.
         self.pings = self.pongs = 0
+        #: The calls that have begun here, without probes.
+        self.calls_begun = 0
         self.next_stream_id = 1
 
         self._stream = stream
@@ -87,6 +107,7 @@ class ClientConnection:
         self._max_calls = MAX_31_BITS
         self._send_window = self._initial_send_window = frames.DEFAULT_WINDOW
         self._sent_since_ping = 0
+        self._is_probing = False
 
         self._received_since_update = 0
         self._decoder = hpack.Decoder()
@@ -119,7 +140,9 @@ class ClientConnection:
     def has_room(self) -> bool:
         """True if another call may begin."""
         is_open = self.is_ready and not self.is_retiring and self._write_failure is None
-        return is_open and len(self.calls) < self._max_calls
+        # One stream is kept for probes.
+        reserved = self._pool.ping_policy.is_strict and self._max_calls > 1 and not self._is_probing
+        return is_open and len(self.calls) + reserved < self._max_calls
 
     @property
     def is_flushed(self) -> bool:
@@ -131,13 +154,43 @@ class ClientConnection:
             self._writer.unpark()
 
     def send_ping(self) -> None:
+        """Ask for a sign of life. When `pongs` has reached `pings`, the peer has read all that was written before."""
         self.pings += 1
         self._sent_since_ping = 0
-        self._queue(frame(frames.PING, 0, 0, self.pings.to_bytes(8)))
+        if not self._is_probing:
+            self._ping_or_probe()
+
+    def _ping_or_probe(self) -> None:
+        can_call = self.is_ready and not self.is_retiring and len(self.calls) < self._max_calls
+        if not (self._pool.ping_policy.is_strict and can_call):
+            self._queue(frame(frames.PING, 0, 0, self.pings.to_bytes(8)))
+            return
+        probe, number = self._pool.call(_PROBE, {}), self.pings
+
+        def receive() -> None:
+            probe.take_nowait()
+            if probe.is_done:
+                self._is_probing = False
+                self._note_pong(number)
+                if self.pings > number:
+                    self._ping_or_probe()
+
+        self._is_probing = True
+        probe.on_receive = receive
+        probe.send(probe.method.request(), end=True)
+        self._begin(probe)
+        self.wake_writer()
+
+    def _note_pong(self, number: int) -> None:
+        self.pongs = max(self.pongs, min(number, self.pings))
+        self._pool.review()
 
     def retire(self) -> None:
         self.is_retiring = True
         self.wake_writer()
+        if not self.calls:
+            # A peer that does not read would keep the writer, and so the socket, for ever.
+            self._scope.deadline = min(self._scope.deadline, trio.current_time() + _LAST_WORDS)
 
     # --- for calls
 
@@ -151,8 +204,8 @@ class ClientConnection:
         self._blocked.pop(call, None)
         if not (call.sent_end and call.received_end):
             self._queue(frame(frames.RST_STREAM, 0, call.stream_id, NUMBER.pack(ErrorCode.CANCEL)))
-        elif self.is_retiring:
-            self.wake_writer()
+        if self.is_retiring:
+            self.retire()
         self._pool.review()
 
     def grant(self, call: ClientCall, size: int) -> None:
@@ -174,7 +227,6 @@ class ClientConnection:
                     return
             elif self.is_retiring and not self.calls:
                 goodbye = frame(frames.GOAWAY, 0, 0, frames.GOAWAY_FIELDS.pack(0, ErrorCode.NO_ERROR))
-                self._scope.deadline = trio.current_time() + _LAST_WORDS
                 await self._send(goodbye)
                 self._scope.cancel()
                 return
@@ -196,28 +248,27 @@ class ClientConnection:
         """Add frames of calls until there is a batch. New and open calls alternate, so that neither kind starves."""
         waiting, turns = self._pool.waiting, self._turns
         while len(self._output) < BATCH_SIZE:
-            can_begin = (
-                waiting and self._pool.find_room() is self and min(self._send_window, self._initial_send_window) > 0
-            )
+            can_begin = waiting and self._pool.find_room() is self and self._send_window > 0
             if not (can_begin or turns):
                 break
             if can_begin:
-                self._begin(_pop_first(waiting))
+                self.calls_begun += self._begin(_pop_first(waiting))
             if turns:
                 self._write_turn(_pop_first(turns))
-        if self._sent_since_ping >= BATCH_SIZE:
+        if self._sent_since_ping >= BATCH_SIZE and not self._pool.ping_policy.is_strict:
             self.send_ping()
         if waiting:
             self._pool.review()
 
-    def _begin(self, call: ClientCall) -> None:
+    def _begin(self, call: ClientCall) -> bool:
+        """Give a call a stream, and return True, unless it has nothing to send."""
         call.make_data()
         # Making its data may have scheduled it again.
         self._pool.waiting.pop(call, None)
         if not call.unsent:
             if call.is_at_end:
                 call.finish(CallNotProcessed("the call had nothing to send"))
-            return
+            return False
         call.carrier, call.stream_id, call.send_window = self, self.next_stream_id, self._initial_send_window
         self.calls[call.stream_id] = call
         self.next_stream_id += 2
@@ -227,6 +278,7 @@ class ClientConnection:
         self._output += frames.header_frames(call.stream_id, block)
         call.open_window()
         self._write_turn(call)
+        return True
 
     def _write_turn(self, call: ClientCall) -> None:
         """Add one frame of this call, and give it another turn if it has more."""
@@ -425,8 +477,7 @@ class ClientConnection:
 
     def _on_ping(self, flags: int, _stream_id: int, payload: bytes) -> None:
         if flags & frames.ACK:
-            self.pongs = min(int.from_bytes(payload), self.pings)
-            self._pool.review()
+            self._note_pong(int.from_bytes(payload))
         else:
             self._queue(frame(frames.PING, frames.ACK, 0, payload))
 
@@ -443,6 +494,9 @@ class ClientConnection:
                 call.notify()
         if code == ErrorCode.HTTP_1_1_REQUIRED:
             raise self._no_http2("it asks for HTTP/1.1")
+        if code == ErrorCode.ENHANCE_YOUR_CALM and payload[frames.GOAWAY_FIELDS.size :] == b"too_many_pings":
+            self._pool.ping_policy.is_strict = True
+            raise ChannelLost("the peer closed the connection (too_many_pings); from now on, calls replace the pings")
         if code != ErrorCode.NO_ERROR:
             raise ChannelLost(f"the peer closed the connection ({frames.name_error(code)})")
         self._pool.review()

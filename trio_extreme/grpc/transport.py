@@ -16,6 +16,7 @@ from trio_extreme.errors import ConnectionLost, NotAuthenticated, ProtocolError,
 from trio_extreme.grpc import appends, atomic, consuming, events, execute, groups, node, reading, streams, subscribing
 from trio_extreme.grpc.calls import CallCut, CallFailed, CallNotProcessed, Status
 from trio_extreme.grpc.channel import Channel
+from trio_extreme.grpc.client_connection import PingPolicy
 from trio_extreme.grpc.gossip import read_members
 from trio_extreme.grpc.refusals import reason_of
 from trio_extreme.grpc.session import AskFeatures, GrpcSession, Handler, ask_features
@@ -75,6 +76,9 @@ class GrpcTransport(Transport):
         }
     )
 
+    def __init__(self) -> None:
+        self._ping_policy = PingPolicy()
+
     def encode_credentials(self, credentials: Credentials) -> bytes:
         """Return the value of the header `authorization`."""
         return authorization(credentials).encode()
@@ -102,7 +106,14 @@ class GrpcTransport(Transport):
         reopen: Callable[[], Awaitable[trio.abc.Stream]],
     ) -> GrpcSession:
         settings = context.settings
-        channel = Channel(stream, reopen, str(address), secure=bool(settings.tls), max_message=settings.max_frame_size)
+        channel = Channel(
+            stream,
+            reopen,
+            str(address),
+            secure=bool(settings.tls),
+            max_message=settings.max_frame_size,
+            ping_policy=self._ping_policy,
+        )
         return GrpcSession(context, channel, HANDLERS)
 
     async def read_gossip(
