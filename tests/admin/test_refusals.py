@@ -424,7 +424,7 @@ async def test_no_secret_is_shown_where_a_server_repeats_it(nursery, caplog):
         lambda admin: admin.replay_parked("s", "g", stop_at=True),
         lambda admin: admin.projection_state("p", partition=1),
         lambda admin: admin.users(credentials=Credentials("a:b", "hidden-word")),
-        lambda admin: admin.users(credentials=Credentials(token="hidden-word\n")),
+        lambda admin: admin.users(credentials=Credentials(token="hidden-word\nx")),
         lambda admin: admin.user("jane", credentials=("jane", "hidden-word")),
         lambda admin: admin.create_user("jane", "hidden-word", groups=1),
     ],

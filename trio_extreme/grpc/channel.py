@@ -20,6 +20,7 @@ from trio_extreme.grpc.client_call import ClientCall
 from trio_extreme.grpc.client_connection import ClientConnection, PingPolicy
 from trio_extreme.grpc.frames import encode_headers
 from trio_extreme.grpc.messages import METHODS
+from trio_extreme.net.http import ascii_authority
 from trio_extreme.net.nursery import open_plain_nursery
 
 WINDOW = 1 << 20
@@ -59,7 +60,8 @@ class Channel:
         self.waiting: dict[ClientCall, None] = {}
         self.ping_policy = ping_policy or PingPolicy()
         self._open_stream = open_stream
-        self._origin = [(":method", "POST"), (":scheme", "https" if secure else "http"), (":authority", authority)]
+        scheme = "https" if secure else "http"
+        self._origin = [(":method", "POST"), (":scheme", scheme), (":authority", ascii_authority(authority))]
         self._max_message = max_message
         self._header_blocks: dict[tuple[object, ...], bytes] = {}
         self._connections = [ClientConnection(stream, self)]

@@ -164,7 +164,7 @@ class Credentials:
     """A login with its password, or a bearer token (servers from 20.6). The repr shows no secret.
 
     Raises `InvalidArgument` for a login, password or token that does not fit the protocol. Servers would take it for a
-    wrong password.
+    wrong password. White space around a token, such as the line break at the end of a file, is removed.
     """
 
     login: str = ""
@@ -175,7 +175,10 @@ class Credentials:
         for argument, value in (("username", self.login), ("password", self.password)):
             if (size := utf8_size(argument, value)) > MAX_NAME_SIZE:
                 raise InvalidArgument(f"{argument}: {size} bytes of UTF-8; the protocol's limit is {MAX_NAME_SIZE}")
-        utf8_size("token", self.token)
+        if utf8_size("token", self.token):
+            object.__setattr__(self, "token", self.token.strip())
+            if not self.token:
+                raise InvalidArgument("token: it is only white space; was it read from an empty file?")
         if not self.token.isascii() or len(self.token) > MAX_TOKEN_SIZE:
             msg = f"token must be ASCII and at most {MAX_TOKEN_SIZE} characters long; this one has {len(self.token)}"
             raise InvalidArgument(msg)

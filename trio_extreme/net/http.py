@@ -6,12 +6,14 @@ caller of `exchange` limits the time.
 
 from __future__ import annotations
 
+import re
 from base64 import b64encode
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import dataclass
 from http import HTTPStatus
 from typing import TypeAlias
+from urllib.parse import quote
 
 import h11
 import trio
@@ -41,6 +43,7 @@ _INVALID_HTTP = (h11.RemoteProtocolError, ValueError)
 """The errors of h11 for invalid bytes. Before 0.15 it raises ValueError for a length with thousands of digits."""
 _REDIRECTION = range(300, 400)
 _PHRASES = {int(status): status.phrase for status in HTTPStatus}
+_NOT_IN_HEADERS = re.compile(r"[^\t -~]")
 _NO_BODY = (HTTPStatus.NO_CONTENT, HTTPStatus.NOT_MODIFIED)
 
 
@@ -89,10 +92,27 @@ def _find(headers: Headers, name: str) -> str | None:
 
 
 def authorization(credentials: Credentials) -> str:
-    """Return the value of the header `authorization`, which gRPC has too."""
+    """Return the value of the header `authorization`, which gRPC has too.
+
+    Raises `InvalidArgument` for a token with a control character. Over HTTP/2, that would end the whole connection.
+    """
+    if found := _NOT_IN_HEADERS.search(credentials.token):
+        msg = f"token: its character {found.end()} is a line break or another that HTTP does not allow; remove it"
+        raise InvalidArgument(msg)
     if credentials.token:
         return f"Bearer {credentials.token}"
     return "Basic " + b64encode(f"{credentials.login}:{credentials.password}".encode()).decode()
+
+
+def ascii_authority(address: str) -> str:
+    """Return `host:port` as a header can hold it: an international name in its ASCII form (IDNA)."""
+    if address.isascii():
+        return address
+    host, colon, port = address.rpartition(":")
+    try:
+        return f"{host.encode('idna').decode()}{colon}{port}"
+    except UnicodeError:
+        return quote(address, safe=":")
 
 
 async def exchange(stream: trio.abc.Stream, host: str, request: Request, *, max_body: int = MAX_BODY) -> Response:
@@ -105,7 +125,7 @@ async def exchange(stream: trio.abc.Stream, host: str, request: Request, *, max_
     """
     http = _HttpStream(h11.CLIENT, stream, max_body)
     # There is one request for each stream, so the server need not keep it open.
-    headers = [("host", host), ("connection", "close"), *request.headers]
+    headers = [("host", ascii_authority(host)), ("connection", "close"), *request.headers]
     if request.body or request.method not in ("GET", "HEAD"):
         headers.append(("content-length", str(len(request.body))))
     try:
