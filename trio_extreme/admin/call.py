@@ -47,8 +47,6 @@ class Call:
             check_credentials(user)
             if ":" in user.login:
                 raise InvalidArgument(f"username: {user.login!r} contains a colon, which HTTP cannot express")
-            if not (user.token.isascii() and user.token.isprintable()):
-                raise InvalidArgument("token: it has a character that HTTP does not allow")
             header = authorization(user)
             self.secrets = (header.partition(" ")[2], user.password)
             self.authorization = {"authorization": header}

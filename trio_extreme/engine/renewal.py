@@ -9,9 +9,10 @@ from __future__ import annotations
 import trio
 
 from trio_extreme.engine.failures import copy_error
-from trio_extreme.errors import AccessDenied, NotAuthenticated, TrioExtremeError
+from trio_extreme.errors import AccessDenied, InvalidArgument, NotAuthenticated, TrioExtremeError
 from trio_extreme.model.settings import Settings
 from trio_extreme.model.values import Credentials
+from trio_extreme.net.http import authorization
 
 
 class Renewal:
@@ -72,6 +73,12 @@ class Renewal:
                 return failure  # noqa: ASYNC910 - the function was awaited
             if not isinstance(found, Credentials):
                 return NotAuthenticated(f"get_credentials must return Credentials(token=…), not {type(found).__name__}")
+            if self._settings.grpc:
+                # If they were kept, no request could be sent, and so no refusal would ever replace them.
+                try:
+                    authorization(found)
+                except InvalidArgument as error:
+                    return NotAuthenticated(f"get_credentials returned an unusable {error}")
             self.credentials = found
             return None
         return NotAuthenticated(f"get_credentials did not return within {seconds:g} s (attempt_timeout)")

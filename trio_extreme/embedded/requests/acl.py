@@ -103,7 +103,9 @@ class Accounts(Protocol):
 
 def authenticate(users: Accounts, credentials: Credentials, tokens: Mapping[str, str] = NO_TOKENS) -> Identity | None:
     """Return the user's identity, or None for an unknown login, a wrong password or an unknown token."""
-    login = tokens.get(credentials.token, "") if credentials.token else credentials.login
+    # `Credentials` strips its token, and a test may have read both from the same file.
+    owners = (login for token, login in tokens.items() if token.strip() == credentials.token)
+    login = next(owners, "") if credentials.token else credentials.login
     user = users.get(login)
     # Compare a password for unknown logins too, so that they are not refused faster.
     is_right = (user or _NOBODY).has_password(credentials.password)
