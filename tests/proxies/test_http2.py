@@ -13,12 +13,15 @@ pytestmark = pytest.mark.proxies
 
 
 async def test_calls_pass_an_nginx_that_opens_windows_only_after_the_headers(node, tmp_path):
-    async with run_nginx(tmp_path, node.http_port, extra="http2_body_preread_size 0;") as proxy:
-        async with te.open_connection(proxy.url) as conn, te.open_admin(proxy.url) as admin:
-            await conn.append("large", te.NewEvent("happened", bytes(300_000)))
-            assert [len(event.data) async for event in conn.read_stream("large")] == [300_000]
-            assert await admin.users()
-            assert conn.statistics().reconnects == 0
+    async with (
+        run_nginx(tmp_path, node.http_port, extra="http2_body_preread_size 0;") as proxy,
+        te.open_connection(proxy.url) as conn,
+        te.open_admin(proxy.url) as admin,
+    ):
+        await conn.append("large", te.NewEvent("happened", bytes(300_000)))
+        assert [len(event.data) async for event in conn.read_stream("large")] == [300_000]
+        assert await admin.users()
+        assert conn.statistics().reconnects == 0
 
 
 class Gateway(grpc.GenericRpcHandler):

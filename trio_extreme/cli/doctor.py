@@ -21,7 +21,7 @@ from trio_extreme.cli.shared.errors import NO_CONNECTION, NOT_ALLOWED, CommandFa
 from trio_extreme.cli.shared.log import library_warnings
 from trio_extreme.cli.shared.options import json_option
 from trio_extreme.cli.shared.output import write_result
-from trio_extreme.cli.shared.target import Target, http_get
+from trio_extreme.cli.shared.target import WEB_PORT, Target, describe_tcp_port, http_get, speaks_tcp
 from trio_extreme.cli.shared.url_option import url_argument
 from trio_extreme.client.connection import open_connection
 from trio_extreme.client.transports import transport_for
@@ -29,7 +29,7 @@ from trio_extreme.engine.connecting import only_node, open_stream
 from trio_extreme.engine.nodes import Discovery
 from trio_extreme.errors import ConnectFailed, ConnectionLost, NotReady, ProtocolError, TrioExtremeError
 from trio_extreme.model.nodes import join_address
-from trio_extreme.model.settings import Settings
+from trio_extreme.model.settings import Settings, spelling_of
 from trio_extreme.net.transport import connect_tcp
 
 _EPILOG = """\
@@ -39,6 +39,7 @@ _EPILOG = """\
 """
 
 READY_STATES = ("master", "leader", "slave", "follower", "readonlyreplica")
+_PREFERENCES = {"write": "leader", "read": "follower", "replica": "readOnlyReplica", "any": "random"}
 
 
 @click.command(short_help="Find out why a connection fails.", epilog=_EPILOG)
@@ -70,6 +71,13 @@ async def doctor(target: Target) -> None:
             result = "failed"
             # ConnectFailed repeats the error of its last attempt.
             says = str(error.attempts[-1] if isinstance(error, ConnectFailed) else error)
+        if (
+            result == "failed"
+            and name in ("tls", "frames")
+            and settings.grpc
+            and await speaks_tcp(settings, steps.node)
+        ):
+            says = f"{describe_tcp_port(steps.node)}, by default {WEB_PORT}; or use eventstore://{steps.node}"
         node = settings.address if (name, result) == ("gossip", "failed") else str(steps.node)
         keys = {"step": name, "result": result, "node": node, "says": says}
         await write_result(keys, f"{result:<8} {name:<12} {says}")
@@ -90,7 +98,9 @@ class _Steps:
     async def find_node(self) -> str:
         found = await Discovery(self._settings, connect_tcp, Random(), transport_for(self._settings)).find()  # noqa: S311 - breaks ties
         self.node = found.address
-        return f"a connection would be opened to {found.address} (mode {self._settings.mode!r})"
+        option, mode = spelling_of(self._settings).name("mode"), self._settings.mode
+        preference = f"mode {mode!r}" if option == "mode" else f"{option}={_PREFERENCES[mode]}"
+        return f"a connection would be opened to {found.address} ({preference})"
 
     async def look_up(self) -> str:
         host = self.node.host
@@ -161,7 +171,8 @@ class _Steps:
             with trio.fail_after(settings.gossip_timeout):
                 answer = await http_get(stream, join_address(host, port), "/info")
         except trio.TooSlowError:
-            raise ConnectionLost(f"no answer from {join_address(host, port)} within gossip_timeout") from None
+            limit = spelling_of(settings).name("gossip_timeout")
+            raise ConnectionLost(f"no answer from {join_address(host, port)} within {limit}") from None
         try:
             found = json.loads(answer.body)
             return str(found["esVersion"])[:40], str(found["state"])[:40].lower()

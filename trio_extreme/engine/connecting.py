@@ -12,8 +12,8 @@ import trio
 
 from trio_extreme.engine.gossip import EXTERNAL_TCP
 from trio_extreme.errors import ConnectFailed, ConnectionLost, InvalidArgument, TrioExtremeError
-from trio_extreme.model.settings import Settings
-from trio_extreme.net.transport import Address, Connect, start_tls
+from trio_extreme.model.settings import Settings, spelling_of
+from trio_extreme.net.transport import TCP_PORT_HINT, Address, Connect, start_tls
 
 logger = logging.getLogger("trio_extreme.connection")
 
@@ -36,18 +36,23 @@ async def open_stream(
     for a connection that `is_first`.
     """
     host, port, name = address or only_node(settings)
+    spelling = spelling_of(settings)
     seconds = settings.connect_timeout
     stream = None
     try:
         with trio.fail_after(seconds):
             stream = await connect(host, port)
-            return await start_tls(stream, settings.tls, name, http2=settings.grpc) if settings.tls else stream
+            if settings.tls:
+                return await start_tls(stream, settings.tls, name, http2=settings.grpc, spelling=spelling)
+            return stream
     except trio.TooSlowError as error:
+        limit = f"{seconds:g} s ({spelling.name('connect_timeout')})"
         if stream is not None:
             # A server that speaks frames takes the first bytes of TLS for the length of a large one.
-            why = f"no TLS handshake within {seconds:g} s (connect_timeout): is it a port without TLS?"
+            why = f"no TLS handshake within {limit}: is it a port without TLS? Then set {spelling.tls(on=False)}"
+            why += f"; {TCP_PORT_HINT}" if settings.grpc else ""
         else:
-            why = f"no connection within {seconds:g} s (connect_timeout): a firewall, or a wrong address"
+            why = f"no connection within {limit}: a firewall, or a wrong address"
         raise ConnectionLost(why) from error
     except socket.gaierror as error:
         raise ConnectionLost(f"the name {host!r} cannot be looked up ({error.strerror}): check the host") from error

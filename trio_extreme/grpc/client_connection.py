@@ -21,7 +21,8 @@ from trio_extreme.grpc.calls import CallCut, CallNotProcessed, ChannelLost, NoHt
 from trio_extreme.grpc.client_call import ClientCall
 from trio_extreme.grpc.frames import HEAD, MAX_31_BITS, MAX_PAYLOAD, NUMBER, BrokenRule, ErrorCode, frame
 from trio_extreme.net.nursery import open_plain_nursery
-from trio_extreme.net.transport import READ_SIZE
+from trio_extreme.net.transport import READ_SIZE, TCP_PORT_HINT
+from trio_extreme.wire.commands import Command
 
 try:
     import hpack
@@ -38,6 +39,8 @@ _LAST_WORDS = 1.0
 """Seconds for the reader to find a GOAWAY after the writer has failed, and for the writer to send ours."""
 _PROBE = "Gossip/Read"
 """Needs no credentials. A refusal would do as well as an answer."""
+_TCP_REFUSAL = bytes([0, 0, Command.BAD_REQUEST, 0])
+"""How a TCP port answers our preface, from the third byte: the rest of a short length, the command, and no flags."""
 _SERVER_HEADER = re.compile(rb"\r\nserver: *([^\r]{1,100})", re.IGNORECASE)
 
 
@@ -343,6 +346,11 @@ class ClientConnection:
             server = _SERVER_HEADER.search(data)
             sender = repr(server[1].decode("latin-1")) if server else "it"
             raise self._no_http2(f"{sender} answered {line!r}")
+        if data.startswith(_TCP_REFUSAL, 2):
+            raise NoHttp2(
+                "this is the server's TCP port (1113 by default), and gRPC needs its HTTP port (2113); "
+                "for the TCP protocol, use eventstore://"
+            )
         length, kind = divmod(HEAD.unpack_from(data)[0], 256)
         if kind not in (frames.SETTINGS, frames.GOAWAY) or length > MAX_PAYLOAD:
             raise self._no_http2(f"its answer begins with {data[:16]!r}")
@@ -352,7 +360,7 @@ class ClientConnection:
             evidence = f"it did not choose h2 in the TLS handshake (ALPN), and {evidence}"
         return NoHttp2(
             f"the peer does not speak HTTP/2, which gRPC needs: {evidence}. If it is a proxy, turn on HTTP/2 for this "
-            "port; if it is a server before 20.6, use its TCP port"
+            "port; if it is a server before 20.6, use its TCP port with eventstore://"
         )
 
     def _lacks_alpn(self) -> bool:
@@ -365,10 +373,18 @@ class ClientConnection:
     def _lose(self, reason: str) -> None:
         """Note that the stream has ended, which is no error for a retiring connection."""
         if self.error is None and not self.is_retiring:
-            is_refusal = not self.is_ready and self._lacks_alpn()
-            self._fail(self._no_http2(reason) if is_refusal else ChannelLost(reason))
+            self._fail(ChannelLost(reason) if self.is_ready else self._not_greeted(reason))
         elif self.error is None:
             self._reason = reason
+
+    def _not_greeted(self, reason: str) -> ChannelLost:
+        """Return the error for a stream that has ended before the peer's settings."""
+        if self._lacks_alpn():
+            return NoHttp2(f"{self._no_http2(reason)}; {TCP_PORT_HINT}")
+        if isinstance(self._stream, trio.SSLStream):
+            return ChannelLost(reason)
+        causes = "a port with TLS, or a load balancer without a server"
+        return ChannelLost(f"{reason} before HTTP/2 began: {causes}; {TCP_PORT_HINT}")
 
     def _fail(self, error: ChannelLost) -> None:
         self.error = error

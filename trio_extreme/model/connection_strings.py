@@ -14,6 +14,7 @@ from typing import Any
 
 from trio_extreme.errors import InvalidArgument
 from trio_extreme.model.nodes import MODE_OF_ROLE
+from trio_extreme.model.spelling import Spelling
 from trio_extreme.model.urls import Parser, parse_url, read_flag, read_milliseconds, read_seeds
 
 FIRST_KEY = re.compile(r"\s*[A-Za-z][A-Za-z ]*=")
@@ -124,6 +125,8 @@ _SETTINGS: dict[str, tuple[str, Parser]] = {
     "ClientConnectionTimeout": ("connect_timeout", read_milliseconds),
 }
 """The setting for each key, and the function that converts its value. Without a name, it returns several settings."""
+
+DOTNET_SPELLING = Spelling("dotnet", {setting: key for key, (setting, _) in _SETTINGS.items() if setting})
 
 _ALWAYS_CHECKED = (
     "certificates are always checked; pass tls= an ssl.SSLContext that trusts your authority, or add "

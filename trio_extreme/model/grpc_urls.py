@@ -9,11 +9,13 @@ from __future__ import annotations
 import re
 import ssl
 import warnings
+from collections.abc import Collection
 from math import inf
 from typing import Any
 from urllib.parse import parse_qsl, unquote
 
 from trio_extreme.errors import InvalidArgument, refuse
+from trio_extreme.model.spelling import Spelling
 from trio_extreme.model.urls import (
     Parser,
     StatedSeconds,
@@ -38,7 +40,7 @@ _MANY_SECONDS = 100
 _OPTIONS: dict[str, tuple[str, Parser, str]] = {
     "tls": ("tls", read_flag, "true or false"),
     "tlsVerifyCert": ("verify", read_flag, "true or false"),
-    "tlsCaFile": ("ca_file", str, ""),
+    "tlsCaFile": ("tls_ca_file", str, ""),
     "userCertFile": ("cert_file", str, ""),
     "userKeyFile": ("key_file", str, ""),
     "connectionName": ("connection_name", str, ""),
@@ -51,10 +53,13 @@ _OPTIONS: dict[str, tuple[str, Parser, str]] = {
     "keepAliveTimeout": ("heartbeat_timeout", read_milliseconds, "milliseconds"),
 }
 _BY_LOWER = {name.lower(): name for name in _OPTIONS}
+_FILES = ("tls_ca_file", "cert_file", "key_file")
+
+GRPC_SPELLING = Spelling("esdb", {setting: option for option, (setting, *_) in _OPTIONS.items()})
 
 
-def parse_grpc_url(url: str) -> dict[str, Any]:
-    """Return the settings in a connection string as keyword arguments.
+def parse_grpc_url(url: str, settings: Collection[str]) -> dict[str, Any]:
+    """Return the settings in a connection string as keyword arguments. `settings` are the names of all, for errors.
 
     Raises `InvalidArgument` for one that cannot be understood, and for an unknown option, with the nearest known one.
     """
@@ -69,7 +74,7 @@ def parse_grpc_url(url: str) -> dict[str, Any]:
             continue
         name = _BY_LOWER.get(key.lower())
         if name is None:
-            raise InvalidArgument(f"url: unknown option of a gRPC address; {suggest(key, _OPTIONS)}")
+            raise InvalidArgument(f"url: unknown option of a gRPC address; {_suggest(key, settings)}")
         # With -1 the official clients turn heartbeats off. Ours stay on, because reconnecting depends on them.
         if not (name.startswith("keepAlive") and text == "-1"):
             setting, parse, wanted = _OPTIONS[name]
@@ -87,6 +92,16 @@ def parse_grpc_url(url: str) -> dict[str, Any]:
     if discovers:
         return found | {"cluster_dns": host, "gossip_port": port}
     return found | {"host": host, "port": port, "http_port": port}
+
+
+def _suggest(key: str, settings: Collection[str]) -> str:
+    """Return the hint for an unknown option, which may be one of an `eventstore://` URL."""
+    option = GRPC_SPELLING.name(key)
+    if option in _OPTIONS:
+        return f"did you mean {option!r}?"
+    if key in settings:
+        return f"it has none for {key}: pass that to Settings.from_url(url, {key}=…)"
+    return suggest(key, _OPTIONS)
 
 
 def _check_time(name: str, written: str, value: Any) -> None:
@@ -109,9 +124,14 @@ def _check_time(name: str, written: str, value: Any) -> None:
 def _make_tls(found: dict[str, Any]) -> bool | ssl.SSLContext | None:
     """Remove the TLS options from `found`, and return the setting `tls` for them."""
     tls, verifies = found.pop("tls", True), found.pop("verify", True)
-    ca_file, cert_file, key_file = (found.pop(name, None) for name in ("ca_file", "cert_file", "key_file"))
+    files = [GRPC_SPELLING.name(name) for name in _FILES if name in found]
+    ca_file, cert_file, key_file = (found.pop(name, None) for name in _FILES)
     if not tls:
+        if files:
+            warnings.warn(f"{', '.join(files)}: ignored because of tls=false; remove one or the other", stacklevel=5)
         return None
+    if key_file is not None and cert_file is None:
+        warnings.warn("userKeyFile: ignored without userCertFile; add the file of its certificate", stacklevel=5)
     if verifies and ca_file is None and cert_file is None:
         return True
     try:
@@ -120,6 +140,8 @@ def _make_tls(found: dict[str, Any]) -> bool | ssl.SSLContext | None:
             context.load_cert_chain(cert_file, key_file)
     except (OSError, ValueError) as error:
         msg = f"url: tlsCaFile, userCertFile and userKeyFile must be files in PEM format ({error})"
+        if cert_file is not None and key_file is None:
+            msg += "; add userKeyFile, unless userCertFile holds the key too"
         raise InvalidArgument(msg) from error
     if not verifies:
         context.check_hostname = False

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import ssl
+import warnings
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field, fields, replace
 from functools import cache
@@ -11,8 +12,8 @@ from math import inf
 from typing import Any, Literal, TypeAlias, cast
 
 from trio_extreme.errors import InvalidArgument, refuse
-from trio_extreme.model.connection_strings import FIRST_KEY, parse_connection_string
-from trio_extreme.model.grpc_urls import GRPC_SCHEME, parse_grpc_url
+from trio_extreme.model.connection_strings import DOTNET_SPELLING, FIRST_KEY, parse_connection_string
+from trio_extreme.model.grpc_urls import GRPC_SCHEME, GRPC_SPELLING, parse_grpc_url
 from trio_extreme.model.nodes import (
     GOSSIP_PORT,
     MODE_OF_ROLE,
@@ -24,6 +25,7 @@ from trio_extreme.model.nodes import (
     read_nodes,
     read_port,
 )
+from trio_extreme.model.spelling import Spelling
 from trio_extreme.model.urls import Parser, StatedSeconds, parse_url, parse_variables, read_flag, read_seeds
 from trio_extreme.model.values import MAX_READ, Credentials, check_integer, check_seconds, utf8_size
 
@@ -236,7 +238,7 @@ class Settings:
 
     def replace(self, **changes: Any) -> Settings:
         """Return a copy with some settings changed. Raises `InvalidArgument` like the constructor."""
-        return replace(self, **changes)
+        return _with_spelling(replace(self, **changes), spelling_of(self).without(changes))
 
     @classmethod
     def from_url(cls, url: str, **overrides: Any) -> Settings:
@@ -254,7 +256,7 @@ class Settings:
         characters with `%`. `overrides` are settings that take precedence. Raises `InvalidArgument` for another scheme,
         an unknown option or an impossible value; no error shows the URL, because it may contain a password.
         """
-        return cls(**(_load_ca_file(_parse(url)) | overrides))
+        return _create(cls, *_parse(url), overrides)
 
     @classmethod
     def from_env(cls, environ: Mapping[str, str] | None = None, **overrides: Any) -> Settings:
@@ -269,8 +271,47 @@ class Settings:
         for other in _OTHER_VARIABLES:
             given.pop(other, None)
         url = given.pop("url", "") or "eventstore://"
-        found = _parse(url) | parse_variables(given, _PREFIX, _VARIABLES)
-        return cls(**(_load_ca_file(found) | overrides))
+        found, spelling = _parse(url)
+        found |= parse_variables(given, _PREFIX, _VARIABLES)
+        options = {**spelling.options, **{name: f"{_PREFIX}{name.upper()}" for name in given}}
+        return _create(cls, found, spelling._replace(options=options), overrides)
+
+
+def spelling_of(settings: Settings) -> Spelling:
+    """Return the names that messages should use for these settings."""
+    return getattr(settings, "_spelling", Spelling())
+
+
+def _with_spelling(settings: Settings, spelling: Spelling) -> Settings:
+    # Not a field, because it is no argument, and settings that were written differently are still equal.
+    object.__setattr__(settings, "_spelling", spelling)
+    return settings
+
+
+def _create(cls: type[Settings], found: dict[str, Any], spelling: Spelling, overrides: dict[str, Any]) -> Settings:
+    """Return the settings that were found in an address. An error about one of them names its option too."""
+    values, spelling = _load_ca_file(found) | overrides, spelling.without(overrides)
+    try:
+        settings = cls(**values)
+    except InvalidArgument as error:
+        for name in values.keys() & spelling.options.keys():
+            if _refusal_of(name, values[name]) == str(error):
+                raise InvalidArgument(f"{error} (it was given as {spelling.name(name)})") from None
+        raise
+    has_tls = values.keys() & {"tls", "gossip_tls"} or any(seed.tls for seed in seeds_of(settings))
+    if found.get("tls_server_name") and not has_tls:
+        advice = f"ignored without TLS; add {spelling.tls(on=True)}"
+        warnings.warn(f"{spelling.name('tls_server_name')}: {advice}", stacklevel=3)
+    return _with_spelling(settings, spelling)
+
+
+def _refusal_of(name: str, value: Any) -> str | None:
+    """Return the error that a single setting causes, if any."""
+    try:
+        Settings(**{name: value})
+    except InvalidArgument as error:
+        return str(error)
+    return None
 
 
 def seeds_of(settings: Settings) -> tuple[Seed, ...]:
@@ -308,12 +349,14 @@ _OTHER_VARIABLES = ("debug", "new_password", "target_password", "users")
 """Variables of the command line that are not settings."""
 
 
-def _parse(url: str) -> dict[str, Any]:
+def _parse(url: str) -> tuple[dict[str, Any], Spelling]:
     utf8_size("url", url)
     url = url.strip()
     if GRPC_SCHEME.match(url):
-        return parse_grpc_url(url)
-    return parse_connection_string(url) if FIRST_KEY.match(url) else parse_url(url, _OPTIONS)
+        return parse_grpc_url(url, _OPTIONS), GRPC_SPELLING
+    if FIRST_KEY.match(url):
+        return parse_connection_string(url), DOTNET_SPELLING
+    return parse_url(url, _OPTIONS, _SYNONYMS), Spelling("eventstore")
 
 
 def _load_ca_file(found: dict[str, Any]) -> dict[str, Any]:
@@ -348,6 +391,12 @@ _VARIABLES["tls_ca_file"] = str
 _NOT_OPTIONS = ("host", "port", "username", "password", "token", "nodes", "cluster_dns", "gossip_port")
 """Settings that a URL has before the `?`, or not at all."""
 _OPTIONS = {name: parse for name, parse in _VARIABLES.items() if name not in _NOT_OPTIONS}
+_SYNONYMS = {
+    option.lower(): name
+    for spelling in (DOTNET_SPELLING, GRPC_SPELLING)
+    for name, option in spelling.options.items()
+    if name in _OPTIONS
+}
 
 
 def _check_tls(name: str, value: object) -> None:

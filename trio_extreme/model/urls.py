@@ -29,11 +29,12 @@ _WEB = "it means the web interface, on port 2113; write eventstore://host:1113 f
 _EXAMPLE = "eventstore://admin:changeit@localhost:1113"
 
 
-def parse_url(url: str, options: Mapping[str, Parser]) -> dict[str, Any]:
+def parse_url(url: str, options: Mapping[str, Parser], synonyms: Mapping[str, str] | None = None) -> dict[str, Any]:
     """Return the settings in a URL as keyword arguments. `options` are the keys after the `?`, with their parsers.
 
     A URL without a scheme, such as `localhost:1113`, is that of one node. Raises `InvalidArgument` for anything else
-    that cannot be understood, with the nearest known name if there is one.
+    that cannot be understood, with the nearest known name if there is one. `synonyms` has that name for the options
+    of other kinds of address, in lower case.
     """
     if not url:
         raise InvalidArgument(f"url: it is empty; write one like {_EXAMPLE}")
@@ -63,7 +64,8 @@ def parse_url(url: str, options: Mapping[str, Parser]) -> dict[str, Any]:
         if key not in options:
             # It may be the rest of a password that contains a '?'.
             shown = repr(key) if _KEY.fullmatch(key) else "(not shown)"
-            raise InvalidArgument(f"url: unknown option {shown}; {suggest(key, options)}")
+            meant = (synonyms or {}).get(key.lower(), key)
+            raise InvalidArgument(f"url: unknown option {shown}; {suggest(meant, options)}")
         found[key] = convert(f"url: {key}", text, options[key])
     return found
 

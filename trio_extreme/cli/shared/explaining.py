@@ -7,6 +7,7 @@ from trio_extreme.cli.shared.errors import FAILED, NO_CONNECTION, NOT_ALLOWED, U
 from trio_extreme.cli.shared.output import quote
 from trio_extreme.cli.shared.target import UNREACHABLE_HINT, Target
 from trio_extreme.errors import TrioExtremeError
+from trio_extreme.model.settings import spelling_of
 
 _EXIT_CODES = {
     NO_CONNECTION: (errors.ConnectFailed, errors.ConnectionLost, errors.CertificateRefused),
@@ -55,7 +56,12 @@ _HINTS: dict[type[TrioExtremeError], str] = {
 _GRPC_HINTS: dict[type[TrioExtremeError], str] = {
     errors.ConnectFailed: "?tls=false in --url, if the server has no TLS; eventstore://HOST:1113, if it is older than"
     " 20.6 and does not speak gRPC; or trio-extreme doctor{flag}, which finds out why",
-    errors.CertificateRefused: "the same command with ?tlsCaFile= in --url",
+    errors.Unsupported: "--url with a newer server",
+    errors.ProtocolError: "trio-extreme doctor{flag}, which finds out what answers there",
+}
+_CERTIFICATE_HINTS = {
+    "esdb": "the same command with ?tlsCaFile= in --url, or with a host that the certificate names",
+    "dotnet": "the same command with TargetHost= in --url, or with an eventstores:// URL that has ?tls_ca_file=",
 }
 _AGAIN = "the same command again"
 
@@ -76,6 +82,8 @@ def explain(error: BaseException, target: Target | None) -> tuple[int, str, str]
 
 def _hint(error: TrioExtremeError, target: Target) -> str:
     hints = _HINTS | _GRPC_HINTS if target.settings.grpc else _HINTS
+    if for_certificate := _CERTIFICATE_HINTS.get(spelling_of(target.settings).kind):
+        hints = hints | {errors.CertificateRefused: for_certificate}
     text = next((hint for kind, hint in hints.items() if isinstance(error, kind)), _AGAIN)
     stream = getattr(error, "stream", "") or target.stream
     if "{stream}" in text and not stream:

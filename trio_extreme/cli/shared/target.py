@@ -14,13 +14,13 @@ from trio_extreme.cli.shared.errors import NO_CONNECTION, CommandFailed
 from trio_extreme.cli.shared.log import library_warnings
 from trio_extreme.cli.shared.output import quote
 from trio_extreme.client.connection import Connection, open_connection
-from trio_extreme.engine.connecting import open_stream
+from trio_extreme.engine.connecting import only_node, open_stream
 from trio_extreme.errors import ConnectFailed, ProtocolError, TrioExtremeError
 from trio_extreme.model.nodes import join_address
-from trio_extreme.model.settings import Settings, seeds_of
+from trio_extreme.model.settings import Settings, seeds_of, spelling_of
 from trio_extreme.net.http import Redirected, Request, Response, exchange
 from trio_extreme.net.nursery import open_plain_nursery
-from trio_extreme.net.transport import connect_tcp
+from trio_extreme.net.transport import Address, connect_tcp
 
 PORT, WEB_PORT = Settings.port, Settings.http_port
 """The default ports of servers."""
@@ -96,6 +96,7 @@ async def connect(target: Target, *, shows_log: bool = False) -> AsyncIterator[C
                 raise _web_port_error(target) from error
             if not settings.is_cluster and _is_refused(error):
                 raise _nothing_listens_error(target) from error
+            await _refuse_tcp_port(target)  # noqa: ASYNC120 - Ctrl-C needs no diagnosis
             raise
         finally:
             probing.cancel()
@@ -108,12 +109,36 @@ async def connect_web(target: Target) -> AsyncIterator[Admin]:
         async with open_admin(target.settings) as admin:
             yield admin
     except ConnectFailed as error:
+        await _refuse_tcp_port(target)  # noqa: ASYNC120 - Ctrl-C needs no diagnosis
         if target.settings.is_cluster or target.settings.grpc:
             raise
         address = join_address(*target.settings.web_endpoint)
         msg = f"nothing listens at {address}, the web interface of the server" if _is_refused(error) else str(error)
-        hint = "?http_port= in --url, if it has another port; or trio-extreme serve, which starts a node here"
+        where = "an eventstore:// URL" if spelling_of(target.settings).kind == "dotnet" else "--url"
+        hint = f"?http_port= in {where}, if it has another port; or trio-extreme serve, which starts a node here"
         raise CommandFailed(msg, hint, NO_CONNECTION) from error
+
+
+async def speaks_tcp(settings: Settings, node: Address) -> bool:
+    """Return whether a port that has failed to speak gRPC answers in the TCP protocol. No credentials are sent."""
+    probe = Settings(host=node.host, port=node.port, tls_server_name=node.name, first_attempts=1)
+    for tls in dict.fromkeys([None, settings.tls or None]):
+        with trio.move_on_after(PROBE_TIMEOUT), suppress(TrioExtremeError), library_warnings(shown=False):
+            async with open_connection(probe.replace(tls=tls)):
+                return True
+    return False  # noqa: ASYNC910 - it has tried to connect
+
+
+def describe_tcp_port(address: object) -> str:
+    return f"{address} is the TCP port of a server, and gRPC needs its HTTP port"
+
+
+async def _refuse_tcp_port(target: Target) -> None:  # noqa: ASYNC910 - the caller has just waited
+    """Raise `CommandFailed` if a gRPC address leads to a TCP port."""
+    settings = target.settings
+    if settings.grpc and not settings.is_cluster and await speaks_tcp(settings, only_node(settings)):
+        hint = f"--url with the HTTP port, by default {WEB_PORT}; or eventstore://{target.address}"
+        raise CommandFailed(describe_tcp_port(target.address), hint, NO_CONNECTION)
 
 
 async def http_get(stream: trio.abc.Stream, address: str, path: str) -> Response:

@@ -1,0 +1,29 @@
+"""The names that a kind of address has for the settings, so that advice names what the user can write there."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from typing import Literal, NamedTuple
+
+
+class Spelling(NamedTuple):
+    """How some settings were written. `Settings` and `eventstore://` URLs have the same names."""
+
+    kind: Literal["settings", "eventstore", "esdb", "dotnet"] = "settings"
+    #: The option or the environment variable for each setting that has another name there.
+    options: Mapping[str, str] = {}
+
+    def name(self, setting: str) -> str:
+        """Return the name under which the user has given a setting, or would give it."""
+        return self.options.get(setting, setting)
+
+    def tls(self, *, on: bool) -> str:
+        """Return what turns TLS on or off."""
+        if self.kind == "settings":
+            return "tls=True" if on else "tls=None"
+        option = "UseSslConnection" if self.kind == "dotnet" else "tls"
+        return f"{option}={'true' if on else 'false'}"
+
+    def without(self, settings: Collection[str]) -> Spelling:
+        """Return the spelling after the program has overridden these settings by their own names."""
+        return self._replace(options={name: text for name, text in self.options.items() if name not in settings})
