@@ -31,7 +31,7 @@ from trio_extreme.errors import (
     ReadOnly,
     TrioExtremeError,
 )
-from trio_extreme.model.settings import Settings
+from trio_extreme.model.settings import Settings, spelling_of
 from trio_extreme.model.values import Credentials
 from trio_extreme.net.transport import Connect
 
@@ -89,9 +89,8 @@ class Sender:
                 return await self._ask_as(renewal.credentials, call, operation)
             finally:
                 self._calls.remove(scope)
-        msg = (
-            f"no answer from {call.address or self.address} within {settings.operation_timeout:g} s (operation_timeout)"
-        )
+        option = spelling_of(settings).name("operation_timeout")
+        msg = f"no answer from {call.address or self.address} within {settings.operation_timeout:g} s ({option})"
         raise call.failure(ConnectionClosed(_ENDED) if self._is_closed else OperationTimedOut(msg)) from None
 
     async def _ask_as(self, user: Credentials | None, call: Call, operation: Operation[T]) -> T:

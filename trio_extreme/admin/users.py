@@ -44,9 +44,8 @@ def look_up(login: str) -> Operation[UserDetails]:
         elif user is None:
             raise grpc.call.denied()
         elif user.token:
-            msg = (
-                f"login: gRPC cannot tell whose token this is; give the name instead of {_CURRENT!r}, or set http_port"
-            )
+            remedy = f"give the name instead of {_CURRENT!r}, or set http_port in Settings"
+            msg = f"login: gRPC cannot tell whose token this is; {remedy}"
             raise NotOverGrpc(InvalidArgument(msg))
         else:
             name = user.login

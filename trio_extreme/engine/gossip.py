@@ -8,6 +8,7 @@ from random import Random
 from typing import NamedTuple
 
 from trio_extreme.model.nodes import Endpoint
+from trio_extreme.model.spelling import Spelling
 
 MAX_GOSSIP = 1024 * 1024
 """Bytes of a gossip document; a node takes less than a thousand."""
@@ -90,15 +91,16 @@ def unknown_states(members: Sequence[Member]) -> list[str]:
     return sorted({member.state for member in members} - NEVER - RANKS["write"].keys())
 
 
-def explain_no_choice(members: Sequence[Member], *, tls: bool) -> str:
+def explain_no_choice(members: Sequence[Member], *, tls: bool, spelling: Spelling | None = None) -> str:
     """Say why `choose` returned None."""
+    other = (spelling or Spelling()).tls(on=not tls)
     if not members:
         return "its gossip lists no nodes"
     usable = [member for member in members if is_usable(member)]
     if usable and tls:
-        return f"none of the {len(usable)} usable nodes has a secure TCP port; they may have one without TLS (tls=None)"
+        return f"none of the {len(usable)} usable nodes has a secure TCP port; they may have one without TLS ({other})"
     if any(member.secure for member in usable):
-        return "the nodes only have TCP ports with TLS: set tls=True"
+        return f"the nodes only have TCP ports with TLS: set {other}"
     if usable:
         return (
             f"none of the {len(usable)} usable nodes has an external TCP port: enable it on the nodes ({EXTERNAL_TCP})"

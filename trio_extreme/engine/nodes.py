@@ -27,9 +27,9 @@ from trio_extreme.errors import (
     TrioExtremeError,
 )
 from trio_extreme.model.nodes import Endpoint, Seed, join_address, map_endpoint
-from trio_extreme.model.settings import Settings, seeds_of, web_tls_of
+from trio_extreme.model.settings import Settings, seeds_of, spelling_of, web_tls_of
 from trio_extreme.model.values import Credentials
-from trio_extreme.net.transport import Address, Connect, Tls, start_tls
+from trio_extreme.net.transport import TCP_PORT_HINT, Address, Connect, Tls, start_tls
 
 logger = logging.getLogger("trio_extreme.connection")
 
@@ -187,7 +187,7 @@ class Discovery:
                     logger.warning("a node of the cluster is in the unknown state %r: it is chosen last", state)
                 member = choose(members, self._settings.mode, self._rng, tls=tls, avoid=avoid)
                 if member is None or (advertised := member.endpoint(tls=tls)) is None:
-                    raise ConnectionLost(explain_no_choice(members, tls=tls))
+                    raise ConnectionLost(explain_no_choice(members, tls=tls, spelling=spelling_of(self._settings)))
                 return locate(self._settings, advertised, is_master=member.is_master)
             except InvalidArgument:
                 raise
@@ -234,17 +234,18 @@ class Discovery:
             with trio.fail_after(seconds):
                 stream = await self._connect(seed.host, seed.port)
                 if tls:
-                    stream = await start_tls(stream, tls, name, http2=settings.grpc)
+                    stream = await start_tls(stream, tls, name, http2=settings.grpc, spelling=spelling_of(settings))
                 try:
                     authority = join_address(seed.host, seed.port)
                     return await self._transport.read_gossip(stream, authority, credentials, secure=bool(tls))
                 finally:
                     await trio.aclose_forcefully(stream)
         except trio.TooSlowError as error:
-            msg = (
-                f"no answer within {seconds:g} s (gossip_timeout); up to 5.0, a single node needs the option "
-                "GossipOnSingleNode for it: name it by host and port"
-            )
+            msg = f"no answer within {seconds:g} s ({spelling_of(settings).name('gossip_timeout')})"
+            if settings.grpc:
+                msg += f"; {TCP_PORT_HINT}"
+            else:
+                msg += "; up to 5.0, a single node needs the option GossipOnSingleNode for it: name it by host and port"
             raise ConnectionLost(msg) from error
         except OSError as error:
             raise ConnectionLost(f"nothing accepts connections there ({os_error_text(error)})") from error
@@ -252,18 +253,20 @@ class Discovery:
 
 async def resolve_cluster(settings: Settings) -> list[str]:
     """Return all addresses of `cluster_dns`, IPv4 and IPv6. Raises `ConnectionLost` and `InvalidArgument`."""
-    name, seconds = settings.cluster_dns, settings.connect_timeout
+    name, seconds, spelling = settings.cluster_dns, settings.connect_timeout, spelling_of(settings)
+    option = "the URL's host" if spelling.kind in ("eventstore", "esdb") else spelling.name("cluster_dns")
     try:
         with trio.fail_after(seconds):
             found = await trio.socket.getaddrinfo(name, None, type=socket.SOCK_STREAM)
     except trio.TooSlowError as error:
-        msg = f"the name {name!r} was not looked up within {seconds:g} s (connect_timeout): check cluster_dns"
+        limit = spelling.name("connect_timeout")
+        msg = f"the name {name!r} was not looked up within {seconds:g} s ({limit}): check {option}"
         raise ConnectionLost(msg) from error
     except OSError as error:
-        msg = f"the name {name!r} cannot be looked up ({error.strerror or error}): check cluster_dns"
+        msg = f"the name {name!r} cannot be looked up ({error.strerror or error}): check {option}"
         raise ConnectionLost(msg) from error
     except ValueError as error:
-        raise InvalidArgument(f"cluster_dns: {name!r} cannot be the name of a cluster: {error}") from error
+        raise InvalidArgument(f"{option}: {name!r} cannot be the name of a cluster: {error}") from error
     # Sorted, so that only our own `Random` decides the order.
     return sorted({str(address[0]) for *_, address in found})
 

@@ -10,7 +10,7 @@ import trio
 
 from trio_extreme.engine.failures import copy_error
 from trio_extreme.errors import AccessDenied, InvalidArgument, NotAuthenticated, TrioExtremeError
-from trio_extreme.model.settings import Settings
+from trio_extreme.model.settings import Settings, spelling_of
 from trio_extreme.model.values import Credentials
 from trio_extreme.net.http import authorization
 
@@ -81,4 +81,5 @@ class Renewal:
                     return NotAuthenticated(f"get_credentials returned an unusable {error}")
             self.credentials = found
             return None
-        return NotAuthenticated(f"get_credentials did not return within {seconds:g} s (attempt_timeout)")
+        option = spelling_of(self._settings).name("attempt_timeout")
+        return NotAuthenticated(f"get_credentials did not return within {seconds:g} s ({option})")

@@ -43,7 +43,7 @@ from trio_extreme.errors import (
     TrioExtremeError,
     WrongExpectedVersion,
 )
-from trio_extreme.model.settings import Settings
+from trio_extreme.model.settings import Settings, spelling_of
 from trio_extreme.model.values import Credentials, check_credentials
 from trio_extreme.operations.base import Operation, RetryLater
 from trio_extreme.operations.checks import CheckLeader
@@ -427,12 +427,14 @@ class RequestManager:
             self._current.forget(request)
             request.was_swallowed = self.settings.is_cluster and session is not None
             seconds = self.settings.attempt_timeout
-            request.expire(OperationTimedOut(f"no answer within {seconds:g} s (attempt_timeout){operation.if_ignored}"))
+            option = spelling_of(self.settings).name("attempt_timeout")
+            request.expire(OperationTimedOut(f"no answer within {seconds:g} s ({option}){operation.if_ignored}"))
             self._dispatch(request)
 
     def out_of_time(self, *, is_held: bool = False) -> OperationTimedOut:
         """Return the error of a call whose deadline has passed."""
-        text = f"no answer within {self.settings.operation_timeout:g} s (operation_timeout)"
+        option = spelling_of(self.settings).name("operation_timeout")
+        text = f"no answer within {self.settings.operation_timeout:g} s ({option})"
         if self._current.session is None:
             text += ": there is no connection at the moment"
         elif is_held:

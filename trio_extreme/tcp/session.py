@@ -20,7 +20,7 @@ from trio_extreme.engine.pending import DONE, OPEN, SENT, PendingRequest
 from trio_extreme.engine.pending_subscription import PendingSubscription
 from trio_extreme.engine.session import Session, SessionContext
 from trio_extreme.errors import ConnectionLost, NotAuthenticated, OperationTimedOut, ProtocolError, TrioExtremeError
-from trio_extreme.model.settings import NARROW_VERSION
+from trio_extreme.model.settings import NARROW_VERSION, spelling_of
 from trio_extreme.net.transport import READ_SIZE, write_at_once
 from trio_extreme.operations.base import TOKENS
 from trio_extreme.operations.persistent import Settlement
@@ -283,7 +283,8 @@ class TcpSession(Session):
                 "; it speaks HTTP, so this is the port of the web interface; the TCP port is another, 1113 by default"
             )
         if self._first_bytes.startswith((_TLS_ALERT, _TLS_HANDSHAKE)):
-            return "; it speaks TLS, but the connection was opened without TLS: set tls"
+            remedy = spelling_of(self.settings).tls(on=True)
+            return f"; it speaks TLS, but the connection was opened without TLS: set {remedy}"
         if not self._first_bytes:
             return " before it sent anything: a TLS port, a load balancer without a server, or not an Event Store"
         return ""
