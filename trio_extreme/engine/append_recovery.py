@@ -76,7 +76,8 @@ class AppendRecovery:
             is_lagging = committed < inf
             if unproven and lookup.last_number < committed:
                 committed = min(committed, await self._ask_leader(unproven[0]))
-            if outdated := [request for request in unproven if request.floor > committed + 1]:
+            end = max(committed, lookup.last_number) + 1
+            if outdated := [request for request in unproven if request.floor > end]:
                 # The stream is shorter than it was: behind a proxy, they may have gone to a restored server.
                 for request in outdated:
                     request.floor = floor = 0

@@ -13,6 +13,7 @@ Rule 3: silence proves nothing. A frozen server keeps its calls, until another o
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from http import HTTPStatus
 from math import inf
 from typing import Any
@@ -20,7 +21,7 @@ from typing import Any
 import trio
 
 from trio_extreme.errors import NotReady
-from trio_extreme.grpc.calls import CallCut, CallFailed, CallNotRouted, Status
+from trio_extreme.grpc.calls import CallCut, CallFailed, CallNotProcessed, CallNotRouted, Status
 from trio_extreme.grpc.channel import Channel
 from trio_extreme.grpc.client_call import CallError, ClientCall
 from trio_extreme.grpc.gossip import read_members
@@ -30,6 +31,7 @@ from trio_extreme.operations.base import RetryLater
 from trio_extreme.wire.commands import decode_text
 
 _AMBIGUOUS = (HTTPStatus.NOT_FOUND, HTTPStatus.INTERNAL_SERVER_ERROR)
+_ATTEMPTS = 5
 _DENIED = (Status.UNAUTHENTICATED, Status.PERMISSION_DENIED)
 
 
@@ -117,7 +119,7 @@ class ServerWatch:
         headers = {"authorization": self.authorization.decode()} if self.authorization else {}
         try:
             with trio.fail_after(self._timeout):
-                self._compare(_instances_in(await self._channel.ask("Gossip/Read", headers)))
+                self._compare(_instances_in(await self._read_gossip(headers)))
         except trio.TooSlowError:
             return f"no answer within {self._timeout:g} s (attempt_timeout)"
         except CALL_ERRORS as error:
@@ -128,6 +130,13 @@ class ServerWatch:
         else:
             return ""
         return await self._ask() if headers else ""
+
+    async def _read_gossip(self, headers: dict[str, str]) -> list[Any]:
+        """Call again at once if a proxy that reloads has not looked at the call."""
+        for _ in range(_ATTEMPTS - 1):
+            with suppress(CallNotProcessed):
+                return await self._channel.ask("Gossip/Read", headers)
+        return await self._channel.ask("Gossip/Read", headers)
 
     def _compare(self, instances: set[bytes]) -> None:
         known = self._instances

@@ -131,6 +131,10 @@ class UnsupportedArgument(Unsupported, InvalidArgument):
     """A group on `$all` over TCP. Released programs catch that as either error."""
 
 
+# Programs that log or compare the name of an error keep seeing the documented one.
+UnsupportedArgument.__name__ = Unsupported.__name__
+
+
 TOKENS = Feature("bearer tokens", "20.6.0")
 PINNED_BY_CORRELATION = Feature("the consumer strategy PinnedByCorrelation", "20.6.0")
 
