@@ -216,6 +216,7 @@ class Cluster:
         self._last_seen[peer] = peer.node.member()
         logger.info("cluster: %r is missing", peer)
         peer.is_present = False
+        peer.unnoticed_until = trio.current_time() + self._failover_time / 2
         if peer is self._master:
             self._master = None
             if not peer.node.store.version.demotes_dead_leaders:

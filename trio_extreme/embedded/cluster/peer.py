@@ -28,6 +28,8 @@ class Peer:
         self.master: Peer | None = None
         #: True if the other nodes reach it.
         self.is_present = True
+        #: After it has gone missing: until when requests for pages are still passed on to it, or by it.
+        self.unnoticed_until = 0.0
         #: True if it is cut off from the other nodes. Clients still reach it.
         self.is_isolated = False
         #: The number of batches that a majority has, as far as it was told.

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import partial
 
+import trio
+
 from trio_extreme.embedded.cluster.gossip import Endpoints
 from trio_extreme.embedded.cluster.peer import Peer
 from trio_extreme.embedded.cluster.states import State
@@ -35,6 +37,8 @@ _WRITES: dict[Command, dict[str, int]] = {
 """The requests that replicas forward, with the fields of the reply if that times out."""
 _ALMOST_MASTER = (State.RESIGNING, State.PRE_MASTER)
 """In these states a node serves the reads that require the master, although its log may still grow."""
+_FOR_BROWSERS = ("access-control-allow-headers", "Content-Type, Authorization, ES-ExpectedVersion")
+"""Part of a header that servers add to their pages. By it, a client can tell their refusal from that of a proxy."""
 
 
 class Router:
@@ -122,15 +126,22 @@ class Router:
         self._after(LATENCY, reach_master)
 
     def ask_master(self, request: http.Request) -> http.Response | None:
-        """Return the master's reply to a request for a page, or None if this node replies itself."""
+        """Return the master's reply to a request for a page, or None if this node replies itself.
+
+        If the master is missing, servers answer 500 while they still try to reach it, and then 503.
+        """
         peer = self._peer
         if peer.leads:
             return None
-        if peer.master is None or not peer.follows:
+        master = peer.master if peer.follows else None
+        missing = [] if master is None else [each for each in (peer, master) if not each.is_present]
+        if any(trio.current_time() < each.unnoticed_until for each in missing):
+            return http.Response(500, (_FOR_BROWSERS,))
+        if master is None or missing:
             # Its own log has the accounts, but it may not change them.
             reads_users = request.method == "GET" and request.target.startswith("/users")
-            return None if reads_users else http.Response(503)
-        answer = peer.master.node.web.answer(request)
+            return None if reads_users else http.Response(503, (_FOR_BROWSERS,))
+        answer = master.node.web.answer(request)
         # Replicas do not pass the encoding on.
         headers = tuple((name, value.removesuffix("; charset=utf-8")) for name, value in answer.headers)
         return http.Response(answer.status, headers, answer.body)
