@@ -24,8 +24,6 @@ from trio_extreme import (
     GroupSummary,
     NakAction,
     NotAuthenticated,
-    NotMaster,
-    NotReady,
     PersistentSettings,
     ProjectionNotFound,
     ProjectionsNotRunning,
@@ -336,9 +334,9 @@ async def test_a_replica_forwards_changes_to_the_master(version, autojump_clock)
         cluster.kill(master)
         async with open_admin(replica.settings, connect=cluster.connect) as admin:
             assert [user.login for user in await admin.users()] == ["admin", "jane", "ops"]
-            # Only the master has groups, and it is gone.
-            with pytest.raises((NotReady, NotMaster)):
-                await admin.groups()
+            # Only the master has groups, so this waits for the next one.
+            assert await admin.groups() == []
+            assert cluster.master not in (None, master)
 
 
 # --- cancelling

@@ -57,7 +57,9 @@ async def test_each_failure_raises_its_error_and_a_change_is_sent_once(nursery, 
     server = GrpcServer(nursery, {LIST: answer, REPLAY: answer})
     assert type(await failure(server, lambda admin: admin.groups())) is reading
     assert type(await failure(server, lambda admin: admin.replay_parked("s", "g"), CLUSTER)) is changing
-    assert [name for name, _ in server.requests] == [LIST, REPLAY]
+    *reads, change = [name for name, _ in server.requests]
+    assert (set(reads), change) == ({LIST}, REPLAY)
+    assert (len(reads) > 1) == (reading is NotReady)
 
 
 async def test_a_follower_names_the_leader(nursery):

@@ -137,7 +137,9 @@ STATUSES |= dict.fromkeys([304, 404, 405, 409, 418, 500], ServerError)
 
 @pytest.mark.parametrize(("status", "kind"), STATUSES.items())
 async def test_each_status_raises_its_error(nursery, status, kind):
-    error = await failure(nursery, users, Response(status, (), b"" if status == 304 else b"because\n\x1b of\xff it"))
+    answer = Response(status, (), b"" if status == 304 else b"because\n\x1b of\xff it")
+    # After 503, a read is repeated until `operation_timeout`.
+    error = await failure(nursery, users, *[answer] * (100 if status == 503 else 1))
     assert type(error) is kind
     assert str(error).startswith(f"listing users: the server answers {status}")
     if status != 304:

@@ -43,6 +43,11 @@ async def open_admin(settings: Settings | str, *, connect: Connect | None = None
         admin._sender.close()  # noqa: SLF001 - the other half of Admin
 
 
+def fail_without_leader(admin: Admin) -> None:
+    """Let the calls of this `Admin` raise at once instead of waiting for a leader."""
+    admin._sender.waits_for_leader = False  # noqa: SLF001 - the other half of Admin
+
+
 class Admin:
     """The users, projections and groups of a server. `open_admin` makes it.
 
@@ -56,8 +61,11 @@ class Admin:
       been made by then, it is `OutcomeUnknown` instead.
     - `ProtocolError` for an answer that is invalid, lacks what it should have, or is larger than 8 MiB.
 
-    No error shows a password or a token, even if the server repeats it. No change is sent twice. Cancelling a call
-    closes its connection; a change may have been made all the same.
+    While a cluster has no leader, a read or a refused change waits for one, and raises its last error after
+    `operation_timeout`. A change that may have been made is never sent again.
+
+    No error shows a password or a token, even if the server repeats it. Cancelling a call closes its connection; a
+    change may have been made all the same.
     """
 
     def __init__(self, settings: Settings, connect: Connect) -> None:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import TypeVar
+
 import trio
 
 from trio_extreme.engine.connecting import open_stream
@@ -18,6 +20,8 @@ from trio_extreme.model.settings import Settings
 from trio_extreme.model.values import Credentials, check_credentials
 from trio_extreme.net.http import authorization
 from trio_extreme.net.transport import Address, Connect
+
+E = TypeVar("E", bound=TrioExtremeError)
 
 MAX_ANSWER = 8 * 1024 * 1024
 """Bytes of an answer."""
@@ -39,6 +43,13 @@ class Call:
         self.secrets: tuple[str, ...] = ()
         #: The header with the credentials, if there are any.
         self.authorization: dict[str, str] = {}
+        #: The errors of this attempt that changed nothing, and may pass once there is a leader.
+        self.temporary: list[TrioExtremeError] = []
+
+    def mark_temporary(self, error: E) -> E:
+        """Let the call wait and start again if it ends with this error, and return the error."""
+        self.temporary.append(error)
+        return error
 
     def log_in(self, user: Credentials | None) -> None:
         """Send the next requests as this user. Raises `InvalidArgument`."""

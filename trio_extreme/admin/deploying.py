@@ -67,7 +67,7 @@ class Deployment:
         while True:
             # The change is made, and these errors would say that it is not.
             with suppress(ConnectFailed, *UNAVAILABLE):
-                details = await self._send(projections.look_up(self._name))
+                details = await self._sender.send(projections.look_up(self._name), self._credentials, wait_until=end)
                 _raise_fault(details)
                 if (details.is_running and details.progress >= _DONE) or details.status.startswith(_AT_REST):
                     return

@@ -30,6 +30,7 @@ if TYPE_CHECKING:
     from trio_extreme.grpc.channel import Channel
 
 _NOT_READY = "Server Is Not Ready"
+_LOGIN_NOT_READY = "Server not ready"
 _BY_STATUS: Mapping[int, Refusal] = {
     Status.INVALID_ARGUMENT: Refusal.INVALID,
     Status.NOT_FOUND: Refusal.NOT_FOUND,
@@ -47,6 +48,7 @@ _BY_TEXT = {
     "received NotAuthorized instead": Refusal.DENIED,
     "Conflict.": Refusal.EXISTS,
     _NOT_READY: Refusal.NOT_READY,
+    _LOGIN_NOT_READY: Refusal.NOT_READY,
 }
 """Refusals that have no status of their own, by the end of their text."""
 
@@ -156,7 +158,7 @@ class Grpc:
         """Return the exception for a refusal."""
         call = self.call
         if failure.exception == "not-leader":
-            return NotOverGrpc(not_leader(call.action, leader_in(failure)))
+            return NotOverGrpc(call.mark_temporary(not_leader(call.action, leader_in(failure))))
         if failure.status == Status.UNIMPLEMENTED:
             if method.startswith("Projections/") and request.if_missing is not None:
                 return NotOverGrpc(request.if_missing)
@@ -170,6 +172,9 @@ class Grpc:
         error = request.error_for(refusal, _status_text(failure), failure.details, call.secrets)
         if hides_its_cause(failure, *request.names):
             return Unexplained(f"{error}; servers cannot say why they refuse a name that is not ASCII")
+        # A proxy may also answer 503 after it has passed a change on.
+        if isinstance(error, NotReady) and (not request.changes or failure.http_status is None):
+            call.mark_temporary(error)
         # A follower says this about groups, and its web interface asks the leader.
         return NotOverGrpc(error) if isinstance(error, NotReady) and failure.details == _NOT_READY else error
 

@@ -13,7 +13,7 @@ import trio
 from trio_extreme.admin import answers
 from trio_extreme.admin.call import MAX_ANSWER, Call, probe_timeout
 from trio_extreme.admin.requests import AdminRequest, Refusal, not_leader
-from trio_extreme.errors import ConnectionLost, NotMaster, TrioExtremeError
+from trio_extreme.errors import ConnectionLost, NotMaster, NotReady, TrioExtremeError
 from trio_extreme.model.settings import Settings
 from trio_extreme.net.http import Redirected, Request, Response, exchange
 
@@ -29,6 +29,9 @@ _REFUSALS: Mapping[int, Refusal] = {
     HTTPStatus.SERVICE_UNAVAILABLE: Refusal.NOT_READY,
     HTTPStatus.GATEWAY_TIMEOUT: Refusal.UNANSWERED,
 }
+
+_FORWARDED_PAGE = "/subscriptions/none/none/info"
+"""A page that only the leader can answer, and that costs it nothing."""
 
 
 def refusal_of(status: int) -> Refusal:
@@ -50,14 +53,31 @@ class Web:
         call.may_have_changed = False
         if response.status in answers.SUCCESS:
             return None if request.changes else answers.parse_json(call.action, response.body)
-        refusal = refusal_of(response.status)
-        if refusal not in (Refusal.NOT_AUTHENTICATED, Refusal.DENIED):
-            text = response.body.decode("utf-8", "replace")
-            raise request.error_for(refusal, str(response.status), text, call.secrets)
+        if _refusal_in(response) not in (Refusal.NOT_AUTHENTICATED, Refusal.DENIED):
+            raise self._explain(request, response)
         # Servers answer 401 both to a wrong password and to a user who lacks the right. Every user may ping.
         if call.user is not None and (await self.exchange("GET", "/ping")).status == HTTPStatus.UNAUTHORIZED:
             raise call.rejected()
         raise call.denied()
+
+    def _explain(self, request: AdminRequest, response: Response) -> TrioExtremeError:
+        text = response.body.decode("utf-8", "replace")
+        error = request.error_for(_refusal_in(response), str(response.status), text, self._call.secrets)
+        # A proxy may also answer 503 after it has passed a change on.
+        if isinstance(error, NotReady) and (not request.changes or _is_from_server(response)):
+            self._call.mark_temporary(error)
+        return error
+
+    async def require_leader(self) -> None:
+        """Raise `NotReady` if the node cannot pass requests on to a leader.
+
+        A change that a follower fails to pass on is in doubt. For some seconds after its leader has died, the
+        follower's state does not show that.
+        """
+        request = AdminRequest(self._call.action, "GET", _FORWARDED_PAGE)
+        response = await self.exchange(request.method, request.target)
+        if _refusal_in(response) in (Refusal.NOT_READY, Refusal.UNANSWERED):
+            raise self._explain(request, response)
 
     async def exchange(self, method: str, target: str, body: bytes = b"") -> Response:
         """Send an HTTP request, and return the response."""
@@ -87,6 +107,18 @@ class Web:
         with trio.move_on_after(probe_timeout(self._node)), suppress(TrioExtremeError):
             return (await self.exchange("GET", "/ping")).status in (HTTPStatus.OK, HTTPStatus.UNAUTHORIZED)
         return False
+
+
+def _refusal_in(response: Response) -> Refusal:
+    # A follower that gets no answer from its leader says no more than this.
+    is_unanswered = response.status == HTTPStatus.INTERNAL_SERVER_ERROR and not response.body
+    return Refusal.UNANSWERED if is_unanswered else refusal_of(response.status)
+
+
+def _is_from_server(response: Response) -> bool:
+    """Return whether a server made this 503. Its pages name its own headers, and its login check says when to retry."""
+    allowed = response.header("access-control-allow-headers") or ""
+    return "ES-ExpectedVersion" in allowed or (response.header("retry-after") is not None and not response.body)
 
 
 def _redirected(action: str, location: str) -> NotMaster:

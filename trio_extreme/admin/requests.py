@@ -42,7 +42,7 @@ class Refusal(Enum):
     NOT_READY = auto()
     #: The server gave up waiting for itself. A change may have been made.
     TIMED_OUT = auto()
-    #: A proxy got no answer from the server. A change may have been made.
+    #: A proxy or a follower got no answer from the server. A change may have been made.
     UNANSWERED = auto()
     OTHER = auto()
 

@@ -12,7 +12,7 @@ from typing import TypeVar
 import trio
 
 from trio_extreme.admin.call import Call, probe_timeout
-from trio_extreme.admin.grpc import FAILURES, NotOverGrpc, open_grpc
+from trio_extreme.admin.grpc import FAILURES, Grpc, NotOverGrpc, open_grpc
 from trio_extreme.admin.http import Web
 from trio_extreme.admin.nodes import Node
 from trio_extreme.admin.operation import Operation
@@ -37,16 +37,17 @@ class Routes:
         self._unreachable: Member | None = None
         self._unreachable_until = 0.0
 
-    async def is_ready(self, call: Call, node: Node) -> bool:
-        """Return whether a node says that it serves requests. Raises the reason if it cannot be asked."""
+    async def is_ready(self, call: Call, node: Node, *, changes: bool) -> bool:
+        """Return whether a node says that it serves requests. Raises the reason if it must not get this one."""
         web = Web(call, node.web)
-        if node.grpc is None:
+        if node.grpc is not None:
+            with suppress(NotOverGrpc):
+                async with open_grpc(call, node.grpc, web) as grpc:
+                    return (await grpc.gossip()).is_ready
+        if not changes:
             return await web.is_ready()
-        try:
-            async with open_grpc(call, node.grpc, web) as grpc:
-                return (await grpc.gossip()).is_ready
-        except NotOverGrpc:
-            return await web.is_ready()
+        await web.require_leader()
+        return True
 
     async def run(self, call: Call, node: Node, operation: Operation[T]) -> T:
         """Carry out an operation at a node."""
@@ -68,17 +69,41 @@ class Routes:
     async def _run_over_grpc(self, call: Call, node: Settings, web: Web, operation: Operation[T]) -> T:
         async with open_grpc(call, node, web) as grpc:
             leader, has_others, _ = await grpc.gossip()
-            if leader is None or not has_others:
+            if not has_others:
                 return await operation.over_grpc(grpc)
-            address = _address_of(leader, node)
-            if address is not None and (address.host, address.port) == (node.host, node.port):
-                return await operation.over_grpc(grpc)
-            if address is not None and await self._can_reach(call, node, web, leader, address):
+            try:
+                return await self._run_in_cluster(grpc, node, leader, operation)
+            except (ConnectFailed, ConnectionLost) as error:
+                # The address is right, so a node has just gone.
+                call.mark_temporary(error)
+                raise
+
+    async def _run_in_cluster(self, grpc: Grpc, node: Settings, leader: Member | None, operation: Operation[T]) -> T:
+        call, web, changes = grpc.call, grpc.web, operation.request.changes
+        if leader is None and not changes:
+            return await operation.over_grpc(grpc)
+        address = None if leader is None else _address_of(leader, node)
+        if address is not None and (address.host, address.port) == (node.host, node.port):
+            return await operation.over_grpc(grpc)
+        if leader is not None and address is not None and await self._can_reach(call, node, web, leader, address):
+            try:
                 async with open_grpc(call, node, web, address) as at_leader:
                     return await operation.over_grpc(at_leader)
+            except NotOverGrpc as gap:
+                # The web interface would pass a change on to the leader that has just gone.
+                if isinstance(gap.error, ConnectFailed):
+                    raise gap.error from None
+                raise
         if await web.is_offered():
+            if changes:
+                await web.require_leader()
             return await operation.over_http(web)
-        return await _try_balancer(call, node, web, operation)
+        try:
+            return await _try_balancer(call, node, web, operation)
+        except NotOverGrpc:
+            # There is no other way, and the leader may have been away only for a moment.
+            self._unreachable = None
+            raise
 
     async def _can_reach(self, call: Call, node: Settings, web: Web, leader: Member, address: Address) -> bool:
         """Return whether this leader is at the address. With forwarded ports, another server may be there."""

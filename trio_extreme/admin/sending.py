@@ -1,13 +1,16 @@
 """Runs the calls of an `Admin`: within their time, and at a node that works.
 
-Rule: a call moves to another node only if it has changed nothing. A node that hangs would leave a change in doubt, so
+Rule 1: a call moves to another node only if it has changed nothing. A node that hangs would leave a change in doubt, so
 in a cluster each node first has to say that it is ready.
+Rule 2: a call waits and starts again only after an error that is marked as temporary, or if a node goes away while the
+call waits. Other errors, such as that of a wrong address, are raised at once.
 """
 
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from functools import partial
+from math import inf
 from typing import Any, TypeVar
 
 import trio
@@ -40,6 +43,7 @@ T = TypeVar("T")
 _ENDED = "the block of open_admin() has ended"
 _NOT_DONE = (ConnectFailed, CertificateRefused, ConnectionLost, NotMaster)
 """The errors of one node that prove that nothing was changed. If a change is in doubt, it is `OutcomeUnknown`."""
+_FIRST_DELAY, _LONGEST_DELAY = 0.05, 0.5
 
 
 class Sender:
@@ -53,6 +57,8 @@ class Sender:
         self._renewal = Renewal(settings)
         self._calls: set[trio.CancelScope] = set()
         self._is_closed = False
+        #: False if calls fail at once while there is no leader.
+        self.waits_for_leader = True
 
     @property
     def address(self) -> str:
@@ -72,26 +78,48 @@ class Sender:
         if operation.request.changes and self._settings.read_only:
             raise ReadOnly(f"{operation.request.action}: the settings say read_only=True")
 
-    async def send(self, operation: Operation[T], credentials: Credentials | None) -> T:
-        """Run one call, which fails after `operation_timeout` or when the block of `open_admin` ends."""
-        settings, renewal = self._settings, self._renewal
+    async def send(self, operation: Operation[T], credentials: Credentials | None, *, wait_until: float = inf) -> T:
+        """Run one call, which fails after `operation_timeout` or when the block of `open_admin` ends.
+
+        It does not wait for a leader beyond `wait_until`.
+        """
+        settings = self._settings
         self.check(operation)
         call = Call(operation.request.action, self._connect)
+        refusal: TrioExtremeError | None = None
+        delay = _FIRST_DELAY
         with trio.move_on_after(settings.operation_timeout) as scope:
             self._calls.add(scope)
             try:
-                user = credentials or await renewal.prepare()
-                try:
-                    return await self._ask_as(user, call, operation)
-                except (AccessDenied, NotAuthenticated) as refusal:
-                    if credentials or not (user and renewal.may_help(user, refusal) and await renewal.replace(user)):  # noqa: ASYNC120 - a cancellation makes the error moot
-                        raise
-                return await self._ask_as(renewal.credentials, call, operation)
+                while True:
+                    try:
+                        return await self._attempt(call, operation, credentials)
+                    except TrioExtremeError as error:
+                        has_gone = refusal is not None and isinstance(error, ConnectFailed | ConnectionLost)
+                        may_wait = self.waits_for_leader and trio.current_time() + delay < wait_until
+                        if not (may_wait and (error in call.temporary or has_gone)):
+                            raise
+                        refusal = error
+                    call.temporary.clear()
+                    await trio.sleep(delay)
+                    delay = min(2 * delay, _LONGEST_DELAY)
             finally:
                 self._calls.remove(scope)
+        if refusal is not None and not (self._is_closed or call.may_have_changed):
+            raise refusal
         option = spelling_of(settings).name("operation_timeout")
         msg = f"no answer from {call.address or self.address} within {settings.operation_timeout:g} s ({option})"
         raise call.failure(ConnectionClosed(_ENDED) if self._is_closed else OperationTimedOut(msg)) from None
+
+    async def _attempt(self, call: Call, operation: Operation[T], credentials: Credentials | None) -> T:
+        renewal = self._renewal
+        user = credentials or await renewal.prepare()
+        try:
+            return await self._ask_as(user, call, operation)
+        except (AccessDenied, NotAuthenticated) as refusal:
+            if credentials or not (user and renewal.may_help(user, refusal) and await renewal.replace(user)):  # noqa: ASYNC120 - a cancellation makes the error moot
+                raise
+        return await self._ask_as(renewal.credentials, call, operation)
 
     async def _ask_as(self, user: Credentials | None, call: Call, operation: Operation[T]) -> T:
         call.log_in(user)
@@ -101,15 +129,22 @@ class Sender:
 
     async def _ask_cluster(self, call: Call, operation: Operation[T]) -> T:
         request = operation.request
-        # A proxy may also answer "not ready" after it has passed a change on.
-        not_done = _NOT_DONE if request.changes else (*_NOT_DONE, NotReady)
-        search = _Search(self._nodes, partial(self._routes.is_ready, call))
+        search = _Search(self._nodes, partial(self._routes.is_ready, call, changes=request.changes))
         while node := await search.next():
             self._nodes.preferred = node
             try:
                 return await self._routes.run(call, node, operation)
-            except not_done as error:
+            except TrioExtremeError as error:
+                if not (isinstance(error, _NOT_DONE) or error in call.temporary):
+                    raise
                 search.errors.append(error)
+        is_node_missing = any(isinstance(failure, ConnectFailed) for failure in search.errors)
+        for failure in search.errors:
+            # The missing node may be the leader to which the others still redirect.
+            if is_node_missing and isinstance(failure, NotMaster):
+                call.mark_temporary(failure)
+            if failure in call.temporary:
+                raise failure
         for failure in search.errors:
             if not isinstance(failure, ConnectFailed):
                 raise failure
@@ -154,7 +189,8 @@ class _Search:
         except trio.TooSlowError:
             self._silent.append(node)
             return False
-        except (*_NOT_DONE, ProtocolError) as error:
+        except (*_NOT_DONE, NotReady, ProtocolError) as error:
+            self._has_answered |= isinstance(error, NotReady)
             self.errors.append(error)
             return False
         self._has_answered = True

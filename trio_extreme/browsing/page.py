@@ -14,7 +14,7 @@ from urllib.parse import parse_qsl, urlsplit
 
 import trio
 
-from trio_extreme.admin.admin import Admin
+from trio_extreme.admin.admin import Admin, fail_without_leader
 from trio_extreme.browsing.views import Views
 from trio_extreme.client.connection import Connection
 from trio_extreme.errors import TrioExtremeError
@@ -46,6 +46,8 @@ _FILES = {file.name: file.read_bytes() for file in (files("trio_extreme.browsing
 
 def make_page(connection: Connection, admin: Admin) -> Handler:
     """Return the handler that answers requests below `PATH` with what is in a server."""
+    # Somebody who looks at a cluster without a leader wants to see that.
+    fail_without_leader(admin)
     views = Views(connection, admin)
 
     async def answer(request: Request) -> Response:
