@@ -250,9 +250,11 @@ class Connection:
         order (see `keeps_order`); otherwise they go one at a time. Each append is written whole or not at all, but the
         call is not atomic. `operation_timeout` applies to each append.
 
-        The first failure, also a lost connection, stops it: it raises `AppendsFailed`, which says which appends were
-        written, which not, and which are in doubt. Appends that were under way behind a refused one may be written.
-        `InvalidArgument` is raised before anything is sent. If you cancel it, any of the appends may have been written.
+        Appends that a node refuses for now, as in an election, are sent again in their order, unless a later one is
+        written or in doubt. Any other failure stops the call, and so does `attempt_timeout` without an answer: it
+        raises `AppendsFailed`, which says which appends were written, which not, and which are in doubt. Appends that
+        were under way behind a refused one may be written. `InvalidArgument` is raised before anything is sent. If you
+        cancel it, any of the appends may have been written.
         """
         checked = validation.check_arguments(appends, narrow=self._is_narrow)
         engine = self._engine

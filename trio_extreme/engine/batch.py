@@ -23,12 +23,17 @@ Outcome: TypeAlias = WriteResult | TrioExtremeError
 
 
 class Batch(ABC):
-    """Appends that were submitted in a row. Nothing of it is ever sent again."""
+    """Appends that were submitted in a row. The engine does not retry them."""
 
     @property
     def is_broken(self) -> bool:
         """True if appends have failed although the session lives, so that no later one must be sent."""
         return False
+
+    @property
+    @abstractmethod
+    def progress(self) -> object:
+        """A value that changes whenever one of the appends is sent or answered."""
 
     @abstractmethod
     async def answered(self) -> None:
@@ -66,6 +71,10 @@ class RequestBatch(Batch):
     @property
     def is_broken(self) -> bool:
         return self._requests[-1].has_lost_call
+
+    @property
+    def progress(self) -> object:
+        return [request.state for request in self._requests]
 
     async def answered(self) -> None:  # noqa: ASYNC910 - the answers may be there already
         for request in self._requests:

@@ -1,8 +1,8 @@
 """Stores many appends, to any streams, in their order, without a task or a request for each.
 
 The first append goes alone and is retried like any other, so it finds a leader that takes writes. So does one that has
-to wait for other changes of its stream. The rest is sent in batches, once: a second attempt would be stored behind
-later appends.
+to wait for other changes of its stream. The rest is sent in batches. If a node refuses them for now, the work starts
+again at the first refused append, unless a later one is written or in doubt: it would then be stored after that one.
 """
 
 from __future__ import annotations
@@ -20,8 +20,9 @@ from trio_extreme.engine.batch import Arguments, Batch, Outcome
 from trio_extreme.engine.current_session import CurrentSession
 from trio_extreme.engine.requests import RequestManager
 from trio_extreme.engine.session import Session
-from trio_extreme.errors import AppendsFailed, ConnectionLost, OutcomeUnknown, TrioExtremeError
+from trio_extreme.errors import AppendsFailed, ConnectionLost, OperationTimedOut, OutcomeUnknown, TrioExtremeError
 from trio_extreme.model.values import Credentials, WriteResult
+from trio_extreme.operations.base import UNAVAILABLE
 from trio_extreme.operations.writing import Append
 
 logger = logging.getLogger("trio_extreme.connection")
@@ -32,6 +33,8 @@ BATCHES = 4
 """The limits for what is under way. Servers give up on an append that waits for two seconds."""
 
 _EVENT_OVERHEAD = 64
+_CHECKS = 4
+"""How often the batches are checked for progress within `attempt_timeout`."""
 
 
 class UnderWay(NamedTuple):
@@ -77,6 +80,7 @@ class Pipeline:
                 await self._append_alone()
                 if session := await self._find_ordered_session():
                     await self._send_batches(session)
+                    self._take_back_refused()
         finally:
             while self._window:
                 self._finish_oldest(ConnectionLost("the call was cancelled"))
@@ -129,6 +133,20 @@ class Pipeline:
         while window:
             await self._collect()
 
+    def _take_back_refused(self) -> None:
+        """Go back to the first failed append, if another attempt may succeed and keeps the order."""
+        if self._error is None or not self._may_pass(self._error):
+            return
+        first = self._outcomes.index(self._error)
+        if not any(isinstance(each, WriteResult | OutcomeUnknown) for each in self._outcomes[first:]):
+            del self._outcomes[first:]
+            self._next, self._error = first, None
+
+    def _may_pass(self, error: TrioExtremeError) -> bool:
+        """Return whether a single append would wait for a leader, or get new credentials, after this error."""
+        used = self._requests.encode(self._credentials).renewable
+        return isinstance(error, UNAVAILABLE) or self._current.renewal.may_help(used, error)
+
     def _take_next(self) -> Sequence[Arguments]:
         """Return the appends of the next batch: none if the first is too large for one."""
         appends = self._appends[self._next : self._next + self._batch_appends]
@@ -141,13 +159,30 @@ class Pipeline:
     async def _collect(self) -> None:
         """Wait for the outcomes of the oldest batch."""
         with trio.move_on_at(self._requests.deadline()):
-            await self._window[0].batch.answered()
+            await self._wait_for_oldest()
         outcomes = self._finish_oldest(self._requests.out_of_time())
         self._outcomes += outcomes
         if self._error is None and set(map(type, outcomes)) != {WriteResult}:
             self._error = next(each for each in outcomes if isinstance(each, TrioExtremeError))
             for later in self._window:
                 later.batch.withdraw(ConnectionLost("an earlier append has failed"), only_unsent=True)
+
+    async def _wait_for_oldest(self) -> None:  # noqa: ASYNC910 - the loop runs at least once
+        """Wait for its answers. Give up all batches if no append is sent or answered for `attempt_timeout`.
+
+        The time since a batch was sent says less: on a slow network, it waits for those before it.
+        """
+        seconds = self._requests.settings.attempt_timeout
+        batches = [each.batch for each in self._window]
+        idle_checks = 0
+        while idle_checks < _CHECKS:
+            before = [batch.progress for batch in batches]
+            with trio.move_on_after(seconds / _CHECKS):
+                await batches[0].answered()
+                return
+            idle_checks = idle_checks + 1 if before == [batch.progress for batch in batches] else 0
+        for batch in batches:
+            batch.withdraw(OperationTimedOut(f"no answer within {seconds:g} s (attempt_timeout)"))
 
     def _finish_oldest(self, cause: TrioExtremeError) -> list[Outcome]:
         batch, streams = self._window.popleft()

@@ -54,6 +54,10 @@ class PendingFrames(SessionRequest[None], Batch):
             self._release(self.correlations)
             self.deliver((None, None))
 
+    @property
+    def progress(self) -> object:
+        return self.state, len(self._answers)
+
     async def answered(self) -> None:
         await self.event.wait()
 
