@@ -3,13 +3,15 @@
 Rule 1: a call takes appends until it has `MAX_BODY` bytes, is `MAX_AGE` old, or its connection is about to close.
 Rule 2: it is ended, and the next one begun, only when all its answers are there. Servers drop the answers of a call
 that is ended earlier, and the next call could overtake it.
-Rule 3: if a call fails, so do the appends that wait behind it. The engine sends all of them again in their order.
+Rule 3: if a call fails or an attempt times out, so do the appends that wait behind it, which would otherwise overtake
+it in the next call. The engine sends all of them again in their order.
+Rule 4: a call that can write nothing for `attempt_timeout` is reset. Behind a proxy, heartbeats do not notice that.
 """
 
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from functools import lru_cache, partial
 from http import HTTPStatus
@@ -19,7 +21,8 @@ import trio
 from google.protobuf.message import DecodeError
 
 from trio_extreme.engine.codec import EncodedCredentials
-from trio_extreme.errors import BadRequest, NotReady, ProtocolError, WrongExpectedVersion
+from trio_extreme.engine.pending import PendingRequest
+from trio_extreme.errors import BadRequest, NotReady, OperationTimedOut, ProtocolError, WrongExpectedVersion
 from trio_extreme.grpc.calls import PREFIX, CallFailed, CallNotProcessed, Status
 from trio_extreme.grpc.client_call import ClientCall
 from trio_extreme.grpc.events import set_id
@@ -34,6 +37,9 @@ from trio_extreme.wire.commands import parse
 
 MAX_AGE = 5.0
 """Seconds for which a call takes appends. Servers check a user's password and state only when a call begins."""
+
+CHECK_INTERVAL = 1.0
+"""Seconds between two checks whether a call is idle or stuck."""
 
 MAX_MESSAGE = 16 * 1024 * 1024 - 1024
 """The servers' limit. A larger append goes in pieces, all of which must arrive within two seconds."""
@@ -128,13 +134,16 @@ class AppendCalls:
         self._open_call = partial(session.call, "Streams/BatchAppend", credentials, leader=leader)
         # The ids of the appends that wait for the writer, and of those in the call that wait for their answers.
         self._waiting: deque[int] = deque()
-        self._unanswered: dict[int, None] = {}
+        self._unanswered: dict[int, PendingRequest[Any]] = {}
         # The ids of the unanswered appends whose callers were cancelled or timed out.
         self._abandoned: set[int] = set()
         self._call: ClientCall | None = None
         self._expires = 0.0
         self._is_scheduled = self._is_spent = self._has_answered = False
         self._unprocessed = 0
+        # How far the call had come at the last check, and for how many seconds it has been there.
+        self._progress = (0, 0, 0)
+        self._stuck_for = 0.0
         self._head = streams.BatchAppendReq(correlation_id={"structured": {"most_significant_bits": 1}})
         self._head_id = self._head.correlation_id.structured
 
@@ -146,14 +155,34 @@ class AppendCalls:
 
     def forget(self, correlation: int) -> None:
         """Stop waiting for an answer."""
-        if correlation in self._unanswered:
-            del self._unanswered[correlation]
+        if request := self._unanswered.pop(correlation, None):
             self._abandoned.add(correlation)
+            if request.expires <= trio.current_time() < request.deadline:
+                self._refuse_waiting("an earlier append got no answer")
             self._schedule()
+
+    def reset_if_stuck(self) -> None:
+        """Apply rule 4. It must be called every `CHECK_INTERVAL`.
+
+        A slow call is left alone: another one would only start the same upload again.
+        """
+        call, before = self._call, self._progress
+        if call is None or not (call.stream_id and call.has_data):
+            self._progress = (0, 0, 0)
+            return
+        self._progress = call.stream_id, call.bytes_sent - len(call.unsent), call.bytes_received
+        self._stuck_for = self._stuck_for + CHECK_INTERVAL if self._progress == before else 0.0
+        seconds = self._session.settings.attempt_timeout
+        if self._stuck_for >= seconds:
+            call.cancel()
+            error = OperationTimedOut(f"the peer has read nothing of the call for {seconds:g} s (attempt_timeout)")
+            self._fail(RetryLater(error, executed=True))
 
     def close_if_idle(self) -> bool:
         """End a call that is old and has nothing to do. Return whether nothing is left."""
         if self._waiting or self._unanswered or self._is_scheduled or trio.current_time() < self._expires:
+            return False
+        if self._call is not None and self._call.has_data:
             return False
         self._end_call()
         return True
@@ -198,7 +227,7 @@ class AppendCalls:
                 break
             del waiting[0]
             if request is not None and request.send(now, timeout):
-                self._unanswered[correlation] = None
+                self._unanswered[correlation] = request
                 self._head_id.least_significant_bits = correlation
                 head = self._head.SerializeToString()
                 is_whole = len(request.payload) <= MAX_MESSAGE
@@ -274,16 +303,22 @@ class AppendCalls:
         return RetryLater(NotReady(f"the server did not answer the append: {reason_of(error)}"), executed=True)
 
     def _fail(self, error: Exception) -> None:
-        unanswered, waiting = self._unanswered, self._waiting
-        self._call, self._unanswered, self._waiting, self._unprocessed = None, {}, deque(), 0
+        unanswered = self._unanswered
+        self._call, self._unanswered, self._unprocessed = None, {}, 0
         self._is_scheduled = self._is_spent = self._has_answered = False
         self._abandoned.clear()
-        later = RetryLater(NotReady("the call that was to carry the append has failed"), executed=False)
-        for correlations, outcome in ((unanswered, error), (waiting, later)):
-            for correlation in correlations:
-                if request := self._session.requests.get(correlation):
-                    request.has_lost_call = True
-                    self._session.finish(correlation, None, outcome)
+        self._finish(unanswered, error)
+        self._refuse_waiting("the call that was to carry the append has failed")
+
+    def _refuse_waiting(self, reason: str) -> None:
+        waiting, self._waiting = self._waiting, deque()
+        self._finish(waiting, RetryLater(NotReady(reason), executed=False))
+
+    def _finish(self, correlations: Iterable[int], error: Exception) -> None:
+        for correlation in correlations:
+            if request := self._session.requests.get(correlation):
+                request.has_lost_call = True
+                self._session.finish(correlation, None, error)
 
 
 async def _wait_for_answers(call: ClientCall, missing: int) -> None:
