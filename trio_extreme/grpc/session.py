@@ -23,7 +23,7 @@ from trio_extreme.engine.pending import OPEN, SENT, PendingRequest
 from trio_extreme.engine.pending_subscription import PendingSubscription
 from trio_extreme.engine.session import Session, SessionContext
 from trio_extreme.errors import FrameTooLarge, OperationTimedOut, ProtocolError, TrioExtremeError
-from trio_extreme.grpc.appends import MAX_AGE, AppendCalls
+from trio_extreme.grpc.appends import CHECK_INTERVAL, AppendCalls
 from trio_extreme.grpc.calls import CallFailed, Status
 from trio_extreme.grpc.channel import Channel
 from trio_extreme.grpc.client_call import ClientCall
@@ -254,7 +254,9 @@ class GrpcSession(Session):
 
     async def _close_idle_calls(self) -> None:
         while True:
-            await trio.sleep(MAX_AGE)
+            await trio.sleep(CHECK_INTERVAL)
+            for calls in self._appends.values():
+                calls.reset_if_stuck()
             self._appends = {key: calls for key, calls in self._appends.items() if not calls.close_if_idle()}
 
     def end(self, cause: TrioExtremeError) -> None:
