@@ -1,8 +1,8 @@
 """Days of elections: several writers share a stream while the master resigns, stops or dies, over TCP and gRPC.
 
 Client A has writers that pause, overlap their calls or expect numbers. The writer of client B never pauses, so a
-recovery that needs a quiet stream starves. Some days over gRPC add atomic appends, a group on `$all`, or the faults of
-a proxy. These days are short, so that thousands of them can run.
+recovery that needs a quiet stream starves. Some days add `append_many` or `Admin`, and some over gRPC add atomic
+appends, a group on `$all`, or the faults of a proxy. These days are short, so that thousands of them can run.
 """
 
 from __future__ import annotations
@@ -24,14 +24,17 @@ from trio_extreme import (
     ANY,
     NO_STREAM,
     START,
+    Admin,
     Connection,
     Credentials,
     Filter,
     OutcomeUnknown,
     PersistentSettings,
     Settings,
+    TrioExtremeError,
     WriteResult,
     WrongExpectedVersion,
+    open_admin,
     open_connection,
 )
 from trio_extreme.embedded import Cluster, User, open_cluster
@@ -44,6 +47,9 @@ ROUTES = ("to the master", "to one address", "to a replica")
 _UNDER_WAY = 0.1
 """The share of the failover time in which a master that resigns still takes writes."""
 _SHARED, _PAIRED = "shared", "paired"
+_RENAMED = "renamed"
+_IN_FLIGHT = 16
+"""The limit for requests of the client that loads. Its batches then have four appends, so a short load has several."""
 _ADMIN = Credentials("admin", "changeit")
 _PATIENCE = 60.0
 """Seconds after the last write in which a group must have delivered everything."""
@@ -85,6 +91,9 @@ class _ElectionDay(Day):
         # A replica passes no atomic append on.
         self._has_atomic_appends = self._is_grpc and random.random() < 0.4 and self._route != "to a replica"
         self._has_group = self._is_grpc and random.random() < 0.25
+        self._has_loads, self._has_admin = random.random() < 0.5, random.random() < 0.5
+        # Batches that come from far away can miss the time in which a master that resigns still takes writes.
+        self._latencies |= {"C": random.uniform(0.02, 0.12), "admin": 0.005}
         self._ledger = ElectionLedger(self.trace)
         self._is_over = False
         self._cluster: Cluster
@@ -96,7 +105,7 @@ class _ElectionDay(Day):
             open_cluster(
                 port=None,
                 version=self._version,
-                users={"jane": User("changeit")},
+                users={"jane": User("changeit"), _RENAMED: User("changeit")},
                 failover_time=self._failover_time,
                 elected=not self._is_new,
                 random=self.random_source("cluster"),
@@ -104,12 +113,13 @@ class _ElectionDay(Day):
             ) as self._cluster,
             self._connected("A", self._route) as first,
             self._connected("B", "to the master") as second,
+            self._connected("C", self._route, max_in_flight=_IN_FLIGHT) if self._has_loads else nullcontext() as third,
         ):
             for node in self._cluster.nodes:
                 node.faults.delay(0.01)
             async with self._consuming(second) if self._has_group else nullcontext():
-                await self._write(first, second)
-            for conn in (first, second):
+                await self._write(first, second, third)
+            for conn in filter(None, (first, second, third)):
                 assert_nothing_left(conn)
             master = await self._cluster.wait_for_master()
             # Writes that are committed late must show.
@@ -119,44 +129,53 @@ class _ElectionDay(Day):
                 self.trace.problem(problem)
         self.counts["acknowledged"] = sum(isinstance(append.outcome, WriteResult) for append in self._ledger.appends)
 
-    @asynccontextmanager
-    async def _connected(self, client: str, route: str) -> AsyncIterator[Connection]:
-        async def connect(host: str, port: int) -> trio.abc.Stream:
-            return _Distant(await self._cluster.connect(host, port), self._latencies[client])
+    async def _connect(self, client: str, host: str, port: int) -> trio.abc.Stream:
+        return _Distant(await self._cluster.connect(host, port), self._latencies[client])
 
+    def _settings(self, route: str) -> Settings:
         nodes = self._cluster.nodes
         if route == "to one address":
-            settings = nodes[0].settings.replace(username=self._user)
-        else:
-            settings = Settings(
-                nodes=[node.settings.web_endpoint for node in nodes],
-                mode="read" if route == "to a replica" else "write",
-                grpc=self._is_grpc,
-                username=self._user,
-                password="changeit",
-            )
+            return nodes[0].settings.replace(username=self._user)
+        return Settings(
+            nodes=[node.settings.web_endpoint for node in nodes],
+            mode="read" if route == "to a replica" else "write",
+            grpc=self._is_grpc,
+            username=self._user,
+            password="changeit",
+        )
+
+    @asynccontextmanager
+    async def _connected(self, client: str, route: str, **changes: int) -> AsyncIterator[Connection]:
+        settings = self._settings(route).replace(**changes)
         seeded = partial(Engine, rng=self.random_source("client", of=client), now=wall_clock)
         with patch("trio_extreme.client.connection.Engine", seeded):
-            async with open_connection(settings, connect=connect) as conn:
+            async with open_connection(settings, connect=partial(self._connect, client)) as conn:
                 yield conn
 
-    async def _write(self, first: Connection, second: Connection) -> None:
+    async def _write(self, first: Connection, second: Connection, third: Connection | None) -> None:
         """Run the writers during the elections, and the one that never pauses until the others have finished."""
         finished = trio.Event()
         async with trio.open_nursery() as background:
             background.start_soon(self._write_without_pause, second, finished)
             async with trio.open_nursery() as nursery:
+                if third is not None:
+                    nursery.start_soon(self._load, third, self.random_source("loads"))
+                    # A load begins with some round trips, and the first election is to meet its batches.
+                    await trio.sleep(3 * self._latencies["C"])
                 for writer in (self._write_with_pauses, self._write_in_bursts, self._write_alone, self._compete):
                     nursery.start_soon(writer, first, self.random_source(writer.__name__))
                 if self._has_atomic_appends:
                     nursery.start_soon(self._write_atomically, first, self.random_source("atomic"))
+                if self._has_admin:
+                    nursery.start_soon(self._administer, self.random_source("admin"))
                 if self._has_proxy:
                     nursery.start_soon(self._act_like_a_proxy, self.random_source("proxy"))
                 random = self.random_source("elections")
                 starts = [await self._elect(kind, random) for kind in self._elections]
                 self._is_over = True
             finished.set()
-        for append in self._ledger.appends:
+        # `append_many` does not search for appends in doubt, so they would distort these figures.
+        for append in (append for append in self._ledger.appends if append.client != "C"):
             is_unknown = isinstance(append.outcome, OutcomeUnknown)
             self.counts["unknown"] += is_unknown
             self.counts["interrupted"] += is_unknown or any(self._interrupts(start, append) for start in starts)
@@ -268,6 +287,29 @@ class _ElectionDay(Day):
             self.counts["atomic"] += 1
             await self._ledger.append_atomically("A", conn, dict(parts))
             await trio.sleep(random.uniform(0, 0.15))
+
+    async def _load(self, conn: Connection, random: Random) -> None:
+        """Call `append_many` for streams of its own."""
+        while not self._is_over:
+            self.counts["append_many"] += 1
+            streams = [f"load-{random.randrange(3)}" for _ in range(random.randint(30, 100))]
+            await self._ledger.append_many("C", conn, streams)
+            await trio.sleep(random.uniform(0, 0.2))
+
+    async def _administer(self, random: Random) -> None:
+        """Read and change through an `Admin`. Nothing may fail, except that a change can be in doubt."""
+        settings = self._settings("to the master").replace(username=_ADMIN.login)
+        async with open_admin(settings, connect=partial(self._connect, "admin")) as admin:
+            while not self._is_over:
+                self.counts["admin"] += 1
+                await (self._ledger.rename(admin, _RENAMED) if random.random() < 0.7 else self._list_groups(admin))
+                await trio.sleep(random.uniform(0, 0.05))
+
+    async def _list_groups(self, admin: Admin) -> None:
+        try:
+            await admin.groups()
+        except TrioExtremeError as error:
+            self.trace.problem(f"a read of Admin failed: {error!r}")
 
     async def _compete(self, conn: Connection, random: Random) -> None:
         """Append to the shared stream with the last number that anybody was told, which is seldom right."""

@@ -4,6 +4,7 @@ from collections import Counter
 
 import pytest
 
+from tests.simulation import bugs_clusters
 from tests.simulation.bugs_clusters import absent_taken_for_proof
 from tests.simulation.elections import ELECTIONS, ROUTES, simulate_elections
 
@@ -27,6 +28,7 @@ def test_a_few_days():
     assert counts["interrupted"] > 20
     assert counts["acknowledged"] > 200
     assert counts["unknown"] <= 1
+    assert min(counts["append_many"], counts["admin"]) > 5
 
 
 @pytest.mark.long
@@ -41,6 +43,21 @@ def test_two_thousand_days():
 def test_a_recovery_that_trusts_its_search_is_found_within_fifty_seeds(seeds):
     with absent_taken_for_proof():
         assert any("is stored 2 times" in problem for seed in seeds for problem in simulate_elections(seed).problems)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("bug", "symptom"),
+    [
+        (bugs_clusters.refused_load_given_up, "append_many gave up without need"),
+        (bugs_clusters.load_in_doubt_sent_again, "is stored 2 times"),
+        (bugs_clusters.admin_does_not_wait, "a read of Admin failed"),
+        (bugs_clusters.admin_repeats_a_change_in_doubt, "was made 2 times"),
+    ],
+)
+def test_a_bug_of_append_many_or_admin_is_found_within_three_hundred_seeds(bug, symptom):
+    with bug():
+        assert any(symptom in problem for seed in range(300) for problem in simulate_elections(seed).problems)
 
 
 @pytest.mark.parametrize("seed", [0, 1])
