@@ -9,6 +9,7 @@ import pytest
 import trio
 
 from tests.client.test_append_many import ROUND_TRIP, interleaved, stored
+from tests.engine.test_renewal import Provider
 from tests.support.helpers import assert_nothing_left
 from tests.support.link import open_link
 from trio_extreme import AppendsFailed, NewAppend, NewEvent, NotReady, Settings, open_connection
@@ -50,6 +51,20 @@ async def test_refused_appends_are_sent_again_in_their_order(version, nursery):
         assert trio.current_time() > 1
         assert [result.last for result in results] == [n // 7 for n in range(100)]
         assert await stored(conn) == list(range(100))
+
+
+@pytest.mark.slow
+async def test_appends_whose_token_has_expired_are_sent_again(version, nursery):
+    provider = Provider()
+    async with open_node(port=None, version=version, tokens=provider.tokens) as node:
+        # Over gRPC, a token is checked only when a call begins, so the load must outlast one.
+        settings = node.settings.replace(get_credentials=provider, max_in_flight=4)
+        async with connected(settings, node.connect) as conn:
+            nursery.start_soon(after_event, node, "s-3", provider.expire)
+            count = 220 if settings.grpc else 20
+            await conn.append_many(interleaved(count))
+            assert provider.calls == 2
+            assert await stored(conn) == list(range(count))
 
 
 async def test_a_node_that_stays_unready_fails_the_call_after_operation_timeout(version, nursery):
