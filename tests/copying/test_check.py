@@ -61,6 +61,19 @@ async def test_expired_events_that_are_back(servers):
     assert await texts(servers) == ["event 0 of the target has expired on the source"]
 
 
+async def test_an_event_is_not_taken_for_an_expired_one_with_its_id(servers):
+    (event,) = events("a")
+    await servers.old.update_metadata("s", max_age=timedelta(days=30))
+    for number, days_ago in enumerate((60, 29)):
+        servers.old_clock.days_ago = days_ago
+        await servers.old.append("s", event, expected=number - 1)
+    servers.old_clock.days_ago = 0
+    await servers.copy()
+    # The second one expires on the source after it was copied.
+    servers.old_clock.days_ago = -2
+    assert await texts(servers) == []
+
+
 @pytest.mark.parametrize(
     "damage",
     [NewEvent("$metadata", b'{"$acl":{"$r":"hr"}}'), NewEvent.json("$metadata", {"$acl": {"$r": "hr"}, "$tb": 9})],

@@ -55,7 +55,7 @@ async def test_two_events_of_a_batch_with_one_id_get_one_ack():
         assert [event.number for event in batch] == [1, 2]
         await group.events.ack(batch)
         assert await group.peer.acked() == [1]
-        assert group.counts == (0, 0, 1)
+        assert group.counts == (0, 0, 0)
 
 
 async def test_naks_are_joined_by_action_and_message():

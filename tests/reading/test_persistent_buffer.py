@@ -3,6 +3,7 @@
 from hypothesis import given, strategies as st
 
 from tests.support.grouping import delivery
+from trio_extreme import NakAction
 from trio_extreme.engine.mailbox import Opened
 from trio_extreme.reading.persistent_buffer import PersistentBuffer
 from trio_extreme.tcp.transport import TcpTransport
@@ -74,7 +75,7 @@ class Model:
 
     def settle(self, event, *, handled):
         """Nothing is sent about a delivery after its nak."""
-        sent = self.buffer.settle(event, handled=handled)
+        sent = self.buffer.settle(event, None if handled else NakAction.RETRY)
         assert not sent or id(event.ack_id_bytes) not in self.nacked
         if not handled and sent:
             self.nacked.add(id(event.ack_id_bytes))

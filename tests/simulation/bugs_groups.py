@@ -60,7 +60,7 @@ def acks_lost_on_leaving():
 def acked_over_the_next_session():
     """An ack of an event that came before a reconnect is sent as if it had come by the new connection."""
 
-    with patch.object(PersistentBuffer, "settle", lambda self, event, handled: event.ack_id_bytes):
+    with patch.object(PersistentBuffer, "settle", lambda self, event, action: event.ack_id_bytes):
         yield
 
 

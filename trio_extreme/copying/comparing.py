@@ -48,9 +48,9 @@ class StreamComparison:
         self._source, self._target = pair.source, pair.target
         self._selection = selection
         self._links = Links(pair, selection)
-        # Events that only the target shows, in streams with `$maxAge`: by stream and id, their number, and the time
-        # before which they must have been written to the source to have expired when they were copied.
-        self._expired: dict[tuple[str, bytes], tuple[int, datetime]] = {}
+        # Events that only the target shows, in streams with `$maxAge`, by their stream, number and id on the source:
+        # their number, and the time before which they must have been written there to have expired when copied.
+        self._expired: dict[tuple[str, int | None, bytes], tuple[int, datetime]] = {}
 
     async def compare(self, stream: str) -> None:
         if text := await self._first_difference(stream):
@@ -62,7 +62,7 @@ class StreamComparison:
             return
         async for page in self._source.log():
             for event in page:
-                number, limit = self._expired.get((event.stream, event.id_bytes), (0, None))
+                number, limit = self._expired.get((event.stream, event.number, event.id_bytes), (0, None))
                 if limit is not None and event.created < limit:
                     self.found.setdefault(event.stream, f"event {number} of the target has expired on the source")
 
@@ -147,7 +147,8 @@ class StreamComparison:
         if max_age is None or end is None or end < last.number:
             return f"event {last.number} of the target is not on the source"
         # Events expire all the time. That is a difference only if it happened before they were copied.
-        self._expired[stream, first.id_bytes] = first.number, first.created - max_age
+        original = await self._pair.numbers.find_original(stream, first.number)
+        self._expired[stream, original, first.id_bytes] = first.number, first.created - max_age
         return ""
 
     async def _compare_ends(self, stream: str) -> str:

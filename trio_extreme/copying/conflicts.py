@@ -32,7 +32,7 @@ class Conflicts:
     merge: bool
     # Metadata that the copy has written, from the last pages, and what the server has made of it.
     _signed: dict[str, Event] = field(default_factory=dict)
-    _rewritten: set[bytes] = field(default_factory=set)
+    _rewritten: set[Event] = field(default_factory=set)
 
     async def refuse(self) -> None:
         """Raise `CopyStopped` for the first conflict."""
@@ -65,7 +65,7 @@ class Conflicts:
             if is_signed(event, self.entry):
                 self._signed[event.stream] = event
             elif ours is not None and _is_rewriting(event, ours):
-                self._rewritten.add(event.id_bytes)
+                self._rewritten.add(event)
 
     # --- a reversal: the source must have everything that the target has
 
@@ -169,7 +169,7 @@ class Conflicts:
     async def _foreign_metadata(self, changes: Changes) -> Event | None:
         """Return the metadata in these changes if it is still the last, and was not written by this copy."""
         seen = changes.metadata
-        if seen is None or is_signed(seen.original, self.entry) or seen.id_bytes in self._rewritten:
+        if seen is None or is_signed(seen.original, self.entry) or seen.original in self._rewritten:
             return None
         with suppress(StreamDeleted):
             current = await self.pair.target.last_event(seen.stream)

@@ -330,7 +330,7 @@ class PersistentEvent(Event):
     #: How often the group has delivered it before. None if the server does not say: servers before 4.1 never do, and
     #: over TCP those from 22.6 do not for the first delivery.
     retry_count: int | None
-    #: `ack_id` as it is on the wire.
+    #: `ack_id` as it is on the wire. If another event in flight has the same one, more bytes follow to tell them apart.
     ack_id_bytes: bytes
     #: The connection to the group that delivered it. The event can be acked as long as that lasts.
     lease: Any
@@ -379,7 +379,7 @@ class PersistentEvent(Event):
     @property
     def ack_id(self) -> UUID:
         """The id that acks use: the link's, if there is one, or the event's (docs/protocol.md, 3.10)."""
-        return UUID(bytes_le=self.ack_id_bytes)
+        return UUID(bytes_le=self.ack_id_bytes[:16])
 
 
 class LogEvent(PushedEvent):

@@ -30,9 +30,17 @@ class GroupEvents(Events[PersistentEvent]):
 
     def latest_deliveries(self) -> list[int]:
         """Return the indexes of the events, without those that were delivered again later."""
-        # An id alone does not identify an event: a stream can have two events with the same one.
-        keys = zip(self.ids, self.numbers, strict=True)
+        # Events can have the same id, in one stream or in several.
+        keys = zip(self.ids, self.streams(), self.numbers, strict=True)
         return list({key: index for index, key in enumerate(keys)}.values())
+
+    def streams(self) -> list[str]:
+        """Return the streams that the numbers belong to: the link's, if there is one."""
+        records, links = self._columns[2:4]
+        return [(record if link is None else link).event_stream_id for record, link in zip(records, links, strict=True)]
+
+    def with_ids(self, ids: Sequence[bytes]) -> Self:
+        return self._of([ids, *self._columns[1:]])
 
     def at(self, indexes: Sequence[int]) -> Self:
         return self._of([[column[index] for index in indexes] for column in self._columns])

@@ -20,6 +20,7 @@ from trio_extreme.model.notices import FellBehind, Notice, StreamMissing, Subscr
 from trio_extreme.model.values import Credentials
 from trio_extreme.operations.persistent import Connect, Nak
 from trio_extreme.reading.auto_ack import Surroundings, can_auto_ack
+from trio_extreme.reading.deliveries import NOT_HANDLED, aliased_events
 from trio_extreme.reading.group_events import GroupEvents
 from trio_extreme.reading.persistent_buffer import PersistentBuffer
 from trio_extreme.reading.persistent_failures import count_failure
@@ -28,9 +29,6 @@ from trio_extreme.reading.readers import ITEMS_PER_TURN, TURN
 from trio_extreme.reading.subscription import Subscription, logger
 
 T = TypeVar("T", PersistentEvent, GroupEvents)
-
-_HANDLED = {NakAction.SKIP, NakAction.STOP}
-"""Servers treat these like an ack. An event that was parked can be replayed, so parking is not among them."""
 
 MAX_UNSENT = 10_000
 """How many events can be acked or nacked before the writer has to send some of it."""
@@ -42,6 +40,10 @@ class PersistentSubscription(Subscription[PersistentEvent]):
     The server delivers each event to one consumer of the group, and again, perhaps to another one, if it is not acked
     in time. So each event arrives at least once, and after a retry in any order. Several tasks can iterate and ack at
     the same time, except with `auto_ack`: then a second task gets `trio.BusyResourceError`.
+
+    There are exceptions to "at least once". Some groups lose events at a restart, an election or an update, as
+    `Connection.create_persistent` lists. And of events with the same id that are in flight together, the server can
+    retry or park only the first.
 
     It reconnects by itself after the connection is lost, and after the group is updated. Then it drops the events that
     no task has taken, because the server delivers them again. The same happens to events that were taken and not acked:
@@ -369,7 +371,8 @@ class PersistentSubscription(Subscription[PersistentEvent]):
         buffer = self._buffer
         if buffer.error is not None:
             raise copy_error(buffer.error)
-        handled = nak is None or nak[0] in _HANDLED
+        action = None if nak is None else nak[0]
+        handled = action not in NOT_HANDLED
         if handled and len(events) == 1 and isinstance(events[0], GroupEvents) and buffer.settle_all(events[0]):
             ids = events[0].ids
         else:
@@ -380,7 +383,7 @@ class PersistentSubscription(Subscription[PersistentEvent]):
                 if isinstance(event, PersistentEvent) and event.lease.subscription is not buffer.identity:
                     msg = f"events: {event!r} came through another subscription than that to {self._name}"
                     raise InvalidArgument(msg)
-            ids = [ack_id for event in flat if (ack_id := buffer.settle(event, handled=handled))]
+            ids = [ack_id for event in flat if (ack_id := buffer.settle(event, action))]
         self._send(ids, nak)
         return len(ids)
 
@@ -389,6 +392,14 @@ class PersistentSubscription(Subscription[PersistentEvent]):
         connection = self._buffer.connection
         if not ids or connection is None:
             return
+        if nak is not None and nak[0] in NOT_HANDLED:
+            for name in aliased_events(ids):
+                logger.error(
+                    "%s: event %r has the id of an earlier event, so the server can neither retry nor park it, and it"
+                    " may never come again; give each event an id of its own",
+                    self._name,
+                    name,
+                )
         if not connection.unsent.count:
             # Acks have to use the session that the events came from, even while we leave it.
             session = self._engine.current.alive

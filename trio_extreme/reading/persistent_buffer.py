@@ -23,10 +23,12 @@ from trio_extreme.engine.codec import Codec
 from trio_extreme.engine.mailbox import Mark, Opened
 from trio_extreme.errors import ProtocolError, StreamDeleted, TrioExtremeError
 from trio_extreme.model.events import PersistentEvent
+from trio_extreme.model.groups import NakAction
 from trio_extreme.model.notices import Notice, Reconnected
 from trio_extreme.model.values import ALL
 from trio_extreme.operations.persistent import Settlement
 from trio_extreme.operations.subscribing import TOMBSTONE_NUMBERS, is_tombstone
+from trio_extreme.reading.deliveries import Deliveries
 from trio_extreme.reading.group_events import GroupEvents
 from trio_extreme.reading.unsent_acks import UnsentAcks
 
@@ -37,19 +39,15 @@ _LEAST_TOMBSTONE = min(TOMBSTONE_NUMBERS)
 class GroupConnection:
     """One confirmed connection to a group: the events that came through it, and the acks and naks to send."""
 
-    #: True for a group on `$all`, whose events have positions.
-    is_of_log = False
-
-    def __init__(self, subscription: object, opened: Opened, max_events: int) -> None:
+    def __init__(self, subscription: object, opened: Opened, max_events: int, *, is_of_log: bool) -> None:
         #: The same object for all connections of one subscription.
         self.subscription = subscription
         self.opened = opened
-        self._max_events = max_events
-        #: The events that were decoded, and neither acked nor nacked since. Each delivery of an event has a bytes
-        #: object of its own for its id; the values are those of the latest deliveries.
-        self.held: dict[bytes, bytes] = {}
-        #: The deliveries that were nacked, in the same form.
-        self.nacked: dict[bytes, bytes] = {}
+        #: True for a group on `$all`, whose events have positions.
+        self.is_of_log = is_of_log
+        self.deliveries = Deliveries(max_events, is_of_log=is_of_log)
+        # Each ack looks at both.
+        self.held, self.nacked = self.deliveries.held, self.deliveries.nacked
         self.unsent = UnsentAcks()
         #: Tasks that wait until the unsent acks are sent.
         self.sent = trio.lowlevel.ParkingLot()
@@ -58,12 +56,6 @@ class GroupConnection:
         """Return all acks and naks that are unsent, and forget them."""
         self.sent.unpark_all()
         return self.unsent.take()
-
-    def remember(self, deliveries: dict[bytes, bytes], ids: Sequence[bytes]) -> None:
-        """Add to `held` or `nacked`, and forget the oldest above the limit: the server has stopped waiting for them."""
-        deliveries.update(zip(ids, ids, strict=True))
-        while len(deliveries) > self._max_events:
-            del deliveries[next(iter(deliveries))]
 
 
 class PersistentBuffer:
@@ -136,7 +128,7 @@ class PersistentBuffer:
         if self.connection is None:
             return []
         ready = set(self._ready_ids())
-        return [delivery for delivery in self.connection.held.values() if delivery not in ready]
+        return [ack_id for ack_id in self.connection.held if ack_id not in ready]
 
     def withhold(self) -> None:
         """Hand out no more of the events that are ready."""
@@ -149,8 +141,7 @@ class PersistentBuffer:
 
     def opened(self, opened: Opened, *, again: bool) -> None:
         """Start with a new connection, which the group has confirmed."""
-        self.connection = GroupConnection(self.identity, opened, self.max_events)
-        self.connection.is_of_log = self._stream == ALL
+        self.connection = GroupConnection(self.identity, opened, self.max_events, is_of_log=self._stream == ALL)
         if again and not self.notices:
             self.notices.append(Reconnected(gap_possible=False))
         self.waiting.unpark_all()
@@ -246,8 +237,7 @@ class PersistentBuffer:
         if len(events.unique_ids) < len(events):
             latest = events.latest_deliveries()
             events, sizes = events.at(latest), [sizes[index] for index in latest]
-        connection.remember(connection.held, events.ids)
-        self._set_ready(events, sizes)
+        self._set_ready(connection.deliveries.hold(events), sizes)
 
     def _drop_frames(self, ending: TrioExtremeError | None) -> None:
         self._bodies = []
@@ -260,18 +250,16 @@ class PersistentBuffer:
 
     # --- acks and naks; `ack` and `settle_all` are shortcuts for `settle`
 
-    def settle(self, event: PersistentEvent | UUID, *, handled: bool) -> bytes | None:
-        """Note an ack or a nak. Return the id to send, or None if the server does not wait for it."""
+    def settle(self, event: PersistentEvent | UUID, action: NakAction | None) -> bytes | None:
+        """Note a nak with this action, or else an ack. Return the id to send, or None if it comes too late."""
         connection = self.connection
         if connection is not None:
             if isinstance(event, UUID):
                 # An id stands for the latest delivery, if a task has taken it.
-                ack_id = None if event.bytes_le in self._ready_ids() else connection.held.get(event.bytes_le)
+                ack_id = connection.deliveries.find(event.bytes_le, self._ready_ids())
             else:
                 ack_id = event.ack_id_bytes if event.lease is connection else None
-            if ack_id and connection.nacked.get(ack_id) is not ack_id and connection.held.pop(ack_id, None):
-                if not handled:
-                    connection.remember(connection.nacked, [ack_id])
+            if ack_id and connection.deliveries.release(ack_id, action):
                 return ack_id
         self.ignored += 1
         return None

@@ -15,13 +15,14 @@ MAX_EVENTS = 10_000
 """How many failed events a connection remembers."""
 
 # A count has to outlive the subscription that the failure ends.
-_failures: WeakKeyDictionary[Engine, dict[tuple[str, bytes], int]] = WeakKeyDictionary()
+_failures: WeakKeyDictionary[Engine, dict[tuple[str, str, int], int]] = WeakKeyDictionary()
 
 
 def count_failure(engine: Engine, group: str, event: PersistentEvent) -> bool:
     """Count a failure that the server is about to forget. Return whether the event has used up its retries."""
     failures = _failures.setdefault(engine, {})
-    key = group, event.ack_id_bytes
+    stored = event.link or event
+    key = group, stored.stream, stored.number
     count = failures.pop(key, 0) + 1
     if (event.retry_count or 0) > 1:
         # The server counts.

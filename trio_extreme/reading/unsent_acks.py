@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 
 from trio_extreme.operations.persistent import Nak, Settlement
+from trio_extreme.reading.deliveries import ID_SIZE
 
 MAX_IDS = 2000
 """The number of events that one ack or nak may name, as in the .NET client (docs/protocol.md, 3.10)."""
@@ -42,4 +43,7 @@ class UnsentAcks:
 
 
 def _split(ids: Sequence[bytes]) -> Iterator[Sequence[bytes]]:
+    """Return the ids for each message, without the aliases."""
+    if max(map(len, ids), default=0) > ID_SIZE:
+        ids = [ack_id for ack_id in ids if len(ack_id) == ID_SIZE]
     return (ids[start : start + MAX_IDS] for start in range(0, len(ids), MAX_IDS))

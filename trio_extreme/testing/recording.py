@@ -91,7 +91,8 @@ def recorded(
         offsets = {"commit_position": position.commit, "prepare_position": position.prepare}
         return LogEvent(ResolvedEvent(event=event, link=through, **offsets))
     if retry_count is not None:
-        connection, acked = GroupConnection(object(), Opened(0, None), 0), event if through is None else through
+        connection = GroupConnection(object(), Opened(0, None), 0, is_of_log=False)
+        acked = event if through is None else through
         return PersistentEvent(connection, acked.event_id, acked.event_number, event, through, retry_count)
     return Event(ResolvedIndexedEvent(event=event, link=through))
 
