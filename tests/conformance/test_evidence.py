@@ -9,7 +9,7 @@ import pytest
 from tests.conformance.pages import PageRecording
 from tests.conformance.recorded import VERSIONS, load
 from tests.conformance.test_recordings import find_differences, unexpected
-from trio_extreme.embedded.versions import ALL_VERSIONS, SOURCES, ServerVersion, find_version
+from trio_extreme.embedded.versions import ALL_VERSIONS, SEEN, SOURCES, ServerVersion, find_version
 
 HINTS = get_type_hints(ServerVersion, include_extras=True)
 EVIDENCE = {field: hint.__metadata__[0] for field, hint in HINTS.items() if hasattr(hint, "__metadata__")}
@@ -23,7 +23,9 @@ NOT_COMPARED = {
     "pushes_first": "the order of different correlation ids may differ in a replay",
 }
 REPLAYED = [
-    field for field, name in EVIDENCE.items() if not name.startswith((SOURCES, "grpc_")) and field not in NOT_COMPARED
+    field
+    for field, name in EVIDENCE.items()
+    if not name.startswith((SEEN, SOURCES, "grpc_")) and field not in NOT_COMPARED
 ]
 
 

@@ -1,8 +1,8 @@
 """The differences between server versions, in one table, so that no other module compares version numbers.
 
 The defaults describe 3.9.4, and each later release lists only its changes. The annotation of a field is its evidence:
-the name of a recording of running servers that shows it, or `SOURCES`. `tests/conformance/test_evidence.py` checks that
-the TCP and HTTP recordings match only with these values.
+the name of a recording of running servers that shows it, `SEEN` or `SOURCES`. `tests/conformance/test_evidence.py`
+checks that the TCP and HTTP recordings match only with these values.
 """
 
 from __future__ import annotations
@@ -20,6 +20,8 @@ from trio_extreme.wire.commands import Command
 
 SOURCES = "sources"
 """Marks a field that is taken from the servers' public source code, and that no replayed recording confirms."""
+SEEN = "seen"
+"""Marks a field that was seen on running servers, but not in a conversation that can be replayed."""
 _MIB = 1024 * 1024
 FILTERING = frozenset(command for command in Command if command.name.startswith(("FILTERED_", "CHECKPOINT_")))
 """The commands of filtered reads and subscriptions, added in 20.6."""
@@ -160,6 +162,8 @@ class ServerVersion(FormerNames):
     repeats_position: Annotated[bool, "append_idempotence"] = False
     #: A stream that never existed can be soft-deleted.
     deletes_missing_streams: Annotated[bool, "delete_soft"] = True
+    #: An append without events that expects ANY or NO_STREAM succeeds on a deleted stream, even a hard-deleted one.
+    empty_appends_ignore_deletes: Annotated[bool, SEEN] = False
     #: The size limit of an event ignores its metadata and type.
     counts_data_only: Annotated[bool, SOURCES] = False
     #: Live events are usually pushed before their append is answered.
@@ -205,6 +209,12 @@ class ServerVersion(FormerNames):
     waits_forever_for_0: Annotated[bool, SOURCES] = True
     #: A checkpoint is the first unhandled event, instead of the one before it.
     checkpoints_first_unhandled: Annotated[bool, "persistent_consume"] = True
+    #: A group that is loaded reads from its checkpoint and drops the first event, instead of reading from the next.
+    drops_first_read: Annotated[bool, SOURCES] = False
+    #: A group's checkpoint moves to new events that its filter does not match, even past events that were not sent.
+    checkpoints_unmatched: Annotated[bool, SEEN] = False
+    #: A replay drops parked events that are gone, instead of delivering their links.
+    drops_dead_replays: Annotated[bool, SEEN] = False
     #: A replay before anything was parked blocks all later replays.
     stalls_after_empty_replay: Annotated[bool, "http_groups"] = True
     writes_checkpoints_as_text: Annotated[bool, "persistent_consume"] = False
@@ -395,6 +405,7 @@ _V22 = replace(
     refuses_empty_acks=False,
     refuses_scavenges=False,
     writes_checkpoints_as_text=True,
+    drops_first_read=True,
 )
 _V23 = replace(
     _V22,
@@ -410,6 +421,7 @@ _V23 = replace(
     says_caught_up=True,
     hides_missing_services=True,
     has_public_statistics=False,
+    checkpoints_unmatched=True,
 )
 
 _V26 = replace(
@@ -431,6 +443,8 @@ _V26 = replace(
     has_indexes=True,
     has_new_projections=True,
     checkpoint_type="$SubscriptionCheckpoint",
+    empty_appends_ignore_deletes=True,
+    drops_dead_replays=True,
 )
 
 VERSIONS = {version.short: version for version in (_V3, _V4, _V5, _V20, _V22, _V23)}

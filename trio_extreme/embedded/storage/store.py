@@ -192,6 +192,11 @@ class Store:
     def append(self, stream: str, expected: int, events: Sequence[schema.NewEvent]) -> Written | Refused:
         """Write all events or none. A repeated append is idempotent, as far as `expected` allows."""
         current = self.last_number(stream)
+        if not events and expected in (ANY, NO_STREAM) and self.version.empty_appends_ignore_deletes:
+            if current == WIDE_TOMBSTONE:
+                return self._pass_tombstone(stream)
+            if self.is_soft_deleted(stream):
+                expected = ANY
         if outcome := self._check(stream, current, expected, [event.event_id for event in events]):
             return outcome
         batch = Batch(self.storage)
@@ -200,6 +205,14 @@ class Store:
         else:
             batch.mark(self._empty_size(stream))
         return self._finish_append(batch, stream, current + 1, len(events))
+
+    def _pass_tombstone(self, stream: str) -> Written:
+        """Accept an append without events to a hard-deleted stream, which stays deleted."""
+        batch = Batch(self.storage)
+        position = batch.mark(self._empty_size(stream))
+        self._add(batch)
+        # No number follows that of a tombstone.
+        return Written(WIDE_TOMBSTONE, WIDE_TOMBSTONE, position)
 
     def append_to_several(
         self, expected: Mapping[str, int], events: Sequence[tuple[str, schema.NewEvent]]
