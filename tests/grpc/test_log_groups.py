@@ -68,7 +68,7 @@ async def test_settings_and_checkpoint_are_stored_and_shown_as_on_servers(node, 
     (entry,) = json.loads(node.store.records("$persistentSubscriptionConfig")[-1].event.data)["entries"]
     stored_filter = {"context": "eventtype", "type": "prefix", "data": "Person", "isAllStream": True}
     assert (entry["startPosition"], entry["filter"]) == ("C:0/P:0", stored_filter)
-    (checkpoint,) = node.store.records("$persistentsubscription-$all::group-checkpoint")
+    *_, checkpoint = node.store.records("$persistentsubscription-$all::group-checkpoint")
     page = document(ask(node.web, "/subscriptions/$all/group/info", basic(*ADMIN)))
     assert json.loads(checkpoint.event.data) == page["lastCheckpointedEventPosition"] == f"C:{position}/P:{position}"
 

@@ -8,6 +8,8 @@ parked.
 Rule 3: whenever there is room, the checkpoint is stored, more is read, and the backlog is handed out, in this order.
 Rule 4: a fault can cut a connection while it is sent an event. Its consumer stays until the events are handed out,
 because real servers queue the news that it has gone.
+Rule 5: a restart, an election and an update make a new `Group`, which knows only its settings and its checkpoint. It
+loses the events that servers lose then (docs/persistent.md).
 """
 
 from __future__ import annotations
@@ -17,7 +19,7 @@ from math import inf
 
 from trio_extreme.embedded.groups.consumers import STRATEGIES, Consumer, Message, Pushed
 from trio_extreme.embedded.groups.queues import Backlog, Outstanding
-from trio_extreme.embedded.groups.streams import GroupStreams, Settings, parked_stream
+from trio_extreme.embedded.groups.streams import GroupStreams, Settings
 from trio_extreme.embedded.groups.timings import Timings
 from trio_extreme.embedded.storage.reading import StreamPage, read_forward, resolve
 from trio_extreme.embedded.storage.records import LINK_TYPE, Record, Resolved
@@ -51,7 +53,7 @@ class Group:
         self.has_checkpoint = False
         #: The last event number that it read or was given.
         self.last_known = -1
-        #: True if a replay without parked events has blocked all further replays.
+        #: True if a replay that never ends has blocked all further replays.
         self.is_replay_stuck = False
         #: The number of events received live. Servers keep them in a buffer even after they are handled.
         self.taken = 0
@@ -74,11 +76,13 @@ class Group:
         #: True if it gets events as they are written.
         self.is_live = checkpoint is None and start < 0
         self._next = max(start, 0)
+        self._drops_next = False
         if checkpoint is not None:
             self.last_checkpoint = self.last_number = checkpoint
             self.has_checkpoint = True
+            self._drops_next = version.drops_first_read
             # Some servers store the first event that was not handled. It is delivered again.
-            self._next = checkpoint if version.checkpoints_first_unhandled else checkpoint + 1
+            self._next = checkpoint if version.checkpoints_first_unhandled or self._drops_next else checkpoint + 1
         self._read()
 
     def __repr__(self) -> str:
@@ -91,6 +95,11 @@ class Group:
     @property
     def is_full(self) -> bool:
         return 0 < self.settings.subscriber_max_count <= len(self.consumers)
+
+    @property
+    def status(self) -> str:
+        """Its state in the servers' words."""
+        return ("ReplayingParkedMessages, " if self.is_replay_stuck else "") + ("Live" if self.is_live else "Behind")
 
     @property
     def rate(self) -> float:
@@ -180,16 +189,19 @@ class Group:
             consumer.release(event_id)
 
     def replay(self, stop_at: int | None = None) -> None:
-        """Deliver parked events again, up to `stop_at`, a number of the parked stream."""
-        if self._version.stalls_after_empty_replay and self._store.last_number(parked_stream(self.key)) < 0:
-            self.is_replay_stuck = True
-        if self.is_replay_stuck:
+        """Deliver parked events again, up to `stop_at`, a number of the parked stream.
+
+        Afterwards exactly the events from `stop_at` on are parked, even those that an earlier replay has delivered.
+        """
+        end = self._streams.end_of_parked(self.key)
+        self.is_replay_stuck |= stop_at == 0 if end else self._version.stalls_after_empty_replay
+        if self.is_replay_stuck or not end:
             return
-        parked = list(self._streams.parked(self.key, stop_at))
-        for resolved in parked:
-            self.backlog.add_again(Message(resolved, is_replayed=True))
-        if parked:
-            self._streams.mark_replayed(self.key, parked[-1].record.number + 1)
+        for resolved in self._streams.parked(self.key, stop_at):
+            message = Message(resolved, is_replayed=True)
+            if message.event is not None or not self._version.drops_dead_replays:
+                self.backlog.add_again(message)
+        self._streams.mark_replayed(self.key, end if stop_at is None else min(stop_at, end))
         self.hand_out()
 
     # Time and new events
@@ -232,7 +244,13 @@ class Group:
             if self.is_live or not has_room:
                 break
             page = self._read_page(self._next, self._page_size)
-            for record in page.records:
+            records = page.records
+            if self._drops_next:
+                # Servers take it for the event of the checkpoint, even if that is gone or does not match the filter.
+                # On `$all`, the events of an explicit transaction share its number.
+                records = [record for record in records[1:] if record.number > self.last_checkpoint]
+                self._drops_next = False
+            for record in records:
                 self._add(record)
             self.is_live, self._next = page.is_end, page.next
 
@@ -269,25 +287,28 @@ class Group:
         wanted, interval = self.settings.checkpoint_max_count, self.settings.checkpoint_after_time / 1000
         if by_time and interval and self._clock() - self._stored_at >= interval:
             wanted = min(wanted, self.settings.checkpoint_min_count)
-        wanted = max(wanted, 1)
-        # An upper bound that is cheaper than finding the checkpoint.
-        if self._count(self.last_number) < wanted:
-            return
-        checkpoint = self._find_checkpoint()
-        if self._count(checkpoint) >= wanted:
+        checkpoint = self._take_checkpoint(max(wanted, 1))
+        if checkpoint is not None:
             self.last_checkpoint, self._stored_at = checkpoint, self._clock()
             self.has_checkpoint = True
             self._streams.write_checkpoint(self.key, checkpoint)
 
-    def _count(self, number: int) -> int:
-        """Return how many events there are from the last checkpoint up to this number."""
-        return number - self.last_checkpoint
+    def _take_checkpoint(self, wanted: int) -> int | None:
+        """Return the checkpoint to store, or None if fewer events than `wanted` were handled since the last one."""
+        # An upper bound that is cheaper than finding the checkpoint.
+        if self.last_number - self.last_checkpoint < wanted:
+            return None
+        checkpoint = self._find_checkpoint()
+        return checkpoint if checkpoint - self.last_checkpoint >= wanted else None
+
+    def _lowest_unhandled(self) -> int | None:
+        numbers = (self.outstanding.lowest(), self.backlog.lowest())
+        return min((number for number in numbers if number is not None), default=None)
 
     def _find_checkpoint(self) -> int:
         """Return the last event that was handled with all before it. Some servers use the first that was not."""
-        waiting = [number for number in (self.outstanding.lowest(), self.backlog.lowest()) if number is not None]
-        lowest = min(waiting, default=self.last_number + 1)
-        if lowest > self.last_number:
+        lowest = self._lowest_unhandled()
+        if lowest is None or lowest > self.last_number:
             return self.last_number
         return lowest if self._version.checkpoints_first_unhandled else lowest - 1
 

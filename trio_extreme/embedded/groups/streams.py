@@ -142,10 +142,16 @@ class GroupStreams:
                 break
             next_number = page.next
 
+    def end_of_parked(self, key: str) -> int:
+        """Return the number after that of the last parked event, replayed or not. 0 if there never was one."""
+        stream = parked_stream(key)
+        last = self.store.last_number(stream)
+        return 0 if last == WIDE_TOMBSTONE or self.store.is_soft_deleted(stream) else last + 1
+
     def mark_replayed(self, key: str, number: int) -> None:
-        """Hide the parked events below this number."""
-        metadata = dump({"$tb": number, **_ADMINS})
-        self._hub.append(META + parked_stream(key), METADATA_TYPE, metadata)
+        """Hide the parked events below this number, and no others."""
+        if self.store.metadata(parked_stream(key)).truncate_before != number:
+            self._hub.append(META + parked_stream(key), METADATA_TYPE, dump({"$tb": number, **_ADMINS}))
 
     def forget(self, key: str) -> None:
         """Soft-delete the checkpoint and the parked events of a group."""

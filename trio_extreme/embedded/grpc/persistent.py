@@ -276,7 +276,7 @@ def _info(core: Core, group: Group) -> dict[str, Any]:
     return {
         "event_source": group.stream,
         "group_name": settings.subscription_group_name,
-        "status": "Live" if group.is_live else "Behind",
+        "status": group.status,
         "connections": [
             {
                 "from": core.node.peer_of(one.client),

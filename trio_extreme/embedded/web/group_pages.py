@@ -88,14 +88,13 @@ class GroupPages:
         stream, name = quote(group.stream, safe=""), quote(group.settings.subscription_group_name, safe="")
         here = self._web.url(visit, f"/subscriptions/{stream}/{name}")
         parked = self._web.url(visit, f"/streams/%24persistentsubscription-{stream}::{name}-parked")
-        replaying = "ReplayingParkedMessages, " if group.is_replay_stuck else ""
         return {
             "links": [{"href": f"{here}/info", "rel": "detail"}],
             "eventStreamId": group.stream,
             "groupName": group.settings.subscription_group_name,
             "parkedMessageUri": parked,
             "getMessagesUri": f"{here}/1",
-            "status": f"{replaying}{'Live' if group.is_live else 'Behind'}",
+            "status": group.status,
             "averageItemsPerSecond": round(group.rate, 2),
             "totalItemsProcessed": group.delivered,
             **self._positions(group),
