@@ -270,7 +270,11 @@ class Admin:
     ) -> None:
         """Deliver the parked events of a group again, or only those before the parked event number `stop_at`.
 
-        Parked events are in the stream `$persistentsubscription-STREAM::GROUP-parked`. Raises `GroupNotFound`, and
-        `Unsupported` for `stop_at` on servers before 20.10, which would replay all of them.
+        Parked events are in the stream `$persistentsubscription-STREAM::GROUP-parked`. Replayed events are only in
+        the server's memory until they are handled: a restart, an election or an update loses them, so replay while a
+        consumer runs. A smaller `stop_at` than an earlier one parks the events in between again. With 0 nothing is
+        replayed, and it is only checked that the group exists.
+
+        Raises `GroupNotFound`, and `Unsupported` for `stop_at` on servers before 20.10, which would replay all of them.
         """
         await self._sender.send(groups.replay_parked(stream, group, stop_at), credentials)

@@ -54,6 +54,8 @@ def replay_parked(stream: str, group: str, stop_at: int | None) -> Operation[Non
         check_integer("stop_at", stop_at, 0, MAX_NUMBER - 1, wanted="the number of a parked event, from 0 up")
         page += f"?stopAt={stop_at}"
     request = about_group("replaying the parked events of", stream, group, "POST", page)
+    # After a replay up to 0, a group ignores all later ones. It would replay nothing, so only the group is looked for.
+    instead = look_up(stream, group) if stop_at == 0 else None
 
     async def over_http(web: Web) -> None:
         info = await web.exchange("GET", "/info")
@@ -67,9 +69,12 @@ def replay_parked(stream: str, group: str, stop_at: int | None) -> Operation[Non
             parked = await web.exchange("GET", f"/streams/{name}")
             if parked.status == HTTPStatus.NOT_FOUND and details.status != HTTPStatus.NOT_FOUND:
                 return
-        await web.send(request)
+        await (web.send(request) if instead is None else instead.over_http(web))
 
     async def over_grpc(grpc: Grpc) -> None:
+        if instead is not None:
+            await instead.over_grpc(grpc)
+            return
         limit: dict[str, Any] = {"no_limit": {}} if stop_at is None else {"stop_at": stop_at}
         async with _explaining(grpc, stream, group):
             await grpc.send(request, "PersistentSubscriptions/ReplayParked", **_name(stream, group), **limit)
