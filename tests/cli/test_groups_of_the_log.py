@@ -43,6 +43,12 @@ def test_a_group_gets_what_its_filter_chooses(admin, server, option, first):
     assert first_event(server) == (first, 0)
 
 
+@pytest.mark.parametrize("command", ["create", "ensure"])
+def test_a_filter_gets_a_warning_in_a_script_too(admin, command):
+    assert "has a filter" not in admin(f"group {command} $all plain").err
+    assert admin(f"group {command} $all g --filter-streams order-").err.count("has a filter") == 1
+
+
 def test_a_group_is_started_at_a_position_inspected_replayed_and_deleted(admin, server):
     server.append("orders", NewEvent("Placed"))
     position = server.call(lambda conn: conn.append("orders", NewEvent("Paid"))).position

@@ -3,6 +3,7 @@
 import pytest
 import trio
 
+from tests.support.answers import event_read
 from tests.support.kinds import CREATE_GROUP, GroupResult, group_created
 from tests.support.lost import answer_all, lose, open_over
 from tests.support.peer import ANONYMOUS, Call, Peer, open_to
@@ -47,21 +48,28 @@ async def test_requests_carry_settings_and_credentials():
 # --- ensure_persistent
 
 
+def show_other_settings(peer):
+    stored = b'{"entries":[{"stream":"s","group":"g","maxRetryCount":7}]}'
+    answer_all(peer, Command.READ_EVENT, (Command.READ_EVENT_COMPLETED, event_read(data=stored)))
+
+
 async def test_an_existing_group_is_updated_only_on_request():
     peer = Peer()
+    show_other_settings(peer)
     answer_all(peer, CREATE_GROUP, EXISTS)
     answer_all(peer, UPDATE_GROUP, changed(Changed.Success))
     async with open_to(peer) as conn:
         assert await conn.ensure_persistent("s", "g", SETTINGS, credentials=OPS) is False
         assert peer.commands() == [CREATE_GROUP]
         assert await conn.ensure_persistent("s", "g", SETTINGS, update=True, credentials=OPS) is False
-    assert peer.commands() == [CREATE_GROUP, CREATE_GROUP, UPDATE_GROUP]
+    assert peer.commands() == [CREATE_GROUP, CREATE_GROUP, Command.READ_EVENT, UPDATE_GROUP]
     update = peer.log[-1]
     assert (update.message.max_retry_count, update.credentials) == (2, OPS)
 
 
 async def test_a_group_deleted_before_the_update_is_created(nursery):
     peer = Peer()
+    show_other_settings(peer)
     async with open_to(peer) as conn:
         ensuring = Call(nursery, conn.ensure_persistent, "s", "g", update=True)
         for command, answer in (
@@ -87,6 +95,7 @@ async def test_a_refused_create_is_not_followed_by_an_update(answer, error):
 async def test_create_and_update_share_one_deadline(nursery):
     """After the timeout the group may or may not be updated."""
     peer = Peer()
+    show_other_settings(peer)
     async with open_to(peer, ANONYMOUS.replace(operation_timeout=10, attempt_timeout=20)) as conn:
         ensuring = Call(nursery, conn.ensure_persistent, "s", "g", update=True)
         request = await peer.receive(CREATE_GROUP)
@@ -102,6 +111,7 @@ async def test_create_and_update_share_one_deadline(nursery):
 
 async def test_ensure_persistent_retries_a_lost_update(nursery):
     peer, second = Peer(), Peer()
+    show_other_settings(peer)
     answer_all(peer, CREATE_GROUP, EXISTS)
     answer_all(second, UPDATE_GROUP, changed(Changed.Success))
     async with open_over(peer, second) as conn:

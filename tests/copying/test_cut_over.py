@@ -9,6 +9,7 @@ from tests.copying.helpers import EAGER, consume, events, read, scavenge
 from trio_extreme import (
     ALL,
     ANY,
+    START,
     CheckpointError,
     FileCheckpoints,
     Filter,
@@ -16,6 +17,7 @@ from trio_extreme import (
     Listener,
     MemoryCheckpoints,
     NewEvent,
+    PersistentSettings,
     Position,
     SqliteCheckpoints,
     open_admin,
@@ -211,15 +213,36 @@ async def test_a_group_repeats_and_loses_nothing_after_a_copy_without_order(serv
 
 
 @pytest.fixture
-async def grpc_source(servers):
+def source_version():
+    return "23.10"
+
+
+@pytest.fixture
+async def grpc_source(servers, source_version):
     async with (
-        open_node(version="23.10", port=None) as node,
+        open_node(version=source_version, port=None) as node,
         open_connection(node.connection_string, connect=node.connect) as conn,
     ):
         yield replace(servers, old=conn, old_node=node)
 
 
 @pytest.mark.parametrize("version", ["26.1"])
+async def test_a_filtered_group_loses_the_events_before_its_checkpoint_with_a_notice(grpc_source):
+    servers, settings = grpc_source, PersistentSettings(start_from=START)
+    await servers.old.create_persistent(ALL, "filtered", settings, filter=Filter.by_stream("order-"))
+    await servers.old.create_persistent(ALL, "safe", settings)
+    await place(servers.old, "ab")
+    await servers.old.append("unwanted", events(*["Other"] * 10))
+    await trio.sleep(3)
+    await place(servers.old, "c")
+    assert await servers.cut_over() == []
+    assert [notice.partition(" has a filter")[0] for notice in servers.notices] == ["group 'filtered' of '$all'"]
+    assert letters(await consume(servers.new, ALL, "filtered")) == "c"
+    assert letters(await consume(servers.new, ALL, "safe")) == "abc"
+
+
+# As this version, the node moves no checkpoint past events that wait.
+@pytest.mark.parametrize(("source_version", "version"), [("22.10", "22.10")])
 async def test_a_group_on_the_log_continues_there_and_back(grpc_source):
     servers = grpc_source
     await place(servers.old, "a")

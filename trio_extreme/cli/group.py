@@ -14,6 +14,7 @@ from trio_extreme.cli.shared.event_output import FORMAT_KEYS, EventPrinter, prin
 from trio_extreme.cli.shared.filter_options import exclude_system_option, filter_options, make_filter, regex_explained
 from trio_extreme.cli.shared.group_options import group_argument, make_settings, settings_options
 from trio_extreme.cli.shared.input import confirm
+from trio_extreme.cli.shared.log import library_warnings
 from trio_extreme.cli.shared.options import (
     Decorator,
     combine,
@@ -72,11 +73,17 @@ def _take_filter(stream: str, options: dict[str, Any]) -> Filter | None:
 @exclude_system_option
 @settings_options
 async def create(target: Target, *, stream: str, group: str, **options: Any) -> None:
-    """Create a group for a stream, which need not exist yet, or over gRPC for '$all'. Its filter cannot be changed."""
+    """Create a group for a stream, which need not exist yet, or over gRPC for '$all'. Its filter cannot be changed.
+
+    At a restart, an election or an update, the server loses the waiting events of a group with a filter, and of one
+    that starts at the end and has no checkpoint yet. To get every event, give no filter, and --start-from start or a
+    number. It also loses an event if the last handled one was truncated, replayed events that were not handled yet,
+    and on 23.10 those that wait for a slow consumer of a pinned group.
+    """
     chosen = _take_filter(stream, options)
     settings = make_settings(stream, options)
     async with connect(target) as conn:
-        with regex_explained(chosen):
+        with regex_explained(chosen), library_warnings(shown=True):
             await conn.create_persistent(stream, group, settings, filter=chosen)
     if settings.start_from is Place.END:
         notice("it gets new events only; with --start-from start it also gets those that are already there")
@@ -89,11 +96,15 @@ async def create(target: Target, *, stream: str, group: str, **options: Any) -> 
 @exclude_system_option
 @settings_options
 async def ensure(target: Target, *, stream: str, group: str, update: bool, **options: Any) -> None:
-    """Create a group if it does not exist. An existing group keeps its filter, and without --update its settings."""
+    """Create a group if it does not exist. An existing group keeps its filter, and without --update its settings.
+
+    With --update, a group that has these settings already is left alone. Some groups can lose events: see `group
+    create --help`.
+    """
     chosen = _take_filter(stream, options)
     settings = make_settings(stream, options)
     async with connect(target) as conn:
-        with regex_explained(chosen):
+        with regex_explained(chosen), library_warnings(shown=True):
             is_new = await conn.ensure_persistent(stream, group, settings, update=update, filter=chosen)
     await _report(stream, group, "created" if is_new else "updated" if update else "existed")
 
@@ -103,7 +114,8 @@ async def ensure(target: Target, *, stream: str, group: str, update: bool, **opt
 async def update(target: Target, *, stream: str, group: str, **options: Any) -> None:
     """Change all settings of a group: those that you do not name get their defaults.
 
-    The group keeps its position in the stream. Its consumers are disconnected for a moment.
+    The group continues from its checkpoint, and some groups lose waiting events then: see `group create --help`. Its
+    consumers are disconnected for a moment.
     """
     settings = make_settings(stream, options)
     async with connect(target) as conn:
@@ -183,7 +195,10 @@ async def _print_with_reasons(printer: EventPrinter, events: Sequence[Event]) ->
 @click.option("--stop-at", type=click.IntRange(min=1), metavar="N", help="Keep event N and later ones parked.")
 @admin_options
 async def replay_parked(admin: Admin, *, stream: str, group: str, stop_at: int | None) -> None:
-    """Let a group send its parked events to consumers again. `group parked` prints N as `parked`."""
+    """Let a group send its parked events to consumers again. `group parked` prints N as `parked`.
+
+    Run it while a consumer is connected: a restart, an election or an update loses those that are not handled yet.
+    """
     await admin.replay_parked(stream, group, stop_at=stop_at)
     sentence = f"group {group} of stream {stream} sends its parked events again"
     await report_change({"stream": stream, "group": group, "result": "replayed"}, sentence)

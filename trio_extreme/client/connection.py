@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager
 from datetime import timedelta
 from functools import partial
 from typing import Any, Literal, ParamSpec, TypeVar
@@ -13,6 +13,7 @@ from google.protobuf.message import Message
 
 from trio_extreme.client import validation
 from trio_extreme.client.atomic import AtomicAppend, plan_atomic_append
+from trio_extreme.client.groups import create_group, ensure_group
 from trio_extreme.client.transaction import Transaction
 from trio_extreme.client.transports import transport_for
 from trio_extreme.engine.changes import ChangeIterator
@@ -20,7 +21,6 @@ from trio_extreme.engine.engine import Engine
 from trio_extreme.engine.pipeline import Pipeline
 from trio_extreme.errors import (
     ConnectFailed,
-    GroupNotFound,
     InvalidArgument,
     MetadataUnreadable,
     StreamNotFound,
@@ -402,6 +402,15 @@ class Connection:
         Over gRPC, from 21.10 on, `stream` may be ALL. Such a group gets the events that match `filter`, or else all of
         them, system events included. Its filter can never be changed.
 
+        At a restart, an election or an update, servers load each group again, and **these lose waiting events**:
+
+        - a group with a `filter`, so creating one logs a WARNING. Instead, ignore the other events in the handler, or
+          use a group on `$ce-…`, or a `Listener` with the filter;
+        - a group with `start_from=END` before its first checkpoint. Start from START or a number;
+        - a group whose last handled event was truncated or has expired;
+        - a group with replayed parked events that were not handled yet;
+        - on 23.10, a PINNED group with a slow consumer.
+
         Raises `GroupExists`, `Unsupported` if the server does not know the consumer strategy, `BadRequest` for other
         settings it refuses, and `OutcomeUnknown` if no answer comes. By default only `$admins` may create groups, from
         5.0 on `$ops` too. If you cancel it, the group may have been created.
@@ -409,15 +418,18 @@ class Connection:
         Servers ignore requests about groups until they have loaded them, so after two seconds without an answer the
         request is repeated. If only the answer was late or lost, `GroupExists` can be about this call's own group.
         """
-        await self._engine.requests.call(self._configure(CreateGroup, stream, group, settings, filter), credentials)
+        await create_group(self._engine, self._configure(CreateGroup, stream, group, settings, filter), credentials)
 
     async def update_persistent(
         self, stream: str, group: str, settings: PersistentSettings, *, credentials: Credentials | None = None
     ) -> None:
         """Replace all settings of a group. It continues from its checkpoint, and keeps its filter.
 
-        The server disconnects the group's consumers; those of this library reconnect. Raises `GroupNotFound`, and
-        otherwise the errors of `create_persistent`. If you cancel it, the group may have been updated.
+        The server loads the group again, even if nothing changes, and the groups that `create_persistent` lists lose
+        waiting events then. It disconnects the group's consumers; those of this library reconnect.
+
+        Raises `GroupNotFound`, and otherwise the errors of `create_persistent`. If you cancel it, the group may have
+        been updated.
         """
         await self._engine.requests.call(self._configure(UpdateGroup, stream, group, settings), credentials)
 
@@ -443,25 +455,16 @@ class Connection:
     ) -> bool:
         """Create a group unless it exists, and return whether it was created.
 
-        An existing group keeps its settings. With `update=True` it gets these, which disconnects its consumers for a
-        moment, but it keeps its filter. Raises the errors of `create_persistent`, but not `GroupExists`. Unlike that
-        method, it retries if no answer comes. If you cancel it, the group may have been created or updated.
+        An existing group keeps its settings. With `update=True` it gets these as by `update_persistent`, unless the
+        server shows that it has them. To see them over TCP, a user outside `$admins` needs the web interface, at
+        `http_port`. If they cannot be seen, the group is updated.
+
+        Some groups can lose events: see `create_persistent`. Raises the errors of that method, but not `GroupExists`,
+        and unlike it retries if no answer comes. If you cancel it, the group may have been created or updated.
         """
         create = self._configure(CreateGroup, stream, group, settings, filter, repeatable=True)
         change = self._configure(UpdateGroup, stream, group, settings, repeatable=True)
-        requests = self._engine.requests
-        deadline = requests.deadline()
-        while not await requests.call(create, credentials, deadline=deadline):
-            # A leader that resigns may know a group that the next one does not.
-            if requests.may_elect and await requests.ask_leader(create, stream, credentials, deadline):
-                return True
-            if not update:
-                return False
-            # If another client deletes the group in between, create it after all.
-            with suppress(GroupNotFound):
-                await requests.call(change, credentials, deadline=deadline)
-                return False
-        return True
+        return await ensure_group(self._engine, create, change if update else None, credentials)
 
     # --- metadata and rights
 
@@ -874,9 +877,10 @@ class Connection:
         of the task that failed is nacked with `on_error`, by default RETRY. The events of other tasks, and those of a
         cancelled block, go back to the group without a nak.
 
-        The subscription survives reconnects. Iterating raises `GroupNotFound` if the group is deleted,
-        `TooManyConsumers` if other consumers have taken its place meanwhile, and `StreamDeleted`. The end of the block
-        sends the remaining acks. Cancelling loses no event.
+        The subscription survives reconnects, but some groups lose events when the server restarts: see
+        `create_persistent`. Iterating raises `GroupNotFound` if the group is deleted, `TooManyConsumers` if other
+        consumers have taken its place meanwhile, and `StreamDeleted`. The end of the block sends the remaining acks.
+        Cancelling loses no event.
         """
         return self._factory(PersistentSubscription)(
             self._engine,

@@ -14,9 +14,7 @@ from trio_extreme.model.events import Event
 from trio_extreme.model.filters import Filter
 from trio_extreme.model.groups import PersistentSettings
 from trio_extreme.model.values import ALL, END, Position
-
-_CONFIGURATION = "$persistentSubscriptionConfig"
-"""The stream whose last event has the settings of all groups."""
+from trio_extreme.operations.group_settings import CONFIGURATION
 
 _SETTINGS: dict[str, tuple[str, Callable[[Any], Any]]] = {
     "resolve_link_tos": ("resolveLinkTos", bool),
@@ -73,7 +71,7 @@ class Group(NamedTuple):
 async def read_groups(side: Source) -> dict[tuple[str, str], Group]:
     """Return all groups, by their streams and names."""
     groups = {}
-    for entry in _entries(await side.last_event(_CONFIGURATION)):
+    for entry in _entries(await side.last_event(CONFIGURATION)):
         group = _read_group(entry)
         if group.settings is not None:
             for event in await side.read(group.own_stream("checkpoint"), None, 1, backwards=True):
@@ -101,7 +99,7 @@ async def find_start(side: Source, group: Group) -> int | Position:
             stream = event.stream
             if stream == group.stream:
                 lowest = min(lowest, event.number)
-            elif stream == _CONFIGURATION:
+            elif stream == CONFIGURATION:
                 if (group.stream, group.name) not in {(entry["stream"], entry["group"]) for entry in _entries(event)}:
                     return start
                 start = event.position if group.stream == ALL else lowest

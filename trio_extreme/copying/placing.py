@@ -93,7 +93,13 @@ class Placing:
             # A checkpoint beats `start_from`. Deleting the whole group would delete its parked events too.
             with suppress(WrongExpectedVersion):
                 await retry(conn.delete_stream, group.own_stream("checkpoint"), expected=ANY)
-            await retry(ensure)
+            # The settings may be the same, but only an update makes the server forget the checkpoint.
+            await retry(conn.update_persistent, group.stream, group.name, settings)
+        if group.filter is not None and group.checkpoint is not None:
+            self.notice(
+                f"{group} has a filter, so its checkpoint may be past events that it has not delivered, and the target"
+                " will not deliver those; let its consumers finish on the source before you move them"
+            )
         if existing is not None and existing.filter != group.filter:
             self.notice(f"{group} has another filter on the target; delete it there, and cut over again")
         if not (is_ahead or self.selection.includes(group.own_stream("parked"))):

@@ -1,4 +1,4 @@
-"""Creating, updating and deleting groups over gRPC."""
+"""Creating, updating and deleting groups over gRPC, and looking at their settings."""
 
 from __future__ import annotations
 
@@ -13,6 +13,7 @@ from trio_extreme.grpc.refusals import hides_its_cause, reason_of
 from trio_extreme.model.groups import ConsumerStrategy, PersistentSettings
 from trio_extreme.model.values import ALL, END, START, Position
 from trio_extreme.operations.base import GROUPS_ON_ALL
+from trio_extreme.operations.group_settings import CompareInfo
 from trio_extreme.operations.persistent import ChangeGroup, ConfigureGroup, CreateGroup, UpdateGroup
 
 _CONFLICTS = ("persistent-subscription-exists", "persistent-subscription-does-not-exist")
@@ -52,6 +53,16 @@ async def change_group(exchange: Exchange, change: ChangeGroup) -> bool:
     if await group_exists(exchange, change.stream, change.group) in (None, isinstance(change, CreateGroup)):
         return change.conflict("")
     raise change.failed("it cannot give its reason for such a name; probably it does not accept the settings")
+
+
+async def compare_info(exchange: Exchange, compare: CompareInfo) -> bool | None:
+    options = await name_group(exchange, compare.update.stream, compare.update.group)
+    try:
+        answer = await exchange.ask("PersistentSubscriptions/GetInfo", options=options)
+    except CallFailed:
+        # Servers before 22.10 lack the method, and followers refuse it. There are other ways to the settings.
+        return None
+    return compare.value_of(answer.subscription_info)
 
 
 async def name_group(exchange: Exchange, stream: str, group: str) -> dict[str, Any]:

@@ -34,6 +34,10 @@ class GroupListener:
     `run` it as a task, in any number of processes. The group must exist. Each event is handled **at least once**, and
     not always in order. Each is acked or nacked alone, so a bad event harms no other.
 
+    There are exceptions to "at least once". Some groups lose events at a restart, an election or an update, as
+    `Connection.create_persistent` lists. And of events with the same id that are in flight together, the server can
+    retry or park only the first; `Park("stream")` works for all.
+
     - `handle`: a coroutine function, or `Handlers`. Returning STOP ends the listener, and its event comes again
     - `concurrency`: handle this many events at a time
     - `in_flight`: the most events that it holds, by default twice `concurrency`. Each has to be done within the group's

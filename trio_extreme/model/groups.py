@@ -61,7 +61,7 @@ class PersistentSettings:
     resolve_link_tos: bool = False
     #: The first event of a new group: its number, START, or END (or -1) for events appended after the group is created.
     #: For a group on `$all`, give its position instead of a number. Once the group has a checkpoint, it continues from
-    #: there.
+    #: there. Until then, one with END starts at the end again after a restart or an update, and loses what waited.
     start_from: StreamPlace | Position = END
     #: Time for a consumer to ack an event before it is delivered again. Servers check once a second.
     message_timeout: float = 30.0

@@ -1,0 +1,108 @@
+"""Creates and ensures groups.
+
+Servers load a group again at every update, even one that changes nothing, and some groups lose events then
+(docs/persistent.md). So `ensure_group` looks at the settings first. Looking never fails the call: if no answer says
+that they are the same, the update is sent.
+"""
+
+from __future__ import annotations
+
+import logging
+from contextlib import suppress
+from functools import partial
+from http import HTTPStatus
+from random import Random
+from urllib.parse import quote
+
+import trio
+
+from trio_extreme.engine.engine import Engine
+from trio_extreme.engine.nodes import Discovery, SeedAddress
+from trio_extreme.errors import GroupNotFound, TrioExtremeError
+from trio_extreme.model.nodes import join_address
+from trio_extreme.model.values import Credentials
+from trio_extreme.net.http import Request, Response, authorization, exchange
+from trio_extreme.net.transport import Connect, start_tls
+from trio_extreme.operations.group_settings import CompareInfo, CompareStored, compare_page
+from trio_extreme.operations.persistent import CreateGroup, UpdateGroup
+
+logger = logging.getLogger("trio_extreme.subscriptions")
+
+
+async def create_group(engine: Engine, create: CreateGroup, credentials: Credentials | None) -> None:
+    await engine.requests.call(create, credentials)
+    _warn_of_filter(create)
+
+
+async def ensure_group(
+    engine: Engine, create: CreateGroup, update: UpdateGroup | None, credentials: Credentials | None
+) -> bool:
+    """Create a group, or else give it the settings of `update`, if any. Return whether it was created."""
+    requests = engine.requests
+    deadline = requests.deadline()
+    while not await requests.call(create, credentials, deadline=deadline):
+        # A leader that resigns may know a group that the next one does not.
+        if requests.may_elect and await requests.ask_leader(create, create.stream, credentials, deadline):
+            break
+        if update is None or await _has_settings(engine, update, credentials, deadline):
+            return False
+        # If another client deletes the group in between, create it after all.
+        with suppress(GroupNotFound):
+            await requests.call(update, credentials, deadline=deadline)
+            return False
+    _warn_of_filter(create)
+    return True
+
+
+def _warn_of_filter(create: CreateGroup) -> None:
+    if create.filter is not None:
+        logger.warning(
+            "group %r of $all has a filter, so the server can lose its waiting events at a restart, an election or an"
+            " update; to get every event, use a group without a filter and ignore the others in its handler, a group on"
+            " a stream such as $ce-order, or a Listener with the filter",
+            create.group,
+        )
+
+
+async def _has_settings(engine: Engine, update: UpdateGroup, credentials: Credentials | None, deadline: float) -> bool:
+    """Return whether the server shows that the group has these settings."""
+    ways = [
+        partial(engine.requests.call, CompareStored(update), credentials),
+        partial(_ask_web_interface, engine, update, credentials),
+    ]
+    if engine.settings.grpc:
+        ways.insert(0, partial(engine.requests.call, CompareInfo(update), credentials))
+    for ask in ways:
+        # Each leaves half of the time to the others, and to the update.
+        with trio.move_on_at((trio.current_time() + deadline) / 2), suppress(TrioExtremeError):
+            if (is_same := await ask()) is not None:
+                return is_same
+    return False  # noqa: ASYNC910 - there is always a way to ask
+
+
+async def _ask_web_interface(engine: Engine, update: UpdateGroup, credentials: Credentials | None) -> bool | None:
+    """Compare with the group's page, which every user may see, at the addresses where the gossip is."""
+    settings, connect = engine.settings, engine._connect  # noqa: SLF001 - the network that the user has given
+    target = f"/subscriptions/{quote(update.stream, safe='')}/{quote(update.group, safe='')}/info"
+    user = credentials or engine.current.renewal.credentials
+    for address in await Discovery(settings, connect, Random(0), engine.transport).seeds():  # noqa: S311 - any order will do
+        headers = {"accept": "application/json"}
+        # A password that is meant for TLS does not go to a port without it.
+        if user is not None and (address.tls or not settings.tls):
+            headers["authorization"] = authorization(user)
+        with trio.move_on_after(settings.gossip_timeout), suppress(TrioExtremeError, OSError):
+            response = await _send(connect, address, Request("GET", target, tuple(headers.items())))
+            if response.status == HTTPStatus.OK:
+                return compare_page(update, response.body)
+    return None
+
+
+async def _send(connect: Connect, address: SeedAddress, request: Request) -> Response:
+    seed, name, tls = address
+    stream = await connect(seed.host, seed.port)
+    if tls:
+        stream = await start_tls(stream, tls, name)
+    try:
+        return await exchange(stream, join_address(seed.host, seed.port), request)
+    finally:
+        await trio.aclose_forcefully(stream)
