@@ -250,7 +250,7 @@ async def test_an_update_that_would_change_the_strategy_is_refused(node, conn):
     await conn.create_persistent("people", "g", pinned)
     for update in (conn.update_persistent, partial(conn.ensure_persistent, update=True)):
         with pytest.raises(te.TrioExtremeError, match=r"(?i)pinned_?by_?correlation"):
-            await update("people", "g", pinned)
+            await update("people", "g", pinned.replace(max_retry_count=1))
     async with te.open_admin(node.settings, connect=node.connect) as admin:
         assert "PinnedByCorrelation" in repr(await admin.group("people", "g"))
 
