@@ -21,6 +21,7 @@ from trio_extreme.engine.current_session import CurrentSession
 from trio_extreme.engine.requests import RequestManager
 from trio_extreme.engine.session import Session
 from trio_extreme.errors import AppendsFailed, ConnectionLost, OperationTimedOut, OutcomeUnknown, TrioExtremeError
+from trio_extreme.model.settings import spelling_of
 from trio_extreme.model.values import Credentials, WriteResult
 from trio_extreme.operations.base import UNAVAILABLE
 from trio_extreme.operations.writing import Append
@@ -181,8 +182,9 @@ class Pipeline:
                 await batches[0].answered()
                 return
             idle_checks = idle_checks + 1 if before == [batch.progress for batch in batches] else 0
+        option = spelling_of(self._requests.settings).name("attempt_timeout")
         for batch in batches:
-            batch.withdraw(OperationTimedOut(f"no answer within {seconds:g} s (attempt_timeout)"))
+            batch.withdraw(OperationTimedOut(f"no answer within {seconds:g} s ({option})"))
 
     def _finish_oldest(self, cause: TrioExtremeError) -> list[Outcome]:
         batch, streams = self._window.popleft()
