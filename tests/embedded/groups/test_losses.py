@@ -159,7 +159,6 @@ async def test_26_1_drops_a_replayed_event_that_is_gone(server):
 
 
 async def test_checkpoints_for_unmatched_events_cause_no_more_of_them(autojump_clock):
-    """On 23.10, a standard projection writes a link to each checkpoint."""
     eager = PersistentSettings(checkpoint_min_count=1, checkpoint_max_count=1)
     async with serving("23.10", projections=True) as (_, conn, _):
         for group in ("g", "h"):

@@ -17,7 +17,7 @@ from trio_extreme.embedded.groups.group import Group
 from trio_extreme.embedded.groups.streams import GroupStreams
 from trio_extreme.embedded.requests.filters import make_predicate
 from trio_extreme.embedded.storage.reading import StreamPage, StreamResult
-from trio_extreme.embedded.storage.records import LINK_TYPE, LogPosition, Record
+from trio_extreme.embedded.storage.records import LogPosition, Record
 
 _OWN = "$persistentsubscription-$all::"
 """The prefix of these groups' own streams. Delivering their events would cause new checkpoints without end."""
@@ -28,7 +28,7 @@ class LogGroup(Group):
 
     def __init__(self, settings: Any, streams: GroupStreams, clock: Callable[[], float]) -> None:
         matches = make_predicate(settings.filter)
-        self._matches: Callable[[Record], bool] = lambda record: matches(record) and not record.stream.startswith(_OWN)
+        self._matches: Callable[[Record], bool] = lambda record: matches(record) and not _is_own(record)
         # The numbers of the events that were sent (True) or did not match, in that order, from the first unhandled one.
         self._passed: deque[tuple[int, bool]] = deque()
         # The last event before those, and how many there were since the last checkpoint.
@@ -85,9 +85,7 @@ class LogGroup(Group):
 
 
 def _is_own(record: Record) -> bool:
-    """Return whether a group on `$all` wrote this record, or a projection wrote it as a link to such a one."""
-    is_link = record.type == LINK_TYPE and record.event.data.partition(b"@")[2].startswith(_OWN.encode())
-    return is_link or record.stream.startswith(_OWN)
+    return record.stream.startswith(_OWN)
 
 
 def _number(record: Record) -> Record:
