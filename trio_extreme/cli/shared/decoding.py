@@ -14,6 +14,10 @@ _OTHER_ARCHIVES = {b"PK\x03\x04": "zip", b"BZh": "bzip2", b"\xfd7zXZ": "xz", b"\
 _WITH_GZIP_HEADER = 16 + zlib.MAX_WBITS
 
 
+class CutOff(CommandFailed):
+    """The input ends in the middle of something. All that comes before is intact."""
+
+
 def is_gzip(name: str, start: bytes) -> bool:
     """Return whether a file that begins so is gzipped. Raises `CommandFailed` if it is packed in another way."""
     for signature, kind in _OTHER_ARCHIVES.items():
@@ -53,9 +57,9 @@ class Unpacker:
                 return unpacked
 
     def check_end(self) -> None:
-        """Raise `CommandFailed` if the file must not end here."""
+        """Raise `CutOff` if the file must not end here."""
         if not self._member.eof:
-            raise CommandFailed(f"{self._name} is a gzip file that is cut off", "the same command with the whole file")
+            raise CutOff(f"{self._name} is a gzip file that is cut off", "the same command with the whole file")
 
 
 class Decoder:
@@ -74,6 +78,7 @@ class Decoder:
         except UnicodeDecodeError as error:
             line = self._line + error.object.count(b"\n", 0, error.start)
             msg = f"line {line} of {self._name} is not {error.encoding.upper()}: {error.reason}"
-            raise CommandFailed(msg, "the same command after saving it as UTF-8") from None
+            # Without new bytes, only the beginning of a character can be left.
+            raise (CommandFailed if chunk else CutOff)(msg, "the same command after saving it as UTF-8") from None
         self._line += text.count("\n")
         return text

@@ -16,13 +16,14 @@ import stat
 import sys
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
+from itertools import accumulate
 from pathlib import Path
 from typing import NamedTuple, TypeVar
 
 import click
 import trio
 
-from trio_extreme.cli.shared.decoding import Decoder, Unpacker, is_gzip
+from trio_extreme.cli.shared.decoding import CutOff, Decoder, Unpacker, is_gzip
 from trio_extreme.cli.shared.errors import FAILED, CommandFailed
 from trio_extreme.cli.shared.event_json import SCANNER
 from trio_extreme.cli.shared.output import clean, notice
@@ -37,11 +38,15 @@ MAX_SIZE = 64 * 1024 * 1024
 """Characters of a line or an event. No server accepts an event that needs more."""
 _LARGEST_STEP = 4 * 1024 * 1024
 """Characters that are read between two checks of an event's size."""
+_ENVELOPE = 2000
+"""Characters of a line that are not stored in its event: keys, stream, id, time, position and checksum."""
 
 _BETWEEN = re.compile(r"[\s,\ufeff]*")
 # A line end can only stand between tokens, where a space means the same. Without the look behind, a run of spaces
 # would be searched again from each of them.
 _LINE_END = re.compile(r"(?<!\s)\s*\n\s*")
+_DEPTH = {ord("{"): 1, ord("}"): -1}
+_NEITHER_BRACE_NOR_QUOTE = bytes(set(range(256)) - set(b'{}"'))
 
 
 class Item(NamedTuple):
@@ -50,6 +55,8 @@ class Item(NamedTuple):
     line: int
     text: str
     wrong_line: int
+    #: True if the input ends before the object does.
+    is_cut_off: bool
 
 
 async def confirm(question: str) -> None:
@@ -91,6 +98,8 @@ class Input:
         self._unpacked_bytes = 0
         self._decoder: Decoder | None = None
         self._has_ended = False
+        # Raised once the objects before the cut are taken.
+        self._cut_off: CutOff | None = None
         # The text that was read, the offset of its unparsed rest, and the line of that offset.
         self._text = ""
         self._offset = 0
@@ -106,6 +115,8 @@ class Input:
             if self._unpacked_bytes > most:
                 msg = f"{self._name} has more than {most:,} bytes, which no server accepts"
                 raise CommandFailed(msg, "the same command with less input")
+        if self._cut_off is not None:
+            raise self._cut_off
         return "".join(pieces)
 
     async def parse_in_batches(
@@ -114,15 +125,16 @@ class Input:
         """Parse all JSON objects, and pass them to `handle` in batches of at most this size.
 
         A wrong object raises `CommandFailed`, after those before it were handled. `hint` can mention the `{line}`
-        in which it begins.
+        in which it begins. The error is a `CutOff` if the input ends too early.
         """
         while items := await self._take(size):
             batch, failure = [], None
-            for line, text, wrong_line in items:
+            for line, text, wrong_line, is_cut_off in items:
                 try:
                     batch.append(parse(text))
                 except InvalidArgument as error:
-                    failure = CommandFailed(f"line {wrong_line} of the input: {error}", hint.format(line=line))
+                    kind = CutOff if is_cut_off else CommandFailed
+                    failure = kind(f"line {wrong_line} of the input: {error}", hint.format(line=line))
                     break
             if batch:
                 await handle(batch)
@@ -144,9 +156,13 @@ class Input:
                 break
             else:
                 await self._read_more()
+                while not self._has_ended and _is_long_and_open(self._text):
+                    await self._read_more()
+        if not items and self._cut_off is not None:
+            raise self._cut_off
         if not items and self._array_line:
             msg = f"{self._name} is cut off: the JSON array that begins in line {self._array_line} has no end"
-            raise CommandFailed(msg, "the same command with the whole text")
+            raise CutOff(msg, "the same command with the whole text")
         return items
 
     async def _read_more(self) -> None:
@@ -175,18 +191,19 @@ class Input:
             self._offset += 1
         if start == len(text):
             return None
-        wrong_line = self._line
+        wrong_line, is_cut_off = self._line, False
         try:
-            _, end = SCANNER.raw_decode(text, start)
+            end = SCANNER.raw_decode(text, start)[1]
         except (json.JSONDecodeError, RecursionError) as error:
             # An error in the last line can mean that the rest has not been read yet.
             end = text.find("\n", getattr(error, "pos", start))
-            if end < 0 and not self._has_ended:
+            if end < 0 and (not self._has_ended or self._cut_off is not None):
                 return None
+            is_cut_off = end < 0 and text[start] == "{"
             end = len(text) if end < 0 else end
             if isinstance(error, json.JSONDecodeError):
                 wrong_line += line_of(error, start) - 1
-        item = Item(self._line, _LINE_END.sub(" ", text[start:end]), wrong_line)
+        item = Item(self._line, _LINE_END.sub(" ", text[start:end]), wrong_line, is_cut_off)
         self._skip_to(end)
         return item
 
@@ -196,11 +213,15 @@ class Input:
         return end
 
     async def _read(self) -> str:
-        chunk = await self._read_unpacked()
-        self._unpacked_bytes += len(chunk)
-        self._has_ended = not chunk
-        self._decoder = self._decoder or Decoder(self._name, chunk)
-        return self._decoder.decode(chunk, final=self._has_ended)
+        try:
+            chunk = await self._read_unpacked()
+            self._unpacked_bytes += len(chunk)
+            self._has_ended = not chunk
+            self._decoder = self._decoder or Decoder(self._name, chunk)
+            return self._decoder.decode(chunk, final=self._has_ended)
+        except CutOff as error:
+            self._has_ended, self._cut_off = True, error
+            return ""
 
     async def _read_unpacked(self) -> bytes:
         if self._unpacker is None:
@@ -224,9 +245,25 @@ class Input:
         return chunk
 
 
+def _is_long_and_open(text: str) -> bool:
+    """Return whether a long text is the beginning of one object, without parsing it.
+
+    Parsing takes up to thirty times the memory of the text, and an event may yet turn out to be too large. If another
+    object begins a line, this one may be wrong, and the parser has to say where.
+    """
+    if len(text) <= 4 * CHUNK or not text.startswith("{") or "\n{" in text:
+        return False
+    marks = text.encode().replace(b"\\\\", b"").replace(b'\\"', b"").translate(None, _NEITHER_BRACE_NOR_QUOTE)
+    outside_strings = b"".join(marks.replace(b'""', b"").split(b'"')[::2])
+    return 0 not in accumulate(map(_DEPTH.__getitem__, outside_strings))
+
+
 def _least_size(text: str) -> int:
     """Return how many bytes an event has at least if this is a part of its JSON, without parsing it.
 
-    White space may be layout, an escape of six characters may be one byte, and the rest may be base64.
+    White space may be layout, an escape of six characters may be one byte, and all but brackets and commas may be
+    base64.
     """
-    return (len(text) - sum(map(text.count, " \t\n")) - 5 * text.count("\\")) * 3 // 4
+    punctuation = sum(map(text.count, "[]{},"))
+    rest = len(text) - punctuation - sum(map(text.count, " \t\n")) - 5 * text.count("\\")
+    return punctuation + rest * 3 // 4 - _ENVELOPE
