@@ -76,6 +76,8 @@ def explain(error: BaseException, target: Target | None) -> tuple[int, str, str]
         hint = _hint(error, target) if isinstance(error, TrioExtremeError) and target is not None else ""
         code = next((code for code, kinds in _EXIT_CODES.items() if isinstance(error, kinds)), FAILED)
         return code, str(error), hint
+    if isinstance(error, MemoryError):
+        return FAILED, "there is not enough memory", "the same command with more memory, or with smaller events"
     sentence = f"this is a bug of trio-extreme: {type(error).__name__}: {error}"
     return FAILED, sentence, "the same command with TRIO_EXTREME_DEBUG=1, and report the traceback"
 
