@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable
+from collections.abc import Awaitable, Callable, Iterable
 from typing import overload
 
 from trio_extreme.checkpoints.base import Checkpoints
@@ -94,7 +94,12 @@ async def _translate(positions: Positions, stream: str, checkpoint: int | Positi
     return await positions.in_stream(stream, checkpoint)
 
 
-async def move_checkpoint(positions: Positions, checkpoints: Checkpoints, name: str) -> str:
+async def move_checkpoint(
+    positions: Positions,
+    checkpoints: Checkpoints,
+    name: str,
+    translate_text: Callable[[Positions, str, str], Awaitable[str]] = translate_text,
+) -> str:
     """Translate one checkpoint inside its store unless that has been done, and return what is stored."""
     where = f"checkpoint {name!r} of {checkpoints}"
     copies = [entry.id for entry in positions.pair.entries]
