@@ -18,6 +18,7 @@ from trio_extreme.copying.admission import Admission
 from trio_extreme.copying.calls import logger, retry, run_concurrently
 from trio_extreme.copying.emitted import EmittedStreams
 from trio_extreme.copying.groups import read_groups
+from trio_extreme.copying.left_out import LeftOutStreams
 from trio_extreme.copying.lists import EMITTED, EXPIRING, NamedStreams
 from trio_extreme.copying.placing import Placing, UncopiedGroup
 from trio_extreme.copying.record import Mark
@@ -65,6 +66,7 @@ class Copier:
         self._emitted = EmittedStreams(self._source, self._named_emitted.add)
         if not self._entry.emitted:
             self._selection.emitted = self._emitted
+        self._left_out = LeftOutStreams(self._pair, self._selection, self._notice)
         self._put, self._pages = trio.open_memory_channel[Sequence[LogEvent]](_PART_PAGES)
         # The last event that is copied, until it is stored as the checkpoint.
         self._unsaved: LogEvent | None = None
@@ -123,6 +125,7 @@ class Copier:
         async for names in self._target.pages(EMITTED):
             for name in names:
                 self._emitted.add(name.data.decode())
+        await self._left_out.name_earlier()
         task_status.started()
         async with open_plain_nursery() as nursery:
             nursery.start_soon(self._source.follow, self._position, self._put)
@@ -134,6 +137,7 @@ class Copier:
                     while len(events) < LOG_PAGE * _PART_PAGES:
                         events += self._pages.receive_nowait()
                 await self._emitted.learn(events, self._selection.includes)
+                await self._left_out.learn(events)
                 await self._writer.write(events, keep_order=self._keep_order)
                 self._unsaved, self._position = events[-1], events[-1].position
                 if not self._pages.statistics().current_buffer_used:

@@ -92,6 +92,10 @@ class Selection:
             # Parked events of projected streams are translated at the cut-over.
             is_parked = stream.startswith(_GROUPS) and stream.endswith(_PARKED) and not stream.startswith(f"{_GROUPS}$")
             return stream in (SETTINGS, ALL) or is_parked
+        return self.passes_filter(stream)
+
+    def passes_filter(self, stream: str) -> bool:
+        """Return False if a filter by stream leaves this one out."""
         return not (self._by_stream and self._matches) or self._matches(stream)
 
     def includes_events(self, stream: str) -> bool:
