@@ -23,7 +23,7 @@ def read_data(stream="people"):
 
 
 def without_times(exported):
-    return [json.loads(text) | {"created": None} for text in exported.splitlines()]
+    return [json.loads(text) | {"created": None, "backup": None} for text in exported.splitlines()]
 
 
 def test_exported_events_are_the_same_on_another_server(cli, server, start_server):

@@ -79,8 +79,8 @@ def test_a_backup_has_nothing_of_deleted_events(admin, server):
 def test_an_export_of_format_1_is_restored(admin, server, other, tmp_path):
     fill(server)
     lines = [line for line in admin("export $all").json_lines() if not line["stream"].startswith("$export")]
-    backup = tmp_path / "backup.jsonl"
-    backup.write_text("".join(json.dumps({k: v for k, v in line.items() if k != "position"}) + "\n" for line in lines))
+    backup, later = tmp_path / "backup.jsonl", ("position", "format", "backup")
+    backup.write_text("".join(json.dumps({k: v for k, v in line.items() if k not in later}) + "\n" for line in lines))
     assert admin("import --restore --url", other.admin_url, backup).code == 0
     other.append("empty", NewEvent("new"))
     assert [numbers(other, stream) for stream in ("cut", "empty")] == [[2], [3]]

@@ -7,6 +7,7 @@ from typing import Any
 
 import click
 
+from trio_extreme.cli.moving.backup_format import Sealer
 from trio_extreme.cli.moving.log_export import BackupLines, Visibility, read_unlogged
 from trio_extreme.cli.shared.errors import CommandFailed
 from trio_extreme.cli.shared.event_json import to_exact_line
@@ -17,7 +18,7 @@ from trio_extreme.cli.shared.progress_bar import progress_bar
 from trio_extreme.cli.shared.target import Target, connect
 from trio_extreme.cli.shared.url_option import url_option
 from trio_extreme.client.connection import Connection
-from trio_extreme.model.values import ALL
+from trio_extreme.model.values import ALL, START
 
 _EPILOG = """\
 \b
@@ -30,7 +31,9 @@ data_base64 for bytes; and metadata (or null), metadata_text, metadata_base64 in
 same way. Every byte is kept.
 
 All of '$all' is a backup for `import --restore`. Its lines have a position too, and
-those of streams named $export-hidden-… say where deleted streams ended.
+those of streams named $export-hidden-… say where deleted streams ended. Each line of
+'$all' states its format, and the last has the key backup, with a count and a checksum
+for `trio-extreme verify`. With --from, --count or --exclude-system it is incomplete.
 """
 
 
@@ -95,6 +98,8 @@ async def _export_streams(conn: Connection, streams: Sequence[str], start: Any, 
 
 async def _export_log(conn: Connection, start: Any, count: int | None, *, exclude_system: bool) -> None:
     exported = hidden = 0
+    narrowing = {"--from": start not in (None, START), "--count": count is not None, "--exclude-system": exclude_system}
+    sealer = Sealer()
     is_backup = not exclude_system and count is None
     # Before the end is fixed, so that no group is further than the backup.
     unlogged = await read_unlogged(conn) if is_backup else {}
@@ -113,17 +118,17 @@ async def _export_log(conn: Connection, start: Any, count: int | None, *, exclud
                 hidden += len(wanted) - len(visible)
                 events = visible if count is None else visible[: count - exported]
                 if backup is None:
-                    await write(b"".join(map(to_exact_line, events)))
+                    await write(sealer.add(b"".join(map(to_exact_line, events))))
                 else:
                     await backup.watch(new_streams)
-                    await write(b"".join(line for event in wanted for line in backup.of(event)))
+                    await write(sealer.add(b"".join(line for event in wanted for line in backup.of(event))))
                 exported += len(events)
                 show_progress(page[-1].position.commit)
                 if page[-1].position >= end or exported == count:
                     break
     if backup is not None:
-        await write(
-            backup.rest() + b"".join(unlogged[name] for name in unlogged if name not in visibility.first_visible)
-        )
+        groups = b"".join(unlogged[name] for name in unlogged if name not in visibility.first_visible)
+        await write(sealer.add(backup.rest() + groups))
+    await write(sealer.finish(end, [option for option, is_used in narrowing.items() if is_used]))
     skipped = f", {hidden:,} deleted or truncated ones skipped" if hidden else ""
     notice(f"{counted(exported, 'event')} of the log exported{skipped}")

@@ -10,10 +10,11 @@ from sys import intern
 
 import click
 
+from trio_extreme.cli.moving.backup_format import Verifier
 from trio_extreme.cli.moving.backups import restore
 from trio_extreme.cli.moving.truncation import InputEvent, Truncations
 from trio_extreme.cli.shared.append_once import OnceWriter
-from trio_extreme.cli.shared.event_json import parse_event
+from trio_extreme.cli.shared.event_json import is_empty_backup, parse_event
 from trio_extreme.cli.shared.input import open_input
 from trio_extreme.cli.shared.options import batch_option, expected_option, json_option, parse_stream
 from trio_extreme.cli.shared.output import counted, is_given, notice, write_result
@@ -59,6 +60,7 @@ appended events, or null). With --restore there is one line, as for `copy`.
 @click.option("--emitted", is_flag=True, help="Also import the streams that projections have written.")
 @click.option("--renumber", is_flag=True, help="With --restore: write no placeholders for missing events.")
 @click.option("--merge", is_flag=True, help="With --restore: accept a server that has events from elsewhere.")
+@click.option("--partial", is_flag=True, help="With --restore: accept a backup that is incomplete or was edited.")
 @batch_option
 @json_option
 @url_option
@@ -73,6 +75,7 @@ async def import_(
     emitted: bool,
     renumber: bool,
     merge: bool,
+    partial: bool,
 ) -> None:
     """Append the events that `trio-extreme export` printed, from FILE or standard input, in their order.
 
@@ -81,12 +84,14 @@ async def import_(
 
     The server assigns new times, and without --restore new event numbers. Everything else stays as it was exported.
     What servers and their projections have written is left out, unless there is --stream.
+
+    With --restore, it first verifies that the backup is whole, and writes nothing otherwise.
     """
-    for name in ("stream", "expected", "batch") if is_restore else ("renumber", "merge"):
+    for name in ("stream", "expected", "batch") if is_restore else ("renumber", "merge", "partial"):
         if is_given(name):
             raise click.UsageError(f"--{name} {'does not go with' if is_restore else 'needs'} --restore.")
     if is_restore:
-        await restore(target, file, renumber=renumber, emitted=emitted, merge=merge)
+        await restore(target, file, renumber=renumber, emitted=emitted, merge=merge, partial=partial)
     else:
         await _import(target, file, _Lines(stream, emitted), expected, batch)
 
@@ -111,6 +116,8 @@ async def _import(target: Target, file: str | None, lines: _Lines, expected: int
             finally:
                 importer.report(is_renamed=lines.stream is not None)
                 lines.report()
+    if damage := lines.verifier.find_damage():
+        notice(f"warning: the input is from an export of $all, and {damage}")
     for name, writer in importer.writers.items():
         keys = {"stream": name, "imported": writer.written, "present": writer.present}
         await write_result(keys | {"first": writer.first, "last": writer.last})
@@ -122,6 +129,7 @@ class _Lines:
 
     stream: str | None
     includes_emitted: bool
+    verifier: Verifier = field(default_factory=Verifier)
     _of_servers: set[str] = field(default_factory=set)
     # For each stream, whether it began with an emitted event.
     _is_emitted: dict[str, bool] = field(default_factory=dict)
@@ -129,7 +137,10 @@ class _Lines:
     _numbers: dict[tuple[str, bytes], tuple[object, ...]] = field(default_factory=dict)
 
     def parse(self, text: str) -> InputEvent | None:
+        if is_empty_backup(text):
+            return None
         event, members = parse_event(text)
+        self.verifier.add(text, members)
         if members.get("id") is None:
             raise InvalidArgument('it has no "id", which is needed to import it only once; `append` accepts it')
         stream = self.stream or members.get("stream")

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import AsyncExitStack
 from functools import partial
 from pathlib import Path
@@ -15,12 +15,15 @@ from trio_extreme.checkpoints.postgres import PostgresCheckpoints
 from trio_extreme.checkpoints.sqlite import SqliteCheckpoints
 from trio_extreme.cli.copy import TARGET_PASSWORD
 from trio_extreme.cli.moving.backups import read_backup
+from trio_extreme.cli.moving.newer_checkpoints import BackupEnd, NewerThanBackup
+from trio_extreme.cli.shared.errors import CommandFailed
 from trio_extreme.cli.shared.options import json_option
-from trio_extreme.cli.shared.output import write_result
+from trio_extreme.cli.shared.output import counted, notice, write_result
 from trio_extreme.cli.shared.running import run
 from trio_extreme.cli.shared.target import Target, connect
 from trio_extreme.cli.shared.url_option import find_target, parse_url
 from trio_extreme.copying.checkpoints import move_checkpoint, open_positions, translate_text
+from trio_extreme.copying.positions import Positions
 from trio_extreme.model.settings import Settings
 
 _EPILOG = f"""\
@@ -33,6 +36,10 @@ you are asked for them. That of PostgreSQL comes from PGPASSWORD.
 
 Keys of an output line: given (the checkpoint or name), checkpoint (on the target).
 """
+_NEWER_HINT = (
+    "emptying each read model and removing its checkpoint, so that its listener builds it again; "
+    "or the same command with --partial, which keeps the read models and lets them continue at the end of the backup"
+)
 
 
 def _parse_source(text: str) -> Settings | Path:
@@ -46,8 +53,16 @@ def _parse_source(text: str) -> Settings | Path:
 @click.option("--file", metavar="FILE", help="The file of a FileCheckpoints.")
 @click.option("--sqlite", metavar="FILE", help="The file of a SqliteCheckpoints.")
 @click.option("--postgres", metavar="DSN", help="The database of a PostgresCheckpoints.")
+@click.option(
+    "--partial",
+    "is_partial",
+    is_flag=True,
+    help="Accept a backup that is incomplete, edited, or older than a checkpoint, which then moves back to its end.",
+)
 @json_option
-def translate(*, source: Settings | Path, target: Settings, given: tuple[str, ...], **stores: str | None) -> int:
+def translate(
+    *, source: Settings | Path, target: Settings, given: tuple[str, ...], is_partial: bool, **stores: str | None
+) -> int:
     """Print the checkpoints on TARGET for those on SOURCE, such as 'C:1250/P:1250@$all' and '41@$ce-order'.
 
     SOURCE is the server that was copied, or the file that was restored. With a store, give the names of stopped
@@ -59,25 +74,42 @@ def translate(*, source: Settings | Path, target: Settings, given: tuple[str, ..
     if isinstance(source, Path) and not source.is_file():
         # Without its text, which may be a mistyped URL with a password.
         raise click.UsageError("SOURCE is neither a URL nor a file.")
+    if is_partial and not isinstance(source, Path):
+        raise click.UsageError("--partial needs a backup as SOURCE.")
     for kind, where in chosen.items():
         if kind != "postgres" and not Path(where).is_file():
             raise click.UsageError(f"--{kind}: there is no file {where!r}.")
     old = source if isinstance(source, Path) else find_target(source)
-    return run(partial(_translate, old, find_target(target, variable=TARGET_PASSWORD), given, chosen))
+    return run(
+        partial(_translate, old, find_target(target, variable=TARGET_PASSWORD), given, chosen, is_partial=is_partial)
+    )
 
 
-async def _translate(source: Target | Path, target: Target, given: Sequence[str], chosen: dict[str, str]) -> None:
+async def _translate(
+    source: Target | Path, target: Target, given: Sequence[str], chosen: dict[str, str], *, is_partial: bool
+) -> None:
     kinds = {"file": FileCheckpoints, "sqlite": SqliteCheckpoints, "postgres": PostgresCheckpoints}
     store: Checkpoints | None = next((kinds[kind](where) for kind, where in chosen.items()), None)
+    translate_one: Callable[[Positions, str, str], Awaitable[str]] = translate_text
+    newer = 0
     async with AsyncExitStack() as stack:
         new = await stack.enter_async_context(connect(target))
         if isinstance(source, Path):
-            positions = await open_positions(await stack.enter_async_context(read_backup(str(source))), new)
+            backup = await stack.enter_async_context(read_backup(str(source), partial=is_partial))
+            positions = await open_positions(backup, new)
+            translate_one = BackupEnd(backup, moves_back=is_partial).translate_text
         else:
             positions = await open_positions(await stack.enter_async_context(connect(source)), new)
         for one in given:
-            if store is None:
-                text = await translate_text(positions, one, "the checkpoint")
+            try:
+                if store is None:
+                    text = await translate_one(positions, one, "the checkpoint")
+                else:
+                    text = await move_checkpoint(positions, store, one, translate_one)
+            except NewerThanBackup as error:
+                notice(str(error))
+                newer += 1
             else:
-                text = await move_checkpoint(positions, store, one)
-            await write_result({"given": one, "checkpoint": text}, text if store is None else f"{one}: {text}")
+                await write_result({"given": one, "checkpoint": text}, text if store is None else f"{one}: {text}")
+    if newer:
+        raise CommandFailed(f"{counted(newer, 'checkpoint')} newer than the backup, and not translated", _NEWER_HINT)

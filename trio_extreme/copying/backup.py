@@ -52,11 +52,13 @@ class Backup(Source):
         self._database = database
         self._end = Position(0, 0)
         self.has_positions = False
+        #: The end of the server's log when the export began, if the backup states it.
+        self.head: Position | None = None
 
     def add(self, stream: str, number: int, event: NewEvent, created: datetime, position: Position | None) -> None:
         """Add the next event of the export. Raises `InvalidArgument` unless the numbers of a stream ascend."""
         stream = stream.removeprefix(HIDDEN)
-        last = self._value("SELECT max(number) FROM events WHERE stream = ?", stream)
+        last = self.end_of(stream)
         if last is not None and number <= last:
             raise InvalidArgument(f"event {number} of stream {stream!r} comes after its event {last}")
         self.has_positions |= position is not None
@@ -85,6 +87,11 @@ class Backup(Source):
             before = parse_metadata(metadata).truncate_before
             if before and not is_soft_delete(metadata) and Selection().includes_events(stream):
                 self.add(stream, before - 1, placeholder(stream, before - 1), YEAR_1970, None)
+
+    def end_of(self, stream: str) -> int | None:
+        """Return the last number that the backup has of a stream, even if the stream is deleted."""
+        last: int | None = self._value("SELECT max(number) FROM events WHERE stream = ?", stream)
+        return last
 
     def streams(self, prefix: str, condition: str = "1") -> list[str]:
         """Return the names of the streams that begin with a prefix."""

@@ -5,7 +5,8 @@ from __future__ import annotations
 import base64
 import json
 import re
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from itertools import accumulate
 from typing import Any, NamedTuple, NoReturn
 from uuid import UUID
 
@@ -13,9 +14,12 @@ from trio_extreme.errors import InvalidArgument
 from trio_extreme.model.events import Event, NewEvent, RecordedEvent
 from trio_extreme.model.json_errors import line_of
 
+FORMAT = 3
+"""The format that the lines of `export '$all'` state. `cli/moving/backup_format.py` writes and verifies it."""
+
 # Keys that are printed but cannot be chosen: the server assigns them.
 _IGNORED = {"stream", "number", "created", "position", "link", "retry_count"}
-_IGNORED |= {"parked", "listener", "error", "reason", "added"}
+_IGNORED |= {"parked", "listener", "error", "reason", "added", "format", "backup"}
 _KNOWN = {"type", "id", "is_json", "data", "data_text", "data_base64"}
 _KNOWN |= {"metadata", "metadata_text", "metadata_base64"}
 _HTTP_KEYS = {"eventid": "id", "eventtype": "type", "data": "data", "metadata": "metadata"}
@@ -23,6 +27,18 @@ _HTTP_KEYS = {"eventid": "id", "eventtype": "type", "data": "data", "metadata": 
 
 SCANNER = json.JSONDecoder(parse_int=len, parse_float=len, object_pairs_hook=len)
 """Finds the end of a value, and keeps little of it in memory."""
+
+_DEEPEST = 500
+"""Levels of JSON in an exported line. Python parses about 1,000, less the depth of the caller's stack."""
+_STEPS = {ord("["): 1, ord("{"): 1, ord("]"): -1, ord("}"): -1}
+
+
+def depths(text: bytes, brackets: bytes) -> Iterator[int]:
+    """Return the depth of JSON after each of these brackets outside its strings, without parsing it."""
+    others = bytes(range(256)).translate(None, brackets + b'"')
+    marks = text.replace(b"\\\\", b"").replace(b'\\"', b"").translate(None, others)
+    outside_strings = b"".join(marks.replace(b'""', b"").split(b'"')[::2])
+    return accumulate(map(_STEPS.__getitem__, outside_strings))
 
 
 def dump(value: object) -> bytes:
@@ -64,7 +80,9 @@ def created_text(event: RecordedEvent) -> str:
 
 
 def _fits_in_line(content: bytes) -> bool:
-    """Return whether JSON can stand in a line without losing spaces around it or line ends in it."""
+    """Return whether JSON can stand in a line without losing spaces around it or line ends in it, and be parsed."""
+    if len(content) > 2 * _DEEPEST and max(depths(content, b"[]{}"), default=0) > _DEEPEST:
+        return False
     return content == content.strip() and b"\n" not in content and b"\r" not in content
 
 
@@ -119,12 +137,24 @@ class ParsedEvent(NamedTuple):
     members: Mapping[str, Any]
 
 
+_EMPTY_BACKUP = re.compile(rf'\{{\s*"format"\s*:\s*{FORMAT}\s*,\s*"backup"\s*:\s*\{{[^{{}}]*\}}\s*\}}')
+
+
+def is_empty_backup(text: str) -> bool:
+    """Return whether this is the only line of a backup of a server without events. It describes no event."""
+    return _EMPTY_BACKUP.fullmatch(text) is not None
+
+
 def parse_event(text: str, default_type: str | None = None) -> ParsedEvent:
     """Return the event that a JSON object describes. Raises `InvalidArgument` with what is wrong.
 
     JSON data and metadata keep their spelling, to the last digit and space.
     """
     members, texts = read_object(text)
+    if members.get("format", FORMAT) != FORMAT:
+        raise InvalidArgument(
+            f"it has format {members['format']!r}, not {FORMAT}; a later one needs a newer trio-extreme"
+        )
     if members.keys() - _KNOWN - _IGNORED:
         members, texts = _from_http_format(members, texts)
     data, is_json_data = _bytes_of("data", members, texts)
@@ -178,7 +208,8 @@ _BEFORE_VALUE = re.compile(r"\s*:\s*")
 def read_object(text: str) -> tuple[dict[str, Any], dict[str, str]]:
     """Return the members of a JSON object, and how each value is spelled. Raises `InvalidArgument`."""
     try:
-        members = _DECODER.decode(text)
+        # The result is not kept: a value can take thirty times the memory of its text, and is parsed again below.
+        is_object = isinstance(_DECODER.decode(text), dict)
     except (ValueError, RecursionError) as error:
         msg = f"not JSON: {error}"
         if text.startswith("<"):
@@ -187,15 +218,16 @@ def read_object(text: str) -> tuple[dict[str, Any], dict[str, str]]:
             line = f" in line {line_of(error)}" if "\n" in text.strip() else ""
             msg = f"not JSON: {error.msg.removesuffix(' at')}{line} at {text[error.pos : error.pos + 20]!r}"
         raise InvalidArgument(msg) from None
-    if not isinstance(members, dict):
+    if not is_object:
         raise InvalidArgument("not a JSON object with braces")
+    members: dict[str, Any] = {}
     found: dict[str, str] = {}
     at = 0
     while key := _BEFORE_KEY.match(text, at):
         name, colon = _DECODER.raw_decode(text, key.end())
         value = _BEFORE_VALUE.match(text, colon)
         assert value is not None
-        _, at = SCANNER.raw_decode(text, value.end())
+        members[name], at = _DECODER.raw_decode(text, value.end())
         found[name] = text[value.end() : at]
     return members, found
 

@@ -16,7 +16,6 @@ import stat
 import sys
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
-from itertools import accumulate
 from pathlib import Path
 from typing import NamedTuple, TypeVar
 
@@ -25,7 +24,7 @@ import trio
 
 from trio_extreme.cli.shared.decoding import CutOff, Decoder, Unpacker, is_gzip
 from trio_extreme.cli.shared.errors import FAILED, CommandFailed
-from trio_extreme.cli.shared.event_json import SCANNER
+from trio_extreme.cli.shared.event_json import SCANNER, depths
 from trio_extreme.cli.shared.output import clean, notice
 from trio_extreme.errors import InvalidArgument
 from trio_extreme.model.events import MAX_EVENT_SIZE
@@ -45,8 +44,6 @@ _BETWEEN = re.compile(r"[\s,\ufeff]*")
 # A line end can only stand between tokens, where a space means the same. Without the look behind, a run of spaces
 # would be searched again from each of them.
 _LINE_END = re.compile(r"(?<!\s)\s*\n\s*")
-_DEPTH = {ord("{"): 1, ord("}"): -1}
-_NEITHER_BRACE_NOR_QUOTE = bytes(set(range(256)) - set(b'{}"'))
 
 
 class Item(NamedTuple):
@@ -253,9 +250,7 @@ def _is_long_and_open(text: str) -> bool:
     """
     if len(text) <= 4 * CHUNK or not text.startswith("{") or "\n{" in text:
         return False
-    marks = text.encode().replace(b"\\\\", b"").replace(b'\\"', b"").translate(None, _NEITHER_BRACE_NOR_QUOTE)
-    outside_strings = b"".join(marks.replace(b'""', b"").split(b'"')[::2])
-    return 0 not in accumulate(map(_DEPTH.__getitem__, outside_strings))
+    return 0 not in depths(text.encode(), b"{}")
 
 
 def _least_size(text: str) -> int:

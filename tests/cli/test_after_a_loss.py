@@ -1,0 +1,163 @@
+"""What a restore cannot bring back is named: listeners that are ahead of the backup, and streams that are left out."""
+
+import json
+import re
+
+import pytest
+
+from tests.cli.shell import numbered
+from tests.cli.test_restore import numbers, wait_for_links
+from tests.copying.helpers import EMITTED
+from trio_extreme import Connection, NewEvent
+
+AHEAD = "its read model is ahead of the events"
+
+
+@pytest.fixture
+def server_options():
+    return {"projections": True}
+
+
+@pytest.fixture
+def other(start_server):
+    return start_server(version="23.10", projections=True)
+
+
+@pytest.fixture(params=["tcp", "grpc"])
+def url(request, other):
+    grpc = f"esdb://admin:changeit@127.0.0.1:{other.http_port}?tls=false"
+    return grpc if request.param == "grpc" else other.admin_url
+
+
+@pytest.fixture
+def backup(admin, server, tmp_path):
+    server.append("cart", *numbered(2))
+    server.delete("cart", hard=False)
+    server.append("order-1", *numbered(3))
+    wait_for_links(server, "$ce-order", 3)
+    file = tmp_path / "backup.jsonl"
+    file.write_text(admin("export $all").out)
+    return file
+
+
+def append(server, stream):
+    return server.call(lambda conn: conn.append(stream, NewEvent("later"))).position
+
+
+def rewrite_without(backup, *keys):
+    lines = [json.loads(line) for line in backup.read_text().splitlines()]
+    kept = [line for line in lines if "position" not in keys or not line["stream"].startswith("$export")]
+    backup.write_text("".join(json.dumps({k: v for k, v in line.items() if k not in keys}) + "\n" for line in kept))
+
+
+# --- checkpoints
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("format_", [2, 3])
+def test_each_listener_that_is_ahead_of_the_backup_is_named(admin, server, backup, url, format_):
+    if format_ == 2:
+        rewrite_without(backup, "format", "backup")
+    position = append(server, "order-1")
+    ahead = {"log": f"{position}@$all#5d41402a", "one": "3@order-1", "new": "0@order-2", "links": "3@$ce-order"}
+    level = {"level": "2@order-1", "deleted": "1@cart", "waiting": "-1@order-2"}
+    store = backup.with_name("checkpoints.json")
+    store.write_text(json.dumps(ahead | level))
+    assert admin("import --restore --url", url, backup).code == 0
+    command = ("translate", backup, url, "--file", store, *ahead, *level)
+
+    refused = admin(*command)
+    assert [line["given"] for line in refused.json_lines(1)] == list(level)
+    assert re.findall(f"checkpoint '(\\w+)' .*{AHEAD}", refused.err) == list(ahead)
+    assert "4 checkpoints newer than the backup" in refused.err
+    assert json.loads(store.read_text()).items() >= ahead.items()
+
+    accepted = admin(*command, "--partial")
+    assert re.findall(f"checkpoint '(\\w+)' .*{AHEAD}", accepted.err) == list(ahead)
+    last = next(line for line in admin("read $all --url", url).json_lines()[::-1] if line["stream"] == "order-1")
+    ends = {"log": f"{last['position']}@$all#5d41402a", "one": "2@order-1", "new": "-1@order-2", "links": "2@$ce-order"}
+    assert dict(accepted.values("given", "checkpoint")) == ends | level
+
+    # Translated checkpoints are the target's, and may pass the backup's end there.
+    store.write_text(json.dumps(json.loads(store.read_text()) | {"one": "3@order-1"}))
+    assert admin(*command).code == 0
+
+
+@pytest.mark.slow
+def test_a_checkpoint_at_the_end_of_the_log_is_not_newer(admin, server, other, backup):
+    head = json.loads(backup.read_text().splitlines()[-1])["backup"]["head"]
+    admin("import --restore --url", other.admin_url, backup)
+    result = admin("translate", backup, other.admin_url, f"{head}@$all")
+    assert (result.code, result.err) == (0, "")
+    append(server, "order-1")
+    admin("translate", backup, other.admin_url, f"{server.call(Connection.head)}@$all").assert_fails(1, AHEAD)
+    # Format 2 does not say where the log ended.
+    rewrite_without(backup, "format", "backup")
+    result = admin("translate", backup, other.admin_url, f"{head}@$all")
+    assert (result.code, "may be newer than the backup" in result.err) == (0, True)
+
+
+@pytest.mark.slow
+def test_format_1_does_not_know_where_a_deleted_stream_ended(admin, other, backup):
+    rewrite_without(backup, "format", "backup", "position")
+    admin("import --restore --url", other.admin_url, backup)
+    assert admin("translate", backup, other.admin_url, "1@cart").code == 0
+    admin("translate", backup, other.admin_url, "3@order-1").assert_fails(1, AHEAD, "ends with 2@order-1")
+
+
+@pytest.mark.slow
+def test_translate_verifies_the_backup(admin, other, backup):
+    admin("import --restore --url", other.admin_url, backup)
+    backup.write_text(backup.read_text()[:-10])
+    admin("translate", backup, other.admin_url, "1@order-1").assert_fails(1, "is cut off", "--partial")
+    assert admin("translate --partial", backup, other.admin_url, "1@order-1").json()["checkpoint"] == "1@order-1"
+
+
+def test_partial_is_for_a_backup(cli, server):
+    cli("translate --partial", server.url, server.url, "1@s").assert_fails(2, "--partial needs a backup")
+
+
+# --- streams whose names begin with $
+
+
+def left_out(result):
+    assert result.code == 0, result.err
+    return sorted(re.findall(r"stream '(.*)' is left out, because its name .*`trio-extreme import`", result.err))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("command", ["restore", "copy"])
+def test_every_run_names_each_own_stream_that_it_leaves_out(admin, server, url, command):
+    own = [f"$audit-{letter}" for letter in "abcdefghijkl"]
+    for stream in (*own, "order-1", "$deleted", "$copy-emitted"):
+        server.append(stream, *numbered(2))
+    server.call(lambda conn: conn.update_metadata(own[0], max_count=5))
+    server.delete("$deleted", hard=False)
+    server.append("$invoices", NewEvent("Invoice", b"{}", EMITTED))
+    admin("group create order-1 g")
+    admin("user create jane --password-stdin", stdin="sesame")
+    wait_for_links(server, "$ce-order", 2)
+    backup = admin("export $all").out
+    arguments = ("import --restore --url", url) if command == "restore" else ("copy --cut-over", server.admin_url, url)
+    for _ in range(2):
+        assert left_out(admin(*arguments, stdin=backup)) == own
+
+
+@pytest.mark.slow
+def test_a_stream_that_the_filter_leaves_out_is_not_named(admin, server, other):
+    for stream in ("$audit", "$other"):
+        server.append(stream, *numbered(1))
+    assert left_out(admin("copy --cut-over --filter-streams $a", server.admin_url, other.admin_url)) == ["$audit"]
+
+
+@pytest.mark.slow
+def test_plain_import_writes_what_the_restore_has_left_out(admin, server, other):
+    server.append("$audit", *numbered(2))
+    server.call(lambda conn: conn.update_metadata("$audit", max_count=5))
+    backup = admin("export $all")
+    assert left_out(admin("import --restore --url", other.admin_url, stdin=backup.out)) == ["$audit"]
+    # The manual's pattern for grep.
+    lines = [line for line in backup.lines if re.match(r'^\{"stream":"(\$\$)?\$audit",', line)]
+    assert admin("import --url", other.admin_url, stdin="\n".join(lines)).code == 0
+    assert numbers(other, "$audit") == [0, 1]
+    assert other.call(lambda conn: conn.get_metadata("$audit")).max_count == 5

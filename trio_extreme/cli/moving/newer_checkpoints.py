@@ -1,0 +1,67 @@
+"""Finds the checkpoints that are newer than a backup: their listeners have handled events that are lost."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from trio_extreme.checkpoints.texts import from_text
+from trio_extreme.cli.shared.output import notice
+from trio_extreme.copying.backup import Backup
+from trio_extreme.copying.checkpoints import translate_text
+from trio_extreme.copying.positions import BEFORE_LOG, BEFORE_STREAM, Positions
+from trio_extreme.errors import CheckpointError
+from trio_extreme.model.metadata import metastream
+from trio_extreme.model.values import ALL, Position
+
+
+class NewerThanBackup(CheckpointError):
+    """A checkpoint is past the end of a backup."""
+
+
+@dataclass
+class BackupEnd:
+    """Keeps checkpoints within a backup. Newer ones are refused, or with `moves_back` go to the backup's end."""
+
+    backup: Backup
+    moves_back: bool
+
+    async def translate_text(self, positions: Positions, text: str, where: str) -> str:
+        """Translate a checkpoint as listeners store it. Raises `NewerThanBackup` and other `CheckpointError`s."""
+        _, _, rest = text.partition("@")
+        stream = ALL if text.startswith("C:") else rest
+        checkpoint = from_text(text, stream, where)
+        end: int | Position | None
+        if isinstance(checkpoint, Position):
+            end = await self._end_before_position(checkpoint, where)
+        else:
+            end = self._end_before_number(stream, checkpoint)
+        if end is not None:
+            ends = f"which has no event of {stream!r}" if end == BEFORE_STREAM else f"which ends with {end}@{stream}"
+            problem = f"{where} is {text}, newer than the backup, {ends}: its read model is ahead of the events"
+            if not self.moves_back:
+                raise NewerThanBackup(problem)
+            notice(f"{problem}; it continues at the end of the backup")
+            text = f"{end}@{rest}"
+        return await translate_text(positions, text, where)
+
+    async def _end_before_position(self, checkpoint: Position, where: str) -> Position | None:
+        """Return the position of the backup's last event if the checkpoint is newer."""
+        last, head = await self.backup.last_in_log(), self.backup.head
+        end = BEFORE_LOG if last is None else last.position
+        # Only `commit` counts, because over gRPC the end of the log is its last event with a larger `prepare`.
+        if checkpoint.commit <= end.commit or not self.backup.has_positions or (head and checkpoint <= head):
+            return None
+        if head is None and checkpoint.inclusive:
+            # It names the next event to come, so it is past the last line even if nothing was written since.
+            notice(f"{where} may be newer than the backup; if so, its read model is ahead of the events")
+            return None
+        return end
+
+    def _end_before_number(self, stream: str, checkpoint: int) -> int | None:
+        """Return the last number that the backup has of a stream if the checkpoint is newer."""
+        end = self.backup.end_of(stream)
+        if end is None and not self.backup.has_positions and self.backup.end_of(metastream(stream)) is not None:
+            # Format 1 does not say where a deleted or expired stream ended.
+            return None
+        end = BEFORE_STREAM if end is None else end
+        return end if checkpoint > end else None

@@ -1,0 +1,39 @@
+"""`trio-extreme verify`: find out without a server whether a backup is whole."""
+
+from __future__ import annotations
+
+from functools import partial
+
+import click
+
+from trio_extreme.cli.moving.backups import UNKNOWN, verify_backup
+from trio_extreme.cli.shared.errors import CommandFailed
+from trio_extreme.cli.shared.options import json_option
+from trio_extreme.cli.shared.output import counted, report_change
+from trio_extreme.cli.shared.running import run
+
+_EPILOG = """\
+\b
+  trio-extreme verify backup.jsonl.gz
+
+Keys of the output line: lines (how many the backup has).
+"""
+_HINT = "a new backup with `trio-extreme export '$all'`"
+
+
+@click.command("verify", short_help="Check that a backup is whole.", epilog=_EPILOG)
+@click.argument("file", type=click.Path(exists=True, dir_okay=False, allow_dash=True), required=False)
+@json_option
+def verify(*, file: str | None) -> int:
+    """Check that FILE or standard input is a whole backup, as `trio-extreme export '$all'` printed it.
+
+    It needs no server and writes no file. The exit code is 0 only if the backup is complete and unchanged.
+    """
+    return run(partial(_verify, file))
+
+
+async def _verify(file: str | None) -> None:
+    verifier = await verify_backup(file, _HINT)
+    if not verifier.states_format:
+        raise CommandFailed(UNKNOWN, _HINT)
+    await report_change({"lines": verifier.lines}, f"the backup is complete: {counted(verifier.lines, 'line')}")
