@@ -9,7 +9,7 @@ from dataclasses import dataclass
 import click
 
 from trio_extreme.cli.shared.errors import CommandFailed
-from trio_extreme.cli.shared.event_json import is_json, parse_event
+from trio_extreme.cli.shared.event_json import is_empty_backup, is_json, parse_event
 from trio_extreme.cli.shared.explaining import explain
 from trio_extreme.cli.shared.input import open_input
 from trio_extreme.cli.shared.options import batch_option, expected_option, json_option, stream_argument
@@ -57,7 +57,8 @@ class _Appender:
     expected: int
     appended: int = 0
 
-    async def append(self, events: Sequence[NewEvent]) -> None:
+    async def append(self, parsed: Sequence[NewEvent | None]) -> None:
+        events = [event for event in parsed if event is not None]
         for part in cut_into_appends(events):
             batch = events[part]
             result = await self.conn.append(self.stream, batch, expected=self.expected)
@@ -103,14 +104,14 @@ async def append(
     completely or not at all. A wrong object ends the command; the events before it are appended.
     """
 
-    def parse(text: str) -> NewEvent:
-        return parse_event(text, default_type).event
+    def parse(text: str) -> NewEvent | None:
+        return None if is_empty_backup(text) else parse_event(text, default_type).event
 
     if event_type is not None:
         # No type begins like this: it is an object as on standard input.
         is_object = data is None and event_type.startswith("{")
         given = NewEvent(event_type, (data or "").encode(), is_json=bool(data))
-        event = parse(event_type) if is_object else given
+        event = parse_event(event_type, default_type).event if is_object else given
         async with connect(target) as conn:
             await _Appender(conn, stream, expected).append([event])
         notice(f"1 event appended to {stream}")
