@@ -18,7 +18,7 @@ from trio_extreme.cli.shared.running import INTERRUPTED, require_subcommand
 NAME = "trio-extreme"
 _NAMES = (
     *("append", "browse", "completion", "copy", "delete", "demo", "doctor", "export", "gossip", "group", "import"),
-    *("meta", "parked", "ping", "projection", "read", "report", "serve", "translate", "user", "watch"),
+    *("meta", "parked", "ping", "projection", "read", "report", "serve", "translate", "user", "verify", "watch"),
 )
 
 
