@@ -10,6 +10,7 @@ from tests.admin.administering import admin_of
 from tests.grpc.client import open_client
 from trio_extreme import (
     ANY,
+    Acl,
     Credentials,
     NewEvent,
     ProjectionFaulted,
@@ -236,3 +237,21 @@ async def test_a_node_stops_at_once_during_an_endless_query(monkeypatch):
         await admin.create_projection("p", handling("for (;;);", "fromStream('$projections-$all')"), watch=0.2)
         began = time.monotonic()
     assert time.monotonic() - began < engine.PATIENCE / 2
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("hidden", [None, 9])
+async def test_the_first_event_replaces_the_metadata_of_its_stream_also_after_a_reset(node, conn, admin, hidden):
+    limits = StreamMetadata(max_count=3, acl=Acl(read="hr"), truncate_before=hidden)
+    await conn.set_metadata("out", limits)
+    await conn.append("a", event())
+    await admin.create_projection("p", handling("emit('out', 'seen', {})"), emit=True)
+    await node.wait_for_projections()
+    assert (await conn.get_metadata("out")).to_json() == b"{}"
+    await conn.set_metadata("out", limits)
+    await conn.append("a", event())
+    await node.wait_for_projections()
+    assert await conn.get_metadata("out") == limits
+    await admin.reset_projection("p")
+    await node.wait_for_projections()
+    assert (await conn.get_metadata("out")).to_json() == b'{"$tb":2}'

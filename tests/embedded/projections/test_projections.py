@@ -359,7 +359,7 @@ def test_a_reset_hides_the_old_links_and_writes_new_ones(server):
     assert (category.version, category.epoch) == (2, 2)
     assert server.links("$ce-people") == [*2 * ["0@people-1", "1@people-1"]]
     metadata = server.store.metadata("$ce-people")
-    assert (metadata.truncate_before, metadata.max_count) == (2, 100)
+    assert (metadata.truncate_before, metadata.max_count) == (2, None)
     number = category.number
     assert [tag["$v"] for tag in server.tags("$ce-people")] == [*2 * [f"{number}:-1:1:3"], *2 * [f"{number}:2:2:3"]]
     # Later links do not truncate again.

@@ -9,6 +9,7 @@ Rule 3: events of system streams are ignored, and so are the links.
 
 from __future__ import annotations
 
+import json
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import chain
 from typing import Any
@@ -25,7 +26,7 @@ from trio_extreme.embedded.projections.state import (
 )
 from trio_extreme.embedded.requests.subscriptions import Hub
 from trio_extreme.embedded.storage.log import position_after, position_before
-from trio_extreme.embedded.storage.metadata import META, dump, with_truncate_before
+from trio_extreme.embedded.storage.metadata import META, dump
 from trio_extreme.embedded.storage.records import LINK_TYPE, METADATA_TYPE, WIDE_TOMBSTONE, LogPosition, Record
 from trio_extreme.embedded.storage.store import OwnEvent, Store
 
@@ -171,13 +172,11 @@ class StandardProjections:
         """Yield the metadata that comes before the first link of a stream. After a reset, it hides the old links."""
         number = self._store.last_number(stream)
         if number < 0:
-            yield OwnEvent(META + stream, METADATA_TYPE, RIGHTS, is_json=True)
+            yield first_metadata(self._store, stream, RIGHTS)
         elif state.epoch != FIRST_EPOCH and number != WIDE_TOMBSTONE:
             last = self._store.storage.last_event(stream)
             if last is not None and read_epoch(last.event.metadata) < state.epoch:
-                metadata = self._store.storage.last_event(META + stream)
-                data = with_truncate_before(RIGHTS if metadata is None else metadata.event.data, number + 1)
-                yield OwnEvent(META + stream, METADATA_TYPE, data or RIGHTS, is_json=True)
+                yield first_metadata(self._store, stream, RIGHTS)
 
     @property
     def states(self) -> Sequence[ProjectionState]:
@@ -251,6 +250,16 @@ class StandardProjections:
             "writePendingEventsBeforeCheckpoint": 0,
             "writePendingEventsAfterCheckpoint": 0,
         }
+
+
+def first_metadata(store: Store, stream: str, usual: bytes) -> OwnEvent:
+    """Return the metadata that a projection writes before its first event in a stream, and again after a reset.
+
+    It hides the events that are there. As on servers, it replaces the rights and limits that the stream had.
+    """
+    number = store.last_number(stream)
+    data = usual if number < 0 else dump({"$tb": number + 1, **json.loads(usual)})
+    return OwnEvent(META + stream, METADATA_TYPE, data, is_json=True)
 
 
 def _encode_position(position: LogPosition) -> str:

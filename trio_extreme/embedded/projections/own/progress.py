@@ -8,18 +8,16 @@ changed states.
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Iterable, Mapping, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any, NamedTuple
 
 from trio_extreme.embedded.projections.own.definition import CONFIG, Fault
 from trio_extreme.embedded.projections.own.sources import Tag
-from trio_extreme.embedded.projections.standard import RIGHTS
+from trio_extreme.embedded.projections.standard import RIGHTS, first_metadata
 from trio_extreme.embedded.projections.state import STREAM
-from trio_extreme.embedded.storage.lenient_json import parse_object
-from trio_extreme.embedded.storage.metadata import META, dump
+from trio_extreme.embedded.storage.metadata import dump
 from trio_extreme.embedded.storage.reading import read_event
-from trio_extreme.embedded.storage.records import METADATA_TYPE, WIDE_TOMBSTONE, Record
+from trio_extreme.embedded.storage.records import WIDE_TOMBSTONE, Record
 from trio_extreme.embedded.storage.store import OwnEvent, Store
 
 ROOT = ""
@@ -119,7 +117,9 @@ class Progress:
             raise Fault(f"Stream {stream} is deleted. Cannot emit events to it")
         last = read_event(self._store, stream, -1)
         if not isinstance(last, Record):
-            return self._store.last_number(stream) < 0 or self._store.is_soft_deleted(stream)
+            hidden = self._store.storage.last_event(stream)
+            earlier = hidden and read_signature(hidden)
+            return not (earlier and self.signature.continues(earlier)) or self._store.is_soft_deleted(stream)
         theirs, ours = read_signature(last), self.signature
         # An earlier projection of the same name may have left its streams.
         if not stream.startswith(STREAM):
@@ -139,7 +139,8 @@ class Progress:
         stream = event.stream
         if stream not in self._numbers:
             if self.check_target(stream):
-                self._output += self._begin(stream, metadata or (RIGHTS if stream.startswith("$") else _USUAL_METADATA))
+                usual = RIGHTS if stream.startswith("$") else _USUAL_METADATA
+                self._output.append(first_metadata(self._store, stream, metadata or usual))
             self._numbers[stream] = self._store.last_number(stream)
         self._output.append(event)
         self._numbers[stream] += 1
@@ -149,22 +150,9 @@ class Progress:
         """Note a stream that is to be deleted with the projection."""
         tracked = stream_of(self.name, "emittedstreams")
         if self._store.is_soft_deleted(tracked) and tracked not in self._numbers:
-            self._output += self._begin(tracked, _USUAL_METADATA)
+            self._output.append(first_metadata(self._store, tracked, _USUAL_METADATA))
         self._numbers[tracked] = 0
         self._output.append(OwnEvent(tracked, "$StreamTracked", stream.encode()))
-
-    def _begin(self, stream: str, default: bytes) -> Iterable[OwnEvent]:
-        """Return the metadata before the first output to a stream. It hides the events that are there."""
-        number, last = self._store.last_number(stream), self._store.storage.last_event(META + stream)
-        if last is not None and number < 0 and not self._store.is_soft_deleted(stream):
-            return []
-        document = json.loads(default)
-        if last is not None:
-            with suppress(ValueError, RecursionError):
-                document |= parse_object(last.event.data)
-        document.pop("$tb", None)
-        data = dump({"$tb": number + 1, **document} if number >= 0 else document)
-        return [OwnEvent(META + stream, METADATA_TYPE, data, is_json=True)]
 
     @property
     def is_checkpoint_due(self) -> bool:

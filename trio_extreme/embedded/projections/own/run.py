@@ -67,6 +67,9 @@ class Run:
             self.percent = 100.0
             return False
         self._inputs = inputs
+        if inputs:
+            # Otherwise it would seem to have caught up while the engine works.
+            self.percent = min(self.percent, 99.0)
         return True
 
     def _check_right(self, right: Right, verb: str, stream: str) -> None:
