@@ -122,12 +122,17 @@ async def _copy(source: Target, target: Target, *, exit_at_end: bool, skip_too_l
 
 
 async def _check(source: Target, target: Target, chosen: Filter | None, change: Callable[..., Any] | None) -> None:
+    uncompared: list[str] = []
     async with connect(source, shows_log=True) as old, connect(target, shows_log=True) as new:
-        found = await find_differences(old, new, filter=chosen, change=change, most=_MOST_DIFFERENCES)
+        found = await find_differences(
+            old, new, filter=chosen, change=change, most=_MOST_DIFFERENCES, on_notice=uncompared.append
+        )
+    for sentence in uncompared:
+        notice(sentence)
     for one in found:
         await write_result({"stream": one.stream, "difference": one.text}, str(one))
     if found:
         more = " or more" if len(found) == _MOST_DIFFERENCES else ""
         notice(f"{len(found):,}{more} streams differ" if len(found) > 1 else "1 stream differs")
         raise click.exceptions.Exit(FAILED)
-    notice("both servers have the same")
+    notice("both servers have the same, as far as they were compared" if uncompared else "both servers have the same")

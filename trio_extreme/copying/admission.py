@@ -9,6 +9,7 @@ from functools import partial
 from trio_extreme.client.connection import Connection
 from trio_extreme.copying.calls import run_concurrently
 from trio_extreme.copying.conflicts import MERGE, Conflicts
+from trio_extreme.copying.inputs import warn_of_lost_input
 from trio_extreme.copying.lists import EXPIRING, RENUMBERED, add_to_list
 from trio_extreme.copying.numbers import GAPS
 from trio_extreme.copying.pair import Pair, find_pair, is_same_server
@@ -118,7 +119,7 @@ class Admission:
         raise CopyStopped(msg, PROGRESS)
 
     async def _begin(self, pair: Pair) -> Entry:
-        """Return the entry of a new copy, and say how many placeholders it takes."""
+        """Return the entry of a new copy, and say which projections lack input and how many placeholders it takes."""
         entry = Entry(
             direction="back" if pair.opposite else "forward",
             selection=str(self.selection),
@@ -129,6 +130,8 @@ class Admission:
             entry.began_in_format_1, entry.emitted, entry.ordered = True, True, False
         if pair.entries:
             self._lose_order(entry)
+        if pair.opposite is None:
+            await warn_of_lost_input(pair.source, self.notice, copies_emitted=entry.emitted)
         has_count = not (self.renumber or self.selection.leaves_out or pair.opposite)
         if has_count and (count := await count_placeholders(pair.source, self.selection.includes_events)):
             self.notice(

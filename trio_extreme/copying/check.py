@@ -1,21 +1,24 @@
-"""`find_differences`: compare two servers: their streams, the order of their logs, and their groups."""
+"""`find_differences`: compare two servers: their streams, the order of their logs, their groups and projections."""
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass
 
 from trio_extreme.client.connection import Connection
 from trio_extreme.copying.admission import SAME_SERVER
-from trio_extreme.copying.calls import run_concurrently
+from trio_extreme.copying.calls import logger, run_concurrently
 from trio_extreme.copying.comparing import StreamComparison
 from trio_extreme.copying.emitted import EmittedStreams
 from trio_extreme.copying.groups import Group, find_start, read_groups
 from trio_extreme.copying.links import parse_link
 from trio_extreme.copying.order import find_overtaken
+from trio_extreme.copying.outputs import OutputComparison
 from trio_extreme.copying.pair import Pair, find_pair, is_same_server
 from trio_extreme.copying.parked import has_parked, needs_parked, translate_parked
 from trio_extreme.copying.placeholders import PLACEHOLDER_TYPE
 from trio_extreme.copying.placing import is_before, translate_start
+from trio_extreme.copying.restrictions import find_restricted
 from trio_extreme.copying.selection import Change, Selection
 from trio_extreme.errors import CheckpointError
 from trio_extreme.model.events import LINK_TYPE
@@ -42,18 +45,26 @@ async def find_differences(
     filter: Filter | None = None,
     change: Change | None = None,
     most: int = 1000,
+    on_notice: Callable[[str], object] | None = None,
 ) -> list[Difference]:
     """Compare all streams that a copy includes, and return the first difference of each, at most this many.
 
     It compares events with their numbers, metadata, groups, and the order of the log unless the copy has given that up.
     `filter` and `change` are those of the copy. Both servers must be at rest, because what is written meanwhile may
     count as a difference.
+
+    If a projection runs on both servers, this waits up to 30 seconds for it, and compares its emitted streams and its
+    state. `on_notice` gets a sentence about everything that could not be compared, which is no difference. By default
+    these are logged as warnings.
     """
     pair = await find_pair(source, target)
     if await is_same_server(pair.source, pair.target):
         return [Difference(ALL, SAME_SERVER)]
     selection = Selection(filter, change)
-    found = await _compare_streams(pair, selection, most)
+    outputs = OutputComparison(pair, selection, on_notice or logger.warning)
+    await outputs.compare_projections()
+    found = await _compare_streams(pair, selection, outputs, most)
+    outputs.name_uncompared()
     if len(found) < most:
         found = await _compare_groups(pair, selection) | found
     if len(found) < most and pair.is_ordered:
@@ -61,24 +72,36 @@ async def find_differences(
     return [Difference(stream, found[stream]) for stream in sorted(found)[:most]]
 
 
-async def _compare_streams(pair: Pair, selection: Selection, most: int) -> dict[str, str]:
+async def _compare_streams(pair: Pair, selection: Selection, outputs: OutputComparison, most: int) -> dict[str, str]:
     comparison = StreamComparison(pair, selection)
     has_emitted = any(entry.emitted for entry in pair.entries)
     # Hashes, because the names of a million streams would take twice the memory.
     seen: set[int] = set()
+    left_out: set[int] = set()
+
+    async def compare_left_out(stream: str) -> None:
+        if hash(stream) not in left_out:
+            left_out.add(hash(stream))
+            # An earlier page may have had only its metadata, which does not show that it is emitted.
+            comparison.found.pop(stream, None)
+            seen.add(hash(stream))
+            await outputs.compare(stream)
+
     for side in (pair.source, pair.target):
-        emitted = EmittedStreams(side)
+        emitted = EmittedStreams(side, None if has_emitted else compare_left_out)
         async for page in side.log():
             if side is pair.target or not has_emitted:
                 await emitted.learn(page, selection.includes)
+            if side is pair.source:
+                await run_concurrently(outputs.compare_restrictions, find_restricted(page))
             streams = set(map(stream_of, {event.stream for event in page}))
             new = [stream for stream in streams if hash(stream) not in seen and selection.includes(stream)]
             seen.update(map(hash, new))
             await run_concurrently(comparison.compare, [stream for stream in new if stream not in emitted])
-            if len(comparison.found) >= most:
-                return comparison.found
+            if len(comparison.found) + len(outputs.found) >= most:
+                return outputs.found | comparison.found
     await comparison.find_revived()
-    return comparison.found
+    return outputs.found | comparison.found
 
 
 async def _compare_groups(pair: Pair, selection: Selection) -> dict[str, str]:

@@ -11,6 +11,7 @@ from trio_extreme.checkpoints.texts import from_text
 from trio_extreme.client.connection import Connection
 from trio_extreme.copying.pair import Pair, find_pair
 from trio_extreme.copying.positions import BEFORE_STREAM, Positions
+from trio_extreme.copying.repeats import warn_listener
 from trio_extreme.copying.servers import Source
 from trio_extreme.errors import CheckpointError, refuse
 from trio_extreme.model.values import ALL, MAX_NUMBER, Position, is_integer
@@ -34,13 +35,15 @@ async def translate_checkpoint(
     stream, such as `$ce-order`, the result is -1 if the target has none of the handled events: read it from its start.
 
     Raises `CheckpointError` if handled events are not copied yet, if the target's projection has not reached them, or
-    if a copy without order has mixed them with unhandled ones.
+    if a copy without order has mixed them with unhandled ones. It logs a warning if the consumer can get emitted events
+    a second time.
     """
     if stream == ALL and not isinstance(checkpoint, Position):
         refuse("checkpoint", "a Position, because the stream is $all", checkpoint)
     if stream != ALL and not is_integer(checkpoint, BEFORE_STREAM, MAX_NUMBER - 2):
         refuse("checkpoint", "the number of the last handled event, or -1", checkpoint)
-    return await _translate(await open_positions(source, target), stream, checkpoint)
+    where = f"checkpoint {checkpoint}@{stream}"
+    return await _translate(await open_positions(source, target), stream, checkpoint, where)
 
 
 async def move_checkpoints(
@@ -79,19 +82,24 @@ async def translate_text(positions: Positions, text: str, where: str) -> str:
     _, _, rest = text.partition("@")
     # After `$all`, there may be a mark for the listener's filter.
     stream = ALL if text.startswith("C:") else rest
-    return f"{await _translate(positions, stream, from_text(text, stream, where))}@{rest}"
+    return f"{await _translate(positions, stream, from_text(text, stream, where), f'{where} ({text})')}@{rest}"
 
 
-async def _translate(positions: Positions, stream: str, checkpoint: int | Position) -> int | Position:
+async def _translate(positions: Positions, stream: str, checkpoint: int | Position, where: str) -> int | Position:
     source = positions.pair.source
+    translated: int | Position
     if isinstance(checkpoint, Position):
-        return await positions.in_log(checkpoint)
-    if checkpoint != BEFORE_STREAM and await positions.is_projected(stream):
+        translated = await positions.in_log(checkpoint)
+    elif checkpoint == BEFORE_STREAM or not await positions.is_projected(stream):
+        return await positions.in_stream(stream, checkpoint)
+    else:
         last = await source.last_number(stream)
         if last is None or checkpoint > last:
             problem = f"stream {stream!r} of the source has no event {checkpoint}"
             raise CheckpointError(f"{problem}; check that the checkpoint is from that server")
-    return await positions.in_stream(stream, checkpoint)
+        translated = await positions.in_stream(stream, checkpoint)
+    await warn_listener(positions.pair, stream, where, positions.notice)
+    return translated
 
 
 async def move_checkpoint(

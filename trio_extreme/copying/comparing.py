@@ -25,7 +25,7 @@ from trio_extreme.model.metadata import SETTINGS
 from trio_extreme.model.values import ALL
 
 
-class _Backwards:
+class Backwards:
     """The events of a stream from its end, one at a time."""
 
     def __init__(self, side: Source, stream: str) -> None:
@@ -84,7 +84,9 @@ class StreamComparison:
             return (original and original.data) == (copy and copy.data)
         if is_soft_delete(original):
             # If its events were gone from the source, format 1 had nothing to delete.
-            return copy is None or is_soft_delete(copy)
+            is_deleted = copy is None or is_soft_delete(copy)
+            # The stream has these rights again when it comes back.
+            return is_deleted and without_truncation(original) == without_truncation(copy)
         if is_soft_delete(copy):
             return original is None
         ours, theirs = parse_metadata(original), parse_metadata(copy)
@@ -102,7 +104,7 @@ class StreamComparison:
         return before <= following and (wanted <= following or self._selection.leaves_out)
 
     async def _compare_events(self, stream: str, metadata: Event | None) -> str:
-        originals, copies = _Backwards(self._source, stream), _Backwards(self._target, stream)
+        originals, copies = Backwards(self._source, stream), Backwards(self._target, stream)
         numbering = await self._pair.numbers.load(stream, 0)
         is_empty = True
         while event := await originals.take():
@@ -121,7 +123,7 @@ class StreamComparison:
             return await self._describe_extra(stream, extra, metadata)
         return await self._compare_ends(stream) if is_empty else ""
 
-    async def _take_copy(self, copies: _Backwards, wanted: CopiedEvent | None) -> Event | None:
+    async def _take_copy(self, copies: Backwards, wanted: CopiedEvent | None) -> Event | None:
         """Return the next event of the target. On the way back, pass over those that the first copy has left out."""
         while (found := await copies.take()) and self._pair.opposite and self._pair.opposite.leaves_out:
             is_wanted = wanted is not None and found.id_bytes == wanted.id_bytes
@@ -130,9 +132,14 @@ class StreamComparison:
         return found
 
     async def _describe_missing(self, stream: str, event: Event, found: Event | None, metadata: Event | None) -> str:
+        at = await self._pair.numbers.find(stream, event.number)
+        if found is not None and at is not None and at < found.number:
+            copy = await self._target.event(stream, at)
+            if copy is not None and copy.id_bytes == event.id_bytes:
+                return f"event {found.number} of the target is not on the source"
         if found is None and self._pair.opposite is not None and parse_metadata(metadata).max_age is not None:
             # On the way back, events expire on the target first, because it has their true times.
-            at, last = await self._pair.numbers.find(stream, event.number), await self._target.last_number(stream)
+            last = await self._target.last_number(stream)
             if at is not None and last is not None and at <= last:
                 return ""
         return f"event {event.number} is not on the target"

@@ -10,6 +10,7 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Awaitable, Callable, Iterable
+from typing import Any
 
 from trio_extreme.copying.calls import run_concurrently
 from trio_extreme.copying.servers import Source
@@ -19,15 +20,25 @@ from trio_extreme.model.metadata import is_metastream, stream_of
 _VERSION = re.compile(r"-?\d+(:-?\d+){2,3}")
 
 
-def is_emitted(event: Event | NewEvent) -> bool:
-    """Return whether an event has the metadata that projections write."""
+def read_tag(event: Event | NewEvent) -> dict[str, Any]:
+    """Return the metadata that a projection has given an event; nothing if no projection wrote it."""
     if b'"$v"' not in event.metadata:
-        return False
+        return {}
     try:
         members = json.loads(event.metadata)
     except (ValueError, RecursionError):
-        return False
-    return isinstance(members, dict) and _VERSION.fullmatch(str(members.get("$v"))) is not None
+        return {}
+    return members if isinstance(members, dict) and _VERSION.fullmatch(str(members.get("$v"))) else {}
+
+
+def is_emitted(event: Event | NewEvent) -> bool:
+    """Return whether an event has the metadata that projections write."""
+    return b'"$v"' in event.metadata and bool(read_tag(event))
+
+
+def emitter_of(event: Event) -> str | None:
+    """Return the id that the projection which wrote an event has on that server."""
+    return str(read_tag(event).get("$v", "")).partition(":")[0] or None
 
 
 class EmittedStreams:

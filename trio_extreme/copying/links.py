@@ -13,7 +13,9 @@ from dataclasses import dataclass
 from trio_extreme.copying.calls import last_number
 from trio_extreme.copying.pair import Pair
 from trio_extreme.copying.selection import Selection, metadata_stream_of
+from trio_extreme.copying.servers import Source
 from trio_extreme.errors import StreamDeleted
+from trio_extreme.model.events import LINK_TYPE, Event
 from trio_extreme.model.values import MAX_NUMBER
 
 _GONE = MAX_NUMBER - 1
@@ -75,6 +77,14 @@ def parse_link(data: bytes) -> tuple[str, int] | None:
     number, _, stream = data.decode(errors="replace").partition("@")
     is_number = number.isascii() and number.isdecimal() and len(number) <= len(str(_GONE)) and int(number) <= _GONE
     return (stream, int(number)) if is_number and stream else None
+
+
+async def follow_link(side: Source, event: Event) -> Event | None:
+    """Return the event that a link leads to, if any. Any other event is returned as it is."""
+    if event.type != LINK_TYPE:
+        return event
+    link = parse_link(event.data)
+    return None if link is None else await side.event(*link)
 
 
 def encode_link(stream: str, number: int | None) -> bytes:

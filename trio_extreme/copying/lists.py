@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 
 from trio_extreme.copying.calls import retry
 from trio_extreme.copying.servers import Server
-from trio_extreme.model.events import NewEvent
+from trio_extreme.model.events import Event, NewEvent
 
 RENUMBERED = "$copy-renumbered"
 """Streams whose events have other numbers than on the source."""
@@ -17,13 +17,33 @@ EMITTED = "$copy-emitted"
 EXPIRING = "$copy-expiring"
 """Streams with `$maxAge`."""
 
+RESTRICTED = "$copy-restricted"
+"""Streams whose names begin with `$`, and that have rights or limits of their own on the source."""
+
+LINKING = "$copy-linking"
+"""Pairs of a copied stream, and a stream of a projection into which it has links."""
+
 _NAMED = 10
 """Streams of one list that a run names."""
+
+FEW = 3
+"""Streams that one sentence names."""
 
 
 async def add_to_list(target: Server, name: str, stream: str) -> None:
     """Add a stream to a list, which is a stream with an event for each name. A name may be in it twice."""
     await retry(target.conn.append, name, NewEvent("$copy-listed", stream.encode()))
+
+
+def names_in(page: Sequence[Event]) -> list[str]:
+    """Return the streams on a page of a list, each once."""
+    return list(dict.fromkeys(event.data.decode(errors="replace") for event in page))
+
+
+def name_some(streams: Sequence[str]) -> str:
+    """Name the first few of these streams, for a sentence."""
+    names = ", ".join(map(repr, streams[:FEW]))
+    return f"stream{'s' * (len(streams) > 1)} {names}{' and more' * (len(streams) > FEW)}"
 
 
 class NamedStreams:
@@ -50,12 +70,15 @@ class NamedStreams:
             if self._has_more:
                 break
 
+    def _describe(self, stream: str) -> str:
+        return self._sentence.format(repr(stream))
+
     def _tell(self, stream: str) -> None:
         if stream in self._named or self._has_more:
             return
         if len(self._named) < _NAMED:
             self._named.add(stream)
-            self._notice(self._sentence.format(repr(stream)))
+            self._notice(self._describe(stream))
         else:
             self._has_more = True
             self._notice(f"the same holds for more streams; the target's stream {self._name!r} lists them all")

@@ -20,7 +20,7 @@ from trio_extreme.copying.record import Entry
 from trio_extreme.copying.selection import Changes, CopiedEvent, is_soft_delete, metadata_stream_of, parse_metadata
 from trio_extreme.errors import StreamDeleted, WrongExpectedVersion
 from trio_extreme.model.events import Event, NewEvent
-from trio_extreme.model.metadata import METADATA_TYPE, SETTINGS, StreamMetadata, dump
+from trio_extreme.model.metadata import METADATA_TYPE, SETTINGS, StreamMetadata, dump, metastream
 from trio_extreme.model.values import ALL, MAX_NUMBER, NO_STREAM
 
 SIGNED = b'{"copiedBy":'
@@ -109,7 +109,8 @@ class MetadataWriter:
         if latest is None or latest.id_bytes != wanted.id_bytes or is_soft_delete(current):
             return None
         # Unlike a request to delete, metadata can expect the metadata before it, and needs no pause in the pipeline.
-        content = NewEvent(METADATA_TYPE, dump({"$tb": MAX_NUMBER}), signature(self._entry), is_json=True)
+        data = dump({"$tb": MAX_NUMBER} | without_truncation(wanted))
+        content = NewEvent(METADATA_TYPE, data, signature(self._entry), is_json=True)
         delete = CopiedEvent(content, wanted, seen.stream, seen.rank)
         delete.at = 0 if current is None else current.number + 1
         return delete
@@ -147,6 +148,15 @@ class MetadataWriter:
             await add_to_list(self._target, EXPIRING, stream)
         # If a deleted stream comes back, the server writes metadata of its own after ours.
         return await self._append(stream, new, current) and not is_soft_delete(current)
+
+    async def replace(self, stream: str, members: dict[str, object], current: Event | None) -> None:
+        """Write metadata in place of `current`, unless something else has replaced that."""
+        new = NewEvent(METADATA_TYPE, dump(members), signature(self._entry), is_json=True)
+        with suppress(WrongExpectedVersion):
+            expected = NO_STREAM if current is None else current.number
+            await retry(self._target.conn.append, metastream(stream), new, expected=expected)
+            if is_soft_delete(new):
+                await self.confirm_delete(stream)
 
     async def _append(self, stream: str, new: NewEvent, current: Event | None) -> bool:
         expected = NO_STREAM if current is None else current.number

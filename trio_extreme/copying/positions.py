@@ -14,7 +14,7 @@ from typing import TypeVar
 
 import trio
 
-from trio_extreme.copying.calls import WORKERS, run_concurrently
+from trio_extreme.copying.calls import WORKERS, logger, run_concurrently
 from trio_extreme.copying.emitted import is_emitted
 from trio_extreme.copying.links import encode_link, parse_link
 from trio_extreme.copying.pair import Pair
@@ -55,6 +55,7 @@ class Positions:
 
     pair: Pair
     uncopied: Container[int] = ()
+    notice: Callable[[str], object] = logger.warning
 
     async def is_projected(self, stream: str) -> bool:
         """Return whether the target writes a stream itself."""

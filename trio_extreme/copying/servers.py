@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Sequence
-from contextlib import suppress
+from contextlib import AbstractAsyncContextManager, suppress
 from typing import Generic, Self, TypeVar
 
 import trio
 
+from trio_extreme.admin.admin import Admin, open_admin
 from trio_extreme.client.connection import Connection
 from trio_extreme.copying.calls import logger, read_events, retry
 from trio_extreme.copying.record import Mark
@@ -139,6 +140,11 @@ class Server(Source):
     def __init__(self, conn: Connection, *, require_master: bool = False) -> None:
         self.conn = conn
         self._master = require_master
+
+    def open_admin(self) -> AbstractAsyncContextManager[Admin]:
+        """Open an `Admin` that reaches the server as the connection does."""
+        engine = self.conn._engine  # noqa: SLF001 - programs give a copy nothing but connections
+        return open_admin(engine.settings, connect=engine._connect)  # noqa: SLF001 - likewise
 
     async def read(self, stream: str, start: int | None, count: int, *, backwards: bool = False) -> Sequence[Event]:
         try:

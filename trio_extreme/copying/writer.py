@@ -25,6 +25,8 @@ from trio_extreme.copying.metadata import MetadataWriter
 from trio_extreme.copying.pair import Pair
 from trio_extreme.copying.placeholders import PLACEHOLDER_TYPE, append_placeholders
 from trio_extreme.copying.record import Entry
+from trio_extreme.copying.repeats import LinkingStreams, warn_groups
+from trio_extreme.copying.restrictions import Restrictions
 from trio_extreme.copying.selection import Changes, CopiedEvent, Selection, is_soft_delete
 from trio_extreme.errors import CopyStopped, StreamDeleted, WrongExpectedVersion
 from trio_extreme.model.events import LINK_TYPE, LogEvent
@@ -51,6 +53,8 @@ class Writer:
     ) -> None:
         self.renumbered = NamedStreams(pair.target, RENUMBERED, _RENUMBERED, notice)
         self.metadata = MetadataWriter(pair, entry)
+        self._restrictions = Restrictions(pair, entry, self.metadata, notice)
+        self._linking = LinkingStreams(pair.target, notice)
         self.pair = pair
         self.entry = entry
         self.selection = selection
@@ -72,6 +76,8 @@ class Writer:
     async def write(self, part: Sequence[LogEvent], *, keep_order: bool) -> None:
         """Write all changes that are not there yet. Raises `CopyStopped`."""
         streams = self.selection.group(part)
+        await self._restrictions.note(part)
+        await self._linking.note(streams, self.selection.emitted)
         self._counted = {event for one in streams for event in one.events if event.type != PLACEHOLDER_TYPE}
         self._assigner.begin_part()
         verifies_order = keep_order and self.entry.ordered
@@ -88,6 +94,12 @@ class Writer:
             self._assigner.forget()
             await self.pair.numbers.refresh()
         self._finished, self._counted = self._finished + len(self._counted), set()
+
+    async def finish_left_out(self) -> None:
+        """Copy the rights and limits of the streams that are left out, and warn those who depend on emitted ones."""
+        await self._restrictions.copy()
+        await self._linking.tell_all()
+        await warn_groups(self.pair, self.notice)
 
     async def _attempt(self, streams: Sequence[Changes], *, keep_order: bool) -> None:
         self._deletes.clear()

@@ -1,0 +1,229 @@
+"""Compares what the projections of two servers have made: states, emitted streams, and the rights on those.
+
+A query that asks for the time or for random numbers gives other results at each run. If such a projection has had the
+same input, its differences prove nothing, and are only named. With lost input they count, except for times themselves
+and for values that may be random.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+
+import trio
+
+from trio_extreme.admin.details import ProjectionDetails
+from trio_extreme.copying.comparing import Backwards
+from trio_extreme.copying.emitted import emitter_of, is_emitted
+from trio_extreme.copying.hiding import find_hidden
+from trio_extreme.copying.inputs import find_lost_input
+from trio_extreme.copying.links import follow_link
+from trio_extreme.copying.lists import EMITTED, FEW, name_some, names_in
+from trio_extreme.copying.pair import Pair
+from trio_extreme.copying.projections import DEFINITIONS, Projection, read_projections, wait_for_projections
+from trio_extreme.copying.restrictions import rules_of
+from trio_extreme.copying.selection import Selection, parse_metadata
+from trio_extreme.copying.servers import Server
+from trio_extreme.copying.values import differ_only_in_times, parse
+from trio_extreme.errors import AccessDenied, StreamDeleted, TrioExtremeError
+from trio_extreme.model.events import LINK_TYPE, Event
+from trio_extreme.model.metadata import metastream
+
+_CUT_OVER = "repeat the cut-over"
+
+
+class OutputComparison:
+    """Collects the first difference of each stream in `found`. Call `compare_projections` first."""
+
+    def __init__(self, pair: Pair, selection: Selection, notice: Callable[[str], object]) -> None:
+        assert isinstance(pair.source, Server)
+        self.found: dict[str, str] = {}
+        self._pair = pair
+        self._source, self._target = pair.source, pair.target
+        self._has_same_input = not str(selection) and len(pair.record.entries) == len(pair.entries)
+        self._notice = notice
+        self._ours: Sequence[Projection] = ()
+        self._theirs: Sequence[Projection] = ()
+        # The names of the projections that run on both servers, and have caught up.
+        self._comparable: set[str] = set()
+        # The names of those that give other results at each run.
+        self._varying: set[str] = set()
+        self._lost_input: set[str] | None = None
+        self._searching = trio.Lock()
+        # Some of the streams that each sentence is about.
+        self._uncompared: dict[str, list[str]] = {}
+
+    # --- projections
+
+    async def compare_projections(self) -> None:
+        """Wait for the projections of both servers, and compare their states."""
+        try:
+            self._ours, self._theirs = await read_projections(self._source), await read_projections(self._target)
+            names = {one.name for one in self._theirs}
+            for projection in self._ours:
+                if projection.name not in names:
+                    self._notice(f"{projection} is not compared: the target does not have it")
+                elif not self._has_same_input:
+                    self._notice(f"{projection} is not compared: it has other input on the target")
+            shared = [one for one in self._ours if one.name in names and self._has_same_input]
+            if shared:
+                ours, theirs = await wait_for_projections(self._source), await wait_for_projections(self._target)
+                await self._find_varying()
+                for projection in shared:
+                    await self._compare_projection(projection, ours.get(projection.name), theirs.get(projection.name))
+        except TrioExtremeError as error:
+            rest = ", ".join(repr(one.name) for one in self._ours if one.name not in self._comparable)
+            self._notice(f"projections are not compared{f' ({rest})' if rest else ''}: {error}")
+
+    async def _find_varying(self) -> None:
+        """Find the projections that use the clock or chance, or read what such a one may have emitted, or its ids."""
+        self._varying = {one.name for one in self._ours if one.uses_clock or one.uses_chance}
+        is_passed_on = any(one.emits and one.name in self._varying for one in self._ours)
+        readers = [one for one in self._ours if is_passed_on or "eventId" in one.query]
+        if readers:
+            async for page in self._target.pages(EMITTED):
+                self._varying.update(one.name for one in readers if any(map(one.reads, names_in(page))))
+
+    async def _compare_projection(
+        self, projection: Projection, ours: ProjectionDetails | None, theirs: ProjectionDetails | None
+    ) -> None:
+        name = projection.name
+        has_emitted = any(entry.emitted for entry in self._pair.entries)
+        if ours is None or not ours.is_running:
+            self._notice(f"{projection} is not compared: it does not run on the source")
+        elif theirs is not None and theirs.is_faulted and not has_emitted:
+            self.found[DEFINITIONS + name] = f"{projection} is faulted on the target: {' '.join(theirs.reason.split())}"
+        elif theirs is None or not theirs.is_running:
+            self._notice(f"{projection} is not compared: it does not run on the target")
+        else:
+            if projection.is_partitioned:
+                self._notice(f"the states of {projection} are not compared: it has partitions")
+            else:
+                await self._compare_state(projection)
+            self._comparable.add(name)
+
+    async def _compare_state(self, projection: Projection) -> None:
+        states = []
+        for side in (self._source, self._target):
+            async with side.open_admin() as admin:
+                state = await admin.projection_state(projection.name)
+            # gRPC cannot tell an empty state from none.
+            states.append({} if state is None else state)
+        if states[0] == states[1]:
+            return
+        excuse = self._excuse_values([projection], *states) or await self._excuse([projection])
+        if excuse:
+            self._notice(f"the state of {projection} is not fully compared: {excuse}")
+        else:
+            self.found[DEFINITIONS + projection.name] = f"{projection} has another state on the target"
+
+    def _excuse_values(self, projections: Sequence[Projection], ours: object, theirs: object) -> str:
+        """Return why two values may differ whatever the input was, or nothing."""
+        if any(one.uses_chance for one in projections):
+            return "the query uses random numbers"
+        if any(one.name in self._varying for one in projections) and differ_only_in_times(ours, theirs):
+            return "times differ at each run"
+        return ""
+
+    async def _excuse(self, projections: Sequence[Projection]) -> str:
+        """Return why these projections may have come to other results after an intact move, or nothing."""
+        if any(one.name in self._varying for one in projections):
+            excuse = "the query gives other results at each run"
+        elif not self._pair.is_ordered:
+            excuse = "the copy did not keep the order of the input"
+        else:
+            return ""
+        async with self._searching:
+            if self._lost_input is None:
+                self._lost_input = {one.name for one in await find_lost_input(self._source, self._ours)}
+        return "" if any(one.name in self._lost_input for one in projections) else excuse
+
+    # --- streams
+
+    async def compare(self, stream: str) -> None:
+        """Compare an emitted stream."""
+        ours, theirs = await self._source.is_hard_deleted(stream), await self._target.is_hard_deleted(stream)
+        if ours != theirs:
+            self.found[stream] = f"it is hard-deleted on the {'source' if ours else 'target'} only"
+        if ours or theirs:
+            return
+        emitters = await self._find_emitters(stream)
+        is_comparable = bool(emitters) and all(one.name in self._comparable for one in emitters or ())
+        await self.compare_restrictions(stream, is_expected=is_comparable or emitters is None)
+        if emitters is None or stream in self.found:
+            return
+        if not is_comparable:
+            self._leave_out(stream, "the projection that emits them is not compared, or is gone")
+        elif text := await self._compare_events(stream, emitters):
+            if excuse := await self._excuse(emitters):
+                self._leave_out(stream, excuse)
+            else:
+                self.found[stream] = text
+
+    async def compare_restrictions(self, stream: str, *, is_expected: bool = False) -> None:
+        """Compare the rights and limits of a left-out stream, if the target has it or is expected to."""
+        try:
+            with suppress(StreamDeleted):
+                if not is_expected and await self._target.last_number(stream) is None:
+                    return
+                original = await self._source.last_event(metastream(stream))
+                if rules_of(stream, original) != rules_of(stream, await self._target.last_event(metastream(stream))):
+                    self.found[stream] = f"its rights or limits differ; {_CUT_OVER}"
+                # Events expire all the time, and the cut-over that copied the limit has hidden those until then.
+                elif parse_metadata(original).max_age is None and (
+                    hidden := await find_hidden(self._pair, stream, original, is_final=True)
+                ):
+                    self.found[stream] = f"event {hidden - 1} of the target is hidden on the source; {_CUT_OVER}"
+        except AccessDenied:
+            self._leave_out(stream, "access is denied")
+
+    def name_uncompared(self) -> None:
+        """Say which streams could not be compared."""
+        for reason, streams in self._uncompared.items():
+            self._notice(f"the events of {name_some(sorted(streams))} are not fully compared: {reason}")
+
+    def _leave_out(self, stream: str, reason: str) -> None:
+        streams = self._uncompared.setdefault(reason, [])
+        if len(streams) <= FEW and stream not in streams:
+            streams.append(stream)
+
+    async def _find_emitters(self, stream: str) -> list[Projection] | None:
+        """Return the projections that may have written a stream, or None if neither side shows an event of it."""
+        for side, projections in ((self._source, self._ours), (self._target, self._theirs)):
+            for event in await side.read(stream, None, 1, backwards=True):
+                known = [one for one in projections if one.id is not None and one.id == emitter_of(event)]
+                return known or [one for one in projections if one.id is None and one.emits]
+        return None
+
+    async def _compare_events(self, stream: str, emitters: Sequence[Projection]) -> str:
+        """Compare from the end, because a reset shifts the numbers."""
+        originals, copies = Backwards(self._source, stream), Backwards(self._target, stream)
+        # Each server counts the age from the time at which it emitted an event.
+        expires = parse_metadata(await self._source.last_event(metastream(stream))).max_age is not None
+        while event := await originals.take():
+            copy = await copies.take()
+            if copy is None:
+                is_expired = expires and self._pair.opposite is not None
+                return "" if is_expired else f"event {event.number} is not emitted on the target"
+            if not await self._are_alike(stream, emitters, event, copy):
+                return f"event {event.number} differs from event {copy.number}, which the target has in its place"
+        extra = await copies.take()
+        return "" if extra is None or expires else f"event {extra.number} of the target is not on the source"
+
+    async def _are_alike(self, stream: str, emitters: Sequence[Projection], event: Event, copy: Event) -> bool:
+        if event.type == copy.type == LINK_TYPE:
+            one, other = await follow_link(self._source, event), await follow_link(self._target, copy)
+            if one is None or other is None:
+                return one is other
+            if not is_emitted(one):
+                return (one.stream, one.id_bytes) == (other.stream, other.id_bytes)
+            if one.stream != other.stream:
+                return False
+            event, copy = one, other
+        if event.type != copy.type:
+            return False
+        if event.data == copy.data or (ours := parse(event.data)) == (theirs := parse(copy.data)):
+            return True
+        if excuse := self._excuse_values(emitters, ours, theirs):
+            self._leave_out(stream, excuse)
+        return bool(excuse)
