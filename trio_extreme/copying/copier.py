@@ -107,10 +107,12 @@ class Copier:
 
         It copies the rest, hides the events that have expired since they were copied, and does `copy_groups`, whose
         result it returns. Notices name the renumbered and the emitted streams, and say if the target needs a scavenge.
+        Streams that projections write get their rights and limits here, so create the projections first.
         """
         uncopied = await self.copy_groups()
         async for page in self._target.pages(EXPIRING):
             await run_concurrently(self._writer.metadata.hide_expired, {event.data.decode() for event in page})
+        await self._writer.finish_left_out()
         await self._writer.renumbered.tell_all()
         await self._named_emitted.tell_all()
         if self._entry.has_placeholders:
