@@ -100,6 +100,7 @@ async def _translate(
             translate_one = BackupEnd(backup, moves_back=is_partial).translate_text
         else:
             positions = await open_positions(await stack.enter_async_context(connect(source)), new)
+        positions.notice = notice
         for one in given:
             try:
                 if store is None:
