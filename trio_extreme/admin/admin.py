@@ -251,7 +251,7 @@ class Admin:
     async def reset_projection(self, name: str, *, credentials: Credentials | None = None) -> None:
         """Restart a projection from the beginning. Its old output is hidden, and written again.
 
-        Raises `ProjectionNotFound`.
+        That removes the rights and limits of the streams that it writes: set them again. Raises `ProjectionNotFound`.
         """
         await self._sender.send(projections.reset(name), credentials)
 

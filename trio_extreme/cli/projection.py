@@ -200,6 +200,8 @@ async def abort(admin: Admin, *, name: str) -> None:
 async def reset(admin: Admin, *, name: str, yes: bool) -> None:
     """Restart a projection from the beginning. The events that it wrote are hidden, and written again.
 
+    That removes the rights and limits of their streams: set them again.
+
     On a terminal it asks for confirmation. Elsewhere it needs --yes.
     """
     if not yes:
