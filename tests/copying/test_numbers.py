@@ -257,6 +257,9 @@ async def test_emitted_streams_are_named_and_left_out_with_their_metadata(server
     assert not [stream for stream, _, _ in await log(servers.new) if "invoices" in stream]
     await emit(servers.new)
     await servers.copy(renumber=True)
+    (difference,) = await servers.differences()
+    assert difference.text.startswith("event 1 of the target is hidden on the source")
+    await servers.cut_over(renumber=True)
     assert await servers.differences() == []
 
 
