@@ -11,6 +11,9 @@ from trio_extreme import ANY, AccessDenied, Acl, Credentials, StreamDeleted
 
 pytestmark = pytest.mark.slow
 
+FEW = (0, 1, 2, 26)
+"""The seeds of every run. In the last one, only rights or limits differ."""
+
 USERS = ("jane", "joe")
 ORDERS = ("order-1", "order-2", "order-3")
 EMITTED = ("invoices", "large")
@@ -98,7 +101,7 @@ async def observe(conn, node):
         return seen | {"state": await admin.projection_state("p") or {}}
 
 
-@pytest.mark.parametrize("seed", [*range(4), *(pytest.param(seed, marks=pytest.mark.long) for seed in range(4, 150))])
+@pytest.mark.parametrize("seed", [n if n in FEW else pytest.param(n, marks=pytest.mark.long) for n in range(150)])
 async def test_the_check_reports_exactly_the_moves_that_users_can_notice(servers, seed):
     random = Random(seed)
     history = History(servers, random)
