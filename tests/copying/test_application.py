@@ -11,7 +11,8 @@ from tests.copying.application import LISTENERS, Shop, persist
 from tests.copying.conftest import Clock
 from trio_extreme import START, open_connection, open_copier
 from trio_extreme.cli import export
-from trio_extreme.cli.moving.backups import add_line
+from trio_extreme.cli.moving.backups import _check_fields
+from trio_extreme.cli.shared.event_json import parse_event
 from trio_extreme.copying import move_checkpoints
 from trio_extreme.copying.admission import Admission
 from trio_extreme.copying.backup import open_backup
@@ -124,7 +125,7 @@ async def test_a_restore(servers, kills, seed, monkeypatch):
 
     async def write(lines):
         for line in lines.decode().splitlines():
-            add_line(backup, line)
+            backup.add(*_check_fields(*parse_event(line)))
 
     with open_backup() as backup:
         monkeypatch.setattr(export, "write", write)

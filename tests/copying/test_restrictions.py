@@ -189,3 +189,14 @@ async def test_the_way_back_copies_new_rights_and_hides_nothing_that_was_only_lo
     await servers.cut_over(back=True)
     assert (await servers.old.get_metadata("invoices")).acl == Acl(read="boss")
     assert len(await read(servers.old, "invoices")) == 4
+
+
+async def test_the_check_warns_if_links_can_show_what_the_source_forbids(servers, version):
+    await start(servers)
+    await move(servers)
+    assert await check(servers) == {}
+    assert not servers.said("what links show")
+    await servers.old.update_metadata("order-1", acl=HR)
+    await servers.cut_over()
+    assert await check(servers) == {}
+    assert servers.said("what links show is not compared") == (int(version.partition(".")[0]) >= 20)

@@ -64,7 +64,7 @@ async def find_differences(
     outputs = OutputComparison(pair, selection, on_notice or logger.warning)
     await outputs.compare_projections()
     found = await _compare_streams(pair, selection, outputs, most)
-    outputs.name_uncompared()
+    await outputs.name_uncompared()
     if len(found) < most:
         found = await _compare_groups(pair, selection) | found
     if len(found) < most and pair.is_ordered:
@@ -93,6 +93,7 @@ async def _compare_streams(pair: Pair, selection: Selection, outputs: OutputComp
             if side is pair.target or not has_emitted:
                 await emitted.learn(page, selection.includes)
             if side is pair.source:
+                outputs.note_rights(page)
                 await run_concurrently(outputs.compare_restrictions, find_restricted(page))
             streams = set(map(stream_of, {event.stream for event in page}))
             new = [stream for stream in streams if hash(stream) not in seen and selection.includes(stream)]

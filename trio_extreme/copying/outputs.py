@@ -27,9 +27,14 @@ from trio_extreme.copying.servers import Server
 from trio_extreme.copying.values import differ_only_in_times, parse
 from trio_extreme.errors import AccessDenied, StreamDeleted, TrioExtremeError
 from trio_extreme.model.events import LINK_TYPE, Event
-from trio_extreme.model.metadata import metastream
+from trio_extreme.model.metadata import SETTINGS, is_metastream, metastream
 
 _CUT_OVER = "repeat the cut-over"
+
+
+def _sets_readers(event: Event) -> bool:
+    is_of_programs = is_metastream(event.stream) and not event.stream.startswith("$$$")
+    return (is_of_programs or event.stream == SETTINGS) and b'"$r"' in event.data
 
 
 class OutputComparison:
@@ -52,6 +57,7 @@ class OutputComparison:
         self._searching = trio.Lock()
         # Some of the streams that each sentence is about.
         self._uncompared: dict[str, list[str]] = {}
+        self._has_rights = False
 
     # --- projections
 
@@ -177,8 +183,21 @@ class OutputComparison:
         except AccessDenied:
             self._leave_out(stream, "access is denied")
 
-    def name_uncompared(self) -> None:
-        """Say which streams could not be compared."""
+    def note_rights(self, page: Sequence[Event]) -> None:
+        """Note whether this page of the source's log says who may read a stream of programs."""
+        self._has_rights = self._has_rights or any(map(_sets_readers, page))
+
+    async def name_uncompared(self) -> None:
+        """Say what could not be compared."""
+        if (
+            self._has_rights
+            and await self._source.guards_link_targets()
+            and not await self._target.guards_link_targets()
+        ):
+            self._notice(
+                "what links show is not compared: the source checks the rights on the event behind a link, and the "
+                "target may not; restrict streams of links, such as $ce-order, on the source and repeat the cut-over"
+            )
         for reason, streams in self._uncompared.items():
             self._notice(f"the events of {name_some(sorted(streams))} are not fully compared: {reason}")
 

@@ -146,6 +146,12 @@ class Server(Source):
         engine = self.conn._engine  # noqa: SLF001 - programs give a copy nothing but connections
         return open_admin(engine.settings, connect=engine._connect)  # noqa: SLF001 - likewise
 
+    async def guards_link_targets(self) -> bool:
+        """Return whether it checks the rights on the event behind a link. That ended when filters came, with 20."""
+        engine = self.conn._engine  # noqa: SLF001 - likewise
+        traits = await retry(lambda: engine.filter_support.find_traits(None, engine.requests.deadline()))
+        return not traits.filters
+
     async def read(self, stream: str, start: int | None, count: int, *, backwards: bool = False) -> Sequence[Event]:
         try:
             return await read_events(

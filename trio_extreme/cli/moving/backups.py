@@ -99,11 +99,6 @@ async def verify_backup(
     return verifier
 
 
-def add_line(backup: Backup, text: str) -> None:
-    """Add a line of an export. Raises `InvalidArgument`."""
-    backup.add(*_check_fields(*parse_event(text)))
-
-
 def _check_fields(event: NewEvent, members: Mapping[str, Any]) -> tuple[str, int, NewEvent, datetime, Position | None]:
     """Return the arguments of `Backup.add`. Raises `InvalidArgument`."""
     for key in ("stream", "number", "id"):
