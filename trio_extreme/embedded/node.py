@@ -147,6 +147,8 @@ class Node:
         self._committer = committer
         service.groups.start_clock(scheduler.after, trio.current_time, lambda: injector.stopped)
         service.scavenging.run_in_steps(scheduler.after, lambda: injector.stopped)
+        service.scavenging.endpoint = lambda: f"{self.host}:{self.http_port}"
+        service.scavenging.report_unfinished()
         service.accounts.after = scheduler.after
         self.web = web = Web(service, "http" if options.http_tls is None else "https", options.host)
         NodePages(service, self, web, gossips=gossips)

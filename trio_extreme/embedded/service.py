@@ -17,6 +17,7 @@ from trio_extreme.embedded.requests.accounts import StoredAccounts
 from trio_extreme.embedded.requests.acl import ADMINS, NO_TOKENS, Identity, User, authenticate
 from trio_extreme.embedded.requests.clients import COMPLETED, Client, NeverAnswered, Refusal, Request, require
 from trio_extreme.embedded.requests.reading import Reads
+from trio_extreme.embedded.requests.scavenge_history import ScavengeHistory
 from trio_extreme.embedded.requests.scavenging import Scavenging
 from trio_extreme.embedded.requests.subscriptions import Hub
 from trio_extreme.embedded.requests.writing import INVALID, Writes
@@ -80,7 +81,7 @@ class Service:
         self.accounts = StoredAccounts(store, self.hub, users)
         #: Login names by bearer token.
         self.tokens = tokens
-        self.scavenging = Scavenging(store)
+        self.scavenging = Scavenging(store, ScavengeHistory(store, self.hub))
         reads, writes = Reads(store), Writes(store, self.hub)
         served: dict[int, Callable[[Request], None]] = {
             Command.WRITE_EVENTS: writes.append,
@@ -168,8 +169,8 @@ class Service:
 
     def restart(self, *, crashed: bool) -> None:
         """Reload everything from the log. If the node `crashed`, uncommitted writes are lost."""
-        self.scavenging.stop()
         self.store.restart(crashed=crashed)
+        self.scavenging.interrupt()
         self.accounts.restart()
         if self.projections is not None:
             self.projections.restart()

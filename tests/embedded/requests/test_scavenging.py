@@ -95,11 +95,12 @@ def test_numbers_and_positions_stay(server):
     server.write("after", new_events(1))
     server.set_metadata("s", b'{"$tb":3}')
     by_id = {one.event.event_id: one.commit_position for one in server.read_log().events}
-    end, last = server.store.log.end, server.store.log.last
+    end = server.store.log.end
     server.service.scavenging.begin()
-    assert (server.store.log.end, server.store.log.last) == (end, last)
-    page = server.read_log()
-    assert all(by_id[one.event.event_id] == one.commit_position for one in page.events)
+    events = server.read_log().events
+    assert min(one.commit_position for one in events if "$scavenges" in one.event.event_stream_id) == end
+    kept = [one for one in events if "$scavenges" not in one.event.event_stream_id]
+    assert all(by_id[one.event.event_id] == one.commit_position for one in kept)
     # Removed events do not come back without the limit.
     server.set_metadata("s", b"{}")
     assert (server.numbers("s"), server.read("s").last_event_number) == ([3, 4], 4)

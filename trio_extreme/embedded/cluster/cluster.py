@@ -66,6 +66,7 @@ class Cluster:
         for peer in peers:
             router = Router(peer, self._scheduler, lambda: self._master)
             peer.service.admits, peer.node.web.ask_master = router.admits, router.ask_master
+            peer.service.scavenging.find_history = router.find_scavenge_history
             peer.node.members = partial(self._members, peer)
             peer.node.faults.watch = partial(self._update, peer)
             peer.copy.on_write = self._replicate_soon

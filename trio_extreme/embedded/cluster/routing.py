@@ -12,6 +12,7 @@ from trio_extreme.embedded.cluster.peer import Peer
 from trio_extreme.embedded.cluster.states import State
 from trio_extreme.embedded.network.scheduler import Scheduler
 from trio_extreme.embedded.requests.clients import COMPLETED, Client, Request
+from trio_extreme.embedded.requests.scavenge_history import ScavengeHistory
 from trio_extreme.embedded.requests.writing import INVALID
 from trio_extreme.embedded.service import ABOUT_GROUPS, ACKS, reply_not_ready
 from trio_extreme.embedded.versions import ServerVersion
@@ -124,6 +125,11 @@ class Router:
 
         self._after(_FORWARD_TIMEOUT, partial(answer, None))
         self._after(LATENCY, reach_master)
+
+    def find_scavenge_history(self) -> ScavengeHistory | None:
+        """Return where this node reports its scavenges, or None while it reaches no master."""
+        master = self._find_master()
+        return master.service.scavenging.history if master is not None and self._peer.is_present else None
 
     def ask_master(self, request: http.Request) -> http.Response | None:
         """Return the master's reply to a request for a page, or None if this node replies itself.

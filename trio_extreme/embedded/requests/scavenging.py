@@ -6,12 +6,14 @@ number. Unlike the node, real servers leave the newest part of their log alone.
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Callable
 from functools import partial
 from uuid import UUID
 
 from trio_extreme.embedded.requests.acl import ADMINS, OPERATORS, has_role
 from trio_extreme.embedded.requests.clients import Request
+from trio_extreme.embedded.requests.scavenge_history import Report, ScavengeHistory, completed, started
 from trio_extreme.embedded.storage.log import position_after
 from trio_extreme.embedded.storage.reading import first_visible, oldest_visible
 from trio_extreme.embedded.storage.records import WIDE_TOMBSTONE, LogPosition, Record
@@ -25,6 +27,9 @@ _PAGE = 1000
 """Events to examine in one step."""
 _PAUSE = 0.001
 """Seconds between two steps."""
+_RETRY = 0.1
+"""Seconds until a report is tried again that could not be written."""
+_RESTARTED = "the node was restarted"
 
 
 class Scavenge:
@@ -68,8 +73,14 @@ class Scavenge:
 class Scavenging:
     """Runs one scavenge at a time. Unless `run_in_steps` was called, it finishes at once."""
 
-    def __init__(self, store: Store) -> None:
+    def __init__(self, store: Store, history: ScavengeHistory) -> None:
         self._store = store
+        self.history = history
+        #: Returns the history in the log that takes writes: in a cluster the master's, or None if there is none.
+        self.find_history: Callable[[], ScavengeHistory | None] = lambda: history
+        #: Returns the HTTP endpoint by which reports name this node.
+        self.endpoint: Callable[[], str] = str
+        self._reports: deque[Report] = deque()
         self._running: Scavenge | None = None
         #: The id of the last scavenge that was started.
         self.id = ""
@@ -80,20 +91,30 @@ class Scavenging:
         self._after, self._is_busy = after, is_busy
 
     def stop(self) -> None:
-        """Abandon the running scavenge, like a killed server."""
-        self._running = None
+        """End the running scavenge, as an operator does."""
+        self._report(self._end("Stopped"))
+
+    def interrupt(self) -> None:
+        """Abandon the running scavenge, like a killed server. That is reported once the node is back."""
+        if self.is_running:
+            self._report(self._end("Failed", _RESTARTED), delay=_PAUSE)
+
+    def report_unfinished(self) -> None:
+        """Report the end of a scavenge that was running when the node's file was last open."""
+        if unfinished := self.history.unfinished():
+            self._report(completed(unfinished, "Failed", error=_RESTARTED), delay=_PAUSE)
 
     @property
     def is_running(self) -> bool:
         return self._running is not None
 
     def begin(self, request: Request | None = None) -> bool:
-        """Start a scavenge, or return False if one is running. It answers `request` when it ends, or else has an id."""
+        """Start a scavenge, or return False if one is running. It answers `request` when it ends."""
         if self.is_running:
             return False
-        if request is None:
-            self.id = str(UUID(bytes=self._store.new_id()))
+        self.id = str(UUID(bytes=self._store.new_id()))
         self._running = Scavenge(self._store)
+        self._report(started(self.id))
         self._continue(self._running, request)
         return True
 
@@ -124,8 +145,31 @@ class Scavenging:
         if self._store.storage.is_removing or self._is_busy() or not scavenge.step():
             self._after(_PAUSE, partial(self._continue, scavenge, request))
             return
-        self._running = None
+        self._report(self._end("Success"))
         if request is not None:
             reply = _Report(result=_Finished.Success, total_space_saved=scavenge.bytes_saved)
             reply.total_time_ms = max((self._store.now() - scavenge.started) // 1000, 1)
             request.complete(reply)
+
+    def _end(self, result: str, error: str | None = None) -> Report:
+        scavenge, self._running = self._running, None
+        assert scavenge is not None
+        time = self._store.now() - scavenge.started
+        return completed(self.id, result, error=error, microseconds=time, saved=scavenge.bytes_saved)
+
+    def _report(self, report: Report, delay: float = 0) -> None:
+        self._reports.append(report)
+        if len(self._reports) > 1:
+            return
+        if delay:
+            self._after(delay, self._write_reports)
+        else:
+            self._write_reports()
+
+    def _write_reports(self) -> None:
+        history = None if self._is_busy() else self.find_history()
+        if history is None:
+            self._after(_RETRY, self._write_reports)
+            return
+        while self._reports:
+            history.write(self._reports.popleft(), self.endpoint())
