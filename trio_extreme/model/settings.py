@@ -352,11 +352,12 @@ _OTHER_VARIABLES = ("debug", "new_password", "target_password", "users")
 def _parse(url: str) -> tuple[dict[str, Any], Spelling]:
     utf8_size("url", url)
     url = url.strip()
+    query = url.partition("?")[2]
     if GRPC_SCHEME.match(url):
-        return parse_grpc_url(url, _OPTIONS), GRPC_SPELLING
+        return parse_grpc_url(url, _OPTIONS), GRPC_SPELLING._replace(query=query)
     if FIRST_KEY.match(url):
         return parse_connection_string(url), DOTNET_SPELLING
-    return parse_url(url, _OPTIONS, _SYNONYMS), Spelling("eventstore")
+    return parse_url(url, _OPTIONS, _SYNONYMS), Spelling("eventstore", query=query)
 
 
 def _load_ca_file(found: dict[str, Any]) -> dict[str, Any]:

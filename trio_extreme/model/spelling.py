@@ -12,6 +12,8 @@ class Spelling(NamedTuple):
     kind: Literal["settings", "eventstore", "esdb", "dotnet"] = "settings"
     #: The option or the environment variable for each setting that has another name there.
     options: Mapping[str, str] = {}
+    #: What follows the `?` of a URL. It has the names of files, which the settings do not keep, and never a secret.
+    query: str = ""
 
     def name(self, setting: str) -> str:
         """Return the name under which the user has given a setting, or would give it."""

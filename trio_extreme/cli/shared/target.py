@@ -5,17 +5,17 @@ from __future__ import annotations
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager, nullcontext, suppress
 from dataclasses import dataclass
-from urllib.parse import quote as urlquote
+from urllib.parse import quote as urlquote, urlencode
 
 import trio
 
 from trio_extreme.admin.admin import Admin, open_admin
-from trio_extreme.cli.shared.errors import NO_CONNECTION, CommandFailed
+from trio_extreme.cli.shared.errors import NO_CONNECTION, NOT_ALLOWED, CommandFailed
 from trio_extreme.cli.shared.log import library_warnings
 from trio_extreme.cli.shared.output import quote
 from trio_extreme.client.connection import Connection, open_connection
 from trio_extreme.engine.connecting import only_node, open_stream
-from trio_extreme.errors import ConnectFailed, ProtocolError, TrioExtremeError
+from trio_extreme.errors import ConnectFailed, NotAuthenticated, ProtocolError, TrioExtremeError
 from trio_extreme.model.nodes import join_address
 from trio_extreme.model.settings import Settings, seeds_of, spelling_of
 from trio_extreme.net.http import Redirected, Request, Response, exchange
@@ -30,6 +30,9 @@ PROBE_TIMEOUT = 1.5
 FIRST_ATTEMPTS = 3
 """They take at most 0.3 s, for a node that was started a moment ago. A user wants to know soon if there is none."""
 UNREACHABLE_HINT = "trio-extreme doctor{flag}, which finds out why; or trio-extreme serve, which starts a node here"
+PASSWORD = "TRIO_EXTREME_PASSWORD"  # noqa: S105 - the name of the variable
+_BEFORE_QUERY = ("nodes", "cluster_dns", "gossip_port", "tls")
+"""Settings of a .NET connection string that a URL has before its `?`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,13 +43,15 @@ class Target:
     #: The option that a suggested command needs to reach this server: empty, or ` --url …`.
     flag: str = ""
     stream: str = ""
+    #: The environment variable for its password.
+    variable: str = PASSWORD
 
     @property
     def address(self) -> str:
         return self.settings.address
 
     def url_for(self, user: str) -> str:
-        """Return the URL of this server for a user, as a word for a shell and without a password."""
+        """Return the URL of this server for a user, with its options, as a word for a shell and without a password."""
         settings, where = self.settings, self.settings.address
         if settings.cluster_dns:
             where = join_address(settings.cluster_dns, settings.gossip_port)
@@ -54,13 +59,23 @@ class Target:
             where = ",".join(map(str, seeds_of(settings)))
         if settings.grpc:
             scheme = "esdb+discover" if settings.cluster_dns else "esdb"
-            query = "" if settings.tls else "?tls=false"
         else:
             scheme = "eventstores" if settings.tls else "eventstore"
             scheme += "+dns" if settings.cluster_dns else "+seeds" if settings.nodes else ""
-            query = "" if settings.http_port == WEB_PORT else f"?http_port={settings.http_port}"
         login = f"{urlquote(user, safe='')}@" if user else ""
-        return quote(f"{scheme}://{login}{where}{query}")
+        query = spelling_of(settings).query or urlencode(_options_of(settings))
+        return quote(f"{scheme}://{login}{where}{'?' if query else ''}{query}")
+
+
+def _options_of(settings: Settings) -> dict[str, object]:
+    """Return the options that a URL needs for settings which were given in another form."""
+    if settings.grpc:
+        return {} if settings.tls else {"tls": "false"}
+    usual = Settings(first_attempts=FIRST_ATTEMPTS)
+    values = {name: getattr(settings, name) for name in ("http_port", *spelling_of(settings).options)}
+    return {
+        name: value for name, value in values.items() if name not in _BEFORE_QUERY and value != getattr(usual, name)
+    }
 
 
 @asynccontextmanager
@@ -83,6 +98,7 @@ async def connect(target: Target, *, shows_log: bool = False) -> AsyncIterator[C
     async with open_plain_nursery() as nursery:
         if not (settings.is_cluster or settings.grpc):
             nursery.start_soon(look_for_web_interface)
+        conn = None
         try:
             async with AsyncExitStack() as stack:
                 # The few attempts that a command makes by default take less time than reading about them.
@@ -90,7 +106,17 @@ async def connect(target: Target, *, shows_log: bool = False) -> AsyncIterator[C
                     conn = await stack.enter_async_context(open_connection(settings))
                 probing.cancel()
                 with library_warnings(shown=True) if shows_log else nullcontext():
-                    yield conn
+                    try:
+                        yield conn
+                    except NotAuthenticated as error:
+                        # A command with two servers gets here for a refusal of either.
+                        if await _refuses(conn):  # noqa: ASYNC120 - Ctrl-C needs no diagnosis
+                            raise _password_error(target, error) from error
+                        raise
+        except NotAuthenticated as error:
+            if conn is None:
+                raise _password_error(target, error) from error
+            raise
         except ConnectFailed as error:
             if isinstance(error.attempts[-1], ProtocolError) and not settings.grpc:
                 raise _web_port_error(target) from error
@@ -108,6 +134,8 @@ async def connect_web(target: Target) -> AsyncIterator[Admin]:
     try:
         async with open_admin(target.settings) as admin:
             yield admin
+    except NotAuthenticated as error:
+        raise _password_error(target, error) from error
     except ConnectFailed as error:
         await _refuse_tcp_port(target)  # noqa: ASYNC120 - Ctrl-C needs no diagnosis
         if target.settings.is_cluster or target.settings.grpc:
@@ -117,6 +145,21 @@ async def connect_web(target: Target) -> AsyncIterator[Admin]:
         where = "an eventstore:// URL" if spelling_of(target.settings).kind == "dotnet" else "--url"
         hint = f"?http_port= in {where}, if it has another port; or trio-extreme serve, which starts a node here"
         raise CommandFailed(msg, hint, NO_CONNECTION) from error
+
+
+async def _refuses(conn: Connection) -> bool:
+    """Return whether the server of a connection refuses its credentials."""
+    with trio.move_on_after(PROBE_TIMEOUT), suppress(TrioExtremeError):
+        try:
+            await conn.ping()
+        except NotAuthenticated:
+            return True
+    return False  # noqa: ASYNC910 - it has pinged
+
+
+def _password_error(target: Target, error: NotAuthenticated) -> CommandFailed:
+    hint = f"the same command with the right password in {target.variable}, or another user in the URL"
+    return CommandFailed(f"{target.address}: {error}", hint, NOT_ALLOWED)
 
 
 async def speaks_tcp(settings: Settings, node: Address) -> bool:

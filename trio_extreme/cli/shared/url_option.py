@@ -13,11 +13,9 @@ import click
 from trio_extreme.cli.shared.options import as_bad_parameter, json_option
 from trio_extreme.cli.shared.output import is_given, stderr_is_terminal
 from trio_extreme.cli.shared.running import run
-from trio_extreme.cli.shared.target import FIRST_ATTEMPTS, Target, connect_web
+from trio_extreme.cli.shared.target import FIRST_ATTEMPTS, PASSWORD, Target, connect_web
 from trio_extreme.errors import InvalidArgument
 from trio_extreme.model.settings import Settings
-
-PASSWORD = "TRIO_EXTREME_PASSWORD"  # noqa: S105 - the name of the variable
 
 WEB_EPILOG = """
 \b
@@ -87,7 +85,7 @@ def find_target(settings: Settings, stream: str = "", variable: str = PASSWORD) 
             settings = settings.replace(password=password)
         except InvalidArgument as error:
             raise click.UsageError(str(error)) from None
-    target = Target(settings, stream=stream)
+    target = Target(settings, stream=stream, variable=variable)
     if is_given("settings") or is_given("subject"):
         return replace(target, flag=f" --url {target.url_for(settings.username)}")
     return target
