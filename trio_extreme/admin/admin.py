@@ -186,19 +186,23 @@ class Admin:
         *,
         emit: bool = False,
         track_emitted_streams: bool = False,
+        enabled: bool = True,
         watch: float = _WATCH,
         credentials: Credentials | None = None,
     ) -> None:
         """Create a continuous projection from a query in JavaScript, and start it.
 
         `emit` allows the query to call `emit` and `linkTo`. With `track_emitted_streams`, the server notes those
-        streams, so that `delete_projection` can delete them. Raises `ProjectionExists` and `ProjectionsNotRunning`.
+        streams, so that `delete_projection` can delete them. With `enabled=False` it is not started, which needs the
+        web interface. Raises `ProjectionExists` and `ProjectionsNotRunning`.
 
         Servers accept any query, and fault the projection afterwards. So this call watches it until it has caught up,
         for at most `watch` seconds, and raises `ProjectionFaulted` with the server's reason. The faulted projection
         stays, and an update repairs it.
         """
-        operation = projections.create(name, query, emit=emit, track_emitted_streams=track_emitted_streams)
+        operation = projections.create(
+            name, query, emit=emit, track_emitted_streams=track_emitted_streams, enabled=enabled
+        )
         await Deployment(self._sender, credentials, name, watch).change(operation)
 
     async def update_projection(

@@ -11,6 +11,8 @@ from math import isfinite
 from typing import Any, Literal, NamedTuple
 from urllib.parse import quote, urlencode
 
+import trio
+
 from trio_extreme.admin import answers
 from trio_extreme.admin.details import ProjectionDetails
 from trio_extreme.admin.grpc import FAILURES, Grpc, NotOverGrpc
@@ -171,13 +173,13 @@ def _read_definition(document: Any) -> Definition:
 # --- changing
 
 
-def create(name: str, query: str, *, emit: bool, track_emitted_streams: bool) -> Operation[None]:
+def create(name: str, query: str, *, emit: bool, track_emitted_streams: bool, enabled: bool = True) -> Operation[None]:
     escape("name", name)  # other requests have the name in their path
     query = check_query(query)
-    _check_flags(emit=emit, track_emitted_streams=track_emitted_streams)
+    _check_flags(emit=emit, track_emitted_streams=track_emitted_streams, enabled=enabled)
     if track_emitted_streams and not emit:
         raise InvalidArgument("track_emitted_streams: it needs emit=True")
-    parameters = _parameters(name=name, type="JS", enabled=True, emit=emit)
+    parameters = _parameters(name=name, type="JS", enabled=enabled, emit=emit)
     if track_emitted_streams:
         parameters += "&trackemittedstreams=true"
     request = AdminRequest(
@@ -190,7 +192,14 @@ def create(name: str, query: str, *, emit: bool, track_emitted_streams: bool) ->
         if_exists=ProjectionExists(name),
     )
     continuous = {"name": name, "emit_enabled": emit, "track_emitted_streams": track_emitted_streams}
-    return change(request, "Projections/Create", continuous=continuous, query=query)
+    operation = change(request, "Projections/Create", continuous=continuous, query=query)
+
+    async def refuse_over_grpc(_: Grpc) -> None:
+        await trio.lowlevel.checkpoint()
+        msg = "enabled: False needs the web interface, which this address does not offer; gRPC starts every projection"
+        raise NotOverGrpc(InvalidArgument(msg))
+
+    return operation if enabled else Operation(request, operation.over_http, refuse_over_grpc)
 
 
 def update(name: str, query: str, *, emit: bool | None) -> Operation[None]:

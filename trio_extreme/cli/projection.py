@@ -100,14 +100,15 @@ async def show_result(admin: Admin, *, name: str, partition: str) -> None:
 @_query_argument
 @click.option("--emit", is_flag=True, help=_EMIT)
 @click.option("--track-emitted-streams", "track", is_flag=True, help=_TRACK)
+@click.option("--disabled", is_flag=True, help="Do not start it; `enable` does.")
 @admin_options
-async def create(admin: Admin, *, name: str, query: str, emit: bool, track: bool) -> None:
+async def create(admin: Admin, *, name: str, query: str, emit: bool, track: bool, disabled: bool) -> None:
     """Create a continuous projection from the JavaScript in FILE (- for stdin), and start it.
 
     It fails with the server's reason if the projection faults within two seconds.
     """
     _check_tracking(emit=emit, track=track)
-    await admin.create_projection(name, query, emit=emit, track_emitted_streams=track)
+    await admin.create_projection(name, query, emit=emit, track_emitted_streams=track, enabled=not disabled)
     await _report(name, "created")
 
 
