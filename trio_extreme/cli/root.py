@@ -18,7 +18,8 @@ from trio_extreme.cli.shared.running import INTERRUPTED, require_subcommand
 NAME = "trio-extreme"
 _NAMES = (
     *("append", "browse", "completion", "copy", "delete", "demo", "doctor", "export", "gossip", "group", "import"),
-    *("meta", "parked", "ping", "projection", "read", "report", "serve", "translate", "user", "verify", "watch"),
+    *("meta", "parked", "ping", "projection", "read", "report", "scavenge", "serve", "translate", "user"),
+    *("verify", "watch"),
 )
 
 
@@ -74,7 +75,9 @@ def run_command_line(arguments: Sequence[str] | None = None) -> int:
         return FAILED
     set_up_log()
     try:
-        code = commands.main(arguments, prog_name=NAME, standalone_mode=False)
+        # A command that lists its own repetition finds its words in `obj`.
+        words = sys.argv[1:] if arguments is None else arguments
+        code = commands.main(arguments, prog_name=NAME, standalone_mode=False, obj=words)
     except click.ClickException as error:
         error.show()
         return error.exit_code
