@@ -44,16 +44,17 @@ def test_new_events_are_copied_until_ctrl_c(servers, server, cli, copy):
         assert command.interrupt() == (130, "", f"{ready}1 event copied\n")
 
 
-def test_uncopied_groups_users_and_projections_are_listed_with_commands(copy, admin, servers, monkeypatch):
-    group = "group create '$ce-people' 'big ones' --resolve-link-tos --buffer-size 900"
+def test_uncopied_groups_users_and_projections_are_listed_with_commands(copy, admin, server, servers, monkeypatch):
+    group = "group create '$ce-people' 'big ones' --start-from start --resolve-link-tos --buffer-size 900"
     user = "user create jane --name 'Jane Doe' --group staff"
     admin(group)
     admin(user, "--password-stdin", stdin="sesame")
     monkeypatch.setattr(Admin, "projections", AsyncMock(return_value=[SimpleNamespace(name="my totals")]))
+    server.append("$projections-my totals", NewEvent.json("$ProjectionUpdated", {"query": "q", "enabled": True}))
     result = copy("--exit-at-end")
     assert result.code == 0
     assert all(f"  trio-extreme {command} --url '{servers[1]}'\n" in result.err for command in (group, user))
-    assert "/projection/my%20totals/query | curl" in result.err
+    assert f"  printf %s q | trio-extreme projection create 'my totals' - --url '{servers[1]}'\n" in result.err
 
 
 def test_a_function_can_change_events(copy, server, servers, tmp_path, monkeypatch):
@@ -115,6 +116,6 @@ def test_what_is_off_or_disabled_is_listed(admin, server, servers, monkeypatch, 
     for command in ("user create former --group '$admins'", "user disable former", "projection enable '$by_category'"):
         assert f"  trio-extreme {command} --url '{servers[1]}'\n" in said
     assert "$by_category is configured otherwise: 'last\\r\\n_' on the source" in said
-    assert "name=totals&type=JS&emit=no&enabled=no" in said
+    assert "projection create totals - --disabled --url" in said
     assert "$streams" not in said
     assert "numbers in $ce-… and $et-… change" in said

@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import TypeAlias
 
+from trio_extreme.copying.backup import Backup
 from trio_extreme.copying.calls import retry, run_concurrently
 from trio_extreme.copying.groups import Group, find_start, read_groups
 from trio_extreme.copying.pair import Pair
@@ -20,6 +21,12 @@ from trio_extreme.model.values import ALL, ANY, Position
 
 UncopiedGroup: TypeAlias = tuple[str, str, PersistentSettings | None]
 """The stream and name of a group, and its settings unless they are some that this library would refuse."""
+
+_BEFORE_MOVE = "stop the writers first, let its consumers finish on the source, and then cut over"
+_AFTER_RESTORE = (
+    "to get them, delete the group after the last restore, and create it with its filter and `--start-from start` or"
+    " an earlier position; events that it has handled come again then"
+)
 
 
 async def translate_start(pair: Pair, group: Group) -> int | Position:
@@ -96,9 +103,10 @@ class Placing:
             # The settings may be the same, but only an update makes the server forget the checkpoint.
             await retry(conn.update_persistent, group.stream, group.name, settings)
         if group.filter is not None and group.checkpoint is not None:
+            remedy = _AFTER_RESTORE if isinstance(self.pair.source, Backup) else _BEFORE_MOVE
             self.notice(
                 f"{group} has a filter, so its checkpoint may be past events that it has not delivered, and the target"
-                " will not deliver those; let its consumers finish on the source before you move them"
+                f" will not deliver those; {remedy}"
             )
         if existing is not None and existing.filter != group.filter:
             self.notice(f"{group} has another filter on the target; delete it there, and cut over again")

@@ -1,25 +1,26 @@
-"""Lists what a copy or a restore cannot bring to the target, with the commands that do: groups, users, projections."""
+"""Lists what a copy or a restore cannot bring to the target, with the commands that do: groups, users, projections.
+
+The order matters. Projections would count placeholders, so the scavenge comes before them. Groups on their streams can
+be placed only after they have run, so the last step repeats the cut-over.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
-from dataclasses import asdict, dataclass
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass
 from typing import Any
-from urllib.parse import quote as urlquote
 
 from trio_extreme.admin.admin import open_admin
 from trio_extreme.admin.details import UserDetails
-from trio_extreme.cli.shared.options import flag_of
+from trio_extreme.cli.moving.group_steps import find_group_steps
+from trio_extreme.cli.moving.steps import command_for, repeat_command
 from trio_extreme.cli.shared.output import notice, quote
 from trio_extreme.cli.shared.target import Target
 from trio_extreme.copying.backup import Backup
 from trio_extreme.copying.placing import UncopiedGroup
-from trio_extreme.copying.servers import Source
+from trio_extreme.copying.record import Record
+from trio_extreme.copying.servers import Server, Source
 from trio_extreme.errors import ProjectionsNotRunning, TrioExtremeError
-from trio_extreme.model.groups import PersistentSettings
-from trio_extreme.model.nodes import join_address
-from trio_extreme.model.settings import web_tls_of
-from trio_extreme.model.values import ALL, END
 
 _STANDARD_USERS = ("admin", "ops")
 _PROJECTIONS = "$projections-"
@@ -31,6 +32,18 @@ _STANDARD = {
     "$streams": ("$streams", ""),
 }
 """The standard projections: the prefix of the streams that each writes, and its usual configuration."""
+_TUNING = {
+    "checkpointsDisabled": False,
+    "checkpointAfterMs": 0,
+    "checkpointHandledThreshold": 4000,
+    "checkpointUnhandledBytesThreshold": 10_000_000,
+    "pendingEventsThreshold": 5000,
+    "maxWriteBatchLength": 500,
+    "maxAllowedWritesInFlight": 0,
+    "projectionExecutionTimeout": 0,
+    "engineVersion": 1,
+}
+"""The options of a projection that `projection create` does not have, with the values that it gets without them."""
 
 
 @dataclass(frozen=True)
@@ -96,49 +109,56 @@ class Side:
 
 
 async def list_left_to_do(source: Side, target: Side, groups: Iterable[UncopiedGroup]) -> None:
-    """Print what the source has and the target lacks."""
+    """Print the steps that give the target what it lacks, in the order in which they must be run."""
     assert target.server is not None
-    to = f" --url {target.server.url_for(target.server.settings.username)}"
-    lines = list(_user_commands(await source.users(), await target.users(), to))
+    lines = list(_user_commands(await source.users(), await target.users(), target.server))
+    of_groups = await find_group_steps(source.streams, target.streams, target.server, groups)
+    of_projections = []
     try:
-        lines += await _projection_commands(source, target, to)
+        of_projections = await _projection_commands(source, target, [group.stream for group in of_groups.waiting])
     except TrioExtremeError as error:
         notice(f"projections are not copied, and cannot be compared: {error}")
-    lines += _group_commands(groups, to)
-    if lines:
-        notice("these are not copied; the commands create them:", *(f"  {line}" for line in lines))
-
-
-def _group_commands(groups: Iterable[UncopiedGroup], to: str) -> Iterator[str]:
-    for stream, group, settings in groups:
-        if stream == ALL:
-            yield f"# group {quote(group)} of '$all': cut over again with an esdb:// URL, or create it by hand"
-            continue
-        # The start is left out, because a projection on the target numbers its events differently.
-        values = asdict(settings.replace(start_from=END)) if settings else {}
-        flags = [
-            f" {flag_of(name)}{'' if value is True else f' {value}'}"
-            for name, value in values.items()
-            if value != getattr(PersistentSettings, name)
+    changes_projections = any(not line.startswith("#") for line in of_projections)
+    if changes_projections and await _has_placeholders(target):
+        lines += [
+            "# first remove the placeholders, or a projection can count them",
+            command_for(target.server, "scavenge"),
         ]
-        yield f"trio-extreme group create {quote(stream)} {quote(group)}{''.join(flags)}{to}"
+    lines += of_projections + of_groups.lines
+    if changes_projections or of_groups.waiting:
+        action = "restore" if source.server is None else "cut over"
+        lines.append(
+            f"# then, when the projections have caught up, {action} again: that gives their streams their rights"
+        )
+        lines += [f"# and places {group}, with its waiting and parked events" for group in of_groups.waiting]
+        lines.append(repeat_command(source.server, target.server))
+    if lines:
+        notice("these are not copied; run the commands in this order:", *(f"  {line}" for line in lines))
 
 
-def _user_commands(users: dict[str, UserDetails], existing: dict[str, UserDetails], to: str) -> Iterator[str]:
+async def _has_placeholders(target: Side) -> bool:
+    assert isinstance(target.streams, Server)
+    return any(entry.has_placeholders for entry in (await Record(target.streams.conn).load()).entries)
+
+
+def _user_commands(users: dict[str, UserDetails], existing: dict[str, UserDetails], server: Target) -> Iterator[str]:
     for login, user in users.items():
         if login not in existing and login not in _STANDARD_USERS:
-            rights = "".join(f" --group {quote(group)}" for group in user.groups)
-            name = f" --name {quote(user.full_name)}" if user.full_name else ""
-            yield f"trio-extreme user create {quote(login)}{name}{rights}{to}"
+            name = [f"--name {quote(user.full_name)}"] if user.full_name else []
+            yield command_for(server, "user create", [login], name + [f"--group {quote(one)}" for one in user.groups])
         if user.disabled and not (login in existing and existing[login].disabled):
-            yield f"trio-extreme user disable {quote(login)}{to}"
+            yield command_for(server, "user disable", [login])
 
 
-async def _projection_commands(source: Side, target: Side, to: str) -> list[str]:
+async def _projection_commands(source: Side, target: Side, needed_streams: Sequence[str]) -> list[str]:
+    server = target.server
+    assert server is not None
     own, running = await source.projections()
     _, running_there = await target.projections()
     if running:
         notice("positions in $all and numbers in $ce-… and $et-… change: `trio-extreme translate` moves checkpoints")
+    # A group has events that wait even if the projection of its stream was stopped on the source.
+    running |= {name for name, (prefix, _) in _STANDARD.items() for one in needed_streams if one.startswith(prefix)}
     lines = []
     for name, (_, usual) in _STANDARD.items():
         ours, theirs = [str((await side.definition(name)).get("query") or usual) for side in (source, target)]
@@ -147,24 +167,35 @@ async def _projection_commands(source: Side, target: Side, to: str) -> list[str]
                 f"# projection {name} is configured otherwise: {ours!r} on the source, {theirs!r} on the target"
             )
         if name in running - running_there:
-            lines.append(f"trio-extreme projection enable {quote(name)}{to}")
+            lines.append(command_for(server, "projection enable", [name]))
         elif name in running_there - running and await source.definition(name):
-            lines.append(f"trio-extreme projection disable {quote(name)}{to}")
-    missing = [name for name in own if not await target.definition(name)]
-    return lines + [_create_projection(source, target, name, await source.definition(name)) for name in missing]
+            lines.append(command_for(server, "projection disable", [name]))
+    for name in own:
+        if not await target.definition(name):
+            lines += _create_projection(server, name, await source.definition(name))
+    return lines
 
 
-def _create_projection(source: Side, target: Side, name: str, definition: dict[str, Any]) -> str:
-    assert target.server is not None
-    # Servers leave out what is false. If nothing is stored, nothing is known against either.
-    emit, enabled = ("yes" if definition.get(key, not definition) else "no" for key in ("emitEnabled", "enabled"))
-    path = urlquote(name, safe="")
-    query = f"printf %s {quote(str(definition.get('query')))}"
-    if source.server is not None:
-        query = f"curl -u admin {_web_address(source.server)}/projection/{path}/query"
-    new = f"{_web_address(target.server)}/projections/continuous?name={path}&type=JS&emit={emit}&enabled={enabled}"
-    return f"{query} | curl -u admin --data-binary @- '{new}'"
-
-
-def _web_address(server: Target) -> str:
-    return f"{'https' if web_tls_of(server.settings) else 'http'}://{join_address(*server.settings.web_endpoint)}"
+def _create_projection(server: Target, name: str, definition: dict[str, Any]) -> Iterator[str]:
+    """Yield the command that creates a projection, after a comment on each option that no command can set."""
+    query = definition.get("query")
+    is_ours = definition.get("mode", "Continuous") == "Continuous" and definition.get("handlerType", "JS") == "JS"
+    if not (isinstance(query, str) and is_ours):
+        yield f"# projection {name!r} is not a stored, continuous one in JavaScript: create it by hand if you need it"
+        return
+    # Servers leave out what is false or zero.
+    if tuned := [
+        f"{key}={definition[key]!r}" for key, usual in _TUNING.items() if definition.get(key, 0) not in (0, None, usual)
+    ]:
+        yield f"# projection {name!r} has {', '.join(tuned)} on the source: set that in the target's web interface"
+    owner = definition["runAs"].get("name") if isinstance(definition.get("runAs"), dict) else None
+    if owner and owner not in (server.settings.username, "$system"):
+        yield f"# projection {name!r} runs as {owner!r} on the source: to keep that, put this user into the URL"
+    emits = bool(definition.get("emitEnabled"))
+    flags = {
+        "--emit": emits,
+        "--track-emitted-streams": emits and definition.get("trackEmittedStreams"),
+        "--disabled": not definition.get("enabled"),
+    }
+    create = command_for(server, "projection create", [name, "-"], [flag for flag, is_on in flags.items() if is_on])
+    yield f"printf %s {quote(query)} | {create}"

@@ -1,0 +1,324 @@
+"""The steps that a copy or a restore lists, run by a shell as they are, and in their order."""
+
+import shlex
+import shutil
+import subprocess
+import time
+
+import pytest
+import trio
+import trustme
+
+from tests.cli.shell import PROGRAM, TIMEOUT, InThread, run
+from trio_extreme import (
+    ALL,
+    START,
+    Filter,
+    NakAction,
+    NewEvent,
+    PersistentSettings,
+    open_admin,
+    open_connection,
+)
+from trio_extreme.cli.shared.target import Target
+from trio_extreme.cli.shared.url_option import parse_url
+from trio_extreme.embedded import User
+from trio_extreme.embedded.requests.accounts import _NOTICED_AFTER
+
+EAGER = PersistentSettings(resolve_link_tos=True, start_from=START, checkpoint_min_count=1, checkpoint_max_count=1)
+COUNTING = "fromAll().when({\n$init: () => ({}), $any: (s, e) => { s[e.eventType] = (s[e.eventType] || 0) + 1; }})"
+EMITTING = "fromCategory('order').when({Placed: (s, e) => { emit('invoices', 'Invoice', {}); }})"
+LINKING = "fromCategory('order').when({Placed: (s, e) => { linkTo('placed', e); }})"
+both_ways = pytest.mark.parametrize("way", ["copy", "restore"])
+
+
+def url_of(server, *, grpc=True, login="admin:changeit"):
+    tcp = f"eventstore://{login}@{server.address}?http_port={server.http_port}"
+    return f"esdb://{login}@127.0.0.1:{server.http_port}?tls=false" if grpc else tcp
+
+
+def use(server, function):
+    """Call an async function with a connection and an `Admin`."""
+
+    async def connected():
+        async with open_connection(url_of(server)) as conn, open_admin(url_of(server)) as admin:
+            with trio.fail_after(TIMEOUT):
+                return await function(conn, admin)
+
+    return trio.run(connected)
+
+
+def settle(server):
+    trio.from_thread.run(server._node.wait_for_projections, trio_token=server._token)
+
+
+def steps_of(result):
+    assert result.code == 0, result.err
+    return [line[2:] for line in result.err.partition("in this order:\n")[2].splitlines() if line.startswith("  ")]
+
+
+def follow(steps):
+    """Run the steps in a shell, and return what they said."""
+    script = "\n".join(["set -e", f'trio-extreme() {{ {shlex.join(PROGRAM)} "$@"; }}', *steps])
+    done = subprocess.run(
+        [shutil.which("bash"), "-c", script], capture_output=True, text=True, check=False, timeout=3 * TIMEOUT
+    )
+    assert done.returncode == 0, done.stderr
+    return done.stderr
+
+
+@pytest.fixture
+def old(start_server):
+    return start_server(version="23.10", projections=True)
+
+
+@pytest.fixture
+def new(start_server):
+    return start_server(version="23.10", projections=True)
+
+
+@pytest.fixture
+def move(way, old, new, tmp_path, monkeypatch):
+    """Copy or restore, with the passwords in the environment."""
+    monkeypatch.setenv("TRIO_EXTREME_PASSWORD", "changeit")
+    monkeypatch.setenv("TRIO_EXTREME_TARGET_PASSWORD", "changeit")
+    monkeypatch.setattr("trio_extreme.copying.positions._PATIENCE", 0.1)
+
+    def move(*, grpc=True):
+        settle(old)
+        source, target = url_of(old, login="admin"), url_of(new, grpc=grpc, login="admin")
+        if way == "copy":
+            return run("copy --cut-over", source, target)
+        backup = tmp_path / "my backup.jsonl"
+        backup.write_text(run("export $all --url", source).out)
+        return run("import --restore", backup, "--url", target)
+
+    return move
+
+
+async def take(conn, stream, until, park=None):
+    """Return the numbers of the events that a group delivers, up to a certain one."""
+    seen = []
+    async with conn.subscribe_persistent(stream, "g") as group:
+        while until not in seen:
+            event = await anext(group)
+            seen.append(event.number)
+            await (group.nak(event, action=NakAction.PARK) if seen[-1] == park else group.ack(event))
+    return seen
+
+
+async def wait_for_event(conn, stream, after):
+    async with conn.subscribe(stream, after=after) as events:
+        await anext(events)
+
+
+def placed(numbers):
+    return [NewEvent.json("Placed", number) for number in numbers]
+
+
+@pytest.mark.slow
+@both_ways
+@pytest.mark.parametrize("stream", ["$ce-order", "placed", "stopped on the source"])
+def test_the_steps_end_with_the_whole_group(old, new, move, stream):
+    is_stopped = " " in stream
+    stream = "$ce-order" if is_stopped else stream
+
+    async def work(conn, admin):
+        await admin.create_projection("links", LINKING, emit=True)
+        await conn.create_persistent(stream, "g", EAGER)
+        await conn.append("order-1", placed(range(5)))
+        await take(conn, stream, 4, park=1)
+        await conn.append("order-1", placed(range(5, 10)))
+        await wait_for_event(conn, stream, after=8)
+        if is_stopped:
+            await admin.disable_projection("$by_category")
+
+    async def go_on(conn, admin):
+        waiting = await take(conn, stream, 9)
+        await admin.replay_parked(stream, "g")
+        return waiting, await take(conn, stream, 1)
+
+    use(old, work)
+    use(new, lambda _, admin: admin.disable_projection("$by_category"))
+    steps = steps_of(move())
+    assert not any("group create" in step for step in steps)
+    assert "group 'g'" not in follow(steps)
+    waiting, replayed = use(new, go_on)
+    # The last event that it has handled comes once more.
+    assert (waiting, replayed[-1]) == ([4, 5, 6, 7, 8, 9], 1)
+
+
+@pytest.mark.slow
+@both_ways
+def test_a_group_on_emitted_events_begins_again_and_is_listed_once(old, new, move):
+    async def work(conn, admin):
+        await admin.create_projection("p", EMITTING, emit=True)
+        await conn.create_persistent("invoices", "g", EAGER)
+        await conn.append("order-1", placed(range(4)))
+        await take(conn, "invoices", 3, park=2)
+        await conn.append("order-1", placed([4]))
+
+    use(old, work)
+    steps = steps_of(move())
+    assert any("begins again" in step for step in steps)
+    assert "group create" not in follow(steps)
+    assert use(new, lambda conn, _: take(conn, "invoices", 4)) == [0, 1, 2, 3, 4]
+
+
+@pytest.mark.slow
+@both_ways
+def test_no_projection_counts_placeholders(old, new, move):
+    async def work(conn, admin):
+        await conn.append("order-1", placed(range(20)))
+        await conn.update_metadata("order-1", truncate_before=15)
+        await conn.scavenge()
+        await admin.create_projection("p", COUNTING)
+
+    use(old, work)
+    follow(steps_of(move()))
+    settle(new)
+    state = use(new, lambda _, admin: admin.projection_state("p"))
+    assert (state["Placed"], state.get("$copy-placeholder")) == (5, None)
+
+
+@pytest.mark.slow
+@both_ways
+@pytest.mark.parametrize("grpc", [True, False], ids=["grpc", "tcp"])
+def test_projections_keep_their_options(old, new, move, grpc):
+    options = {
+        "it's tracked": {"emit": True, "track_emitted_streams": True},
+        "-stopped": {"emit": True, "enabled": False},
+        "plain": {},
+    }
+    queries = dict(zip(options, [EMITTING, LINKING, COUNTING], strict=True))
+
+    async def work(conn, admin):
+        await conn.append("order-1", placed([0]))
+        for name, chosen in options.items():
+            await admin.create_projection(name, queries[name], **chosen)
+
+    async def describe(conn, _):
+        keys = ("query", "emitEnabled", "trackEmittedStreams", "enabled")
+        stored = [[event async for event in conn.read_stream(f"$projections-{name}")][-1].json() for name in options]
+        return [[one.get(key) for key in keys] for one in stored], await conn.last_number("placed")
+
+    use(old, work)
+    steps = steps_of(move(grpc=grpc))
+    assert not any("curl" in step or "scavenge" in step for step in steps)
+    assert "in this order" not in follow(steps)
+    assert use(new, describe) == use(old, describe)
+    assert use(new, describe)[1] is None
+
+
+@pytest.mark.parametrize("way", ["restore"])
+@pytest.mark.parametrize(
+    ("stored", "text"),
+    [
+        ({"checkpointAfterMs": 500, "maxWriteBatchLength": 500}, "# projection 'p' has checkpointAfterMs=500 on"),
+        ({"runAs": {"name": "jane"}}, "# projection 'p' runs as 'jane'"),
+        ({"mode": "OneTime"}, "# projection 'p' is not a stored, continuous one"),
+    ],
+)
+def test_options_without_a_command_are_named(old, move, stored, text):
+    old.append("$projections-p", NewEvent.json("$ProjectionUpdated", {"handlerType": "JS", "query": "q", **stored}))
+    steps = steps_of(move())
+    assert steps[0].startswith(text)
+    assert any("projection create" in step for step in steps) == ("mode" not in stored)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("way", "remedy"), [("copy", "stop the writers first"), ("restore", "`--start-from start` or an earlier position")]
+)
+def test_a_filtered_group_is_named_with_its_remedy(old, move, remedy):
+    async def work(conn, _):
+        await conn.create_persistent(ALL, "g", EAGER, filter=Filter.by_stream("order-"))
+        await conn.append("order-1", placed([0, 1]))
+        await take(conn, ALL, 1)
+        await wait_for_event(conn, "$persistentsubscription-$all::g-checkpoint", after=None)
+
+    use(old, work)
+    (line,) = [line for line in move().err.splitlines() if line.startswith("group 'g' of '$all' has a filter")]
+    assert remedy in line
+
+
+@pytest.fixture
+def pair(start_server, monkeypatch):
+    """A source with a projection to list, and a target with another password."""
+    source = start_server(projections=True)
+    target = start_server(version="26.1", projections=True, users={"admin": User("sesame")})
+    assert run("projection disable $streams --url", url_of(target, login="admin:sesame")).code == 0
+    monkeypatch.setenv("TRIO_EXTREME_PASSWORD", "changeit")
+    monkeypatch.setenv("TRIO_EXTREME_TARGET_PASSWORD", "sesame")
+    return url_of(source, grpc=False, login="admin"), url_of(target, login="admin")
+
+
+@pytest.mark.slow
+def test_the_steps_keep_the_options_of_the_copy_and_use_the_password_of_the_target(pair, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "stepped.py").write_text("same = lambda event: event")
+    steps = steps_of(run("copy --unordered --map stepped:same --filter-streams 'a b' --exit-at-end", *pair))
+    assert steps[-1].endswith("--cut-over --unordered --map=stepped:same --filter-streams='a b'")
+    assert "in this order" not in follow(steps)
+    assert not any("sesame" in step or "changeit" in step for step in steps)
+
+
+def test_a_password_in_the_url_is_asked_for_again(pair, monkeypatch):
+    monkeypatch.delenv("TRIO_EXTREME_TARGET_PASSWORD")
+    steps = steps_of(run("copy --cut-over", pair[0], pair[1].replace("admin", "admin:sesame")))
+    assert steps[0] == f"env -u TRIO_EXTREME_PASSWORD trio-extreme projection enable '$streams' --url '{pair[1]}'"
+    assert "sesame" not in "".join(steps)
+
+
+def test_a_restore_from_a_pipe_asks_for_its_file(pair, monkeypatch):
+    run("append $projections-$streams $ProjectionUpdated", '{"enabled": true}', "--url", pair[0])
+    backup = run("export $all --url", pair[0]).out
+    monkeypatch.setenv("TRIO_EXTREME_PASSWORD", "sesame")
+    last = steps_of(run("import --restore --url", pair[1], stdin=backup))[-1]
+    assert last == f"trio-extreme import \"${{BACKUP:?set it to the file of the backup}}\" --restore --url '{pair[1]}'"
+
+
+@pytest.mark.parametrize("command", ["copy --cut-over", "copy --check", "translate"])
+@pytest.mark.parametrize(("side", "variable"), [(0, "TRIO_EXTREME_PASSWORD"), (1, "TRIO_EXTREME_TARGET_PASSWORD")])
+def test_a_wrong_password_names_its_server(pair, monkeypatch, command, side, variable):
+    monkeypatch.setenv(variable, "hunter2")
+    result = run(command, *pair, *["1@s"] * (command == "translate"))
+    result.assert_fails(4, f"Error: {parse_url(pair[side]).address}: ", f"the right password in {variable},")
+    assert "hunter2" not in result.err
+
+
+def test_a_wrong_password_names_its_server_at_the_web_interface(pair):
+    run("user list --url", pair[1]).assert_fails(4, f"Error: {parse_url(pair[1]).address}: ")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("side", [0, 1])
+def test_a_password_that_changes_during_a_copy_names_its_server(start_server, side):
+    servers = [start_server(version="23.10", users={"mover": User("sesame", ("$admins",))}) for _ in range(2)]
+    with InThread("copy", *(url_of(one, login="mover:sesame") for one in servers)) as command:
+        command.wait_for("Ctrl-C ends\n")
+        use(servers[side], lambda _, admin: admin.disable_user("mover"))
+        # The node notices a change of a user a moment later, as servers do.
+        time.sleep(_NOTICED_AFTER + 0.5)
+        servers[0].append("order-1", *placed([0]))
+        command.finish().assert_fails(4, f"Error: 127.0.0.1:{servers[side].http_port}: ")
+
+
+@pytest.mark.parametrize(
+    ("given", "listed"),
+    [
+        ("esdb://a:secret@h:1?tlsCaFile={ca}&nodePreference=follower", None),
+        ("esdb+discover://a:secret@h:1?tlsVerifyCert=false", None),
+        ("eventstores://a:secret@h:1?tls_ca_file={ca}&tls_server_name=n&http_port=2", None),
+        ("eventstore+seeds://a:secret@h:1,i:2?tls=false&tls_ca_file={ca}", None),
+        (
+            "ConnectTo=tcp://a:secret@h:1;UseSslConnection=true;TargetHost=n;HeartbeatTimeout=1500",
+            "eventstores://a@h:1?tls_server_name=n&heartbeat_timeout=1.5",
+        ),
+    ],
+)
+def test_a_listed_url_keeps_the_options_and_not_the_password(tmp_path, given, listed):
+    trustme.CA().cert_pem.write_to_path(tmp_path / "ca.pem")
+    given = given.format(ca=tmp_path / "ca.pem")
+    target = Target(parse_url(given).replace(password="another"))
+    assert shlex.split(target.url_for("a")) == [listed or given.replace(":secret", "")]

@@ -1,0 +1,60 @@
+"""Writes the commands that a copy or a restore lists, so that a shell can run them as they are."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+
+import click
+
+from trio_extreme.cli.shared.output import is_given, quote
+from trio_extreme.cli.shared.target import PASSWORD, Target
+
+
+def command_for(server: Target, name: str, arguments: Sequence[str] = (), options: Sequence[str] = ()) -> str:
+    """Return a command for a server. `options` are words for a shell already."""
+    words, options = [*map(quote, arguments)], [*options, "--url", _url(server)]
+    looks_like_option = any(one.startswith("-") and one != "-" for one in arguments)
+    words = [*options, "--", *words] if looks_like_option else [*words, *options]
+    return " ".join([*_environment(server), "trio-extreme", name, *words])
+
+
+def repeat_command(source: Target | None, target: Target) -> str:
+    """Return the running command with its options: a restore, or with a `source` a copy as its cut-over."""
+    if source is not None:
+        options = _given_options("exit_at_end")
+        return " ".join(["trio-extreme copy", _url(source), _url(target), "--cut-over", *options])
+    file = click.get_current_context().params["file"]
+    path = Path("/dev/stdin" if file in (None, "-") else file).resolve()
+    # A pipe cannot be read again.
+    is_known = path.is_file() and not path.is_relative_to("/dev/fd")
+    backup = quote(str(path)) if is_known else '"${BACKUP:?set it to the file of the backup}"'
+    return command_for(target, "import", options=[backup, *_given_options("settings")])
+
+
+def _url(server: Target) -> str:
+    return server.url_for(server.settings.username)
+
+
+def _environment(server: Target) -> list[str]:
+    """Return what keeps the source's password, which is in the usual variable, from being sent to the target."""
+    password = server.settings.password
+    if not password or os.environ.get(PASSWORD) == password:
+        return []
+    if os.environ.get(server.variable) == password:
+        return [f'{PASSWORD}="${server.variable}"']
+    return [f"env -u {PASSWORD}"] if PASSWORD in os.environ else []
+
+
+def _given_options(without: str) -> Iterator[str]:
+    context = click.get_current_context()
+    # The values of the context are converted, and a function does not tell the name under which it was imported.
+    texts, _, _ = context.command.make_parser(context).parse_args(list(context.obj[1:]))
+    for option in context.command.params:
+        if isinstance(option, click.Option) and option.name not in (None, without) and is_given(str(option.name)):
+            text = texts[str(option.name)]
+            if not option.is_flag:
+                yield f"{option.opts[0]}={quote(text)}"
+            else:
+                yield (option.opts if text else option.secondary_opts)[0]
