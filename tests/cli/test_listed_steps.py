@@ -1,5 +1,6 @@
 """The steps that a copy or a restore lists, run by a shell as they are, and in their order."""
 
+import json
 import shlex
 import shutil
 import subprocess
@@ -240,6 +241,54 @@ def test_a_filtered_group_is_named_with_its_remedy(old, move, remedy):
     use(old, work)
     (line,) = [line for line in move().err.splitlines() if line.startswith("group 'g' of '$all' has a filter")]
     assert remedy in line
+
+
+@pytest.mark.slow
+@both_ways
+def test_a_group_on_the_log_needs_grpc(old, move):
+    use(old, lambda conn, _: conn.create_persistent(ALL, "g", EAGER))
+    assert steps_of(move(grpc=False)) == [
+        "# group 'g' of '$all' needs gRPC: run this again with an esdb:// URL of the target"
+    ]
+    assert steps_of(move()) == []
+
+
+@pytest.mark.slow
+def test_a_group_on_the_log_keeps_its_filter_if_the_backup_has_no_positions(old, new):
+    async def work(conn, _):
+        await conn.create_persistent(ALL, "g", EAGER, filter=Filter.by_stream("order-", "bill-"))
+        await conn.append("other", placed([7]))
+        await conn.append("order-1", placed([0, 1]))
+
+    use(old, work)
+    lines = run("export $all --url", url_of(old)).json_lines()
+    keys = ("stream", "number", "id", "type", "data", "data_text", "data_base64")
+    backup = "".join(json.dumps({key: line[key] for key in keys if key in line}) + "\n" for line in lines)
+    steps = steps_of(run("import --restore --url", url_of(new), stdin=backup))
+    follow(["export TRIO_EXTREME_PASSWORD=changeit", *steps])
+    assert use(new, lambda conn, _: take(conn, ALL, 1)) == [0, 1]
+
+
+@pytest.mark.slow
+@both_ways
+def test_a_group_on_the_log_gets_its_parked_links_into_a_projected_stream(old, new, move):
+    parked = "$persistentsubscription-$all::g-parked"
+
+    async def work(conn, _):
+        await conn.create_persistent(ALL, "g", EAGER.replace(resolve_link_tos=False))
+        await conn.append("order-1", placed([0]))
+        await wait_for_event(conn, "$ce-order", after=None)
+        await conn.append(parked, NewEvent("$>", b"0@$ce-order"))
+
+    async def read_parked(conn, _):
+        return [link.data async for link in conn.read_stream(parked, resolve_links=False, missing_ok=True)]
+
+    use(old, work)
+    use(new, lambda _, admin: admin.disable_projection("$by_category"))
+    steps = steps_of(move())
+    assert any(step.startswith("# and places group 'g' of '$all'") for step in steps)
+    follow(steps)
+    assert use(new, read_parked) == [b"0@$ce-order"]
 
 
 @pytest.fixture
