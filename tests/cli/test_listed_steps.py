@@ -4,13 +4,12 @@ import json
 import shlex
 import shutil
 import subprocess
-import time
 
 import pytest
 import trio
 import trustme
 
-from tests.cli.shell import PROGRAM, TIMEOUT, InThread, run
+from tests.cli.shell import PROGRAM, TIMEOUT, run
 from trio_extreme import (
     ALL,
     START,
@@ -21,10 +20,10 @@ from trio_extreme import (
     open_admin,
     open_connection,
 )
-from trio_extreme.cli.shared.target import Target
+from trio_extreme.cli.shared.errors import CommandFailed
+from trio_extreme.cli.shared.target import Target, connect
 from trio_extreme.cli.shared.url_option import parse_url
-from trio_extreme.embedded import User
-from trio_extreme.embedded.requests.accounts import _NOTICED_AFTER
+from trio_extreme.embedded import User, open_node
 
 EAGER = PersistentSettings(resolve_link_tos=True, start_from=START, checkpoint_min_count=1, checkpoint_max_count=1)
 COUNTING = "fromAll().when({\n$init: () => ({}), $any: (s, e) => { s[e.eventType] = (s[e.eventType] || 0) + 1; }})"
@@ -342,15 +341,22 @@ def test_a_wrong_password_names_its_server_at_the_web_interface(pair):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("side", [0, 1])
-def test_a_password_that_changes_during_a_copy_names_its_server(start_server, side):
-    servers = [start_server(version="23.10", users={"mover": User("sesame", ("$admins",))}) for _ in range(2)]
-    with InThread("copy", *(url_of(one, login="mover:sesame") for one in servers)) as command:
-        command.wait_for("Ctrl-C ends\n")
-        use(servers[side], lambda _, admin: admin.disable_user("mover"))
-        # The node notices a change of a user a moment later, as servers do.
-        time.sleep(_NOTICED_AFTER + 0.5)
-        servers[0].append("order-1", *placed([0]))
-        command.finish().assert_fails(4, f"Error: 127.0.0.1:{servers[side].http_port}: ")
+async def test_a_later_refusal_names_the_right_one_of_two_servers(side):
+    options = {"version": "26.1", "users": {"mover": User("sesame")}}
+
+    async def work(*nodes):
+        old, new = (Target(node.settings.replace(username="mover", password="sesame")) for node in nodes)
+        async with connect(old) as one, connect(new) as other, open_admin(nodes[side].settings) as admin:
+            await admin.disable_user("mover")
+            # The node notices that a moment later, as servers do.
+            with trio.fail_after(TIMEOUT):
+                while True:
+                    await (one, other)[side].ping()
+                    await trio.sleep(0.05)
+
+    async with open_node(**options) as first, open_node(**options) as second:
+        with pytest.raises(CommandFailed, match=f"^{(first, second)[side].settings.address}: "):
+            await work(first, second)
 
 
 @pytest.mark.parametrize(
