@@ -10,16 +10,7 @@ import trio
 import trustme
 
 from tests.cli.shell import PROGRAM, TIMEOUT, run
-from trio_extreme import (
-    ALL,
-    START,
-    Filter,
-    NakAction,
-    NewEvent,
-    PersistentSettings,
-    open_admin,
-    open_connection,
-)
+from trio_extreme import ALL, START, Filter, NakAction, NewEvent, PersistentSettings, open_admin, open_connection
 from trio_extreme.cli.shared.errors import CommandFailed
 from trio_extreme.cli.shared.target import Target, connect
 from trio_extreme.cli.shared.url_option import parse_url

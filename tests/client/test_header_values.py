@@ -6,15 +6,7 @@ import pytest
 import trio
 
 from tests.http2.peer import Peer
-from trio_extreme import (
-    Credentials,
-    InvalidArgument,
-    NewEvent,
-    NotAuthenticated,
-    Settings,
-    open_admin,
-    open_connection,
-)
+from trio_extreme import Credentials, InvalidArgument, NewEvent, NotAuthenticated, Settings, open_admin, open_connection
 from trio_extreme.embedded import open_node
 from trio_extreme.embedded.network.memory import memory_connection
 

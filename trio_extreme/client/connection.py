@@ -19,13 +19,7 @@ from trio_extreme.client.transports import transport_for
 from trio_extreme.engine.changes import ChangeIterator
 from trio_extreme.engine.engine import Engine
 from trio_extreme.engine.pipeline import Pipeline
-from trio_extreme.errors import (
-    ConnectFailed,
-    InvalidArgument,
-    MetadataUnreadable,
-    StreamNotFound,
-    WrongExpectedVersion,
-)
+from trio_extreme.errors import ConnectFailed, InvalidArgument, MetadataUnreadable, StreamNotFound, WrongExpectedVersion
 from trio_extreme.model.appends import NewAppend
 from trio_extreme.model.events import Event, LogEvent, NewEvent, PushedEvent
 from trio_extreme.model.filters import Filter
