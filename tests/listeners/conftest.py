@@ -6,7 +6,7 @@ from tests.sessions.scenario import client_tasks
 from tests.sessions.steps import PROTOCOLS, cancelled_at
 from tests.support.helpers import assert_nothing_left
 from tests.support.listening import Seen
-from tests.support.postgres import dsn, postgres  # noqa: F401 - one server for all tests of this folder
+from tests.support.postgres import dsn, pgbouncer, postgres  # noqa: F401 - one server for all tests of this folder
 from trio_extreme import MemoryCheckpoints
 
 

@@ -1,4 +1,7 @@
-"""A PostgreSQL server of our own, in a temporary folder on loopback, which tests can freeze, kill and restart."""
+"""A PostgreSQL server of our own, in a temporary folder on loopback, which tests can freeze, kill and restart.
+
+A PgBouncer can be started in front of it.
+"""
 
 import os
 import shutil
@@ -7,7 +10,7 @@ import socket
 import subprocess
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
@@ -16,6 +19,13 @@ import pytest
 
 PASSWORD = "s3cret-of-the-tests"
 TIMEOUT = 60
+# PostgreSQL and PgBouncer refuse to run as root.
+AS_USER = {"user": 65534, "group": 65534, "extra_groups": []} if os.geteuid() == 0 else {}
+
+
+def free_port():
+    with socket.create_server(("127.0.0.1", 0)) as free:
+        return free.getsockname()[1]
 
 
 def find_programs():
@@ -34,19 +44,16 @@ class Postgres:
         self._folder = folder
         self._programs = find_programs()
         self._process = None
-        # PostgreSQL refuses to run as root.
-        self._as_user = {"user": 65534, "group": 65534, "extra_groups": []} if os.geteuid() == 0 else {}
-        with socket.create_server(("127.0.0.1", 0)) as free:
-            self.port = free.getsockname()[1]
+        self.port = free_port()
 
     def initialise(self):
         (self._folder / "password").write_text(PASSWORD)
-        if self._as_user:
+        if AS_USER:
             for path in (self._folder, self._folder / "password"):
-                os.chown(path, self._as_user["user"], self._as_user["group"])
+                os.chown(path, AS_USER["user"], AS_USER["group"])
         options = ["--username=tester", "--pwfile=password", "--auth=password", "--encoding=UTF8", "--no-locale"]
         command = [self._programs / "initdb", "--no-sync", *options, "data"]
-        subprocess.run(command, cwd=self._folder, check=True, stdout=subprocess.DEVNULL, **self._as_user)
+        subprocess.run(command, cwd=self._folder, check=True, stdout=subprocess.DEVNULL, **AS_USER)
 
     @property
     def dsn(self) -> str:
@@ -71,9 +78,9 @@ class Postgres:
             # It refuses to start while processes of a killed server are still ending.
             if self._process is None or self._process.poll() is not None:
                 with (self._folder / "log").open("a") as log:
-                    self._process = subprocess.Popen(command, cwd=self._folder, stdout=log, stderr=log, **self._as_user)
+                    self._process = subprocess.Popen(command, cwd=self._folder, stdout=log, stderr=log, **AS_USER)
             time.sleep(0.05)
-            with suppress(psycopg.OperationalError), psycopg.connect(self.dsn):
+            if answers(self.dsn):
                 return
             assert time.monotonic() < deadline, (self._folder / "log").read_text()[-2000:]
 
@@ -127,6 +134,40 @@ def running_postgres(*, fsync: bool = False) -> Iterator[Postgres]:
             server.stop()
 
 
+@contextmanager
+def running_pgbouncer(server, mode, **settings):
+    """Yield the address of a PgBouncer in front of the server, with this `pool_mode`."""
+    program = shutil.which("pgbouncer", path=f"{os.environ['PATH']}:/usr/sbin")
+    if program is None:
+        raise RuntimeError("these tests need PgBouncer: apt-get install pgbouncer")
+    port = free_port()
+    dsn = server.dsn.replace(f":{server.port}/", f":{port}/")
+    settings |= {"listen_addr": "127.0.0.1", "listen_port": port, "unix_socket_dir": "", "pool_mode": mode}
+    settings |= {"auth_type": "plain", "auth_file": "users"}
+    lines = ["[databases]", f"postgres = host=127.0.0.1 port={server.port}", "[pgbouncer]"]
+    with TemporaryDirectory(prefix="pgbouncer-") as name, Path(name, "log").open("w") as log:
+        Path(name, "users").write_text(f'"tester" "{PASSWORD}"\n')
+        Path(name, "ini").write_text("\n".join([*lines, *(f"{key} = {value}" for key, value in settings.items()), ""]))
+        if AS_USER:
+            os.chown(name, AS_USER["user"], AS_USER["group"])
+        with subprocess.Popen([program, "ini"], cwd=name, stdout=log, stderr=log, **AS_USER) as process:
+            try:
+                deadline = time.monotonic() + TIMEOUT
+                while not answers(dsn):
+                    assert process.poll() is None, Path(name, "log").read_text()
+                    assert time.monotonic() < deadline, Path(name, "log").read_text()
+                    time.sleep(0.02)
+                yield dsn
+            finally:
+                process.kill()
+
+
+def answers(dsn):
+    with suppress(psycopg.OperationalError), psycopg.connect(dsn):
+        return True
+    return False
+
+
 def query(dsn, sql, parameters=None):
     """Run a statement on a connection of its own. Return its rows, if it has any."""
     with psycopg.connect(dsn, autocommit=True) as connection:
@@ -139,6 +180,13 @@ def postgres():
     """The server."""
     with running_postgres() as server:
         yield server
+
+
+@pytest.fixture
+def pgbouncer(postgres, dsn):
+    """A function that starts a PgBouncer in front of the empty database, and returns its address."""
+    with ExitStack() as stack:
+        yield lambda mode, **settings: stack.enter_context(running_pgbouncer(postgres, mode, **settings))
 
 
 @pytest.fixture
