@@ -26,7 +26,8 @@ ASYNC_RULES = [*range(100, 107), 109, 110, 113, 116, *range(118, 124), 900, 912]
 CHECKPOINT_RULES = [910, 911]
 INTERNAL = re.compile(
     r"^(tests|benchmarks|examples)/|/(cli|browsing|grpc)/|/copying/(?!copier)|/checkpoint_kit"
-    r"|/listeners/(control|follower|lag|parking|source|transactions|group)|/checkpoints/(sql\.|postgres_connection)"
+    r"|/listeners/(control|follower|lag|parking|reaching|source|transactions|group)"
+    r"|/checkpoints/(sql\.|postgres_connection|postgres_session)"
     r"|/admin/(?!admin\.)|/embedded/(projections/own/|web/projection_pages)|/engine/pipeline|/reading/errand"
 )
 
