@@ -64,7 +64,7 @@ def _encode_record(number: int, size: int) -> bytes:
         event_type=EVENT_TYPE,
         data_content_type=0,
         metadata_content_type=0,
-        data=number.to_bytes(8, "little") + bytes(size - 8),
+        data=(b'{"number":%d}' % number).ljust(size),
         metadata=b"",
         created=637_000_000_000_000_000 + number,
         created_epoch=1_564_403_200_000 + number,
