@@ -15,13 +15,18 @@ from trio_extreme.checkpoints import run_blocking
 
 SETUP = "CREATE TABLE IF NOT EXISTS seen (number INTEGER)"
 ROWS = "SELECT number FROM seen ORDER BY number"
-GUIDE = Path(__file__).parents[2] / "docs" / "listeners.md"
+ROOT = Path(__file__).parents[2]
 TIMEOUT = 60
+
+
+def blocks_of(page, language):
+    """Return the code blocks of a page of the manual."""
+    return re.findall(rf"```{language}\n(.*?)```", (ROOT / "docs" / f"{page}.md").read_text(), re.DOTALL)
 
 
 @cache
 def store_of_the_guide():
-    (source,) = [code for code in re.findall(r"```python\n(.*?)```", GUIDE.read_text(), re.DOTALL) if "Alchemy" in code]
+    (source,) = [code for code in blocks_of("stores", "python") if "Alchemy" in code]
     names = {"trio": trio}
     exec(source, names)  # noqa: S102 - our own guide
     return names["AlchemyCheckpoints"]

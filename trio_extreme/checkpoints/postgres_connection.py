@@ -4,22 +4,26 @@ from __future__ import annotations
 
 import re
 import socket
-from collections.abc import Callable
+from collections.abc import Callable, Generator
 from contextlib import suppress
 from contextvars import copy_context
 from functools import partial
 from math import ceil
-from typing import Any, Generic, TypeVar, TypeVarTuple
+from typing import Any, Generic, TypeAlias, TypeVar, TypeVarTuple
 
 import psycopg
 import trio
 from psycopg.conninfo import conninfo_to_dict
+from psycopg.pq import TransactionStatus
+from psycopg.waiting import Ready, Wait
 
 from trio_extreme.checkpoints.base import DatabaseUnavailable
+from trio_extreme.checkpoints.postgres_errors import first_line
 from trio_extreme.errors import CheckpointError, InvalidArgument
 
 T = TypeVar("T")
 Ts = TypeVarTuple("Ts")
+_Steps: TypeAlias = Generator[Wait, Ready | int, None]
 
 _CANCEL_TIME = 1.0
 """Seconds for the server to cancel a statement. After that the connection is cut."""
@@ -28,7 +32,17 @@ _CANCEL_DELAY = 0.05
 _BEATS_PER_TIMEOUT = 4
 
 # libpq reports no code for a failed attempt to connect. A server that speaks another language is waited for instead.
-_REFUSED = re.compile(r"authentication failed|no password supplied|pg_hba\.conf|FATAL: .* does not exist")
+_REFUSED = re.compile(
+    r"authentication failed|no password supplied|pg_hba\.conf|FATAL: .* does not exist"
+    r"|no such database|unsupported startup parameter"  # PgBouncer's
+)
+
+# libpq separates settings with spaces only, so it takes all of `host=db;password=…` for the host.
+_PASSWORD_INSIDE = re.compile(r"[;,&?]\s*(password|pwd)\s*=", re.IGNORECASE)
+
+_PROBES = 5
+_PROBE_TIME = 1.0
+"""Seconds for a second connection through a pool. One that keeps sessions makes it wait if all of them are taken."""
 
 
 class Database:
@@ -90,22 +104,23 @@ def _parse(dsn: str) -> dict[str, Any]:
     if parameters is None or _spills_password(dsn, parameters):
         raise InvalidArgument(
             "dsn must be a connection string such as 'postgresql://user:password@host/database', with @, / and % in "
-            "the password written as %40, %2F and %25; it is not shown, because it may contain a password"
+            "the password written as %40, %2F and %25, or 'host=… dbname=… user=…', with spaces and no semicolons; "
+            "it is not shown, because it may contain a password"
         )
     return parameters
 
 
 def _spills_password(dsn: str, parameters: dict[str, Any]) -> bool:
-    """Return whether libpq has taken a part of a URL's password for the host, the port or the database."""
+    """Return whether libpq has taken a password, or a part of one, for a setting that messages show."""
     if not re.fullmatch(r"[0-9,]*", parameters.get("port", "")):
+        return True
+    hosts = parameters.get("host", "").split(",")
+    if any(re.search("[;=]", host) for host in hosts if not host.startswith(("/", "@"))):
+        return True
+    if any(_PASSWORD_INSIDE.search(value) for key, value in parameters.items() if not key.endswith("password")):
         return True
     url = re.match(r"postgres(?:ql)?://(?:[^@/]*@)?([^?]*)", dsn)
     return url is not None and "@" in url[1]
-
-
-def first_line(error: Exception) -> str:
-    """Return an error's message without the details, which may quote the data of events."""
-    return str(error).partition("\n")[0]
 
 
 class Connection:
@@ -116,6 +131,8 @@ class Connection:
         self.driver = driver
         #: Why the connection ended between two statements, if it did.
         self.end_reason: str | None = None
+        #: Whether a pool is in between. `identify` finds out.
+        self.is_pooled = False
         self._pid = 0
         # libpq closes its own descriptor in any thread, and the number may then belong to another file.
         self._socket = socket.socket(fileno=socket.dup(driver.fileno()))
@@ -123,18 +140,48 @@ class Connection:
     async def run(self, function: Callable[[*Ts], T], *args: *Ts) -> T:
         """Call a function in a thread. Cancelling cancels its statement, and waits until it has returned."""
         await trio.lowlevel.checkpoint_if_cancelled()
-        job = _Job(partial(function, *args))
+        return await self._wait_for(_Job(partial(function, *args)))
+
+    async def try_execute(self, cursor: psycopg.Cursor[Any], sql: Any, parameters: Any) -> TransactionStatus | None:
+        """Run a statement without a thread, and return the state of the transaction. Cancelling cancels it.
+
+        Changing threads twice costs more than a short statement. Returns None, and does nothing, during a beat.
+        """
+        await trio.lowlevel.checkpoint_if_cancelled()
+        # Both of psycopg's own cursors drive this generator. It is private, so a later version may lack it.
+        start = getattr(cursor, "_execute_gen", None)
+        if start is None or not self.driver.lock.acquire(blocking=False):
+            return None  # noqa: ASYNC910 - the caller waits for a thread instead
         try:
-            await job.done.wait()
-        except BaseException:
-            with trio.CancelScope(shield=True):
-                await self._interrupt(job.done)
-            raise
-        return job.result()
+            await self._drive(start(sql, parameters))
+            return TransactionStatus(self.driver.pgconn.transaction_status)
+        finally:
+            self.driver.lock.release()
 
     def identify(self) -> None:
         """Ask for the server's process id. The one from the handshake is made up if there is a pool in between."""
-        ((self._pid,),) = self.driver.execute("SELECT pg_backend_pid()")
+        self._pid = self._backend_pid()
+        self.is_pooled = self._pid != self.driver.info.backend_pid
+
+    async def shares_its_session(self) -> bool:
+        """Return whether a pool moves this connection between the server's sessions, or gives ours to another client.
+
+        A pool does not tell its mode. This only reads, so it leaves nothing in the sessions.
+        """
+        other = None
+        try:
+            with trio.move_on_after(_PROBE_TIME), suppress(CheckpointError):
+                other = await self.database.connect()
+            for _ in range(_PROBES):
+                if other is not None and await other._backend_pid_soon() == self._pid:  # noqa: SLF001 - the same class
+                    return True
+                # Twice, or a pool that takes turns with two sessions would give each client the same one every time.
+                if {await self.run(self._backend_pid) for _ in range(2)} != {self._pid}:
+                    return True
+            return False
+        finally:
+            if other is not None:
+                other.close()
 
     async def keep_alive(self) -> None:
         """Show the server that this process is not frozen, and cut the connection if the server is."""
@@ -149,6 +196,52 @@ class Connection:
         """Close the connection, which no thread may be using. The server rolls back, and releases the locks."""
         self.driver.close()
         self._socket.close()
+
+    def _backend_pid(self) -> int:
+        ((pid,),) = self.driver.execute("SELECT pg_backend_pid()", prepare=False)
+        return int(pid)
+
+    async def _backend_pid_soon(self) -> int | None:
+        """Return the server's process id, or None if the pool has no session for this connection."""
+        job = _Job(self._backend_pid)
+        try:
+            with trio.move_on_after(_PROBE_TIME):
+                await job.done.wait()
+        finally:
+            if not job.done.is_set():
+                self.cut("the pool is full")
+                with trio.CancelScope(shield=True):
+                    await job.done.wait()
+        with suppress(psycopg.Error):
+            return job.result()
+        return None
+
+    async def _drive(self, steps: _Steps) -> None:
+        """Take psycopg's steps for a statement, and wait for the server's answers in between."""
+        wanted = next(steps, None)
+        while wanted == Wait.R:
+            try:
+                await trio.lowlevel.wait_readable(self._socket)
+            except BaseException:
+                with trio.CancelScope(shield=True):
+                    await self._interrupt(_Job(partial(self.driver.wait, _resumed(steps, wanted))).done)
+                raise
+            try:
+                wanted = steps.send(Ready.R)
+            except StopIteration:
+                return
+        if wanted is not None:
+            # The statement is too large for the socket's buffer.
+            await self._wait_for(_Job(partial(self.driver.wait, _resumed(steps, wanted))))
+
+    async def _wait_for(self, job: _Job[T]) -> T:
+        try:
+            await job.done.wait()
+        except BaseException:
+            with trio.CancelScope(shield=True):
+                await self._interrupt(job.done)
+            raise
+        return job.result()
 
     def _beat(self) -> None:
         # psycopg lets it wait for a statement of another thread. An empty one works in a failed transaction too.
@@ -190,6 +283,13 @@ class Connection:
         self.end_reason = self.end_reason or reason
         with suppress(OSError):
             self._socket.shutdown(socket.SHUT_RDWR)
+
+
+def _resumed(steps: _Steps, wanted: Wait) -> _Steps:
+    """Return the rest of a statement's steps, beginning with the wait that it has asked for."""
+    with suppress(StopIteration):
+        while True:
+            wanted = steps.send((yield wanted))
 
 
 class _Job(Generic[T]):

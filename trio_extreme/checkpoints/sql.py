@@ -9,7 +9,7 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext, suppress
-from typing import Any, NamedTuple, TypeVar, TypeVarTuple
+from typing import Any, Final, Generic, NamedTuple, TypeVar, TypeVarTuple
 
 import trio
 
@@ -20,7 +20,8 @@ from trio_extreme.errors import CheckpointError
 T = TypeVar("T")
 Ts = TypeVarTuple("Ts")
 
-TABLE = "CREATE TABLE IF NOT EXISTS trio_extreme_checkpoints (name TEXT PRIMARY KEY, checkpoint TEXT NOT NULL)"
+TABLE_NAME: Final = "trio_extreme_checkpoints"
+COLUMNS: Final = "(name TEXT PRIMARY KEY, checkpoint TEXT NOT NULL)"
 
 OWN_TRANSACTION = "sql: the listener begins and ends the transaction: return to commit it, raise to roll it back"
 
@@ -33,6 +34,21 @@ class Move(NamedTuple):
 
     old: str | None
     new: str
+
+
+class Statement(Generic[T]):
+    """A handler's function that is a single statement, which a session may be able to run without a thread."""
+
+    __slots__ = ("parameters", "read", "sql")
+
+    def __init__(self, sql: Any, parameters: Any, read: Callable[[Any], T]) -> None:
+        self.sql = sql
+        self.parameters = parameters
+        #: Takes the result from the cursor.
+        self.read = read
+
+    def __call__(self, connection: Any) -> T:
+        return self.read(connection.execute(self.sql, self.parameters))
 
 
 class SqlTransaction:
@@ -51,13 +67,16 @@ class SqlTransaction:
 
         The function runs inside the transaction. It must neither end it nor keep the connection.
         """
-        if self._session is None:
-            raise RuntimeError("this transaction is over: its handler has returned")
-        return await self._session.run_for_handler(lambda connection: function(connection, *args))
+        return await self._open_session().run_for_handler(lambda connection: function(connection, *args))
 
     def end(self) -> None:
         """Refuse all further statements: the handler has returned."""
         self._session = None
+
+    def _open_session(self) -> Session:
+        if self._session is None:
+            raise RuntimeError("this transaction is over: its handler has returned")
+        return self._session
 
 
 Db = TypeVar("Db", bound=SqlTransaction)
@@ -72,6 +91,8 @@ class Session(ABC):
         self.name = name
         #: The checkpoint that this connection loaded or committed last.
         self.known: str | None = None
+        #: The table of checkpoints, as a statement with parameters names it.
+        self.table: str = TABLE_NAME
         self._store = store
         # A handler can have several tasks that use the transaction.
         self._turn = trio.Lock()
@@ -82,6 +103,10 @@ class Session(ABC):
         self._failure: CheckpointError | None = None
 
     async def load(self) -> str | None:
+        if self._begun and (move := self._move) is not None:
+            # The handler's statement may keep the connection for a long time.
+            await trio.lowlevel.checkpoint()
+            return move.old
         return await self._run_own(self._load)
 
     @asynccontextmanager
@@ -92,9 +117,11 @@ class Session(ABC):
         try:
             yield db
             db.end()
+            self._failure = self._failure or self._passing_failure(None)
             if self._failure is None:
                 await self._run_own(self._finish)
-        except Exception:
+        except Exception as error:
+            self._failure = self._failure or self._passing_failure(error)
             # If the rollback finds the database lost, that may be why the handler failed.
             await self._abort(db)  # noqa: ASYNC120 - it is shielded
             if self._failure is None:
@@ -111,7 +138,7 @@ class Session(ABC):
     async def run_for_handler(self, function: Callable[[Any], T]) -> T:
         """Call a function with the connection, inside the transaction."""
         try:
-            return await self._run(self._begin_and_call, function)
+            return await self._run_in_transaction(function)
         except CheckpointError as error:
             self._failure = self._failure or error
             raise
@@ -120,6 +147,13 @@ class Session(ABC):
                 raise
             self._failure = self._failure or self._explain(error)
             raise self._failure from error
+
+    async def _run_in_transaction(self, function: Callable[[Any], T]) -> T:
+        return await self._run(self._begin_and_call, function)
+
+    def _passing_failure(self, error: Exception | None) -> CheckpointError | None:  # noqa: ARG002 - for subclasses
+        """Return the error to raise instead, if a handler that has returned or raised has only met a passing fault."""
+        return None
 
     async def _run_own(self, method: Callable[[*Ts], T], *args: *Ts) -> T:
         """Run statements that are not the handler's: their errors become `CheckpointError`."""

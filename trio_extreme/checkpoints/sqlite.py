@@ -15,8 +15,9 @@ import trio
 from trio_extreme.checkpoints.file_lock import FileLock
 from trio_extreme.checkpoints.sql import (
     CLEANUP_TIME,
+    COLUMNS,
     OWN_TRANSACTION,
-    TABLE,
+    TABLE_NAME,
     Move,
     Session,
     SqlCheckpoints,
@@ -29,6 +30,7 @@ from trio_extreme.errors import CheckpointError, InvalidArgument
 T = TypeVar("T")
 Ts = TypeVarTuple("Ts")
 
+_CREATE = f"CREATE TABLE IF NOT EXISTS {TABLE_NAME} {COLUMNS}"
 _LOAD = "SELECT checkpoint FROM trio_extreme_checkpoints WHERE name = ?"
 _INSERT = "INSERT OR IGNORE INTO trio_extreme_checkpoints (checkpoint, name) VALUES (?, ?)"
 _UPDATE = "UPDATE trio_extreme_checkpoints SET checkpoint = ? WHERE name = ? AND checkpoint = ?"
@@ -202,7 +204,7 @@ class _SqliteSession(Session):
         self._db = db = sqlite3.connect(self._path, timeout=0, isolation_level=None, check_same_thread=False)
         try:
             # After a power failure the log contains only whole transactions, so there is no need to wait for the disk.
-            db.executescript(f"PRAGMA journal_mode = WAL; PRAGMA synchronous = NORMAL; {TABLE}")
+            db.executescript(f"PRAGMA journal_mode = WAL; PRAGMA synchronous = NORMAL; {_CREATE}")
             try:
                 db.executescript(setup)
             except sqlite3.OperationalError as error:
