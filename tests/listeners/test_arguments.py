@@ -124,7 +124,7 @@ async def test_invalid_options_are_refused(conn, stream, options, complaint):
 
 async def test_invalid_policies_and_other_arguments_are_refused(conn):
     for call, complaint in (
-        (partial(listen, conn, Handlers(), batch=5), "batch= gives the handler lists"),
+        (partial(listen, conn, Handlers(), batch=0), "batch must be a number of events"),
         (partial(FanoutListener, conn, "", Seen()), "stream must be a non-empty string"),
         (partial(Retry, 0), "times must be 1 or more"),
         (partial(Retry, None), "times must be 1 or more"),

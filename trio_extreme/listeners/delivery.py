@@ -12,11 +12,13 @@ from typing import Any
 
 import trio
 
+from trio_extreme.checkpoints.base import DatabaseUnavailable
 from trio_extreme.errors import CheckpointError, InvalidArgument, NotMaster
-from trio_extreme.listeners.handlers import STOP, UnusableHandler, check_awaitable
+from trio_extreme.listeners.handlers import STOP, InTurn, UnusableHandler, check_awaitable
 from trio_extreme.listeners.on_error import OnError, Park, Retry, Stop, decide
 from trio_extreme.listeners.parking import parked_link
 from trio_extreme.listeners.progress import Progress
+from trio_extreme.listeners.setbacks import Setbacks
 from trio_extreme.model.events import Event, NewEvent
 from trio_extreme.model.groups import NakAction
 from trio_extreme.model.values import ALL, Position, check_integer
@@ -82,6 +84,9 @@ class HandlerRunner:
     last_error: Exception | None = None
     errors: int = 0
 
+    def __post_init__(self) -> None:
+        self.setbacks = Setbacks(self.progress.name)
+
     async def handle(self, given: Any) -> bool:  # noqa: ASYNC910 - the delivery lets other tasks run
         """Call the handler. Return False if the event counts as not handled: then no later one may be handled."""
         retries = 0
@@ -91,6 +96,9 @@ class HandlerRunner:
                 # Not `call_handler`, which would be one more call for each event.
                 result = self.call(given)
                 outcome = await result
+            except DatabaseUnavailable as error:
+                self.setbacks.note(given, error)
+                raise
             except (CheckpointError, UnusableHandler):
                 # The event is not at fault.
                 raise
@@ -111,6 +119,20 @@ class HandlerRunner:
             if self.brake.pulled:
                 return False
             retries += 1
+
+    async def try_once(self, batch: list[Event]) -> bool:
+        """Call the handler without applying `on_error` or STOP. Return whether the batch was handled."""
+        try:
+            return await self.call(batch) is not STOP
+        except DatabaseUnavailable as error:
+            self.setbacks.note(batch, error)
+            raise
+        except (CheckpointError, UnusableHandler):
+            raise
+        except Exception as error:  # noqa: BLE001 - the caller handles the event again
+            self.last_error = error
+            self.errors += 1
+            return False  # noqa: ASYNC910 - the delivery lets other tasks run
 
     def log_further_error(self, error: Exception) -> None:
         """Log an error that came while another one was ending the listener."""
@@ -231,13 +253,61 @@ class BatchDelivery(Delivery):
         self._size = size
 
     async def deliver(self, events: Sequence[Event]) -> None:  # noqa: ASYNC910 - there is at least one
-        for start in range(0, len(events), self._size):
+        start = 0
+        while start < len(events):
             await self._let_others_run()
-            batch = list(events[start : start + self._size])
-            if self._brake.pulled or not await self._runner.handle(batch):
+            size = 1 if self._runner.setbacks.is_suspect(events[start]) else self._size
+            if not await self._handle(list(events[start : start + size])):
                 return
-            if self._progress.advance(batch[-1].checkpoint, len(batch)):
-                await self._progress.store()
+            start += size
+
+    async def _handle(self, batch: list[Event]) -> bool:
+        """Handle a batch, and advance the checkpoint. Return False if no later event may be handled."""
+        if self._brake.pulled or not await self._runner.handle(batch):
+            return False  # noqa: ASYNC910 - `deliver` lets other tasks run
+        if self._progress.advance(batch[-1].checkpoint, len(batch)):
+            await self._progress.store()
+        return True
+
+
+class SharedTransactionDelivery(BatchDelivery):
+    """Gives `Handlers` one event after another, with one transaction for each batch.
+
+    An event that fails or returns STOP rolls back those before it. They are handled again, and then that event alone.
+    """
+
+    def __init__(self, runner: HandlerRunner, size: int, in_turn: InTurn) -> None:
+        super().__init__(runner, size)
+        self._in_turn = in_turn
+
+    async def _handle(self, batch: list[Event]) -> bool:
+        parts = [batch]
+        while parts and not self._brake.pulled:
+            part = parts.pop()
+            if len(part) == 1:
+                if not await super()._handle(part):
+                    return False
+            elif await self._runner.try_once(part):
+                self._progress.advance(part[-1].checkpoint, len(part))
+            else:
+                failed = self._in_turn.index
+                parts += filter(None, [part[failed + 1 :], part[failed : failed + 1], part[:failed]])
+        return not parts  # noqa: ASYNC910 - `deliver` lets other tasks run
+
+
+class SharedCheckpointDelivery(BatchDelivery):
+    """Gives `Handlers` one event after another, and stores the checkpoint at most once for each batch."""
+
+    async def _handle(self, batch: list[Event]) -> bool:
+        is_due = False
+        for event in batch:
+            await self._let_others_run()
+            if self._brake.pulled or not await self._runner.handle(event):
+                return False
+            is_due = self._progress.advance(event.checkpoint)
+        if is_due:
+            await self._progress.store()
+        return True  # noqa: ASYNC910 - the batch is not empty
 
 
 @dataclass(slots=True, eq=False)
@@ -347,13 +417,17 @@ class ConcurrentDelivery(Delivery):
 
 
 def make_delivery(
-    runner: HandlerRunner, batch: int | None, concurrency: int, key: Callable[[Any], Hashable] | None
+    runner: HandlerRunner,
+    batch: int | None,
+    concurrency: int,
+    key: Callable[[Any], Hashable] | None,
+    batches: Callable[[HandlerRunner, int], Delivery],
 ) -> Delivery:
     """Return the delivery for these options. Raises `InvalidArgument` if they are wrong or exclude each other."""
     if check_event_count("concurrency", concurrency) == 1:
         if key is not None:
             raise InvalidArgument("key= needs concurrency=: one event at a time is always handled in order")
-        return Delivery(runner) if batch is None else BatchDelivery(runner, check_event_count("batch", batch))
+        return Delivery(runner) if batch is None else batches(runner, check_event_count("batch", batch))
     if concurrency > MAX_CONCURRENCY:
         raise InvalidArgument(f"concurrency must be at most {MAX_CONCURRENCY:,}, not {concurrency:,}")
     if batch is not None:

@@ -59,6 +59,7 @@ class Follower:
     standby: bool
     caught_up: Callable[[], Awaitable[object]] | None
     state: ListenerState = ListenerState.STOPPED
+    has_run: bool = False
     rate: Rate = field(default_factory=Rate)
     _task_status: trio.TaskStatus[None] | None = None
 
@@ -66,7 +67,7 @@ class Follower:
         self.lag = Lag(self.source, self.progress)
 
     async def run(self, task_status: trio.TaskStatus[None]) -> None:
-        self._task_status = task_status
+        self._task_status, self.has_run = task_status, True
         self.control.brake.stopped = self.progress.ended = False
         self.control.set_busy()
         try:
@@ -88,7 +89,7 @@ class Follower:
                     stands_by = self.standby or isinstance(self.progress, TransactionalProgress)
                     await self._work()
             except DatabaseUnavailable as error:
-                if self.state is not ListenerState.OFFLINE:
+                if self.state is not ListenerState.OFFLINE and error is not self.runner.setbacks.repeated:
                     logger.warning("listener %r waits for its database: %s", self.progress.name, error)
                 self.state = ListenerState.OFFLINE
                 self.runner.last_error = error

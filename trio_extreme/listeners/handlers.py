@@ -7,6 +7,8 @@ from enum import Enum
 from inspect import isasyncgenfunction, isawaitable, isgeneratorfunction, signature
 from typing import Any, Final, TypeAlias, TypeVar
 
+import trio
+
 from trio_extreme.errors import InvalidArgument, refuse
 from trio_extreme.listeners.typed import with_body
 from trio_extreme.model.bodies import converter
@@ -36,7 +38,8 @@ class Handlers:
     """A handler that calls a function for each event type: `@handlers.on("PersonCreated")`.
 
     With a dataclass or pydantic model, `@handlers.on(PersonCreated)`, the function gets a `TypedEvent`. Events of other
-    types count as handled, unless there is an `@handlers.otherwise`.
+    types count as handled, unless there is an `@handlers.otherwise`. The functions get one event at a time, also in a
+    listener with `batch=`: its events then share a transaction.
     """
 
     def __init__(self) -> None:
@@ -71,8 +74,10 @@ class Handlers:
         self._otherwise = handler, None
         return handler
 
-    def __call__(self, event: Event, *more: Any) -> Awaitable[object]:
-        """Handle one event."""
+    def __call__(self, event: Event | list[Event], *more: Any) -> Awaitable[object]:
+        """Handle one event, or those of a list one after another."""
+        if isinstance(event, list):
+            return InTurn(self)(event, *more)
         handler, cls = self._by_type.get(event.type, self._otherwise)
         try:
             result = handler(event if cls is None else with_body(event, cls), *more)
@@ -82,6 +87,23 @@ class Handlers:
             raise
         check_awaitable(result, handler, "handler")
         return result
+
+
+class InTurn:
+    """A handler for lists that passes on one event after another, until one fails or returns STOP."""
+
+    def __init__(self, handle: Callable[..., Awaitable[object]]) -> None:
+        #: The index of the event that was passed on last.
+        self.index = 0
+        self._handle = handle
+
+    async def __call__(self, events: list[Event], *more: Any) -> object:
+        for index, event in enumerate(events):
+            self.index = index
+            await trio.lowlevel.checkpoint_if_cancelled()
+            if await self._handle(event, *more) is STOP:
+                return STOP
+        return None  # noqa: ASYNC910 - the listener lets other tasks run
 
 
 def _classes_by_type(types: Sequence[object], name: str | None) -> dict[str, type | None]:

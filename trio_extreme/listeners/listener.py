@@ -15,20 +15,26 @@ from trio_extreme.client.connection import Connection
 from trio_extreme.errors import DropReason, InvalidArgument, SubscriptionDropped, refuse
 from trio_extreme.listeners.calling import call_handler
 from trio_extreme.listeners.control import Control
-from trio_extreme.listeners.delivery import HandlerRunner, check_event_count, make_delivery
+from trio_extreme.listeners.delivery import (
+    BatchDelivery,
+    Delivery,
+    HandlerRunner,
+    SharedCheckpointDelivery,
+    SharedTransactionDelivery,
+    check_event_count,
+    make_delivery,
+)
 from trio_extreme.listeners.follower import Follower
-from trio_extreme.listeners.handlers import Handler, Handlers, check_handler, check_parameters
+from trio_extreme.listeners.handlers import Handler, Handlers, InTurn, check_handler, check_parameters
 from trio_extreme.listeners.on_error import OnError, Park, Retry
 from trio_extreme.listeners.parking import without_own_links
 from trio_extreme.listeners.progress import Progress
+from trio_extreme.listeners.reaching import wait_until_reached
 from trio_extreme.listeners.source import Source
 from trio_extreme.listeners.status import ListenerState, ListenerStatus
 from trio_extreme.listeners.transactions import TransactionalProgress
 from trio_extreme.model.filters import Filter
 from trio_extreme.model.values import ALL, END, START, Credentials, LogPlace, Position, StreamPlace, WriteResult
-
-_SEARCH_DELAY = 0.25
-"""Seconds after which `reached` asks the server whether any event is left to wait for."""
 
 _NEED_SERVER = (ListenerState.CATCHING_UP, ListenerState.LIVE, ListenerState.WAITING)
 
@@ -47,7 +53,7 @@ class Listener:
     **at least once**: its checkpoint is stored after the handler has returned, so if the process dies between the two,
     the event is handled again. With a transactional store, such as `SqliteCheckpoints` and `PostgresCheckpoints`, it
     counts exactly once: the handler is `handle(event, db)`, and what it does with `db` is committed together with the
-    checkpoint. `docs/listeners.md` has examples.
+    checkpoint. `docs/listeners.md`, `docs/stores.md` and `docs/replicas.md` have examples.
 
     - `stream`: a stream, which may consist of links (`$ce-…`), or ALL, from which `filter` can choose
     - `handle`: a coroutine function, or `Handlers` with one for each event type. Returning STOP ends the listener
@@ -55,7 +61,8 @@ class Listener:
     - `standby`: if another listener has the name, in any process, wait and take over when it ends
     - `start`: where to start if no checkpoint is stored: START, an event number or position, or END, which is looked up
       once and stored
-    - `batch`: give the handler lists of up to this many events
+    - `batch`: give the handler lists of up to this many events, as they have arrived. `Handlers` still gets one event
+      at a time, and those of a list share a transaction or a checkpoint
     - `on_error`: `Retry`, `Skip`, `Park` or `Stop`. None ends `run` with the handler's exception, and the event counts
       as not handled
     - `concurrency`, `key`: handle this many events at a time. Events with the same key stay in order; without `key`
@@ -115,10 +122,9 @@ class Listener:
         check_handler(handle)
         if caught_up is not None:
             check_handler(caught_up, "caught_up")
-        if batch is not None and isinstance(handle, Handlers):
-            msg = "batch= gives the handler lists, and Handlers takes single events: pass a coroutine function"
-            raise InvalidArgument(msg)
         call: Any = without_own_links(handle, self._name) if stream == ALL and parks else handle
+        shares = batch is not None and isinstance(handle, Handlers)
+        batches: Callable[[HandlerRunner, int], Delivery] = SharedCheckpointDelivery if shares else BatchDelivery
         self._progress: Progress
         if isinstance(checkpoints, TransactionalCheckpoints):
             if (concurrency, checkpoint_events, checkpoint_seconds) != (1, 1, inf):
@@ -128,6 +134,9 @@ class Listener:
                 )
             check_parameters(handle, "event", "db")
             self._progress = TransactionalProgress(checkpoints, self._name, stream, filter)
+            if shares:
+                call = InTurn(call)
+                batches = partial(SharedTransactionDelivery, in_turn=call)
             call = partial(self._progress.handle, call)
         else:
             check_parameters(handle, "event")
@@ -136,7 +145,7 @@ class Listener:
         self._control = Control(self._name, paused=paused)
         append = partial(conn.append, credentials=credentials)
         self._runner = HandlerRunner(call, on_error, self._control.brake, self._progress, append)
-        self._delivery = make_delivery(self._runner, batch, concurrency, key)
+        self._delivery = make_delivery(self._runner, batch, concurrency, key, batches)
         self._follower = Follower(
             self._source, checkpoints, self._progress, self._runner, self._delivery, self._control, standby, caught_up
         )
@@ -264,25 +273,15 @@ class Listener:
 
         `written` is what an append to its stream returned (for a listener to the log, to any stream), or a checkpoint.
         For a stream of links, whose events have numbers of their own, it must be a checkpoint. This also waits while
-        the listener is paused or offline, or was not started yet. A waiting replica goes by the checkpoint that the
-        working one has stored. Raises `SubscriptionDropped` if the listener ends before, or has ended.
+        the listener is paused or offline. A waiting replica, and a listener that was never started, go by the
+        checkpoint that the working one has stored. After a `rebuild` by any replica, it waits until the events were
+        handled again. Raises `SubscriptionDropped` if the listener ends before, or has ended.
 
         An event that the listener never gets counts as handled when no other one is left before it: because the filter
         leaves it out, because it was deleted, or because there is none at a position in the log, such as
         `Connection.head()` returns. The listener asks the server for that.
         """
-        checkpoint = await self._source.checkpoint_of(written)
-        waiting = True
-        while waiting:
-            with trio.move_on_after(_SEARCH_DELAY) as scope:
-                await self._progress.reached(checkpoint)
-            waiting = scope.cancelled_caught and not await self._none_left(checkpoint)
-
-    async def _none_left(self, checkpoint: int | Position) -> bool:
-        """Return whether the server has no event for this listener between its own checkpoint and this one."""
-        if self._state not in (ListenerState.LIVE, ListenerState.WAITING):
-            return False  # noqa: ASYNC910 - the caller has just waited
-        return await self._source.has_none_between(self._progress.checkpoint, checkpoint)
+        await wait_until_reached(self._follower, await self._source.checkpoint_of(written))
 
     def _refuse_handler(self, call: str) -> None:
         task = trio.lowlevel.current_task()

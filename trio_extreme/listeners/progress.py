@@ -137,6 +137,10 @@ class Progress:
         """Raise `CheckpointError` if the store can tell that this listener is no longer the one to go on."""
         await trio.lowlevel.checkpoint_if_cancelled()
 
+    async def peek(self) -> int | Position | None:
+        """Return the checkpoint that the store has, and change nothing here."""
+        return self._from_text(await self._checkpoints.load(self.name))
+
     async def until_awaited(self) -> None:
         """Wait until a task waits in `reached`."""
         if self._waiters:
@@ -146,7 +150,9 @@ class Progress:
 
     async def reached(self, checkpoint: int | Position) -> None:
         """Wait until everything up to here is handled. Raises `SubscriptionDropped` if the listener ends before."""
-        if self._is_before(checkpoint) and not self.ended:
+        await trio.lowlevel.checkpoint()
+        # A rebuild can take the checkpoint back before a task that was woken runs.
+        while self._is_before(checkpoint) and not self.ended:
             waiter = trio.Event()
             self._waiters[waiter] = checkpoint
             self._awaited.unpark_all()
@@ -154,8 +160,6 @@ class Progress:
                 await waiter.wait()
             finally:
                 del self._waiters[waiter]
-        else:
-            await trio.lowlevel.checkpoint()
         if self._is_before(checkpoint):
             msg = f"listener {self.name!r} ended before it had handled {checkpoint}"
             raise SubscriptionDropped(msg, DropReason.LEFT)
@@ -186,5 +190,10 @@ class Progress:
                 waiter.set()
 
     def _is_before(self, checkpoint: int | Position) -> bool:
-        # Both are event numbers, or both are positions. Appending nothing to a new stream returns BEFORE_FIRST.
-        return checkpoint != BEFORE_FIRST and (self.checkpoint is None or self.checkpoint < checkpoint)
+        return is_before(self.checkpoint, checkpoint)
+
+
+def is_before(handled: int | Position | None, checkpoint: int | Position) -> bool:
+    """Return whether a listener that has handled this much has yet to reach a checkpoint."""
+    # Both are event numbers, or both are positions. Appending nothing to a new stream returns BEFORE_FIRST.
+    return checkpoint != BEFORE_FIRST and (handled is None or handled < checkpoint)
