@@ -9,7 +9,9 @@ import trio
 
 from trio_extreme import (
     FileCheckpoints,
+    Handlers,
     Listener,
+    Park,
     PostgresCheckpoints,
     Settings,
     Skip,
@@ -49,6 +51,24 @@ HALTS = {
 }
 
 
+handlers = Handlers()
+
+
+@handlers.otherwise
+async def insert_one(event, db):
+    # An added column outdates this statement once it is prepared.
+    await db.fetchall("SELECT * FROM seen LIMIT 0")
+    if event.number % 2:
+        await db.execute(INSERT, [event.number, os.getpid()])
+    else:
+        await db.executemany(INSERT, [[event.number, os.getpid()]])
+    if event.type == "Bad":
+        await db.execute("SELECT 1 / 0")
+    # So that faults often hit an open transaction, though not during a whole rebuild.
+    if time.time() - event.created.timestamp() < 1:
+        await trio.sleep(0.02)
+
+
 async def main(arguments):
     halts = [HALTS[arguments.halt]] if arguments.halt else []
 
@@ -70,7 +90,10 @@ async def main(arguments):
     settings = Settings.from_url(arguments.url).replace(max_reconnect_delay=0.5, opening_timeout=600)
     async with open_connection(settings) as conn, trio.open_nursery() as nursery:
         # With Skip, a lost database that is taken for the handler's fault loses an event.
-        listener = Listener(conn, "people", handle, checkpoints=store, standby=True, batch=3, on_error=Skip())
+        options = {"handle": handle, "batch": 3, "on_error": Skip()}
+        if arguments.park:
+            options = {"handle": handlers, "batch": 100, "on_error": Park("parked")}
+        listener = Listener(conn, "people", checkpoints=store, standby=True, **options)
         await nursery.start(listener.run)
         print("started", flush=True)
 
@@ -81,4 +104,5 @@ if __name__ == "__main__":
     parser.add_argument("database", help="a DSN, an SQLite file or a JSON file")
     parser.add_argument("--timeout", type=float, default=2)
     parser.add_argument("--halt", choices=HALTS, help="where the first transaction stands still")
+    parser.add_argument("--park", action="store_true", help="use Handlers, and park the events of type Bad")
     trio.run(main, parser.parse_args())

@@ -10,6 +10,7 @@ from contextlib import ExitStack, suppress
 from pathlib import Path
 from random import Random
 
+import psycopg
 import pytest
 import trio
 
@@ -160,6 +161,10 @@ async def test_a_replica_takes_over_from_a_frozen_one_which_then_commits_nothing
     assert model.query("SELECT * FROM seen ORDER BY number") == [(0, 0), (1, holder.process.pid)]
 
 
+def is_bad(number):
+    return number % 50 == 7
+
+
 class Writer:
     """Appends one event after another, each exactly once, whatever happens to the server."""
 
@@ -169,7 +174,7 @@ class Writer:
 
     async def run(self, conn):
         while not self.should_end:
-            event, expected = NewEvent("Happened"), self.written - 1
+            event, expected = NewEvent("Bad" if is_bad(self.written) else "Happened"), self.written - 1
             while self.written == expected + 1:
                 with suppress(ConnectionLost, NotReady, OperationTimedOut, OutcomeUnknown):
                     await conn.append("people", event, expected=expected)
@@ -182,13 +187,37 @@ def choose_faults(random, count):
     faults = []
     while len(faults) < count:
         first = [("replica", "kill"), ("replica", "freeze"), ("database", "kill"), ("database", "stop")]
-        first.append(("server", "kill"))
+        first += [("server", "kill"), ("table", "lock"), ("table", "add_column"), ("table", "rebuild")]
         later = [("replica", "stop"), ("database", "freeze"), ("server", "freeze"), ("server", "stop")]
         faults += random.sample(first, len(first)) + random.sample(later, len(later))
     return faults[:count]
 
 
+class Table:
+    """Ordinary work on the read model, by other sessions."""
+
+    def __init__(self, conn, model, random):
+        self._script = listen(conn, model.insert, checkpoints=model.store(setup=""))
+        self._model = model
+        self._random = random
+
+    async def lock(self):
+        with psycopg.connect(self._model.dsn) as other:
+            await in_thread(other.execute, "LOCK seen")
+            # Longer than the replicas' lock_timeout.
+            await trio.sleep(self._random.uniform(0.5, 1.5))
+
+    async def add_column(self):
+        await in_thread(self._model.query, f"ALTER TABLE seen ADD COLUMN c{self._random.getrandbits(64)} TEXT")
+
+    async def rebuild(self):
+        await self._script.rebuild(self._model.clear)
+
+
 async def suffer(victim, fault, random):
+    if isinstance(victim, Table):
+        await getattr(victim, fault)()
+        return
     await in_thread(getattr(victim, fault))
     # A freeze is shorter or longer than the replicas' timeout.
     await trio.sleep(random.uniform(0, 4 if fault == "freeze" else 0.5))
@@ -197,9 +226,9 @@ async def suffer(victim, fault, random):
 
 @pytest.mark.postgres
 @pytest.mark.parametrize(
-    ("version", "count"), [(GRPC, 5), *(pytest.param(each, 100, marks=pytest.mark.long) for each in (TCP, GRPC))]
+    ("version", "count"), [(GRPC, 8), *(pytest.param(each, 100, marks=pytest.mark.long) for each in (TCP, GRPC))]
 )
-async def test_every_event_counts_once_through_kills_freezes_and_restarts(
+async def test_every_event_counts_once_through_kills_freezes_restarts_and_migrations(
     start, postgres, dsn, tmp_path, *, version, count
 ):
     random, model, writer = Random(f"{version} {count}"), PostgresModel(dsn), Writer()
@@ -209,22 +238,28 @@ async def test_every_event_counts_once_through_kills_freezes_and_restarts(
     server = start("trio_extreme", "serve", *options)
     assert json.loads(await server.started())["http_port"] == http_port
     url = url_of(port if version == TCP else http_port, version)
-    replicas = [start("tests.listeners.replica", url, dsn) for _ in range(2)]
+    replicas = [
+        start("tests.listeners.replica", url, f"{dsn}?options=-clock_timeout%3D200", "--park") for _ in range(2)
+    ]
     for replica in replicas:
         await replica.started()
 
+    pids = set()
+
     async def working_replica():
         """Wait until an event is handled that is not written yet, and return the replica that did it."""
-        sql = f"SELECT pid FROM seen WHERE number = {writer.written + 1}"  # noqa: S608 - a number
+        sql = f"SELECT pid FROM seen WHERE number > {writer.written}"  # noqa: S608 - a number
         await until(lambda: model.query(sql), 0.1)
+        pids.update(model.query(sql))
         return next(replica for replica in replicas if (replica.process.pid,) in model.query(sql))
 
     settings = Settings.from_url(url).replace(max_reconnect_delay=0.5)
     async with open_connection(settings) as conn, trio.open_nursery() as nursery:
         nursery.start_soon(writer.run, conn)
         working = await working_replica()
+        victims = {"database": postgres, "server": server, "table": Table(conn, model, random)}
         for target, fault in choose_faults(random, count):
-            await suffer({"replica": working, "database": postgres, "server": server}[target], fault, random)
+            await suffer(working if target == "replica" else victims[target], fault, random)
             # Otherwise the next fault hits them while they recover.
             if random.random() < 0.7:
                 working = await working_replica()
@@ -233,5 +268,8 @@ async def test_every_event_counts_once_through_kills_freezes_and_restarts(
         writer.should_end = True
     checkpoint = [(f"{writer.written - 1}@people",)]
     await until(lambda: model.query("SELECT checkpoint FROM trio_extreme_checkpoints") == checkpoint, 0.1)
-    assert Counter(model.rows()) == Counter(range(writer.written))
-    assert len(model.query("SELECT DISTINCT pid FROM seen")) > 1
+    bad = set(filter(is_bad, range(writer.written)))
+    assert Counter(model.rows()) == Counter(set(range(writer.written)) - bad)
+    async with open_connection(settings) as conn:
+        assert {event.number async for event in conn.read_stream("parked")} == bad
+    assert len(pids) > 1
