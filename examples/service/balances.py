@@ -37,6 +37,8 @@ class Balances:
     def __init__(self, conn: Connection, database: str) -> None:
         self._database = database
         self._is_postgres = database.startswith(("postgres://", "postgresql://"))
+        self._select = self._select_in_postgres if self._is_postgres else self._select_in_sqlite
+        self._health_checks = trio.CapacityLimiter(2)
         store = (PostgresCheckpoints if self._is_postgres else SqliteCheckpoints)(database, setup=SETUP)
         handlers = Handlers()
         handlers.on(Deposited)(self._deposited)
@@ -49,6 +51,7 @@ class Balances:
             checkpoints=store,
             name="balances",
             standby=True,
+            batch=500,
             on_error=Retry(then=Park("parked-balances")),
         )
 
@@ -60,21 +63,29 @@ class Balances:
 
     async def of(self, account: str) -> Decimal | None:
         """Return the balance of an account, or None if it has no events. Raises `Unavailable`."""
-        select = self._select_in_postgres if self._is_postgres else self._select_in_sqlite
-        row = await trio.to_thread.run_sync(select, account)
+        row = await trio.to_thread.run_sync(self._select, SELECT, account)
         return None if row is None else Decimal(row[0]).scaleb(-2)
 
-    def _select_in_sqlite(self, account: str) -> Any:
-        with closing(sqlite3.connect(self._database)) as connection:
-            return connection.execute(SELECT, [account]).fetchone()
+    async def is_reachable(self) -> bool:
+        """Return whether the database answers this replica, even if a migration has locked the table."""
+        try:
+            # Queries that wait for that lock may have taken all of Trio's default threads.
+            await trio.to_thread.run_sync(self._select, "SELECT 1", limiter=self._health_checks)
+        except Unavailable:
+            return False
+        return True
 
-    def _select_in_postgres(self, account: str) -> Any:
+    def _select_in_sqlite(self, sql: str, *parameters: str) -> Any:
+        with closing(sqlite3.connect(self._database)) as connection:
+            return connection.execute(sql, parameters).fetchone()
+
+    def _select_in_postgres(self, sql: str, *parameters: str) -> Any:
         import psycopg  # noqa: PLC0415 - only PostgreSQL needs it
 
         try:
             # A busy service would take the connection from a pool.
             with psycopg.connect(self._database, connect_timeout=2) as connection:
-                return connection.execute(self._sql(SELECT), [account]).fetchone()
+                return connection.execute(self._sql(sql), parameters).fetchone()
         except psycopg.OperationalError as error:
             raise Unavailable from error
 

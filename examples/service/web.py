@@ -20,7 +20,6 @@ COMMAND_TIME = 5.0
 READ_MODEL_TIME = 2.0
 """Seconds for which the answer to a command waits until the read model shows it."""
 
-HEALTHY = (ListenerState.LIVE, ListenerState.CATCHING_UP, ListenerState.WAITING)
 TEMPORARY = (trio.TooSlowError, ConnectionLost, NotReady, OperationTimedOut, OutcomeUnknown, Unavailable)
 
 Account = Annotated[str, Path(pattern="^[a-z0-9]{1,40}$")]
@@ -66,11 +65,11 @@ def make_app(conn: Connection, balances: Balances) -> FastAPI:
 
     @app.get("/health")
     async def health() -> JSONResponse:
-        await trio.lowlevel.checkpoint()
-        status = balances.listener.status
-        healthy = conn.is_connected and status.state in HEALTHY
+        has_database, status = await balances.is_reachable(), balances.listener.status
+        # The lag is only reported: all replicas have the same, so they would all be taken out of service at once.
+        is_ready = conn.is_connected and has_database and status.state is not ListenerState.STOPPED
         report = {"connected": conn.is_connected, "listener": status.state.value, "lag_seconds": status.lag_seconds}
-        return JSONResponse(report, 200 if healthy else 503)
+        return JSONResponse(report, 200 if is_ready else 503)
 
     return app
 

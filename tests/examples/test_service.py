@@ -14,6 +14,7 @@ from pathlib import Path
 from uuid import uuid4
 
 import httpx
+import psycopg
 import pytest
 import trio
 
@@ -149,6 +150,21 @@ async def test_two_replicas_count_each_payment_once_through_a_deploy_and_outages
         async with open_connection(node.settings) as conn:
             assert await conn.last_number("account-ana") == 32
     assert not list(tmp_path.iterdir())
+
+
+@pytest.mark.postgres
+async def test_a_replica_stays_in_service_while_a_migration_holds_up_the_read_model(tmp_path, dsn):
+    async with replica(tmp_path, DATABASE_URL=f"{dsn}?options=-clock_timeout%3D100") as service:
+        with psycopg.connect(dsn) as migration:
+            migration.execute("ALTER TABLE balances ADD COLUMN note TEXT")
+            assert await service.pay("deposits", "1") == 200
+            assert await service.until("/health", listener="offline") == 200
+        assert await service.until("/accounts/ana", balance="1.00") == 200
+
+
+def test_the_health_check_is_the_recipe_of_the_manual():
+    (recipe,) = re.findall(r"is_ready = .*", (ROOT / "docs/replicas.md").read_text())
+    assert recipe in (ROOT / "examples/service/web.py").read_text()
 
 
 @pytest.mark.parametrize("version", ["4.1.1", "26.1"])
