@@ -3,13 +3,15 @@
 A short one goes into `main` of the program in docs/index.md first, as that page says. The examples of a page share a
 folder and a server, which is a node that keeps its log in a file. All nodes are in memory under a mock clock, so a
 program that waits for events for ever ends after a minute that takes no time. A block of `text` shows the output of the
-example before it.
+example before it. Programs that read `DATABASE_URL` run in processes of their own, with a real PostgreSQL.
 """
 
 import logging
+import os
 import re
 import runpy
 import shlex
+import subprocess
 import sys
 from contextlib import asynccontextmanager
 from functools import partial
@@ -21,8 +23,13 @@ from trio.testing import MockClock
 
 import trio_extreme
 import trio_extreme.embedded
+from tests.support.listening import listen, running
+from tests.support.postgres import dsn, postgres, query
+from trio_extreme import NewEvent, PostgresCheckpoints, open_connection
 from trio_extreme.cli.root import commands
-from trio_extreme.embedded import run_inline
+from trio_extreme.embedded import open_node, run_inline
+
+__all__ = ["dsn", "postgres"]
 
 pytestmark = pytest.mark.slow
 
@@ -36,16 +43,20 @@ MINUTE = 60
 
 def examples_of(page):
     """Yield the blocks of a page with their kinds, and the names under which the text before them has them saved."""
-    text, end = page.read_text(), 0
+    text, end, before = page.read_text(), 0, None
     for number, block in enumerate(BLOCK.finditer(text)):
         names = re.findall(r"`(\w+\.py)`", text[end : block.start()].rpartition("\n\n")[0].rpartition("\n\n")[2])
         kind, source = block.groups()
         if kind == "python" and "def test_" in source:
             kind = "test"
+        elif kind == "python" and "DATABASE_URL" in source:
+            kind = "postgres"
+        elif kind == "text" and before == "postgres":
+            kind = "postgres_text"
         elif kind == "python" and "trio.run(" not in source:
             source = in_template(source)
         yield kind, source, names[0] if names else f"{kind}_{number}.py"
-        end = block.end()
+        end, before = block.end(), kind
 
 
 def in_template(source):
@@ -129,6 +140,62 @@ def test_the_tests_of_a_page_pass(page, folder):
     for kind, source, name in examples_of(page):
         (folder / ("pyproject.toml" if kind == "toml" else name)).write_text(source)
     assert pytest.main(["-q", "-p", "no:cacheprovider", "-p", "no:xdist"]) == 0
+
+
+def with_postgres(page):
+    return [source for kind, source, _ in examples_of(page) if kind.startswith("postgres")]
+
+
+def test_each_program_with_postgres_has_a_test_below():
+    assert {page.stem: len(with_postgres(page)) for page in PAGES if with_postgres(page)} == {
+        "stores": 2,
+        "replicas": 1,
+    }
+
+
+@pytest.mark.postgres
+def test_the_read_model_in_postgres_prints_the_output_that_its_page_shows(dsn, tmp_path):
+    program, output = with_postgres(ROOT / "docs" / "stores.md")
+    environment = os.environ | {"DATABASE_URL": dsn, "PYTHONPATH": str(ROOT)}
+    assert subprocess.check_output([sys.executable, "-c", program], cwd=tmp_path, env=environment, text=True) == output
+
+
+@pytest.mark.postgres
+async def test_a_read_model_is_replaced_by_the_recipe_while_events_are_written(dsn):
+    page = ROOT / "docs" / "replicas.md"
+    (program,), (clean_up,) = with_postgres(page), re.findall(r"```sql\n(.*?)```", page.read_text(), re.DOTALL)
+    version_2 = {}
+    exec(program.replace("trio.run(main)", ""), version_2)  # noqa: S102 - our own guide
+
+    async def version_1(event, db):
+        await db.execute("INSERT INTO sales VALUES (1)")
+
+    async def order(count):
+        data = {"item": "tea", "price": 2}
+        return await conn.append("orders", [NewEvent.json("OrderPlaced", data) for _ in range(count)])
+
+    async with open_node() as node, open_connection(node.settings) as conn, trio.open_nursery() as nursery:
+        url = f"eventstore://admin:changeit@127.0.0.1:{node.port}"
+        environment = os.environ | {"DATABASE_URL": dsn, "TRIO_EXTREME_URL": url, "PYTHONPATH": str(ROOT)}
+        store = PostgresCheckpoints(dsn, setup="CREATE TABLE IF NOT EXISTS sales (many INTEGER)")
+        old = listen(conn, version_1, "orders", checkpoints=store, name="sales")
+        new = listen(conn, version_2["handlers"], "orders", checkpoints=store, name="sales-v2", standby=True)
+        async with running(old):
+            await old.reached(await order(20))
+            start = partial(trio.run_process, [sys.executable, "-c", program], env=environment, stdout=subprocess.PIPE)
+            script = await nursery.start(partial(start, check=False))
+            async with script.stdout:
+                assert (await script.stdout.receive_some()).startswith(b"caught up")
+            assert query(dsn, "SELECT * FROM sales_v2") == [("tea", 20, 40)]
+            await nursery.start(new.run)
+            await old.reached(await order(5))
+            assert query(dsn, "SELECT sum(many) FROM sales") == [(25,)]
+        script.terminate()
+        query(dsn, clean_up)
+        await new.reached(await order(5))
+        nursery.cancel_scope.cancel()
+    assert query(dsn, "SELECT * FROM sales_v2") == [("tea", 30, 60)]
+    assert query(dsn, "SELECT name, to_regclass('sales') FROM trio_extreme_checkpoints") == [("sales-v2", None)]
 
 
 def command_lines():
