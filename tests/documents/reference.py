@@ -44,7 +44,7 @@ TOPICS = {
 MODULES = {
     "embedded": "The [embedded node](embedded.md).",
     "testing": "[Helpers for tests](testing.md). The pytest fixtures need no import.",
-    "checkpoints": "For [checkpoint stores of your own](listeners.md).",
+    "checkpoints": "For [checkpoint stores of your own](stores.md#your-own-checkpoint-store).",
     "copying": "For [moving to another server](moving.md).",
     "telemetry": "[OpenTelemetry](observability.md#opentelemetry), with the extra `otel`.",
 }
