@@ -109,6 +109,8 @@ async def test_a_checkpoint_that_a_release_stored_along_the_path_of_setup_is_fou
     await follow(conn, dsn, schema="other")
     await follow(conn, dsn, setup="SET search_path = other")
     assert count(dsn, "other.seen") == 4
+    await follow(conn, dsn, setup=f"{SETUP}; SET LOCAL search_path = other")
+    assert count(dsn, "public.seen") == 6
 
 
 @needs_server

@@ -51,23 +51,25 @@ def table_in(schema: str) -> Identifier:
 
 def prepare_tables(driver: psycopg.Connection[Any], name: str, schema: str | None, setup: str) -> Table:
     """Create what is missing and run `setup`, in one transaction. It blocks."""
-    with driver.transaction(), driver.cursor(row_factory=tuple_row) as cursor:
-        # `IF NOT EXISTS` fails if another session creates the same at that moment.
-        cursor.execute("SELECT pg_advisory_xact_lock(%s)", [lock_key("setup")])
-        if schema is not None:
-            _create_schema(cursor, schema)
-            cursor.execute(_PUT_ON_PATH, {"schema": schema})
-        # `IF NOT EXISTS` also needs the right to create, even if there is nothing to do.
-        oid, chosen = _find(cursor, schema) or _create_table(cursor, schema or _choose_schema(cursor, setup))
-        try:
-            _run_setup(cursor, setup)
-        except psycopg.ProgrammingError as error:
-            raise _wrong_setup(error) from error
+    with driver.cursor(row_factory=tuple_row) as cursor:
+        with driver.transaction():
+            # `IF NOT EXISTS` fails if another session creates the same at that moment.
+            cursor.execute("SELECT pg_advisory_xact_lock(%s)", [lock_key("setup")])
+            if schema is not None:
+                _create_schema(cursor, schema)
+                cursor.execute(_PUT_ON_PATH, {"schema": schema})
+            # `IF NOT EXISTS` also needs the right to create, even if there is nothing to do.
+            oid, chosen = _find(cursor, schema) or _create_table(cursor, schema or _choose_schema(cursor, setup))
+            try:
+                _run_setup(cursor, setup)
+            except psycopg.ProgrammingError as error:
+                raise _wrong_setup(error) from error
+            current = _current_schema(cursor)
         if schema is None and (other := _find(cursor, None)) and other[1] != chosen and _has(cursor, other[1], name):
-            # Earlier releases stored the checkpoint along the search path that `setup` had left.
+            # Earlier releases stored the checkpoint along the search path that `setup` had left in the session.
             chosen = other[1]
-        # Each schema has its own table, and so its own locks.
-        return Table(chosen, lock_key(f"{oid} {name}"), _current_schema(cursor))
+    # Each schema has its own table, and so its own locks.
+    return Table(chosen, lock_key(f"{oid} {name}"), current)
 
 
 def _choose_schema(cursor: psycopg.Cursor[Any], setup: str) -> str:
@@ -110,7 +112,7 @@ def _find(cursor: psycopg.Cursor[Any], schema: str | None) -> tuple[int, str] | 
 
 
 def _has(cursor: psycopg.Cursor[Any], schema: str, name: str) -> bool:
-    with suppress(psycopg.errors.InsufficientPrivilege), cursor.connection.transaction():
+    with suppress(psycopg.errors.InsufficientPrivilege):
         return cursor.execute(SQL("SELECT FROM {} WHERE name = {}").format(table_in(schema), name)).rowcount > 0
     return False
 
