@@ -1,9 +1,10 @@
 """`python -m benchmarks.postgres`: a listener with `PostgresCheckpoints` beside a plain loop of psycopg.
 
 Both send the same statements to a PostgreSQL that is started here: for each transaction one that moves the checkpoint,
-and for each event one that counts it. The plain loop has its events in memory; the listener gets them from a canned
-peer in another process. The two take turns, and the figure is the median of the ratios of their rates. Then the
-listener handles a million events, and its memory is noted after each tenth.
+and for each event one that counts it. The plain loop has its numbers in memory; the listener gets events from a canned
+peer in another process, and parses them into a dataclass. In each round all ways take turns, and a figure is the median
+of the ratios within the rounds. Then typed `Handlers` handle a million events in batches, and the memory is noted
+after each tenth.
 """
 
 from __future__ import annotations
@@ -11,8 +12,11 @@ from __future__ import annotations
 import argparse
 import sys
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from contextlib import ExitStack
+from dataclasses import dataclass
 from statistics import median
+from typing import NamedTuple
 
 import psycopg
 import trio
@@ -21,7 +25,15 @@ from benchmarks.library import settings
 from benchmarks.memory import peak_memory
 from benchmarks.peer import EVENT_SIZE, STORED_STREAM, running_peer
 from tests.support.postgres import running_postgres
-from trio_extreme import Event, Listener, PostgresCheckpoints, PostgresTransaction, open_connection
+from trio_extreme import (
+    Event,
+    Handlers,
+    Listener,
+    PostgresCheckpoints,
+    PostgresTransaction,
+    TypedEvent,
+    open_connection,
+)
 
 BATCH = 500
 _KEYS = 1000
@@ -30,20 +42,45 @@ _COUNT = "INSERT INTO counts VALUES (%s, 1) ON CONFLICT (key) DO UPDATE SET many
 _MOVE = "UPDATE trio_extreme_checkpoints SET checkpoint = %s WHERE name = %s AND checkpoint = %s"
 
 
-async def _count(event: Event, db: PostgresTransaction) -> None:
-    await db.execute(_COUNT, [event.number % _KEYS])
+@dataclass
+class PersonCreated:
+    """The data of the peer's events."""
+
+    number: int
+
+
+_handlers = Handlers()
+
+
+@_handlers.on(PersonCreated)
+async def _count(event: TypedEvent[PersonCreated], db: PostgresTransaction) -> None:
+    await db.execute(_COUNT, [event.body.number % _KEYS])
 
 
 async def _count_all(events: list[Event], db: PostgresTransaction) -> None:
-    await db.executemany(_COUNT, [[event.number % _KEYS] for event in events])
+    await db.executemany(_COUNT, [[event.parse(PersonCreated).number % _KEYS] for event in events])
 
 
-async def _listen(dsn: str, port: int, batch: int | None, marks: list[int], note: Callable[[], object]) -> None:
+class Way(NamedTuple):
+    """A way to handle events, and how many of them a round has."""
+
+    title: str
+    batch: int | None
+    uses_executemany: bool
+    events: int
+
+
+ALONE = Way("`Handlers`", None, uses_executemany=False, events=1_000)
+SHARED = Way(f"`Handlers`, `batch={BATCH}`", BATCH, uses_executemany=False, events=5_000)
+MANY = Way(f"`executemany`, `batch={BATCH}`", BATCH, uses_executemany=True, events=20_000)
+
+
+async def _listen(dsn: str, port: int, way: Way, marks: list[int], note: Callable[[], object]) -> None:
     """Run a listener. Call `note` when it has started, and whenever it has handled one of these numbers of events."""
     async with open_connection(settings(port)) as conn, trio.open_nursery() as nursery:
         store = PostgresCheckpoints(dsn, setup=_SETUP)
-        handle = _count if batch is None else _count_all
-        listener = Listener(conn, STORED_STREAM, handle, checkpoints=store, batch=batch, standby=True, paused=True)
+        handle = _count_all if way.uses_executemany else _handlers
+        listener = Listener(conn, STORED_STREAM, handle, checkpoints=store, batch=way.batch, standby=True, paused=True)
         await nursery.start(listener.run)
         note()
         listener.resume()
@@ -53,26 +90,28 @@ async def _listen(dsn: str, port: int, batch: int | None, marks: list[int], note
         nursery.cancel_scope.cancel()
 
 
-def _time_listener(dsn: str, port: int, events: int, batch: int | None) -> float:
+def _time_listener(dsn: str, port: int, way: Way) -> float:
     times: list[float] = []
-    trio.run(_listen, dsn, port, batch, [events], lambda: times.append(time.perf_counter()))
+    trio.run(_listen, dsn, port, way, [way.events], lambda: times.append(time.perf_counter()))
     return times[1] - times[0]
 
 
-def _time_plain_loop(dsn: str, events: int, batch: int | None) -> float:
-    numbers = list(range(events))
+def _time_plain_loop(dsn: str, way: Way) -> float:
+    numbers, size = list(range(way.events)), way.batch or 1
     with psycopg.connect(dsn) as connection, connection.cursor() as cursor:
         old = "-1@plain"
         cursor.execute("INSERT INTO trio_extreme_checkpoints VALUES ('plain', %s)", [old])
         connection.commit()
         began = time.perf_counter()
-        for start in range(0, events, batch or 1):
-            new = f"{start + (batch or 1) - 1}@plain"
+        for start in range(0, way.events, size):
+            new = f"{start + size - 1}@plain"
             cursor.execute(_MOVE, [new, "plain", old])
-            if batch is None:
-                cursor.execute(_COUNT, [numbers[start] % _KEYS])
+            rows = [[number % _KEYS] for number in numbers[start : start + size]]
+            if way.uses_executemany:
+                cursor.executemany(_COUNT, rows)
             else:
-                cursor.executemany(_COUNT, [[number % _KEYS] for number in numbers[start : start + batch]])
+                for row in rows:
+                    cursor.execute(_COUNT, row)
             connection.commit()
             old = new
         return time.perf_counter() - began
@@ -84,20 +123,34 @@ def _check_and_clear(dsn: str, events: int) -> None:
         connection.execute("TRUNCATE counts, trio_extreme_checkpoints")
 
 
-def compare(dsn: str, events: int, batch: int | None, rounds: int) -> str:
-    """Return a row of the table: the median rates of both, and the median and range of their ratios."""
-    pairs = []
-    with running_peer(events, EVENT_SIZE) as port:
-        for _ in range(rounds):
-            ours = events / _time_listener(dsn, port, events, batch)
-            _check_and_clear(dsn, events)
-            plain = events / _time_plain_loop(dsn, events, batch)
-            _check_and_clear(dsn, events)
-            pairs.append((ours, plain))
-            print(f"batch={batch}: {ours:,.0f} and {plain:,.0f} events/s", file=sys.stderr)
-    ratios = [ours / plain for ours, plain in pairs]
-    rates = " | ".join(f"{median(side):,.0f}" for side in zip(*pairs, strict=True))
-    return f"| {batch or 1} | {rates} | {median(ratios):.2f} | {min(ratios):.2f} to {max(ratios):.2f} |"
+def _rates(dsn: str, port: int, way: Way) -> tuple[float, float]:
+    """Return the events per second of the listener and of the plain loop."""
+    ours = way.events / _time_listener(dsn, port, way)
+    _check_and_clear(dsn, way.events)
+    plain = way.events / _time_plain_loop(dsn, way)
+    _check_and_clear(dsn, way.events)
+    print(f"{way.title}: {ours:,.0f} and {plain:,.0f} events/s", file=sys.stderr)
+    return ours, plain
+
+
+def _ratio(these: Sequence[float], those: Sequence[float]) -> str:
+    ratios = [this / that for this, that in zip(these, those, strict=True)]
+    return f"{median(ratios):.2f} ({min(ratios):.2f} to {max(ratios):.2f})"
+
+
+def compare(dsn: str, ways: Sequence[Way], rounds: int) -> list[str]:
+    """Return a row for each way: the median rates, and the listener's ratio to the plain loop and to the first way."""
+    with ExitStack() as stack:
+        ports = {way: stack.enter_context(running_peer(way.events, EVENT_SIZE)) for way in ways}
+        results = [{way: _rates(dsn, ports[way], way) for way in ways} for _ in range(rounds)]
+    rows, first = [], [result[ways[0]][0] for result in results]
+    for way in ways:
+        ours, plain = zip(*(result[way] for result in results), strict=True)
+        to_first = "" if way is ways[0] else _ratio(ours, first)
+        rows.append(
+            f"| {way.title} | {median(ours):,.0f} | {median(plain):,.0f} | {_ratio(ours, plain)} | {to_first} |"
+        )
+    return rows
 
 
 def measure_memory(dsn: str, events: int) -> list[float]:
@@ -105,7 +158,7 @@ def measure_memory(dsn: str, events: int) -> list[float]:
     peaks: list[float] = []
     marks = [events * tenth // 10 for tenth in range(1, 11)]
     with running_peer(events, EVENT_SIZE, "--on-the-fly") as port:
-        trio.run(_listen, dsn, port, BATCH, marks, lambda: peaks.append(round(peak_memory() / 2**20, 1)))
+        trio.run(_listen, dsn, port, SHARED, marks, lambda: peaks.append(round(peak_memory() / 2**20, 1)))
     _check_and_clear(dsn, events)
     return peaks[1:]
 
@@ -117,10 +170,9 @@ def _main() -> None:
     parser.add_argument("--no-fsync", action="store_true", help="commits do not wait for the disk, so more is ours")
     arguments = parser.parse_args()
     with running_postgres(fsync=not arguments.no_fsync) as server:
-        print("| events in a transaction | listener, events/s | plain loop, events/s | ratio | range |")
-        print("|--:|--:|--:|--:|--:|")
-        print(compare(server.dsn, 1_000, None, arguments.rounds))
-        print(compare(server.dsn, 20_000, BATCH, arguments.rounds))
+        print("| handler | listener, events/s | plain loop, events/s | ratio to the plain loop | to the first row |")
+        print("|---|--:|--:|--:|--:|")
+        print(*compare(server.dsn, [ALONE, SHARED, MANY], arguments.rounds), sep="\n")
         if arguments.events:
             peaks = ", ".join(map(str, measure_memory(server.dsn, arguments.events)))
             print(f"\nPeak memory in MiB after each tenth of {arguments.events:,} events: {peaks}.")

@@ -11,8 +11,8 @@ import psycopg
 import pytest
 import trio
 
-from benchmarks.postgres import BATCH, compare
-from tests.listeners.models import GUIDE, AlchemyModel, PostgresModel, until
+from benchmarks.postgres import ALONE, MANY, SHARED, compare
+from tests.listeners.models import ROOT, AlchemyModel, PostgresModel, until
 from tests.sessions.steps import TCP
 from tests.support.helpers import new_events
 from tests.support.listening import listen, running
@@ -382,8 +382,18 @@ async def test_a_wrong_setup_is_refused_and_leaves_no_table(model):
         "host=localhost password=a hunter",
         "password=hunter\ud800",
         b"postgresql://user:hunter@localhost/db",
+        "Host=localhost;Database=shop;Password=hunter",
+        "host=localhost;database=shop;password=hunter;username=shop",
+        "host=localhost; password=hunter; user=shop",
+        "host=localhost,password=hunter",
+        "host=/run/postgresql;pwd=hunter",
+        "dbname=shop;Password=hunter",
+        "user=shop;password=hunter",
+        "postgresql://localhost/shop;password=hunter",
+        "postgresql://localhost/shop&password=hunter",
+        "postgresql://localhost/shop?sslmode=require;password%3Dhunter",
     ],
-    ids=range(8),
+    ids=range(18),
 )
 def test_a_malformed_dsn_is_refused_and_not_shown(dsn):
     with pytest.raises(InvalidArgument, match="dsn must be a connection string") as caught:
@@ -395,6 +405,7 @@ def test_a_store_shows_its_database_only():
     for dsn in (
         "postgresql://me:a%40b@localhost:1/shop?sslpassword=c@d",
         "host=localhost port=1 dbname=shop password=x",
+        "host=localhost port=1 dbname=shop password=x;password=y options=-csearch_path=a,b",
     ):
         assert repr(PostgresCheckpoints(dsn)) == "<PostgresCheckpoints host=localhost port=1 dbname=shop>"
     with pytest.raises(InvalidArgument, match="timeout must be from 1 to 86,400 seconds, not 0"):
@@ -414,14 +425,21 @@ def test_psycopg_is_needed_only_for_a_store():
 
 @needs_server
 def test_the_benchmark_counts_each_event_on_both_sides(dsn):
-    for batch in (None, BATCH):
-        assert compare(dsn, 50, batch, rounds=1).startswith(f"| {batch or 1} | ")
+    ways = [way._replace(events=50) for way in (ALONE, SHARED, MANY)]
+    assert [row.split(" | ")[0] for row in compare(dsn, ways, rounds=1)] == [f"| {way.title}" for way in ways]
+
+
+@needs_server
+@pytest.mark.long
+def test_typed_handlers_are_four_times_as_fast_in_batches(dsn):
+    _, shared = compare(dsn, [ALONE, SHARED], rounds=5)
+    assert float(shared.split(" | ")[-1].split()[0]) >= 4
 
 
 @needs_server
 @pytest.mark.long
 def test_memory_stays_level_over_a_million_events(dsn):
     program = f"from benchmarks.postgres import measure_memory; print(*measure_memory({dsn!r}, 1_000_000))"
-    output = subprocess.check_output([sys.executable, "-c", program], cwd=GUIDE.parents[1])
+    output = subprocess.check_output([sys.executable, "-c", program], cwd=ROOT)
     first, *_, last = map(float, output.split())
     assert last - first < 5
