@@ -253,13 +253,12 @@ class BatchDelivery(Delivery):
         self._size = size
 
     async def deliver(self, events: Sequence[Event]) -> None:  # noqa: ASYNC910 - there is at least one
-        start = 0
-        while start < len(events):
-            await self._let_others_run()
-            size = 1 if self._runner.setbacks.is_suspect(events[start]) else self._size
-            if not await self._handle(list(events[start : start + size])):
-                return
-            start += size
+        for start in range(0, len(events), self._size):
+            batch = list(events[start : start + self._size])
+            for part in [[event] for event in batch] if self._runner.setbacks.is_suspect(batch[0]) else [batch]:
+                await self._let_others_run()
+                if not await self._handle(part):
+                    return
 
     async def _handle(self, batch: list[Event]) -> bool:
         """Handle a batch, and advance the checkpoint. Return False if no later event may be handled."""
@@ -267,7 +266,7 @@ class BatchDelivery(Delivery):
             return False  # noqa: ASYNC910 - `deliver` lets other tasks run
         if self._progress.advance(batch[-1].checkpoint, len(batch)):
             await self._progress.store()
-        return True
+        return True  # noqa: ASYNC910 - as above
 
 
 class SharedTransactionDelivery(BatchDelivery):
