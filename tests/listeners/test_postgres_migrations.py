@@ -155,7 +155,7 @@ async def roll_back_and_give_up(db):
     try:
         await db.execute(TIME_OUT)
     except psycopg.errors.LockNotAvailable as error:
-        await db.execute("ROLLBACK TO before")
+        await db.execute("ROLLBACK TO before")  # noqa: ASYNC120 - nothing cancels it
         raise KeyError from error
 
 

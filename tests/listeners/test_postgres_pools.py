@@ -1,5 +1,6 @@
 """Listeners behind a real PgBouncer."""
 
+import threading
 from contextlib import ExitStack, contextmanager
 
 import psycopg
@@ -66,6 +67,24 @@ async def test_transaction_mode_is_refused_and_nothing_is_left_behind(conn, pgbo
     with sessions(model.dsn, size) as left:
         assert left == []
     assert query(model.dsn, "SELECT FROM pg_tables WHERE schemaname = 'public'") == []
+
+
+async def test_transaction_mode_is_refused_while_other_clients_keep_the_pool_busy(pgbouncer):
+    def keep_busy():
+        with psycopg.connect(dsn, autocommit=True, prepare_threshold=None) as client:
+            while not is_over.is_set():
+                client.execute("SELECT pg_sleep(random() / 200)")
+
+    dsn, is_over = pgbouncer("transaction", default_pool_size=4), threading.Event()
+    async with trio.open_nursery() as nursery:
+        for _ in range(3):
+            nursery.start_soon(trio.to_thread.run_sync, keep_busy)
+        try:
+            for _ in range(20):
+                with pytest.raises(CheckpointError, match=REFUSAL):
+                    await PostgresModel(dsn).store().load("people")
+        finally:
+            is_over.set()
 
 
 async def test_statement_mode_is_refused(pgbouncer):

@@ -7,6 +7,7 @@ import subprocess
 import sys
 from collections import Counter
 from contextlib import ExitStack, suppress
+from functools import partial
 from pathlib import Path
 from random import Random
 
@@ -33,6 +34,7 @@ from trio_extreme import (
 from trio_extreme.embedded import open_node
 
 ROOT = Path(__file__).parents[2]
+CHECKPOINT = "SELECT checkpoint FROM trio_extreme_checkpoints"
 in_thread = trio.to_thread.run_sync
 
 
@@ -246,10 +248,15 @@ async def test_every_event_counts_once_through_kills_freezes_restarts_and_migrat
 
     pids = set()
 
+    def has_moved(checkpoint):
+        return model.query(CHECKPOINT) != checkpoint
+
     async def working_replica():
         """Wait until an event is handled that is not written yet, and return the replica that did it."""
         sql = f"SELECT pid FROM seen WHERE number > {writer.written}"  # noqa: S608 - a number
-        await until(lambda: model.query(sql), 0.1)
+        # A rebuild may take any time on a busy machine, as long as it moves.
+        while not model.query(sql):
+            await until(partial(has_moved, model.query(CHECKPOINT)), 0.1)
         pids.update(model.query(sql))
         return next(replica for replica in replicas if (replica.process.pid,) in model.query(sql))
 
@@ -267,7 +274,7 @@ async def test_every_event_counts_once_through_kills_freezes_restarts_and_migrat
         await working_replica()
         writer.should_end = True
     checkpoint = [(f"{writer.written - 1}@people",)]
-    await until(lambda: model.query("SELECT checkpoint FROM trio_extreme_checkpoints") == checkpoint, 0.1)
+    await until(lambda: model.query(CHECKPOINT) == checkpoint, 0.1)
     bad = set(filter(is_bad, range(writer.written)))
     assert Counter(model.rows()) == Counter(set(range(writer.written)) - bad)
     async with open_connection(settings) as conn:

@@ -47,6 +47,7 @@ async def test_everyone_waits_for_a_rebuild_by_a_script(conn, model):
     assert (working.status.handled, script.status.handled) == (10, 0)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("asked", ["working", "script"])
 async def test_the_end_of_a_filtered_log_is_reached_after_the_rebuild(conn, model, asked):
     working, script = replica(conn, model, ALL), replica(conn, model, ALL)
