@@ -249,6 +249,7 @@ async def test_every_event_counts_once_through_kills_freezes_restarts_and_migrat
     pids = set()
 
     def has_moved(checkpoint):
+        assert server.process.poll() is None, "the server has ended; another program may have taken its port"
         return model.query(CHECKPOINT) != checkpoint
 
     async def working_replica():
