@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from itertools import groupby, takewhile
+from operator import itemgetter
 from struct import Struct
 from typing import Any
 
@@ -93,7 +94,7 @@ def split_events(messages: list[bytes]) -> Iterator[list[bytes] | bytes]:
     if messages and min(messages)[:1] == max(messages)[:1] == _EVENT_TAG:
         yield messages
         return
-    for tag, group in groupby(messages, lambda message: message[:1]):
+    for tag, group in groupby(messages, itemgetter(slice(1))):
         run = list(group)
         yield from [run] if tag == _EVENT_TAG else run
 
