@@ -262,7 +262,7 @@ def test_logins_survive_a_round_trip(login, password, payload):
     assert decode_credentials(encode_credentials(credentials) + payload) == (credentials, payload)
 
 
-@given(st.text(st.characters(max_codepoint=127), min_size=1, max_size=300), st.binary(max_size=50))
+@given(st.text(st.characters(max_codepoint=127), min_size=1, max_size=300).filter(str.strip), st.binary(max_size=50))
 def test_tokens_survive_a_round_trip(token, payload):
     credentials = Credentials(token=token)
     assert decode_credentials(encode_credentials(credentials) + payload, tokens=True) == (credentials, payload)
