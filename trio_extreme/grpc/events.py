@@ -80,6 +80,18 @@ views.Resolved.commit_position = property(lambda resolved: _stored(resolved).com
 views.Resolved.prepare_position = property(lambda resolved: _stored(resolved).prepare_position)
 
 
+def _reduce_view(view: Any) -> tuple[object, ...]:
+    return _restore_view, (view.DESCRIPTOR.name, view.SerializeToString())
+
+
+def _restore_view(name: str, data: bytes) -> object:
+    return getattr(views, name).FromString(data)
+
+
+# pickle finds a class by its module, and these have none.
+views.Record.__reduce__ = views.Resolved.__reduce__ = _reduce_view
+
+
 def number_of(resolved: Positioned) -> int:
     return int(_stored(resolved).event_number)
 

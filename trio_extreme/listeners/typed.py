@@ -22,6 +22,11 @@ class TypedEvent(Event, Generic[T]):
     #: The data, as an instance of the class that the handler was registered for.
     body: T
 
+    def __reduce__(self) -> tuple[object, ...]:
+        # pickle cannot find a class that `_typed_class` has made.
+        base = type(self).__bases__[0]
+        return _new_typed, (Event if base is TypedEvent else base,), self.__getstate__()
+
 
 def with_body(event: Event, cls: type[T]) -> TypedEvent[T]:
     """Return a copy of an event that has a `body`. Raises `ValueError` if the data does not fit the class."""
@@ -31,6 +36,10 @@ def with_body(event: Event, cls: type[T]) -> TypedEvent[T]:
         typed.__class__ = _typed_class(typed.__class__)
     typed.body = event.parse(cls)
     return typed  # type: ignore[no-any-return]
+
+
+def _new_typed(event_class: type) -> object:
+    return object.__new__(_typed_class(event_class))
 
 
 @cache

@@ -16,7 +16,7 @@ from typing import Any, Final, Protocol, Self, TypeVar, cast, overload
 from uuid import UUID
 
 from trio_extreme.errors import InvalidArgument, ProtocolError, refuse
-from trio_extreme.model.bodies import converter, to_json_value
+from trio_extreme.model.bodies import check_written, from_json, to_json_value
 from trio_extreme.model.values import Position, utf8_size
 
 T = TypeVar("T")
@@ -107,9 +107,12 @@ class NewEvent:
         """Return an event whose data is a dataclass or pydantic model as JSON. It needs the extra `pydantic`.
 
         The event's type is the name of the class unless you give `type`. Raises `InvalidArgument` for any other object,
-        and for a field whose value does not have the declared type.
+        for a field whose value does not have the declared type, and for values that would be lost: a `SecretStr`, and
+        the fields that a subclass adds to the declared class of a field.
         """
-        return cls.json(body.__class__.__name__ if type is None else type, to_json_value(body), metadata, id=id)
+        event = cls.json(body.__class__.__name__ if type is None else type, to_json_value(body), metadata, id=id)
+        check_written(body, event.data)
+        return event
 
     @classmethod
     def link(cls, event: RecordedEvent, *, id: UUID | None = None) -> NewEvent:
@@ -165,7 +168,7 @@ class Positioned(Resolved, Protocol):
 
 
 class RecordedEvent:
-    """A stored event. Two are equal if their stream, number and id are."""
+    """A stored event. Two are equal if their stream, number and id are. It can be copied and pickled."""
 
     __slots__ = ("_record", "data", "number", "type")
 
@@ -241,8 +244,9 @@ class RecordedEvent:
         """Return the data as an instance of a dataclass or pydantic model. It needs the extra `pydantic`.
 
         Raises `ValueError` (pydantic's `ValidationError`) if the data does not fit. The event's type is not checked.
+        A `Decimal` gets every digit of a JSON number.
         """
-        return cast("T", converter("cls", cls).validate_json(self.data))
+        return cast("T", from_json(cls, self.data))
 
     def __eq__(self, other: object) -> bool:
         if not isinstance(other, RecordedEvent):
@@ -320,7 +324,7 @@ class PushedEvent(Event):
 class PersistentEvent(Event):
     """An event that a group delivered. Ack or nak it through the subscription that you got it from.
 
-    It has a `position` only if the group is on `$all`.
+    It has a `position` only if the group is on `$all`. A copy can be acked too, but not one that was pickled.
     """
 
     __slots__ = ("_link", "ack_id_bytes", "checkpoint", "lease", "retry_count")
@@ -435,6 +439,10 @@ class Events(Sequence[E]):
         return len(self) == len(other) and all(map(eq, self, other))
 
     __hash__ = None  # type: ignore[assignment]
+
+    def __reduce__(self) -> tuple[object, ...]:
+        # The lists of protobuf cannot be pickled.
+        return Events, (self._event_class, *map(list, self._columns))
 
     def __repr__(self) -> str:
         return f"<Events: {len(self)}>"

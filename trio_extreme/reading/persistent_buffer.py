@@ -13,6 +13,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from functools import partial
 from operator import length_hint
 from typing import Any
 from uuid import UUID
@@ -51,6 +52,14 @@ class GroupConnection:
         self.unsent = UnsentAcks()
         #: Tasks that wait until the unsent acks are sent.
         self.sent = trio.lowlevel.ParkingLot()
+
+    def __deepcopy__(self, memo: object) -> GroupConnection:
+        # The copy of an event belongs to the same delivery.
+        return self
+
+    def __reduce__(self) -> tuple[object, ...]:
+        # An event that was pickled belongs to no subscription.
+        return partial(GroupConnection, is_of_log=self.is_of_log), (None, Opened(0, None), 0)
 
     def take_unsent(self) -> list[Settlement]:
         """Return all acks and naks that are unsent, and forget them."""

@@ -9,6 +9,7 @@ from uuid import UUID
 from trio_extreme.client import validation
 from trio_extreme.engine.mailbox import Opened
 from trio_extreme.errors import InvalidArgument
+from trio_extreme.model.body_checks import is_body
 from trio_extreme.model.events import LINK_TYPE, YEAR_1, YEAR_1970, Event, LogEvent, NewEvent, PersistentEvent
 from trio_extreme.model.values import Position
 from trio_extreme.reading.persistent_buffer import GroupConnection
@@ -74,8 +75,9 @@ def recorded(
     It is the `Event` that reading a stream returns. With `position` it is a `LogEvent`, as from the log of all streams;
     with `retry_count` it is the `PersistentEvent` of a group, which cannot be acked, because it has no subscription.
 
-    `data` and `metadata` are bytes or JSON values. `link` is the stream and the number of the link through which the
-    event came, such as `("$ce-person", 41)`. Raises `InvalidArgument` for an event that no server would send.
+    `data` and `metadata` are bytes or JSON values; `data` may also be a body that `NewEvent.of` takes. `link` is the
+    stream and the number of the link through which the event came, such as `("$ce-person", 41)`. Raises
+    `InvalidArgument` for an event that no server would send.
     """
     if position is not None and retry_count is not None:
         msg = "position: give either position or retry_count, because the events of a group have no position"
@@ -83,7 +85,10 @@ def recorded(
     created = created or datetime.now(UTC)
     if created.tzinfo is None:
         raise InvalidArgument(f"created must have a time zone, as in datetime(…, tzinfo=UTC), not {created}")
-    body = data if isinstance(data, bytes) else NewEvent.json(type, data).data
+    if isinstance(data, bytes):
+        body = data
+    else:
+        body = (NewEvent.of(data, type=type) if is_body(data) else NewEvent.json(type, data)).data
     extra = metadata if isinstance(metadata, bytes) else NewEvent.json(type, None, metadata).metadata
     event = _record(NewEvent(type, body, extra, id=id, is_json=not isinstance(data, bytes)), stream, number, created)
     through = None if link is None else _record(NewEvent(LINK_TYPE, f"{number}@{stream}".encode()), *link, created)
