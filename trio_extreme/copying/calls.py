@@ -9,8 +9,9 @@ from typing import ParamSpec, TypeVar
 import trio
 
 from trio_extreme.client.connection import Connection
-from trio_extreme.errors import OutcomeUnknown, StreamNotFound, WrongExpectedVersion
-from trio_extreme.model.values import MAX_NARROW_NUMBER, NO_STREAM
+from trio_extreme.client.probing import ask_last_number
+from trio_extreme.errors import StreamNotFound
+from trio_extreme.model.values import NO_STREAM
 from trio_extreme.net.nursery import open_plain_nursery
 from trio_extreme.operations.base import NO_ANSWER
 
@@ -23,9 +24,6 @@ WORKERS = 32
 """Streams that are copied or compared at the same time."""
 
 _FIRST_DELAY, _LONGEST_DELAY = 0.05, 5.0
-
-_TOO_HIGH = MAX_NARROW_NUMBER - 2
-"""An event number that no stream reaches. The last two have a meaning on servers up to 3.9."""
 
 
 def delays() -> Iterator[float]:
@@ -75,22 +73,6 @@ async def run_concurrently(work: Callable[[T], Awaitable[object]], items: Collec
             nursery.start_soon(run)
     if errors:
         raise errors[0]
-
-
-async def ask_last_number(conn: Connection, stream: str) -> int | None:
-    """Return the last number that the refusal of an empty append names, if any. Raises `StreamDeleted`.
-
-    Over gRPC, this is the only way to learn it for a soft-deleted stream.
-    """
-    try:
-        return (await conn.append(stream, (), expected=_TOO_HIGH)).last
-    except WrongExpectedVersion as error:
-        return error.actual
-    except OutcomeUnknown as error:
-        # The refusal of a second attempt is as good, because the first cannot have written anything.
-        if isinstance(error.__cause__, WrongExpectedVersion):
-            return error.__cause__.actual
-        raise
 
 
 async def last_number(conn: Connection, stream: str) -> int:

@@ -14,7 +14,7 @@ from collections.abc import Sequence
 
 from trio_extreme.cli.shared.errors import CommandFailed
 from trio_extreme.client.connection import Connection
-from trio_extreme.copying.calls import ask_last_number
+from trio_extreme.client.probing import ask_last_number
 from trio_extreme.errors import StreamNotFound, WrongExpectedVersion
 from trio_extreme.model.events import NewEvent
 from trio_extreme.model.values import ANY, NO_STREAM, STREAM_EXISTS
