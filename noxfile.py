@@ -28,6 +28,7 @@ INTERNAL = re.compile(
     r"^(tests|benchmarks|examples)/|/(cli|browsing|grpc)/|/copying/(?!copier)|/checkpoint_kit"
     r"|/listeners/(control|follower|lag|parking|reaching|source|transactions|group)"
     r"|/checkpoints/(sql\.|postgres_connection|postgres_session)"
+    r"|/aggregates/(loading|turns)|/client/probing"
     r"|/admin/(?!admin\.)|/embedded/(projections/own/|web/projection_pages)|/engine/pipeline|/reading/errand"
 )
 

@@ -2,6 +2,8 @@
 
 from trio_extreme.admin.admin import Admin, open_admin
 from trio_extreme.admin.details import ProjectionDetails, UserDetails
+from trio_extreme.aggregates.commands import Aggregates, Decision
+from trio_extreme.aggregates.event_types import EventTypes
 from trio_extreme.checkpoints.base import Checkpoints, MemoryCheckpoints
 from trio_extreme.checkpoints.file import FileCheckpoints
 from trio_extreme.checkpoints.postgres import PostgresCheckpoints, PostgresTransaction
@@ -28,6 +30,7 @@ from trio_extreme.errors import (
     FrameTooLarge,
     GroupExists,
     GroupNotFound,
+    HistoryIncomplete,
     InvalidArgument,
     InvalidTransaction,
     MetadataUnreadable,
@@ -46,8 +49,10 @@ from trio_extreme.errors import (
     StreamDeleted,
     StreamNotFound,
     SubscriptionDropped,
+    TooManyConflicts,
     TooManyConsumers,
     TrioExtremeError,
+    UnknownEventType,
     Unsupported,
     UserExists,
     UserNotFound,
@@ -126,6 +131,7 @@ __all__ = [
     "AccessDenied",
     "Acl",
     "Admin",
+    "Aggregates",
     "AheadOfServer",
     "AppendConflict",
     "AppendsFailed",
@@ -151,12 +157,14 @@ __all__ = [
     "CopyStatus",
     "CopyStopped",
     "Credentials",
+    "Decision",
     "DefaultAcl",
     "DeleteResult",
     "Difference",
     "DropReason",
     "Event",
     "EventNotFound",
+    "EventTypes",
     "Events",
     "ExpectedVersion",
     "FanoutListener",
@@ -172,6 +180,7 @@ __all__ = [
     "GroupSummary",
     "Handler",
     "Handlers",
+    "HistoryIncomplete",
     "InvalidArgument",
     "InvalidTransaction",
     "Listener",
@@ -232,10 +241,12 @@ __all__ = [
     "Subscription",
     "SubscriptionDropped",
     "SubscriptionStatistics",
+    "TooManyConflicts",
     "TooManyConsumers",
     "Transaction",
     "TrioExtremeError",
     "TypedEvent",
+    "UnknownEventType",
     "Unsupported",
     "UserDetails",
     "UserExists",

@@ -177,6 +177,39 @@ class CopyStopped(TrioExtremeError):
         self.stream = stream
 
 
+class UnknownEventType(TrioExtremeError):
+    """`EventTypes` has no class for the `type` of event `number` of `stream`, and was not told to ignore it."""
+
+    def __init__(self, stream: str, number: int, type: str) -> None:
+        super().__init__(
+            f"event {number} of stream {stream!r} has the unknown type {type!r}; add its class to the EventTypes, or "
+            "its name to their ignore="
+        )
+        self.stream = stream
+        self.number = number
+        self.type = type
+
+
+class HistoryIncomplete(TrioExtremeError):
+    """Events of `stream` are truncated, expired or soft-deleted, so its state cannot be known. Nothing was written."""
+
+    def __init__(self, stream: str) -> None:
+        super().__init__(
+            f"stream {stream!r} has lost events: they are truncated, expired or soft-deleted; if the rest is enough "
+            "for its state, pass whole_history=False"
+        )
+        self.stream = stream
+
+
+class TooManyConflicts(TrioExtremeError):
+    """Others appended to `stream` during each of the `attempts` of a command. Nothing was written; send it again."""
+
+    def __init__(self, stream: str, attempts: int) -> None:
+        super().__init__(f"stream {stream!r} changed during each of {attempts} attempts to decide; nothing was written")
+        self.stream = stream
+        self.attempts = attempts
+
+
 def named(stream: str) -> str:
     """Name a stream in an error. It is empty for a transaction that was started elsewhere."""
     if stream.startswith("$$"):

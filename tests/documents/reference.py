@@ -33,6 +33,7 @@ TOPICS = {
     "Reads and writes": ("reading.readers", "client", "model.appends"),
     "Subscriptions": ("reading", "model.groups"),
     "Notices and statistics": ("model.notices",),
+    "Commands": ("aggregates",),
     "Listeners": ("listeners", "checkpoints"),
     "Administration": ("admin",),
     "Moving to another server": ("copying",),

@@ -1,0 +1,1 @@
+"""Event types and commands, on the public interface of a connection."""

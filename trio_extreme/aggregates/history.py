@@ -1,0 +1,101 @@
+"""What is known of a stream: its state, the events that it was made of, and the commands that wrote them.
+
+Rule 1: only events that were read go in, never those that were sent. So no failed append can make it wrong.
+Rule 2: only `evolve` gets the state itself. Everybody else gets a copy.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Sequence
+from copy import deepcopy
+from datetime import datetime
+from typing import Generic, NamedTuple, TypeVar
+
+from trio_extreme.aggregates.event_types import EventTypes
+from trio_extreme.aggregates.ids import key_of
+from trio_extreme.errors import HistoryIncomplete
+from trio_extreme.model.events import Event
+from trio_extreme.model.values import NO_STREAM
+
+S = TypeVar("S")
+E = TypeVar("E")
+
+
+class Mark(NamedTuple):
+    """Enough of an event to recognise it. The event itself would keep its whole page in memory."""
+
+    number: int
+    id_bytes: bytes
+    created: datetime
+
+    @classmethod
+    def of(cls, event: Event) -> Mark:
+        return cls(event.number, event.id_bytes, event.created)
+
+
+class History(Generic[S, E]):
+    """The state after a run of events without a gap. With `whole=True` that run must begin at number 0."""
+
+    def __init__(
+        self, stream: str, types: EventTypes[E], initial: Callable[[], S], evolve: Callable[[S, E], S], *, whole: bool
+    ) -> None:
+        self.stream = stream
+        self.whole = whole
+        self._types = types
+        self._initial = initial
+        self._evolve = evolve
+        self.clear()
+
+    def clear(self) -> None:
+        """Forget all events."""
+        #: The first and the last event, or None if there are none.
+        self.ends: tuple[Mark, Mark] | None = None
+        #: The number of the stream's last event, even if that cannot be read.
+        self.number: int = NO_STREAM
+        #: The first and the last event number of each command, by its key.
+        self.commands: dict[bytes, tuple[int, int]] = {}
+        self._state = deepcopy(self._initial())
+
+    @property
+    def size(self) -> int:
+        """The number of events."""
+        return 0 if self.ends is None else self.number - self.ends[0].number + 1
+
+    def state_after(self, bodies: Iterable[E] = ()) -> S:
+        """Return a copy of the state, as it would be after these further events."""
+        state = deepcopy(self._state)
+        for body in bodies:
+            state = self._evolve(state, body)
+        return state
+
+    def skip_to(self, number: int) -> None:
+        """Start again after this number, because events up to it cannot be read. Raises `HistoryIncomplete`."""
+        self.clear()
+        if number != NO_STREAM:
+            if self.whole:
+                raise HistoryIncomplete(self.stream)
+            self.number = number
+
+    def extend(self, events: Sequence[Event]) -> None:
+        """Apply the next events of the stream. If that fails, forget all: `evolve` may have changed half the state."""
+        try:
+            first = None if self.ends is None else self.ends[0]
+            for event in events:
+                if event.number != self.number + 1:
+                    self.skip_to(event.number - 1)
+                    first = None
+                first = first or Mark.of(event)
+                self._apply(event)
+            if first is not None and events:
+                self.ends = first, Mark.of(events[-1])
+        except BaseException:
+            self.clear()
+            raise
+
+    def _apply(self, event: Event) -> None:
+        body = self._types.decode(event)
+        if body is not None:
+            self._state = self._evolve(self._state, body)
+        self.number = number = event.number
+        if key := key_of(event.id_bytes):
+            self.commands[key] = self.commands.get(key, (number,))[0], number

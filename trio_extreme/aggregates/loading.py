@@ -1,0 +1,89 @@
+"""Bringing a history up to date with its stream.
+
+Events disappear only from the beginning of a stream, and a restore replaces only its end. So a history is still right
+if its first event is still the first, and its last one is still there.
+
+No read here requires the leader. That would prove nothing during an election, and fail on a connection whose follower
+passes the writes on. The append that follows shows whether the read was current.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import Any
+
+from trio_extreme.aggregates.history import History, Mark
+from trio_extreme.client.connection import Connection
+from trio_extreme.client.probing import ask_last_number
+from trio_extreme.errors import AccessDenied, HistoryIncomplete, ReadOnly, StreamNotFound
+from trio_extreme.model.values import MAX_NUMBER, NO_STREAM
+
+
+async def catch_up(conn: Connection, history: History[Any, Any]) -> None:
+    """Apply the events that a history lacks, or read all again if its own have changed. Cancelling leaves it valid."""
+    if history.ends is not None:
+        first, last = history.ends
+        # The end is read last, which leaves others less time to append before the command does.
+        if await _is_first(conn, history.stream, first) and await _read_after(conn, history, last):
+            return
+    told = await _read_all(conn, history)
+    if history.ends is not None:
+        return
+    if told is None:
+        told = await _find_hidden_end(conn, history)
+        # The stream may also have been created since it was read.
+        if told != NO_STREAM:
+            await _read_all(conn, history)
+    if history.ends is None:
+        history.skip_to(told)
+
+
+async def _is_first(conn: Connection, stream: str, first: Mark) -> bool:
+    reader = conn.read_stream(stream, start=first.number, backwards=True, count=2, missing_ok=True, resolve_links=False)
+    return [Mark.of(event) async for event in reader] == [first]
+
+
+async def _read_after(conn: Connection, history: History[Any, Any], last: Mark) -> bool:
+    """Apply the events after the last one of a history. Return False if that one is gone."""
+    is_there = False
+    try:
+        async with conn.read_stream(history.stream, start=last.number, resolve_links=False) as reader:
+            async for page in reader.pages():
+                if not is_there and Mark.of(page[0]) != last:
+                    return False
+                history.extend(page if is_there else page[1:])
+                is_there = True
+    except StreamNotFound:
+        return False
+    return is_there
+
+
+async def _read_all(conn: Connection, history: History[Any, Any]) -> int | None:
+    """Make the history anew. Return the stream's last number, or None if the server does not say."""
+    history.clear()
+    try:
+        async with conn.read_stream(history.stream, resolve_links=False) as reader:
+            async for page in reader.pages():
+                history.extend(page)
+    except StreamNotFound as error:
+        # It may have been deleted between two pages.
+        history.clear()
+        return error.last_number
+    return None if reader.last_number == NO_STREAM else reader.last_number
+
+
+async def _find_hidden_end(conn: Connection, history: History[Any, Any]) -> int:
+    """Return the last number of a stream that shows no events. Over gRPC, a deleted stream reads like a new one."""
+    # The metadata comes first, because the refusal of an append also counts events that cannot be read yet.
+    with suppress(AccessDenied):
+        metadata = await conn.get_metadata(history.stream)
+        if not metadata.truncate_before and metadata.max_age is None:
+            return NO_STREAM
+        if metadata.truncate_before == MAX_NUMBER and history.whole:
+            raise HistoryIncomplete(history.stream)
+    try:
+        last = await ask_last_number(conn, history.stream)
+    except (AccessDenied, ReadOnly):
+        # This is a load, or a command whose own append will be refused too.
+        return NO_STREAM
+    return NO_STREAM if last is None else last
