@@ -18,6 +18,7 @@ from itertools import count, islice, takewhile
 
 from tests.simulation.bugs import BUGS, WITH_A_FILE, planted
 from tests.simulation.clusters import simulate_cluster
+from tests.simulation.commands import simulate_commands
 from tests.simulation.day import Day, command
 from tests.simulation.elections import simulate_elections
 from tests.simulation.listening import simulate_listeners
@@ -27,6 +28,7 @@ from tests.simulation.simulation import simulate
 
 OTHER_DAYS = {
     "cluster": simulate_cluster,
+    "decide": simulate_commands,
     "elect": simulate_elections,
     "listen": simulate_listeners,
     "proxy": simulate_proxy,
@@ -105,6 +107,7 @@ def _parser() -> argparse.ArgumentParser:
         ("persist", "days on which the node keeps its log in a file"),
         ("grpc", "days of a server that speaks only gRPC"),
         ("cluster", "days of a cluster"),
+        ("decide", "days of commands for accounts, through cuts and elections, over both protocols"),
         ("elect", "short days of elections, over both protocols"),
         ("listen", "days of listeners"),
         ("proxy", "days behind a proxy, whose server restarts, freezes, is upgraded or is restored"),

@@ -75,7 +75,67 @@ class _Distant(Wrapped):
         await self.inner.send_all(data)
 
 
-class _ElectionDay(Day):
+class DayOfElections(Day):
+    """What the days share on which clients use a cluster while its master is replaced."""
+
+    _cluster: Cluster
+    _is_grpc: bool
+    _user: str
+    _failover_time: float
+    #: By client, the seconds that its requests take to reach a node.
+    _latencies: dict[str, float]
+
+    async def _connect(self, client: str, host: str, port: int) -> trio.abc.Stream:
+        return _Distant(await self._cluster.connect(host, port), self._latencies[client])
+
+    def _settings(self, route: str) -> Settings:
+        nodes = self._cluster.nodes
+        if route == "to one address":
+            return nodes[0].settings.replace(username=self._user)
+        return Settings(
+            nodes=[node.settings.web_endpoint for node in nodes],
+            mode="read" if route == "to a replica" else "write",
+            grpc=self._is_grpc,
+            username=self._user,
+            password="changeit",
+        )
+
+    @asynccontextmanager
+    async def _connected(self, client: str, route: str, **changes: int) -> AsyncIterator[Connection]:
+        settings = self._settings(route).replace(**changes)
+        seeded = partial(Engine, rng=self.random_source("client", of=client), now=wall_clock)
+        with patch("trio_extreme.client.connection.Engine", seeded):
+            async with open_connection(settings, connect=partial(self._connect, client)) as conn:
+                yield conn
+
+    async def _elect(self, kind: str, random: Random) -> float:
+        """Replace the master, wait until the old one is back, and return when this began."""
+        cluster, failover_time = self._cluster, self._failover_time
+        old = await cluster.wait_for_master()
+        await trio.sleep(random.uniform(0.05, 0.3))
+        start, away = trio.current_time(), failover_time + random.uniform(0.11, 0.4)
+        self.counts[kind] += 1
+        self.trace.note("election", f"{kind}: {old.http_port}")
+        if kind.startswith("resign"):
+            cluster.resign(successor=old if kind == "resign and stay" else None, late=random.choice((0, 0.9)))
+        if kind == "resign and die":
+            await trio.sleep(random.uniform(0, _UNDER_WAY * failover_time))
+        if kind in ("resign and die", "kill"):
+            old.faults.kill(away)
+        elif kind == "stop":
+            old.faults.restart(away, graceful=True)
+            await trio.sleep(away)
+        elif kind == "pause":
+            old.faults.pause(away)
+        elif kind == "isolate":
+            cluster.isolate(old)
+            await trio.sleep(away)
+            cluster.rejoin(old)
+        await cluster.wait_for_master()
+        return start
+
+
+class _ElectionDay(DayOfElections):
     def __init__(self, seed: int) -> None:
         super().__init__(seed, "elect")
         random = self.random_source("plan")
@@ -96,7 +156,6 @@ class _ElectionDay(Day):
         self._latencies |= {"C": random.uniform(0.02, 0.12), "admin": 0.005}
         self._ledger = ElectionLedger(self.trace)
         self._is_over = False
-        self._cluster: Cluster
 
     async def play(self) -> None:
         self.trace.note("plan", f"{self._version} as {self._user}, {self._route}, failover in {self._failover_time} s")
@@ -128,29 +187,6 @@ class _ElectionDay(Day):
             for problem in self._ledger.problems(master.store, ordered=("A", "B") if is_ordered else ("B",)):
                 self.trace.problem(problem)
         self.counts["acknowledged"] = sum(isinstance(append.outcome, WriteResult) for append in self._ledger.appends)
-
-    async def _connect(self, client: str, host: str, port: int) -> trio.abc.Stream:
-        return _Distant(await self._cluster.connect(host, port), self._latencies[client])
-
-    def _settings(self, route: str) -> Settings:
-        nodes = self._cluster.nodes
-        if route == "to one address":
-            return nodes[0].settings.replace(username=self._user)
-        return Settings(
-            nodes=[node.settings.web_endpoint for node in nodes],
-            mode="read" if route == "to a replica" else "write",
-            grpc=self._is_grpc,
-            username=self._user,
-            password="changeit",
-        )
-
-    @asynccontextmanager
-    async def _connected(self, client: str, route: str, **changes: int) -> AsyncIterator[Connection]:
-        settings = self._settings(route).replace(**changes)
-        seeded = partial(Engine, rng=self.random_source("client", of=client), now=wall_clock)
-        with patch("trio_extreme.client.connection.Engine", seeded):
-            async with open_connection(settings, connect=partial(self._connect, client)) as conn:
-                yield conn
 
     async def _write(self, first: Connection, second: Connection, third: Connection | None) -> None:
         """Run the writers during the elections, and the one that never pauses until the others have finished."""
@@ -209,33 +245,7 @@ class _ElectionDay(Day):
         if handled != stored:
             self.trace.problem(f"the group missed {sorted(stored - handled)} and invented {sorted(handled - stored)}")
 
-    # --- elections
-
-    async def _elect(self, kind: str, random: Random) -> float:
-        """Replace the master, wait until the old one is back, and return when this began."""
-        cluster, failover_time = self._cluster, self._failover_time
-        old = await cluster.wait_for_master()
-        await trio.sleep(random.uniform(0.05, 0.3))
-        start, away = trio.current_time(), failover_time + random.uniform(0.11, 0.4)
-        self.counts[kind] += 1
-        self.trace.note("election", f"{kind}: {old.http_port}")
-        if kind.startswith("resign"):
-            cluster.resign(successor=old if kind == "resign and stay" else None, late=random.choice((0, 0.9)))
-        if kind == "resign and die":
-            await trio.sleep(random.uniform(0, _UNDER_WAY * failover_time))
-        if kind in ("resign and die", "kill"):
-            old.faults.kill(away)
-        elif kind == "stop":
-            old.faults.restart(away, graceful=True)
-            await trio.sleep(away)
-        elif kind == "pause":
-            old.faults.pause(away)
-        elif kind == "isolate":
-            cluster.isolate(old)
-            await trio.sleep(away)
-            cluster.rejoin(old)
-        await cluster.wait_for_master()
-        return start
+    # --- faults
 
     async def _act_like_a_proxy(self, random: Random) -> None:
         """Now and then, ask the clients of a node to leave, or reset one of their calls."""
