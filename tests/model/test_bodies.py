@@ -113,8 +113,8 @@ def both_bodies(kind, value):
     ("kind", "value", "complaint"),
     [
         *[(kind, None, "Body.value does not allow None") for kind in (Decimal, str, Part, Person, Colour, int | str)],
-        *[(kind, None, "does not allow None") for kind in (list[int], dict[str, int], SecretStr)],
-        *[(kind, None, "cannot be written") for kind in (Path, AnyUrl)],
+        *[(kind, None, "does not allow None") for kind in (list[int], dict[str, int])],
+        *[(kind, None, "cannot be written") for kind in (Path, AnyUrl, SecretStr)],
         (list[int], [1, None], r"Body.value\[…\] does not allow None"),
         (Sequence[int], (None,), "does not allow None"),
         (deque[int], deque([None]), "does not allow None"),
@@ -139,8 +139,9 @@ def both_bodies(kind, value):
         (Sequence[Person], [Member(name="ana", card=1)], "only the fields of Person"),
         (SecretStr, SecretStr("hunter2"), "is a secret"),
         (SecretBytes | None, SecretBytes(b"hunter2"), "is a secret"),
-        (dict[str, Any], {"a": [SecretStr("hunter2")]}, "is a secret"),
-        (Open, Open(password=SecretStr("hunter2")), "value.password is a secret"),
+        # pydantic 2.10 refuses these itself.
+        (dict[str, Any], {"a": [SecretStr("hunter2")]}, "is a secret|unknown type"),
+        (Open, Open(password=SecretStr("hunter2")), "value.password is a secret|unknown type"),
     ],
     ids=str,
 )
@@ -155,7 +156,7 @@ def test_a_value_that_would_be_wrong_or_lost_is_refused(kind, value, complaint):
     ("kind", "value", "stored"),
     [
         (Decimal | None, None, None),
-        (None, None, None),
+        (type(None), None, None),
         (Any, None, None),
         (float, 1, 1),
         (Colour, Colour.RED, "red"),
@@ -177,7 +178,7 @@ def test_a_value_that_would_be_wrong_or_lost_is_refused(kind, value, complaint):
         (Annotated[Cat | Dog, Field(discriminator="kind")], Dog(kind="dog", price=1), {"kind": "dog", "price": 1}),
         (Annotated[Part, PlainSerializer(lambda part: part.size)], ColouredPart(1, "red"), 1),
         (Annotated[int, AfterValidator(Part), PlainSerializer(lambda part: part.size)], Part(1), 1),
-        (Annotated[SecretStr, PlainSerializer(SecretStr.get_secret_value)], SecretStr("open"), "open"),
+        (Annotated[SecretStr, PlainSerializer(SecretStr.get_secret_value, str)], SecretStr("open"), "open"),
         (Hidden, Hidden(password="hunter2"), {}),
         (Open, Open(more=None), {"more": None}),
     ],

@@ -47,10 +47,9 @@ def from_json(cls: Any, data: bytes) -> Any:
 def check_written(body: object, data: bytes) -> None:
     """Raise `InvalidArgument` if a value of a body has the wrong type, or is missing in the JSON that it became."""
     cls: type = type(body)
-    check = _check_of(cls)
-    problem = check and check.find_problem(body, data)
-    # The validators of a class may take more than its annotations say.
-    if problem and why_unreadable(body, data):
+    # Reading it back is faster than the check, and validators may take more than the annotations say.
+    check = _check_of(cls) if why_unreadable(body, data) else None
+    if check and (problem := check.find_problem(body, data)):
         raise InvalidArgument(f"body cannot be written as a {cls.__name__}: {problem}")
 
 

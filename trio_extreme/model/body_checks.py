@@ -1,8 +1,8 @@
 """Finding the values of a body that pydantic would write wrongly without a warning.
 
 It writes None and any `Literal` whatever the declared type, checks no constraint, leaves out the fields that a subclass
-adds, and writes stars for a secret. Reading the JSON back would show all that, but a class may be made for writing
-only. So the body is compared with the schema of its class. No text here shows a value.
+adds, and writes stars for a secret. Reading the JSON back shows all that, but also fails for a class that is made for
+writing only. Comparing the body with the schema of its class tells the two apart. No text here shows a value.
 """
 
 from __future__ import annotations
