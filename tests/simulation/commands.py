@@ -156,7 +156,7 @@ class _CommandDay(DayOfElections):
     async def _insist(self, command: _Command, random: Random) -> None:
         """Send a command until it is answered, or only once if it has no id."""
         while True:
-            with trio.move_on_after(random.choice((inf, inf, random.uniform(0, 0.15)))) as scope:
+            with trio.move_on_after(random.choice((inf, inf, random.uniform(0, 0.15)))) as scope:  # noqa: ASYNC912 - it sends
                 try:
                     return await self._send(command, random.choice(self._replicas))
                 except (*NO_ANSWER, TooManyConflicts) as error:

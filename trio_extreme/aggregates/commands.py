@@ -159,7 +159,7 @@ class Aggregates(Generic[S, E]):
                     _check_version(history, expected)
                     bodies = await _call(function, history.state_after())
                 except Exception:
-                    if await self._append(history, ()):
+                    if await self._append(history, ()):  # noqa: ASYNC120 - an unconfirmed refusal must not count
                         raise
                 else:
                     if decision := await self._store(history, bodies, key, metadata):
@@ -204,19 +204,20 @@ class Aggregates(Generic[S, E]):
     async def _append(self, history: History[S, E], events: Sequence[NewEvent]) -> WriteResult | None:
         """Append at the number of a history. Return None if the leader refuses because the stream has another."""
         doubts: list[OutcomeUnknown] = []
-        while len(doubts) <= RESENDS:
+        while True:
             try:
                 return await self._conn.append(history.stream, events, expected=history.number)
             except WrongExpectedVersion:
                 return None
             except OutcomeUnknown as doubt:
                 doubts.append(doubt)
-            except TrioExtremeError:
-                # This error would say that nothing was written.
-                if not doubts:
+                if len(doubts) > RESENDS:
                     raise
-                break
-        raise doubts[0]
+            except TrioExtremeError as error:
+                if doubts:
+                    # This error would say that nothing was written.
+                    raise doubts[0] from error
+                raise
 
 
 def _check_id(id: object) -> str:
@@ -242,4 +243,4 @@ async def _call(function: Callable[[S], Iterable[E] | Awaitable[Iterable[E]]], s
     if not isinstance(events, Iterable) or is_body(events):
         msg = f"function must return a list of events, which may be empty, not {type(events).__name__}"
         raise InvalidArgument(msg)
-    return tuple(events)
+    return tuple(events)  # noqa: ASYNC910 - an append follows

@@ -1,0 +1,57 @@
+"""A user's program with commands: it is type-checked, and never run. Each ignored error must be there."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import assert_type
+
+from trio_extreme import Aggregates, Connection, Decision, Event, EventTypes, Listener
+
+
+@dataclass
+class Deposited:
+    amount: int
+
+
+@dataclass
+class Withdrawn:
+    amount: int
+
+
+@dataclass
+class Account:
+    balance: int = 0
+
+
+def evolve(account: Account, event: Deposited | Withdrawn) -> Account:
+    return Account(account.balance + (event.amount if isinstance(event, Deposited) else -event.amount))
+
+
+def forgets_a_type(account: Account, event: Deposited) -> Account:
+    return Account(account.balance + event.amount)
+
+
+def withdraw(account: Account) -> list[Withdrawn]:
+    return [Withdrawn(account.balance)]
+
+
+async def deposit(account: Account) -> list[Deposited]:
+    return [Deposited(account.balance)]
+
+
+def returns_no_events(account: Account) -> list[Account]:
+    return [account]
+
+
+async def decide(conn: Connection, listener: Listener, event: Event) -> None:
+    types = EventTypes[Deposited | Withdrawn](Deposited)
+    types.add(Withdrawn, name="withdrawn", older={"PaidOut": None})
+    assert_type(types.decode(event), Deposited | Withdrawn | None)
+    accounts = Aggregates(conn, types, initial=Account, evolve=evolve)
+    assert_type(await accounts.load("a"), tuple[Account, int])
+    assert_type(await accounts.decide("a", withdraw), Decision[Account, Deposited | Withdrawn])
+    await listener.reached(await accounts.decide("a", deposit))
+
+    types.add(Account)  # type: ignore[arg-type]
+    Aggregates(conn, types, initial=Account, evolve=forgets_a_type)  # type: ignore[arg-type]
+    await accounts.decide("a", returns_no_events)  # type: ignore[arg-type]
