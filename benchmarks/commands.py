@@ -1,0 +1,127 @@
+"""`python -m benchmarks.commands`: what a command of `Aggregates` costs on a long stream, and with many others at once.
+
+The server is an embedded node in another process, over TCP. The works take turns, and each figure is the median of the
+rounds. The plain loop is the one that programs write by hand: read the stream, decide, append, and start again after a
+conflict.
+"""
+
+from __future__ import annotations
+
+import argparse
+import time
+from collections import defaultdict
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
+from decimal import Decimal
+from functools import partial
+from statistics import median
+from uuid import uuid4
+
+import trio
+
+from benchmarks.library import settings
+from benchmarks.peer import running
+from trio_extreme import Aggregates, Connection, EventTypes, NewEvent, WrongExpectedVersion, open_connection
+
+SHORT, LONG = 10, 10_000
+CONCURRENT = 100
+_SAMPLES = 40
+"""Commands of each kind in a round. Each of the short kind gets a stream of its own, so that it stays short."""
+
+
+@dataclass(frozen=True)
+class _Deposited:
+    amount: Decimal
+
+
+_ONE = _Deposited(Decimal(1))
+_Command = Callable[[str], Awaitable[object]]
+
+
+async def _plain_loop(conn: Connection, stream: str) -> None:
+    new = NewEvent.of(_ONE)
+    while True:
+        history = conn.read_stream(stream, missing_ok=True, require_master=True)
+        balance = Decimal(0)
+        async for event in history:
+            if event.id == new.id:
+                return
+            balance += event.parse(_Deposited).amount
+        try:
+            await conn.append(stream, new, expected=history.last_number)
+        except WrongExpectedVersion:
+            continue
+        return
+
+
+def _accounts(conn: Connection, cache_size: int) -> Aggregates[Decimal, _Deposited]:
+    return Aggregates(
+        conn,
+        EventTypes(_Deposited),
+        initial=Decimal,
+        evolve=lambda balance, event: balance + event.amount,
+        cache_size=cache_size,
+    )
+
+
+async def _deposit(accounts: Aggregates[Decimal, _Deposited], stream: str) -> None:
+    await accounts.decide(stream, lambda _: [_ONE], id=uuid4())
+
+
+async def _new_stream(conn: Connection, length: int) -> str:
+    stream = f"account-{uuid4()}"
+    for start in range(0, length, 1000):
+        await conn.append(stream, [NewEvent.of(_ONE) for _ in range(min(1000, length - start))])
+    return stream
+
+
+async def _time(command: _Command, stream: str, times: int = 1) -> float:
+    """Return the seconds that this many commands take at once."""
+    began = time.perf_counter()
+    async with trio.open_nursery() as nursery:
+        for _ in range(times):
+            nursery.start_soon(command, stream)
+    return time.perf_counter() - began
+
+
+async def _measure(port: int, rounds: int) -> dict[str, list[float]]:
+    seconds: dict[str, list[float]] = defaultdict(list)
+    async with open_connection(settings(port)) as conn:
+        cached = partial(_deposit, _accounts(conn, 100_000))
+        ways = {"cached": cached, "uncached": partial(_deposit, _accounts(conn, 0)), "loop": partial(_plain_loop, conn)}
+        long = await _new_stream(conn, LONG)
+        await cached(long)
+        for _ in range(rounds):
+            pairs = []
+            for _ in range(_SAMPLES):
+                short = await _new_stream(conn, SHORT - 1)
+                await cached(short)
+                pairs.append((await _time(cached, short), await _time(cached, long)))
+            for name, samples in zip(("short", "long"), zip(*pairs, strict=True), strict=True):
+                seconds[name].append(median(samples))
+            for name, command in ways.items():
+                stream = await _new_stream(conn, SHORT)
+                seconds[name].append(await _time(command, stream, CONCURRENT))
+                assert await conn.last_number(stream) == SHORT + CONCURRENT - 1
+    return seconds
+
+
+def _main() -> None:
+    parser = argparse.ArgumentParser(prog="python -m benchmarks.commands", description=__doc__)
+    parser.add_argument("--rounds", type=int, default=5, help="the median of this many counts (default %(default)s)")
+    with running("benchmarks.serving") as (port, _):
+        seconds = trio.run(_measure, port, parser.parse_args().rounds)
+    print("| work | ms | compared with | ms | ratio |\n|---|--:|---|--:|--:|")
+    for work, ours, other, theirs in (
+        (f"a command on {LONG:,} events, with the cache", "long", f"one on {SHORT} events", "short"),
+        (f"{CONCURRENT} at once in the plain loop", "loop", "`Aggregates` with the cache", "cached"),
+        (f"{CONCURRENT} at once in the plain loop", "loop", "`Aggregates` without it", "uncached"),
+    ):
+        ratios = [a / b for a, b in zip(seconds[ours], seconds[theirs], strict=True)]
+        first, second = (f"{1000 * median(seconds[name]):,.1f}" for name in (ours, theirs))
+        ratio = f"{median(ratios):.2f} ({min(ratios):.2f} to {max(ratios):.2f})"
+        print(f"| {work} | {first} | {other} | {second} | {ratio} |")
+
+
+if __name__ == "__main__":
+    _main()
