@@ -253,3 +253,16 @@ async def test_events_that_go_between_two_pages_are_noticed(node, conn, lose):
         nursery.start_soon(lose_soon)
         with pytest.raises(HistoryIncomplete):
             await accounts_on(slow).load("a")
+
+
+@pytest.mark.parametrize("version", ["26.1"])
+async def test_a_stream_that_is_created_during_the_read_has_lost_nothing(conn, monkeypatch):
+    await limit(conn, max_age=timedelta(days=1))
+    get_metadata = conn.get_metadata
+
+    async def overtaken(stream):
+        await conn.append(stream, TYPES.encode(Deposited(1)))
+        return await get_metadata(stream)
+
+    monkeypatch.setattr(conn, "get_metadata", overtaken)
+    assert await accounts_on(conn).load("a") == (Account([1]), 0)
