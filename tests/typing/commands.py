@@ -44,7 +44,7 @@ def returns_no_events(account: Account) -> list[Account]:
 
 
 async def decide(conn: Connection, listener: Listener, event: Event) -> None:
-    types = EventTypes[Deposited | Withdrawn](Deposited)
+    types: EventTypes[Deposited | Withdrawn] = EventTypes(Deposited)
     types.add(Withdrawn, name="withdrawn", older={"PaidOut": None})
     assert_type(types.decode(event), Deposited | Withdrawn | None)
     accounts = Aggregates(conn, types, initial=Account, evolve=evolve)

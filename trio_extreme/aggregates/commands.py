@@ -82,7 +82,7 @@ class Aggregates(Generic[S, E]):
     - `initial`: returns the state of a stream without events. `copy.deepcopy` must be able to copy states
     - `evolve`: `evolve(state, event)` returns the state after an event. It may change the one that it gets
     - `cache_size`: keep the states of the streams that were used last, as long as these have at most this many events
-      in all. A command for such a stream needs two short reads. An event takes about 200 bytes, besides the state
+      in all. A command for such a stream needs two short reads. An event takes about 150 bytes, besides the state
     - `whole_history`: with False, a stream whose beginning is truncated, expired or soft-deleted gets the state of the
       events that are left, instead of raising `HistoryIncomplete`
     """

@@ -20,7 +20,7 @@ class EventTypes(Generic[E]):
     Each of `classes` is stored under its own name; `add` gives other names. `ignore` has the names of types that this
     program has no use for. `Aggregates` and `Handlers` take this object. It needs the extra `pydantic`.
 
-    Tell a type checker the union of the classes: `EventTypes[Deposited | Withdrawn](Deposited, Withdrawn)`.
+    For a type checker, annotate it with the union of the classes, as in `types: EventTypes[Deposited | Withdrawn]`.
     """
 
     def __init__(self, *classes: type[E], ignore: Iterable[str] = ()) -> None:

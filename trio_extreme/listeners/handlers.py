@@ -9,7 +9,8 @@ from typing import Any, Final, TypeAlias, TypeVar
 
 import trio
 
-from trio_extreme.errors import InvalidArgument, refuse
+from trio_extreme.aggregates.event_types import EventTypes
+from trio_extreme.errors import InvalidArgument, UnknownEventType, refuse
 from trio_extreme.listeners.typed import with_body
 from trio_extreme.model.bodies import converter
 from trio_extreme.model.events import Event
@@ -40,9 +41,19 @@ class Handlers:
     With a dataclass or pydantic model, `@handlers.on(PersonCreated)`, the function gets a `TypedEvent`. Events of other
     types count as handled, unless there is an `@handlers.otherwise`. The functions get one event at a time, also in a
     listener with `batch=`: its events then share a transaction.
+
+    With `types`, a class stands for all its stored names, and older events are upgraded. With `strict=True` as well, an
+    event raises `UnknownEventType` if its type is not in `types`, has no function, and does not begin with `$`. That
+    keeps an old replica from skipping the events of a new one.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, types: EventTypes[Any] | None = None, *, strict: bool = False) -> None:
+        if not isinstance(types, EventTypes | None):
+            refuse("types", "an EventTypes", types)
+        if strict and types is None:
+            raise InvalidArgument("strict=True needs to know all event types: Handlers(EventTypes(…), strict=True)")
+        self._types = types
+        self._required = types if strict else None
         # For each event type its function, and the class of its body if it is typed.
         self._by_type: dict[str, tuple[Callable[..., Awaitable[object]], type | None]] = {}
         self._otherwise: tuple[Callable[..., Awaitable[object]], None] = _ignore, None
@@ -53,10 +64,10 @@ class Handlers:
     def on(self, *types: str | type, type: str | None = None) -> Callable[[H], H]:
         """Return a decorator that registers a function for these event types. Each type has one handler.
 
-        A class stands for the event type of its name, or for `type` if you give that. It needs the extra `pydantic`.
-        If an event's data does not fit the class, that counts as an error of the handler.
+        Without `EventTypes`, a class stands for the event type of its name, or for `type` if you give that. It needs
+        the extra `pydantic`. If an event's data does not fit the class, that counts as an error of the handler.
         """
-        classes = _classes_by_type(types, type)
+        classes = _classes_by_type(types, type) if self._types is None else _stored_names(self._types, types, type)
         for name in classes:
             if name in self._by_type:
                 raise InvalidArgument(f"type {name!r} has a handler already; call one handler from the other")
@@ -79,8 +90,14 @@ class Handlers:
         if isinstance(event, list):
             return InTurn(self)(event, *more)
         handler, cls = self._by_type.get(event.type, self._otherwise)
+        if cls is not None:
+            event = with_body(event, event.parse(cls) if self._types is None else self._types.decode(event))
+        elif self._required is not None and not (
+            event.type in self._required or event.type in self._by_type or event.is_system
+        ):
+            raise UnknownEventType(event.stream, event.number, event.type)
         try:
-            result = handler(event if cls is None else with_body(event, cls), *more)
+            result = handler(event, *more)
         except TypeError:
             # It may have been registered after the listener checked its handlers.
             check_parameters(handler, "event", *["db"] * len(more))
@@ -131,6 +148,15 @@ def _classes_by_type(types: Sequence[object], name: str | None) -> dict[str, typ
             msg = f'types must be names or classes, in brackets as in @handlers.on("PersonCreated"), not {given!r}'
             raise InvalidArgument(msg)
     return classes
+
+
+def _stored_names(known: EventTypes[Any], types: Sequence[object], name: str | None) -> dict[str, type | None]:
+    """Like `_classes_by_type`, but each class has the names that `known` gives it."""
+    if name is not None:
+        raise InvalidArgument(f"type={name!r}: the EventTypes have the names; give it there, with add(…, name=…)")
+    classes = {each: given for given in types if isinstance(given, type) for each in known.names(given)}
+    names = [*classes, *[given for given in types if not isinstance(given, type)]]
+    return _classes_by_type(names, None) | classes
 
 
 def check_parameters(handler: Callable[..., object], *names: str) -> None:

@@ -28,13 +28,13 @@ class TypedEvent(Event, Generic[T]):
         return _new_typed, (Event if base is TypedEvent else base,), self.__getstate__()
 
 
-def with_body(event: Event, cls: type[T]) -> TypedEvent[T]:
-    """Return a copy of an event that has a `body`. Raises `ValueError` if the data does not fit the class."""
+def with_body(event: Event, body: T) -> TypedEvent[T]:
+    """Return a copy of an event that has a `body`."""
     # A copy, because other handlers may get the same event with another class.
     typed: Any = copy(event)
     if not isinstance(event, TypedEvent):
         typed.__class__ = _typed_class(typed.__class__)
-    typed.body = event.parse(cls)
+    typed.body = body
     return typed  # type: ignore[no-any-return]
 
 
