@@ -1,10 +1,9 @@
-"""The events of an account, and the command that decides whether one may be added."""
+"""The events of an account, and the rule that decides whether one may be added."""
 
 from dataclasses import dataclass
 from decimal import Decimal
-from uuid import UUID
 
-from trio_extreme import Connection, NewEvent, Position, WriteResult, WrongExpectedVersion
+from trio_extreme import EventTypes
 
 PREFIX = "account-"
 
@@ -27,22 +26,16 @@ class Overdrawn(Exception):
     """The account does not have enough money."""
 
 
-async def book(conn: Connection, account: str, change: Deposited | Withdrawn, id: UUID) -> WriteResult | Position:
-    """Add a change to an account, unless it has one with this id. Return what a listener has to reach to show it."""
-    stream = PREFIX + account
-    while True:
-        history = conn.read_stream(stream, missing_ok=True, require_master=True)
-        balance = Decimal(0)
-        async for event in history:
-            if event.id == id:
-                return await conn.head(require_master=True)
-            if event.type == "Deposited":
-                balance += event.parse(Deposited).amount
-            elif event.type == "Withdrawn":
-                balance -= event.parse(Withdrawn).amount
-        if isinstance(change, Withdrawn) and change.amount > balance:
-            raise Overdrawn(f"account {account} has only {balance}")
-        try:
-            return await conn.append(stream, NewEvent.of(change, id=id), expected=history.last_number)
-        except WrongExpectedVersion:
-            continue  # Another request, perhaps on another replica, was faster: decide again.
+TYPES: EventTypes[Deposited | Withdrawn] = EventTypes(Deposited, Withdrawn)
+
+
+def evolve(balance: Decimal, event: Deposited | Withdrawn) -> Decimal:
+    """Return the balance after an event."""
+    return balance + event.amount if isinstance(event, Deposited) else balance - event.amount
+
+
+def book(change: Deposited | Withdrawn, balance: Decimal) -> list[Deposited | Withdrawn]:
+    """Accept a change unless it overdraws the account."""
+    if evolve(balance, change) < 0:
+        raise Overdrawn(f"the account has only {balance}")
+    return [change]

@@ -20,7 +20,7 @@ from trio_extreme import (
     TypedEvent,
 )
 
-from .accounts import PREFIX, Deposited, Withdrawn
+from .accounts import PREFIX, TYPES, Deposited, Withdrawn
 
 SETUP = "CREATE TABLE IF NOT EXISTS balances (account TEXT PRIMARY KEY, cents BIGINT NOT NULL)"
 ADD = "INSERT INTO balances VALUES (?, ?) ON CONFLICT (account) DO UPDATE SET cents = balances.cents + excluded.cents"
@@ -40,7 +40,7 @@ class Balances:
         self._select = self._select_in_postgres if self._is_postgres else self._select_in_sqlite
         self._health_checks = trio.CapacityLimiter(2)
         store = (PostgresCheckpoints if self._is_postgres else SqliteCheckpoints)(database, setup=SETUP)
-        handlers = Handlers()
+        handlers = Handlers(TYPES, strict=True)
         handlers.on(Deposited)(self._deposited)
         handlers.on(Withdrawn)(self._withdrawn)
         self.listener = Listener(

@@ -9,9 +9,10 @@ from fastapi import FastAPI, HTTPException, Path, Request
 from fastapi.responses import JSONResponse
 from pydantic import UUID4, BaseModel, Field
 
-from trio_extreme import Connection, ConnectionLost, ListenerState, NotReady, OperationTimedOut, OutcomeUnknown
+import trio_extreme as te
+from trio_extreme import Aggregates, Connection, ListenerState
 
-from .accounts import Deposited, Overdrawn, Withdrawn, book
+from .accounts import PREFIX, TYPES, Deposited, Overdrawn, Withdrawn, book, evolve
 from .balances import Balances, Unavailable
 
 COMMAND_TIME = 5.0
@@ -20,7 +21,7 @@ COMMAND_TIME = 5.0
 READ_MODEL_TIME = 2.0
 """Seconds for which the answer to a command waits until the read model shows it."""
 
-TEMPORARY = (trio.TooSlowError, ConnectionLost, NotReady, OperationTimedOut, OutcomeUnknown, Unavailable)
+TEMPORARY = (te.ConnectionLost, te.NotReady, te.OperationTimedOut, te.OutcomeUnknown, te.TooManyConflicts)
 
 Account = Annotated[str, Path(pattern="^[a-z0-9]{1,40}$")]
 
@@ -35,13 +36,14 @@ class Payment(BaseModel):
 def make_app(conn: Connection, balances: Balances) -> FastAPI:
     """Return the application. All requests share one connection."""
     app = FastAPI()
-    for error in TEMPORARY:
+    accounts = Aggregates(conn, TYPES, initial=Decimal, evolve=evolve, cache_size=100_000)
+    for error in (*TEMPORARY, trio.TooSlowError, Unavailable):
         app.add_exception_handler(error, try_again)
 
     async def command(account: str, change: Deposited | Withdrawn, id: UUID) -> dict[str, UUID]:
         try:
             with trio.fail_after(COMMAND_TIME):
-                written = await book(conn, account, change, id)
+                written = await accounts.decide(PREFIX + account, lambda balance: book(change, balance), id=id)
         except Overdrawn as error:
             raise HTTPException(409, str(error)) from None
         with trio.move_on_after(READ_MODEL_TIME):

@@ -18,11 +18,11 @@ import psycopg
 import pytest
 import trio
 
-from examples.service.accounts import Deposited, Overdrawn, Withdrawn, book
+from examples.service.accounts import TYPES, Deposited, Overdrawn, Withdrawn, book, evolve
 from examples.service.balances import Balances
 from tests.support.listening import running
 from tests.support.postgres import dsn, postgres
-from trio_extreme import open_connection
+from trio_extreme import Aggregates, open_connection
 from trio_extreme.embedded import open_node
 
 __all__ = ["dsn", "postgres"]
@@ -80,14 +80,18 @@ async def replica(folder, **variables):
             process.kill()
 
 
+async def book_on_a_replica(conn, change):
+    return await Aggregates(conn, TYPES, initial=Decimal, evolve=evolve).decide("account-ana", partial(book, change))
+
+
 @pytest.mark.parametrize("version", ["4.1.1", "26.1"])
 async def test_commands_at_the_same_time_never_overdraw(conn):
-    await book(conn, "ana", Deposited(Decimal(100)), uuid4())
+    await book_on_a_replica(conn, Deposited(Decimal(100)))
     paid = []
 
     async def withdraw():
         with suppress(Overdrawn):
-            paid.append(await book(conn, "ana", Withdrawn(Decimal(30)), uuid4()))
+            paid.append(await book_on_a_replica(conn, Withdrawn(Decimal(30))))
 
     async with trio.open_nursery() as nursery:
         for _ in range(5):
@@ -177,7 +181,7 @@ async def test_a_rebuild_gets_a_parked_event_into_the_table(conn, tmp_path):
     with closing(sqlite3.connect(path, isolation_level=None)) as db:
         async with running(balances.listener):
             db.execute("CREATE TRIGGER broken BEFORE INSERT ON balances BEGIN SELECT RAISE(ABORT, 'no'); END")
-            written = await book(conn, "ana", Deposited(Decimal(5)), uuid4())
+            written = await book_on_a_replica(conn, Deposited(Decimal(5)))
             await balances.listener.reached(written)
             assert await conn.last_number("parked-balances") == 0
             db.execute("DROP TRIGGER broken")
