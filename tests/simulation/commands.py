@@ -78,7 +78,8 @@ class _CommandDay(DayOfElections):
         self._failover_time = random.choice((0.3, 0.5, 1.0))
         self._elections = random.choices(ELECTIONS, k=2)
         self._latencies = {client: random.uniform(0.002, 0.02) for client in "ABC"}
-        self._routes = dict(zip("ABC", random.choices(ROUTES, (6, 1, 1), k=3), strict=True))
+        self._routes = dict(zip("ABC", random.choices(ROUTES, (4, 1, 1), k=3), strict=True))
+        self._lag = random.choice((0, 0.05, 0.1))
         self._cache_sizes = {"A": 1000, "B": random.choice((20, 1000)), "C": 0}
         self._replicas: list[Aggregates] = []
         self._commands: list[_Command] = []
@@ -108,6 +109,7 @@ class _CommandDay(DayOfElections):
             ]
             for node in self._cluster.nodes:
                 node.faults.delay(0.005)
+                self._cluster.lag(node, self._lag)
             await self._work()
             for conn in conns:
                 assert_nothing_left(conn)

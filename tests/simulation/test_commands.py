@@ -32,7 +32,7 @@ def test_a_few_days():
 def test_a_hundred_days():
     counts = run_days(range(100))
     assert all(counts[kind] > 10 for kind in ELECTIONS)
-    assert counts["TooManyConflicts"] < counts["acknowledged"] / 1000
+    assert counts["TooManyConflicts"] < counts["acknowledged"] / 100
 
 
 @pytest.mark.parametrize("seeds", [range(0, 40, 2), range(1, 40, 2)], ids=["tcp", "grpc"])
