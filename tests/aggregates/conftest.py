@@ -12,7 +12,7 @@ def version(request):
     return request.param
 
 
-@pytest.fixture(params=[{}, {"cache_size": 1000}], ids=["plain", "cached"])
+@pytest.fixture(params=[{}, pytest.param({"cache_size": 1000}, marks=pytest.mark.slow)], ids=["plain", "cached"])
 def options(request):
     return request.param
 
