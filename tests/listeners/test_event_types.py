@@ -73,11 +73,12 @@ async def test_by_default_an_unknown_type_is_skipped(conn, loans):
     assert (bodies, listener.status.last_error) == ([Lent("ana")], None)
 
 
-async def test_a_strict_old_replica_leaves_a_new_version_to_a_new_one(conn, loans):
+@pytest.mark.parametrize("batch", [None, 10])
+async def test_a_strict_old_replica_leaves_a_new_version_to_a_new_one(conn, loans, batch):
     store = MemoryCheckpoints()
     (old, seen_by_old), (new, seen_by_new) = replica(old_types(), Lent, strict=True), replica(new_types(), LentV2)
     with pytest.raises(UnknownEventType, match="event 3 of stream 'loans'"):
-        await listen(conn, old, "loans", checkpoints=store).run()
+        await listen(conn, old, "loans", checkpoints=store, batch=batch).run()
     await run_for(listen(conn, new, "loans", checkpoints=store))
     assert (seen_by_old, seen_by_new) == ([Lent("ana")], [LentV2("ben")])
 
