@@ -208,7 +208,7 @@ class Aggregates(Generic[S, E]):
             try:
                 return await self._conn.append(history.stream, events, expected=history.number)
             except WrongExpectedVersion:
-                return None
+                return None  # noqa: ASYNC910 - the append was a checkpoint
             except OutcomeUnknown as doubt:
                 doubts.append(doubt)
                 if len(doubts) > RESENDS:
