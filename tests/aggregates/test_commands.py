@@ -307,7 +307,9 @@ async def test_an_event_that_evolve_fails_at_is_not_stored(conn):
 
 
 @pytest.mark.parametrize(
-    "wrong", [{"types": [Deposited]}, {"initial": Account()}, {"evolve": changes_in}, {"cache_size": True}], ids=str
+    "wrong",
+    [{"types": [Deposited]}, {"initial": Account()}, {"evolve": changes_in}, {"cache_size": True}],
+    ids=lambda wrong: next(iter(wrong)),
 )
 def test_a_wrong_argument_is_named(wrong):
     with pytest.raises(InvalidArgument, match=f"{next(iter(wrong))} must be"):

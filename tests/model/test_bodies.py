@@ -182,7 +182,6 @@ def test_a_value_that_would_be_wrong_or_lost_is_refused(kind, value, complaint):
         (Hidden, Hidden(password="hunter2"), {}),
         (Open, Open(more=None), {"more": None}),
     ],
-    ids=str,
 )
 def test_a_right_value_is_written_even_by_a_class_that_only_writes(kind, value, stored):
     plain, one_way = both_bodies(kind, value)
