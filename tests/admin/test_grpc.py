@@ -108,6 +108,7 @@ async def outcomes(version, protocol, user, *, projections):
         *(pytest.param("23.10", user, True, marks=pytest.mark.long) for user in USERS),
     ],
 )
+@pytest.mark.slow
 async def test_results_and_errors_are_the_same_over_both_protocols(version, user, projections):
     over_http, over_grpc = [await outcomes(version, protocol, user, projections=projections) for protocol in PROTOCOLS]
     different = [pair for pair in zip(over_http, over_grpc, strict=True) if pair[0] != pair[1]]
@@ -216,6 +217,7 @@ async def test_a_follower_leads_to_the_leader(cluster):
         await admin.replay_parked("jobs", "work")
 
 
+@pytest.mark.slow
 async def test_a_follower_forwards_over_http_if_the_leader_cannot_be_reached(cluster):
     follower = cluster.replicas[0]
 

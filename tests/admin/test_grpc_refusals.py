@@ -62,6 +62,7 @@ async def test_each_failure_raises_its_error_and_a_change_is_sent_once(nursery, 
     assert (len(reads) > 1) == (reading is NotReady)
 
 
+@pytest.mark.slow
 async def test_a_follower_names_the_leader(nursery):
     server = GrpcServer(nursery, {REPLAY: Answer(status="NOT_FOUND", trailers=LEADER)})
     error = await failure(server, lambda admin: admin.replay_parked("s", "g"))

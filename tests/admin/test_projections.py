@@ -44,6 +44,7 @@ def order(node, conn):
     return order
 
 
+@pytest.mark.slow
 async def test_ensure_creates_updates_and_otherwise_writes_nothing(node, admin, order):
     await order()
     assert await admin.ensure_projection("p", COUNT) == "created"
@@ -111,6 +112,7 @@ async def test_a_query_that_fails_raises_the_servers_reason(admin, order):
     assert await admin.projection_state("p") == {"n": 1}
 
 
+@pytest.mark.slow
 async def test_an_update_keeps_emit_and_a_delete_stops_the_projection_first(admin, conn, order):
     await admin.create_projection("p", LINK, emit=True, track_emitted_streams=True)
     with pytest.raises(ProjectionExists):

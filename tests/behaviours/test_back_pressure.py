@@ -47,6 +47,7 @@ async def test_events_written_while_offline_arrive_once(conn, node, nursery, thr
         await assert_silent(events)
 
 
+@pytest.mark.slow
 async def test_repeated_disconnects_lose_no_event(conn, node):
     """While pages are read, while it goes live, and live."""
     await conn.append("people", new_events(101))
@@ -62,6 +63,7 @@ async def test_repeated_disconnects_lose_no_event(conn, node):
 # --- more at once than is buffered
 
 
+@pytest.mark.slow
 async def test_an_overflow_falls_back_to_pages(node):
     async with connected(node, buffer_events=10) as conn, conn.subscribe("people", page_size=10) as events:
         assert await take_items(events, 2) == [StreamMissing("people"), CaughtUp()]
@@ -99,6 +101,7 @@ async def test_a_hard_deleted_stream_ends_only_its_own_subscription(conn, small_
 
 @pytest.mark.parametrize("pause", [0, 0.001])
 @pytest.mark.parametrize("head_start", [0, pytest.param(0.1, marks=pytest.mark.long)])
+@pytest.mark.slow
 async def test_concurrent_appends_arrive_in_order(pause, head_start, small_conn):
     async with trio.open_nursery() as nursery:
         await small_conn.append("people", new_events(200))
@@ -112,6 +115,7 @@ async def test_concurrent_appends_arrive_in_order(pause, head_start, small_conn)
 # --- at the consumer's pace
 
 
+@pytest.mark.slow
 async def test_a_slow_consumer_keeps_its_connection(small_conn):
     """The subscription waits for its consumer, and heartbeats continue meanwhile."""
     async with small_conn.subscribe("people") as events:
@@ -134,6 +138,7 @@ async def test_order_is_kept_across_a_disconnect(conn, node):
         assert received.count(Reconnected(gap_possible=False)) == received.count(CaughtUp()) == 1
 
 
+@pytest.mark.slow
 async def test_pages_of_one_event_lose_nothing(conn):
     await conn.append("people", new_events(101))
     async with conn.subscribe("people", page_size=1) as events, trio.open_nursery() as nursery:

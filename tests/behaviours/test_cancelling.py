@@ -57,6 +57,7 @@ async def test_an_append_cancelled_in_the_limiter_is_never_sent(node, nursery):
 # --- sent requests
 
 
+@pytest.mark.slow
 async def test_cancelling_an_append_does_not_affect_the_next(conn, node, nursery):
     """It is cancelled during the write or one of two searches. The next caller still gets its own answer."""
     for tenths in range(1, 40):
@@ -112,6 +113,7 @@ async def test_cancelling_a_reconnect_leaves_nothing(fault, node):
 # --- consumers
 
 
+@pytest.mark.slow
 async def test_a_consumer_that_is_cancelled_all_the_time_loses_nothing(conn, node):
     await conn.append("people", new_events(50))
     numbers = []

@@ -107,6 +107,7 @@ async def test_access_denied_is_raised_by_iterating(node):
 
 @pytest.mark.parametrize("pause", [0, 0.001])
 @pytest.mark.parametrize("head_start", [0, pytest.param(0.1, marks=pytest.mark.long)])
+@pytest.mark.slow
 async def test_concurrent_appends_arrive_in_order(pause, head_start, conn):
     await conn.append("people", new_events(200))
     async with trio.open_nursery() as nursery:
@@ -133,6 +134,7 @@ async def write_without_waiting(conn, count):
             await trio.sleep(0.001)
 
 
+@pytest.mark.slow
 async def test_an_append_at_any_moment_of_going_live_is_not_lost(conn, node):
     """While a page is read, while it subscribes, while it reads again, and live: each takes ten milliseconds."""
     await conn.append("people", new_events(1))
@@ -161,6 +163,7 @@ async def test_a_slow_first_event_loses_nothing(conn, three_events):
         assert await take_items(events, 100) == list(range(3, 103))
 
 
+@pytest.mark.slow
 async def test_pages_come_at_the_consumers_pace(node, conn):
     """One page is worked on and one is ahead: no more. Over gRPC, two windows of HTTP/2 can follow them."""
     windows = 2 * WINDOW if node.settings.grpc else 0

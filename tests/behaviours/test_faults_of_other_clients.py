@@ -124,6 +124,7 @@ async def test_heartbeats_are_answered_under_load(peer, peer_conn, nursery):
     await trio.testing.wait_all_tasks_blocked()
 
 
+@pytest.mark.slow
 async def test_concurrent_large_reads_and_writes_succeed(conn):
     calls, events = 50, 1096
     await conn.append("large", [NewEvent("happened", bytes(200)) for _ in range(events)])
@@ -146,6 +147,7 @@ async def test_appends_finish_in_time(conn, count, events, seconds):
     assert time.perf_counter() - began < seconds
 
 
+@pytest.mark.slow
 async def test_a_huge_append_finishes_in_time(conn):
     began = time.perf_counter()
     await conn.append("people", new_events(50_000))
@@ -193,6 +195,7 @@ def test_module_names_are_short():
     assert max(map(len, names)) < 80
 
 
+@pytest.mark.slow
 def test_nothing_is_configured_at_import():
     readers = {"environ", "getenv"}
     for path in library_sources():

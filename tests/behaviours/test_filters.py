@@ -165,6 +165,7 @@ async def test_a_reconnect_does_not_search_the_log_again(node):
             assert conn.statistics().bytes_received - before < 10_000
 
 
+@pytest.mark.slow
 async def test_the_first_live_checkpoint_on_an_empty_log_is_reported(conn):
     async with conn.subscribe_all(filter=Filter.by_stream("rare")) as events:
         await take_items_until(events, CaughtUp())

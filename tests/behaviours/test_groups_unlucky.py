@@ -168,6 +168,7 @@ class Day:
 
 
 @pytest.mark.parametrize("seed", DAYS)
+@pytest.mark.slow
 async def test_nothing_is_lost(seed, tmp_path, monkeypatch, autojump_clock):
     InvariantChecker(monkeypatch)
     random = Random(seed)

@@ -131,6 +131,7 @@ async def test_a_patch_replays_old_events_to_another_handler(conn, store, seen):
         assert again.checkpoints == [0, 1, 2]
 
 
+@pytest.mark.slow
 async def test_a_patch_that_fails_is_cancelled_or_stops_leaves_the_listener_as_it_was(conn, store, seen, three_events):
     listener = listen(conn, seen, checkpoints=store)
     async with running(listener):

@@ -330,6 +330,7 @@ async def test_a_consumer_waits_while_the_server_is_down(conn, node):
         assert trio.current_time() >= 90
 
 
+@pytest.mark.slow
 async def test_resets_are_retried_with_backoff(node):
     """Like a load balancer without a server: the client retries with growing delays."""
     times = []
@@ -446,6 +447,7 @@ async def test_all_calls_and_subscriptions_fail_after_the_last_attempt(node, nur
 # --- nothing is left
 
 
+@pytest.mark.slow
 async def test_no_task_is_left_by_a_reconnect(conn, node):
     tasks = []
     async with conn.subscribe("people") as events, conn.subscribe_live("people"):

@@ -90,6 +90,7 @@ async def test_the_catch_up_buffer_is_bounded_and_loses_nothing(setting, node):
         assert await take_items(events, 1) == [500]
 
 
+@pytest.mark.slow
 async def test_a_consumer_slower_than_the_writer_loses_nothing(node):
     async with (
         connected(node, buffer_events=50) as conn,
@@ -100,6 +101,7 @@ async def test_a_consumer_slower_than_the_writer_loses_nothing(node):
         assert await take_slowly(events, 500, 0.005) == list(range(500))
 
 
+@pytest.mark.slow
 async def test_a_consumer_that_sleeps_disturbs_nobody(node, nursery):
     settings = {"buffer_events": 10, "live_buffer_events": 10}
     async with connected(node, **settings) as conn, conn.subscribe("people"), conn.subscribe_live("people"):

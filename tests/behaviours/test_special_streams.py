@@ -182,6 +182,7 @@ async def test_an_event_above_the_frame_limit_raises(stored, node):
 # --- all of it at once
 
 
+@pytest.mark.slow
 async def test_caught_up_never_comes_twice_in_a_row(node):
     async with connected(node, buffer_events=5) as conn, connected(node) as writer, trio.open_nursery() as nursery:
         nursery.start_soon(partial(write_singly, writer, 300, pause=0.003))

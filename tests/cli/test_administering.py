@@ -25,6 +25,7 @@ def server_options():
     return {"version": "20.10", "projections": True}
 
 
+@pytest.mark.slow
 def test_a_user_is_created_changed_and_deleted(admin, server):
     result = admin("user create jane --name", "Jane Doe", "--group", "staff", "--password-stdin", stdin=SECRET)
     assert result.json() == {"login": "jane", "result": "created"}
@@ -67,6 +68,7 @@ def test_changing_your_password_needs_a_user_in_the_url(cli):
     cli("user password --password-stdin", stdin=SECRET).assert_fails(2, "whose password?")
 
 
+@pytest.mark.slow
 def test_the_new_password_is_asked_for_twice_without_echo(admin):
     with Subprocess("user create ann", terminal=True) as command:
         # The space after the colon is written once the echo is off.

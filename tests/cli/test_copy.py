@@ -24,6 +24,7 @@ def copy(cli, servers):
     return partial(cli, "copy", *servers)
 
 
+@pytest.mark.slow
 def test_everything_is_copied_and_checked(copy, server):
     server.append("people", NewEvent("born"), NewEvent("seen"))
     before = copy("--check")

@@ -80,6 +80,7 @@ def test_events_appended_during_the_question_prevent_the_deletion(cli, server):
     assert "is not at event number 2" in result.out
 
 
+@pytest.mark.slow
 def test_ctrl_c_at_the_question_deletes_nothing(cli):
     with Subprocess("delete people", terminal=True) as command:
         command.wait_for("[y/N]: ")

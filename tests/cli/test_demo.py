@@ -31,6 +31,7 @@ def steps(result):
 
 
 @pytest.mark.parametrize("version", ["3.9.4", "23.10"])
+@pytest.mark.slow
 def test_every_commit_comes_back(cli, repository, version):
     result = cli("demo", str(repository), "--as", version)
     assert steps(result) == [("followed while the node restarted", 9), ("read", 9)]
@@ -46,6 +47,7 @@ def test_the_newest_commits_stay_on_a_given_server(cli, server, repository):
     assert cli("read", stream, "--raw", "--from", "1").out.count("committer") == 1
 
 
+@pytest.mark.slow
 def test_commits_are_made_up_outside_of_a_repository(cli, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     for path in (os.environ["PATH"], "/nowhere"):

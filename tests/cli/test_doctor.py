@@ -65,6 +65,7 @@ def test_the_web_port_fails_the_frames_step(cli, server):
     assert "1113" in last_message(result)
 
 
+@pytest.mark.slow
 def test_a_server_without_tls_fails_the_tls_step(cli, server):
     result = cli("doctor --url", url(server) + "&tls=true&gossip_tls=false&connect_timeout=1")
     assert (result.code, steps(result)) == (3, {"name": "ok", "tcp": "ok", "tls": "failed"})

@@ -64,6 +64,7 @@ def test_stream_option_overrides_the_stream(cli):
     assert read_data("copy") == "01"
 
 
+@pytest.mark.slow
 def test_an_interrupted_import_can_be_continued(cli):
     with Subprocess("import") as command:
         command.type(lines(300))

@@ -319,6 +319,7 @@ def test_a_restore_from_a_pipe_asks_for_its_file(pair, monkeypatch):
 
 @pytest.mark.parametrize("command", ["copy --cut-over", "copy --check", "translate"])
 @pytest.mark.parametrize(("side", "variable"), [(0, "TRIO_EXTREME_PASSWORD"), (1, "TRIO_EXTREME_TARGET_PASSWORD")])
+@pytest.mark.slow
 def test_a_wrong_password_names_its_server(pair, monkeypatch, command, side, variable):
     monkeypatch.setenv(variable, "hunter2")
     result = run(command, *pair, *["1@s"] * (command == "translate"))

@@ -144,6 +144,7 @@ async def test_a_node_reports_the_scavenge_that_was_running_when_its_file_was_cl
 
 
 @pytest.mark.parametrize(("server_options", "grpc"), [({}, False), ({"version": "26.1"}, True)])
+@pytest.mark.slow
 def test_the_command_prints_the_node(server, grpc):
     server.call(hide_events)
     url = f"esdb://admin:changeit@127.0.0.1:{server.http_port}?tls=false" if grpc else server.admin_url
@@ -152,6 +153,7 @@ def test_the_command_prints_the_node(server, grpc):
     assert (line["id"] is not None, line["space_saved"] > 0, left(server._node)) == (grpc, True, 1)
 
 
+@pytest.mark.slow
 def test_the_command_needs_the_right(cli, server):
     cli("scavenge").assert_fails(4, "members of $admins and $ops may")
     cli("scavenge --url", f"{server.admin_url}&read_only=true").assert_fails(1, "read_only")

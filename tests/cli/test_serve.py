@@ -130,6 +130,7 @@ def test_a_terminal_gets_no_json():
         assert '{"host"' not in command.interrupt().out
 
 
+@pytest.mark.slow
 def test_sigterm_disconnects_clients_even_if_the_output_is_closed():
     with Subprocess("serve --port 0") as command:
         port = json.loads(command.wait_for("\n", command.stdout))["port"]
@@ -142,6 +143,7 @@ def test_sigterm_disconnects_clients_even_if_the_output_is_closed():
                 pass
 
 
+@pytest.mark.slow
 def test_events_in_a_file_survive_a_kill(tmp_path):
     file = str(tmp_path / "node.db")
     with Subprocess("serve --port 0 --persist", file) as command:

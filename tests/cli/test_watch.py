@@ -114,6 +114,7 @@ def test_a_start_past_the_end_is_reported_once(cli, server):
     assert result.err.count("past the server's end; its last event is 2") == 1
 
 
+@pytest.mark.slow
 def test_a_slow_reader_is_warned_and_loses_nothing(server):
     with watching(f"people --count 5000 --raw --url {server.url}?buffer_events=10") as command:
         # This is more than the pipe holds, and nobody reads it yet.
@@ -176,6 +177,7 @@ def test_ctrl_c_ends_watching_at_once(server, offline):
     assert "Error:" not in result.err
 
 
+@pytest.mark.slow
 def test_ctrl_c_ends_watching_while_the_output_is_full(server):
     server.append("people", *[NewEvent("x", b"x" * 1000)] * 500)
     with Subprocess("watch people --from start --raw") as command:

@@ -51,6 +51,7 @@ async def stored(conn):
     return [int(event.type) async for event in conn.read_all() if event.stream.startswith("s-")]
 
 
+@pytest.mark.slow
 async def test_appends_are_stored_in_order_in_few_round_trips(conn):
     began = trio.current_time()
     results = await conn.append_many(iter(interleaved(700)))
@@ -82,6 +83,7 @@ async def test_refusal_stops_it(conn, user, index):
 
 
 @pytest.mark.parametrize("seconds", [0.22, 0.32, 0.42])
+@pytest.mark.slow
 async def test_lost_connection_stops_it(node, conn, nursery, seconds):
     async def cut():
         await trio.sleep(seconds)

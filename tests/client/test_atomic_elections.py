@@ -106,6 +106,7 @@ async def run_day(seed):
 
 
 @pytest.mark.parametrize("seed", [1, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(2, 20))])
+@pytest.mark.slow
 async def test_a_transfer_is_whole_and_written_once_or_not_at_all(seed, autojump_clock):
     day, log = await run_day(seed)
     counts = Counter(event.type for event in log)

@@ -50,6 +50,7 @@ CALLS = {
 @pytest.mark.parametrize(
     "version", ["3.9.4", "23.10", *(pytest.param(other, marks=pytest.mark.long) for other in ("5.0", "20.10"))]
 )
+@pytest.mark.slow
 async def test_every_call_outlasts_a_restart(node, conn):
     await conn.append("s", new_events(1))
     await conn.create_persistent("s", "g", SETTINGS)

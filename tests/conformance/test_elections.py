@@ -62,6 +62,7 @@ class Program:
 @pytest.mark.parametrize(
     ("version", "changes"), [("23.10", 4), *(pytest.param(version, 20, marks=pytest.mark.long) for version in VERSIONS)]
 )
+@pytest.mark.slow
 async def test_a_program_outlives_its_masters(version, changes, autojump_clock):
     random = Random(version)
     async with open_cluster(3, port=None, version=version, random=random) as cluster:

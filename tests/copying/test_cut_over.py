@@ -243,6 +243,7 @@ async def test_a_filtered_group_loses_the_events_before_its_checkpoint_with_a_no
 
 # As this version, the node moves no checkpoint past events that wait.
 @pytest.mark.parametrize(("source_version", "version"), [("22.10", "22.10")])
+@pytest.mark.slow
 async def test_a_group_on_the_log_continues_there_and_back(grpc_source):
     servers = grpc_source
     await place(servers.old, "a")

@@ -13,6 +13,7 @@ def text():
     return reference()
 
 
+@pytest.mark.slow
 def test_the_page_is_current(text):
     # Without the comparison in the assert, because pytest would print a very long difference.
     is_current = PAGE.read_text() == text

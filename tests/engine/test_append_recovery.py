@@ -82,6 +82,7 @@ NOW = 1_700_000_000.0
 
 
 @pytest.mark.parametrize(("age", "is_retried"), [(301, True), (299, False)])
+@pytest.mark.slow
 async def test_much_older_event_proves_that_the_append_is_missing(age, is_retried, nursery, peer):
     """It must be five minutes older, because the server's clock may differ from ours."""
     last_event = stored([10], end=True)

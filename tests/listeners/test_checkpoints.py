@@ -44,6 +44,7 @@ async def store_one(store):
 # --- the kit
 
 
+@pytest.mark.slow
 async def test_our_stores_pass_the_check(path):
     await check_checkpoints(MemoryCheckpoints, lasting=False)
     await check_checkpoints(partial(FileCheckpoints, path.with_suffix(".json")), replicas=True)
@@ -413,6 +414,7 @@ async def test_a_checkpoint_can_be_replaced_without_loading_it(make, path):
 
 
 @pytest.mark.parametrize("opening", [False, pytest.param(True, marks=pytest.mark.long)])
+@pytest.mark.slow
 async def test_a_locked_database_is_retried_until_a_timeout(path, opening, autojump_clock):
     await in_sqlite(path).load("people")
     # To create a table, opening needs the lock too.

@@ -155,6 +155,7 @@ async def test_only_the_failing_events_of_a_batch_are_skipped_or_parked(conn, st
         await listen(conn, BatchHandler(1), batch=3).run()
 
 
+@pytest.mark.slow
 async def test_concurrent_events_with_one_key_stay_in_order(conn, store):
     handled = defaultdict(list)
     active = most = 0

@@ -72,6 +72,7 @@ async def test_each_event_counts_once_when_cancelled_at_any_step(conn, store, pa
 
 
 @pytest.mark.parametrize("on_error", [Skip(), Retry(2, backoff=1, then=Park("parked"))], ids=["at once", "retried"])
+@pytest.mark.slow
 async def test_on_error_does_not_apply_to_a_locked_file(conn, store, path, on_error):
     insert = Insert()
     await conn.append("people", new_events(2))

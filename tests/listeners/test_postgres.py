@@ -412,6 +412,7 @@ def test_a_store_shows_its_database_only():
         PostgresCheckpoints("", timeout=0)
 
 
+@pytest.mark.slow
 def test_psycopg_is_needed_only_for_a_store():
     program = (
         "import sys; sys.modules['psycopg'] = None\n"

@@ -101,6 +101,7 @@ def url_of(port, version=TCP):
 
 
 @pytest.mark.parametrize("make", [SqliteCheckpoints, pytest.param(FileCheckpoints, marks=pytest.mark.long)])
+@pytest.mark.slow
 async def test_the_lock_of_a_file_ends_with_its_process(conn, node, start, tmp_path, make):
     path = tmp_path / ("model.db" if make is SqliteCheckpoints else "model.json")
     holder = start("tests.listeners.replica", url_of(node.port), path)

@@ -223,6 +223,7 @@ async def test_the_checkpoint_of_a_link_is_its_own_number(version, autojump_cloc
 
 @pytest.mark.parametrize("concurrency", [1, 3])
 @pytest.mark.parametrize("of_all", [False, True])
+@pytest.mark.slow
 async def test_cancelling_at_any_step_loses_no_event(conn, store, seen, cancel_at_each_step, *, concurrency, of_all):
     async def scenario():
         listener = listen(conn, seen, checkpoints=store, concurrency=concurrency)

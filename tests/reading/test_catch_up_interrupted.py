@@ -117,6 +117,7 @@ async def test_ten_lost_sessions_for_one_event_end_only_the_subscription():
         await conn.ping()
 
 
+@pytest.mark.slow
 async def test_lost_sessions_at_the_end_of_the_stream_are_tolerated_up_to_a_limit(conn, node):
     """No event can be the cause. Five lost sessions in a row are tolerated, and each answer resets the count."""
     async with followed(conn.subscribe("s")) as consumer:

@@ -251,6 +251,7 @@ async def test_an_overdue_page_is_retried_with_a_quarter_of_the_window(nursery):
 
 @pytest.mark.parametrize("backwards", [False, True])
 @each_server
+@pytest.mark.slow
 async def test_filter_support_can_change_during_a_read(filters, backwards):
     servers = [LogServer(RARE, filters=filters), LogServer(RARE, filters=not filters), LogServer(RARE, filters=filters)]
     async with open_to_servers(*servers) as conn:

@@ -81,6 +81,7 @@ async def test_options_go_with_every_request(filters):
 
 
 @each_server
+@pytest.mark.slow
 async def test_checkpoints_come_at_intervals_while_nothing_matches(filters):
     server = LogServer(["no"] * 45_000, filters=filters)
     async with open_to(server) as conn, followed(subscribe(conn)) as consumer:

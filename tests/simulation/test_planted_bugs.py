@@ -17,6 +17,7 @@ def test_each_bug_has_a_seed_and_says_what_it_breaks():
 
 
 @pytest.mark.parametrize("bug", [bug if bug in ALWAYS else pytest.param(bug, marks=pytest.mark.long) for bug in BUGS])
+@pytest.mark.slow
 def test_a_planted_bug_is_found_by_its_seed(bug):
     seed, persists = FOUND_BY[bug], bug in WITH_A_FILE
     with planted(bug):

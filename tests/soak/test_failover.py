@@ -45,6 +45,7 @@ async def kill_masters(cluster, conn, ledger, kills):
 
 
 @pytest.mark.parametrize("kills", [5, pytest.param(50, marks=pytest.mark.long)])
+@pytest.mark.slow
 async def test_failovers_lose_and_repeat_nothing(kills):
     ledger, streams = Ledger(print), (*STREAMS, PROBED)
     async with open_cluster(3, failover_time=FAILOVER, random=Random(kills)) as cluster:

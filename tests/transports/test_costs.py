@@ -150,6 +150,7 @@ async def test_a_large_append_on_a_slow_link_is_uploaded_once(node, size, rate):
 
 
 @pytest.mark.parametrize("number", [120, pytest.param(1000, marks=pytest.mark.long)])
+@pytest.mark.slow
 async def test_many_subscriptions_work_on_one_connection(node, number):
     async with linked(node) as (link, conn):
         await conn.append("people", new_events(1))

@@ -318,6 +318,7 @@ async def play(seed, *, grpc):
 
 
 @pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(1, 30))])
+@pytest.mark.slow
 async def test_both_protocols_give_the_same_results(seed, autojump_clock):
     over_tcp, over_grpc = await play(seed, grpc=False), await play(seed, grpc=True)
     for number, (expected, outcome) in enumerate(zip(over_tcp, over_grpc, strict=True)):

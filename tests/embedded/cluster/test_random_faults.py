@@ -109,6 +109,7 @@ def simulate(seed, size, seconds):
 
 @pytest.mark.parametrize("size", [3, pytest.param(5, marks=pytest.mark.long)])
 @pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(1, 50))])
+@pytest.mark.slow
 def test_nothing_that_was_acknowledged_or_seen_is_ever_lost(seed, size):
     run = simulate(seed, size, SECONDS)
     clients = run.clients

@@ -140,6 +140,7 @@ async def test_the_heartbeat_timeout_applies_while_a_send_is_blocked(node, raw):
 
 
 @pytest.mark.parametrize("version", ["3.9.4", "4.1.1"])
+@pytest.mark.slow
 async def test_only_later_servers_have_a_send_limit(node, raw, version):
     await request_pages(node, raw, 10 * MIB, count=12)
     await trio.sleep(1.1)
@@ -162,6 +163,7 @@ async def test_one_frame_may_exceed_the_send_limit_and_the_next_closes_the_conne
 
 
 @pytest.mark.parametrize("version", ["3.9.4"])
+@pytest.mark.slow
 async def test_too_many_queued_frames_close_the_connection(node, raw, connection):
     await raw.ask(Command.SUBSCRIBE_TO_STREAM, subscribe("people"))
     (record,) = node.store.append("people", -2, new_events(1)).records

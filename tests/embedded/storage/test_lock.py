@@ -25,6 +25,7 @@ def test_an_interrupted_attempt_releases_the_lock(path, monkeypatch):
     assert not list(path.parent.iterdir())
 
 
+@pytest.mark.slow
 def test_the_lock_of_a_killed_process_is_taken_over(path):
     with running_node(path) as (process, _):
         assert_held(path, f", process {process.pid}")

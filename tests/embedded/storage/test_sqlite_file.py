@@ -96,6 +96,7 @@ def test_a_file_has_format_1_and_is_written_with_full_sync(path):
         assert [db.execute(f"PRAGMA {name}").fetchone()[0] for name in pragmas] == ["wal", 2, 1]
 
 
+@pytest.mark.slow
 def test_the_file_of_a_killed_process_is_recovered(path):
     kill_while_writing(path)
     assert log_size(path) == 3 * EPOCH
@@ -216,6 +217,7 @@ def test_a_log_that_cannot_be_examined_does_not_count_as_missing(tmp_path):
     assert not contents(tmp_path)
 
 
+@pytest.mark.slow
 def test_a_backup_replaces_a_damaged_file(path):
     """As the error says: the old write-ahead log has to go."""
     shutil.copy(path, path.parent / "backup")
@@ -228,6 +230,7 @@ def test_a_backup_replaces_a_damaged_file(path):
     assert log_size(path) == 2 * EPOCH
 
 
+@pytest.mark.slow
 def test_a_backup_with_the_old_write_ahead_log_is_refused(path):
     change(path, f"VACUUM INTO '{path}.copy'")
     kill_while_writing(path)

@@ -179,6 +179,7 @@ def run_steps(path, seed):
 
 
 @pytest.mark.parametrize("seed", range(3))
+@pytest.mark.slow
 def test_both_storages_agree(tmp_path, seed):
     run_steps(tmp_path / "node.db", seed)
 
