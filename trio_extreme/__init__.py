@@ -1,5 +1,8 @@
 """The Trio client of Event Store (KurrentDB), over TCP or gRPC. `open_connection` is where to begin."""
 
+import importlib as _importlib
+import typing as _typing
+
 from trio_extreme.admin.admin import Admin, open_admin
 from trio_extreme.admin.details import ProjectionDetails, UserDetails
 from trio_extreme.aggregates.commands import Aggregates, Decision
@@ -10,8 +13,6 @@ from trio_extreme.checkpoints.postgres import PostgresCheckpoints, PostgresTrans
 from trio_extreme.checkpoints.sqlite import SqliteCheckpoints, SqliteTransaction
 from trio_extreme.client.connection import Connection, open_connection
 from trio_extreme.client.transaction import Transaction
-from trio_extreme.copying.check import Difference, find_differences
-from trio_extreme.copying.copier import Copier, CopyStatus, open_copier
 from trio_extreme.engine.changes import ChangeIterator
 from trio_extreme.errors import (
     AccessDenied,
@@ -117,6 +118,22 @@ from trio_extreme.reading.live import LiveSubscription
 from trio_extreme.reading.persistent import PersistentSubscription
 from trio_extreme.reading.readers import Batches, LogReader, StreamReader
 from trio_extreme.reading.subscription import Subscription, WithNotices
+
+if _typing.TYPE_CHECKING:
+    from trio_extreme.copying import Copier, CopyStatus, Difference, find_differences, open_copier
+else:
+    # Few programs copy a server, and the others need not spend time and memory on loading that code.
+    _OF_COPYING = ("Copier", "CopyStatus", "Difference", "find_differences", "open_copier")
+
+    def __getattr__(name: str) -> object:
+        if name != "copying" and name not in _OF_COPYING:
+            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+        copying = _importlib.import_module("trio_extreme.copying")
+        return copying if name == "copying" else getattr(copying, name)
+
+    def __dir__() -> list[str]:
+        return sorted({*globals(), *_OF_COPYING})
+
 
 __version__ = "0.2.0"
 

@@ -47,7 +47,7 @@ def client_statements():
 
 
 def test_all_lists_every_public_name_once():
-    names = [name for name, value in vars(trio_extreme).items() if not isinstance(value, ModuleType)]
+    names = [name for name in dir(trio_extreme) if not isinstance(getattr(trio_extreme, name), ModuleType)]
     public = [name for name in names if not name.startswith("_") and name != "annotations"]
     assert sorted(trio_extreme.__all__) == sorted([*public, "__version__"])
 

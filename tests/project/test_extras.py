@@ -27,3 +27,12 @@ def test_a_program_without_extras_loads_none():
     loaded = set(ran.stdout.split())
     assert "trio_extreme" in loaded
     assert loaded & PACKAGES_OF_EXTRAS == set()
+
+
+def test_the_code_for_copies_is_loaded_when_it_is_used():
+    program = (
+        "import sys, trio_extreme as te; print('trio_extreme.copying' in sys.modules, 'open_copier' in dir(te), "
+        "te.copying.open_copier is te.open_copier, hasattr(te, 'open_copy'))"
+    )
+    ran = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True)
+    assert ran.stdout.split() == ["False", "True", "True", "False"]
