@@ -51,6 +51,7 @@ async def test_the_ping_policy_of_grpc_costs_one_connection(node):
             await conn.ping()
             assert conn.statistics().reconnects == 1
     finally:
-        await trio.to_thread.run_sync(gateway.stop(0).wait)
-        backend.close()
-        await trio.to_thread.run_sync(threads.shutdown)
+        with trio.fail_after(30, shield=True):
+            await trio.to_thread.run_sync(gateway.stop(0).wait)
+            backend.close()
+            await trio.to_thread.run_sync(threads.shutdown)

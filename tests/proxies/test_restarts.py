@@ -56,7 +56,7 @@ async def running_server(path):
     try:
         yield server
     finally:
-        await server.stop()
+        await server.stop()  # noqa: ASYNC102 - it has a shield and a limit
 
 
 class Load:

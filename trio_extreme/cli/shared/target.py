@@ -149,7 +149,7 @@ async def connect_web(target: Target) -> AsyncIterator[Admin]:
 
 async def _refuses(conn: Connection) -> bool:
     """Return whether the server of a connection refuses its credentials."""
-    with trio.move_on_after(PROBE_TIMEOUT), suppress(TrioExtremeError):
+    with trio.move_on_after(PROBE_TIMEOUT), suppress(TrioExtremeError):  # noqa: ASYNC912 - the ping can be cancelled
         try:
             await conn.ping()
         except NotAuthenticated:
