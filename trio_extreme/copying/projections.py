@@ -85,7 +85,7 @@ async def read_projections(side: Source) -> list[Projection]:
 
 
 def _parse(name: str, stored: dict[str, Any], id: str | None) -> Projection:
-    sources = stored.get("sourceDefinition") or {"allStreams": True}
+    sources: dict[str, Any] = stored.get("sourceDefinition") or {"allStreams": True}
     streams = [*(sources.get("streams") or ()), *(f"$ce-{category}" for category in sources.get("categories") or ())]
     # Other streams of links, such as `$et-Placed`, can lead anywhere.
     prefixes = [f"{one[4:]}-" if one.startswith("$ce-") else "" for one in streams if one.startswith("$")]

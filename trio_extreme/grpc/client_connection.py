@@ -65,6 +65,7 @@ class Pool(Protocol):
 
     def call(self, name: str, headers: Mapping[str, str]) -> ClientCall:
         """Return a new call."""
+        ...
 
     def find_room(self) -> ClientConnection | None:
         """Return the connection on which the next call begins."""

@@ -214,9 +214,8 @@ class BodyCheck:
         from pydantic_core import SchemaValidator, ValidationError, core_schema  # noqa: PLC0415 - it is an extra
 
         if id(schema) not in self._validators:
-            whole = core_schema.definitions_schema(
-                {key: each for key, each in schema.items() if key != "ref"}, list(self._definitions.values())
-            )
+            unnamed: Any = {key: each for key, each in schema.items() if key != "ref"}
+            whole = core_schema.definitions_schema(unnamed, list(self._definitions.values()))
             self._validators[id(schema)] = SchemaValidator(whole, place.config)
         try:
             self._validators[id(schema)].validate_python(value, strict=False)
