@@ -102,7 +102,7 @@ async def observe(conn, node):
 
 
 @pytest.mark.parametrize("seed", [n if n in FEW else pytest.param(n, marks=pytest.mark.long) for n in range(150)])
-async def test_the_check_reports_exactly_the_moves_that_users_can_notice(servers, seed):
+async def test_the_check_reports_exactly_the_moves_that_users_can_notice(servers, version, seed):
     random = Random(seed)
     history = History(servers, random)
     for node in (servers.old_node, servers.new_node):
@@ -133,7 +133,9 @@ async def test_the_check_reports_exactly_the_moves_that_users_can_notice(servers
     notices = []
     differences = await servers.differences(on_notice=notices.append)
     before, after = await observe(servers.old, servers.old_node), await observe(servers.new, servers.new_node)
-    assert notices == []
+    # Only a newer target follows links differently, which `observe` leaves out.
+    excused = ("what links show is not compared",) if version == "26.1" else ()
+    assert [notice for notice in notices if not notice.startswith(excused)] == []
     if differences:
         assert before != after, differences
     else:
