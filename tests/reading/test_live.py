@@ -309,9 +309,12 @@ async def test_it_survives_each_fault_and_reports_one_gap(conn, node, fault, opt
         await append(conn, 2)
         assert await take(items, 2) == [1, 2]
         getattr(node.faults, fault)(**options)
-        # After GOAWAY, a new call continues from the last event, so there is no gap if the server is back at once.
-        if not (node.settings.grpc and options == {"graceful": True}):
+        # After GOAWAY, the call goes on for a moment. Only the next one finds a new server, which may have other data.
+        stays = node.settings.grpc and options == {"graceful": True}
+        if not stays:
             assert await take(items, 1) == [GAP]
         await append(conn, 2)
         assert await take(items, 2) == [3, 4]
+        if stays:
+            assert await take(items, 1) == [GAP]
         await assert_silent(items)
