@@ -49,6 +49,7 @@ async def test_everyone_waits_for_a_rebuild_by_a_script(conn, model):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("asked", ["working", "script"])
+@pytest.mark.parametrize("version", ["4.1.1", "26.1"])
 async def test_the_end_of_a_filtered_log_is_reached_after_the_rebuild(conn, model, asked):
     working, script = replica(conn, model, ALL), replica(conn, model, ALL)
     await conn.append("people", new_events(3))

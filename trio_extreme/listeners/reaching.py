@@ -61,6 +61,9 @@ async def _was_rebuilt(follower: Follower, known: int | Position | None, checkpo
         stored = await progress.peek()
     except DatabaseUnavailable:
         return False
+    if isinstance(known, Position):
+        # A stored text does not say that a position is just past its event.
+        known = Position(known.commit, known.prepare, known.inclusive)
     return is_before(stored, known) and is_before(stored, checkpoint)
 
 
