@@ -41,7 +41,7 @@ class Projection:
 
     name: str
     query: str
-    #: What its events carry in `$v`. None until it has stored a checkpoint.
+    #: The id that its events carry in `$v`. None until it has stored a checkpoint.
     id: str | None
     emits: bool
     is_partitioned: bool

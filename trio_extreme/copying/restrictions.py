@@ -38,7 +38,7 @@ def find_restricted(events: Iterable[Event]) -> set[str]:
     for event in events:
         if event.stream.startswith("$$$"):
             stream = stream_of(event.stream)
-            # What is copied of `$settings` is its events.
+            # The events of `$settings` are copied, but not its metadata.
             is_left_out = stream == SETTINGS or not (is_metastream(stream) or _COPIED.includes(stream))
             hides = _is_output(stream) and parse_metadata(event).truncate_before
             if is_left_out and (hides or not _is_usual(stream, event)):

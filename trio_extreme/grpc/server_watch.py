@@ -102,7 +102,7 @@ class ServerWatch:
                 await self._check()
 
     async def _check(self) -> None:
-        # Whoever asks from here on needs the next check.
+        # Later callers wait for the next check.
         held, checked = self._held, self._checked
         self._held, self._wanted, self._checked = [], trio.Event(), trio.Event()
         was_failing, self._is_doubted, self._trusted_until = bool(self._problem), False, -inf
