@@ -47,6 +47,7 @@ from trio_extreme.model.values import (
     check_narrow,
 )
 from trio_extreme.net.nursery import open_plain_nursery
+from trio_extreme.net.runs import check_run
 from trio_extreme.net.transport import Connect, connect_tcp
 from trio_extreme.operations.atomic import ATOMIC_APPENDS, CHECKS
 from trio_extreme.operations.base import GROUPS_ON_ALL, INDEXES, Feature, UnsupportedArgument
@@ -252,6 +253,7 @@ class Connection:
         """
         checked = validation.check_arguments(appends, narrow=self._is_narrow)
         engine = self._engine
+        check_run(engine.requests.owner)
         engine.requests.check_writable()
         await trio.lowlevel.checkpoint()
         for_master = self._requires_master(require_master)
@@ -949,8 +951,15 @@ def check_opening(settings: Settings | str) -> Settings:
     try:
         trio.lowlevel.current_task()
     except RuntimeError:
-        msg = "trio_extreme needs Trio: start your program with trio.run(main), not with asyncio.run(main())"
-        raise RuntimeError(msg) from None
+        raise RuntimeError(
+            "trio_extreme needs Trio: start your program with trio.run(main), not with asyncio.run(main()); or use "
+            "trio_extreme.aio under asyncio, and trio_extreme.blocking without an event loop"
+        ) from None
+    return check_settings(settings)
+
+
+def check_settings(settings: Settings | str) -> Settings:
+    """Return the settings, which may be a URL."""
     if isinstance(settings, str):
         return Settings.from_url(settings)
     if not isinstance(settings, Settings):

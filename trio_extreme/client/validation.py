@@ -13,6 +13,13 @@ from trio_extreme.model.metadata import is_metastream, refuse_harmful_stream, st
 from trio_extreme.model.values import ALL, MAX_NUMBER, Place, Position, check_expected, check_integer, utf8_size
 
 
+def check_connection(conn: object, name: str) -> None:
+    """Refuse a connection of `aio` or `blocking`, which was given to the class for Trio with this name."""
+    module = type(conn).__module__
+    if module in ("trio_extreme.aio", "trio_extreme.blocking"):
+        raise InvalidArgument(f"conn comes from {module}, and this {name} is for Trio: use {module}.{name}")
+
+
 def check_stream(stream: str) -> str:
     """Accept the name of a stream, but not `$all`."""
     if not isinstance(stream, str) or not stream:

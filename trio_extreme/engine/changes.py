@@ -8,6 +8,7 @@ from collections import deque
 import trio
 
 from trio_extreme.model.notices import Change, Closed, Connected, Redirected
+from trio_extreme.net.runs import check_run
 
 logger = logging.getLogger("trio_extreme.connection")
 
@@ -24,6 +25,8 @@ class Changes:
         self.oldest, self.newest = 0, -1
         self.is_closed = False
         self.waiting = trio.lowlevel.ParkingLot()
+        #: The run in which iterators may wait.
+        self.owner: trio.lowlevel.TrioToken | None = None
 
     def note(self, change: Change) -> None:
         """Keep and log a change, unless it comes after `Closed`. Failed attempts are logged by `ConnectAttempts`."""
@@ -36,7 +39,7 @@ class Changes:
             logger.info("the node is not the master: moving to %s", where)
         elif isinstance(change, Closed):
             logger.info("no connection any more: %s", change.reason)
-            self.is_closed = True
+            self.is_closed, self.owner = True, None
         self._kept.append(change)
         self.newest += 1
         self.oldest = self.newest + 1 - len(self._kept)
@@ -66,6 +69,7 @@ class ChangeIterator:
         return self
 
     async def __anext__(self) -> Change:
+        check_run(self._changes.owner)
         await trio.lowlevel.checkpoint()
         while self._next > self._changes.newest:
             if self._changes.is_closed:

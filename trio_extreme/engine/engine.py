@@ -107,6 +107,7 @@ class Engine:
         with self._scope:
             async with open_plain_nursery() as nursery:
                 self.requests.nursery = nursery
+                self.requests.owner = self.changes.owner = trio.lowlevel.current_trio_token()
                 nursery.start_soon(self.requests.sweep)
                 try:
                     await self._keep_connected(task_status)

@@ -45,6 +45,7 @@ from trio_extreme.errors import (
 )
 from trio_extreme.model.settings import Settings, spelling_of
 from trio_extreme.model.values import Credentials, check_credentials
+from trio_extreme.net.runs import check_run
 from trio_extreme.operations.base import Operation, RetryLater
 from trio_extreme.operations.checks import CheckLeader
 from trio_extreme.operations.resending import Resend
@@ -76,6 +77,8 @@ class RequestManager:
         self.now = now
         #: For work that outlives a caller's cancelled wait. It is open at least until `ended` is set.
         self.nursery: trio.Nursery | None = None
+        #: The run that serves the connection, for `check_run`. None before it starts and after it has ended.
+        self.owner: trio.lowlevel.TrioToken | None = None
         self._current = current
         self._requests: dict[PendingRequest[Any], None] = {}
         self._serial = 0
@@ -113,6 +116,7 @@ class RequestManager:
         page raises `Interrupted` if no answer comes, so that the reader can ask for a smaller one. If cancelled, a
         request that was not sent never is, and the answer to one that was sent is ignored.
         """
+        check_run(self.owner)
         until = trio.current_time() + self.settings.operation_timeout if deadline is None else deadline
         if operation.lookup_stream is None:
             began = 0.0
@@ -226,6 +230,7 @@ class RequestManager:
 
     def deadline(self) -> float:
         """When a call that begins at this moment is out of time."""
+        check_run(self.owner)
         return trio.current_time() + self.settings.operation_timeout
 
     def encode(self, credentials: Credentials | None) -> EncodedCredentials:
@@ -272,7 +277,7 @@ class RequestManager:
 
     def end(self, error: TrioExtremeError) -> None:
         """There will be no session any more: every request fails with this error."""
-        self.ended = error
+        self.ended, self.owner = error, None
         for request in tuple(self._requests):
             request.fail(error)
 

@@ -12,8 +12,9 @@ import trio
 from trio_extreme.checkpoints.base import Checkpoints, check_name
 from trio_extreme.checkpoints.transactional import TransactionalCheckpoints
 from trio_extreme.client.connection import Connection
+from trio_extreme.client.validation import check_connection
 from trio_extreme.errors import DropReason, InvalidArgument, SubscriptionDropped, refuse
-from trio_extreme.listeners.calling import call_handler
+from trio_extreme.listeners.calling import call_handler, on_behalf_of
 from trio_extreme.listeners.control import Control
 from trio_extreme.listeners.delivery import (
     BatchDelivery,
@@ -35,6 +36,7 @@ from trio_extreme.listeners.status import ListenerState, ListenerStatus
 from trio_extreme.listeners.transactions import TransactionalProgress
 from trio_extreme.model.filters import Filter
 from trio_extreme.model.values import ALL, END, START, Credentials, LogPlace, Position, StreamPlace, WriteResult
+from trio_extreme.net.runs import check_run
 
 _NEED_SERVER = (ListenerState.CATCHING_UP, ListenerState.LIVE, ListenerState.WAITING)
 
@@ -101,6 +103,7 @@ class Listener:
         page_size: int | None = None,
         credentials: Credentials | None = None,
     ) -> None:
+        check_connection(conn, "Listener")
         self._source = Source(
             conn,
             stream,
@@ -150,6 +153,7 @@ class Listener:
             self._source, checkpoints, self._progress, self._runner, self._delivery, self._control, standby, caught_up
         )
         self._task: trio.lowlevel.Task | None = None
+        self._owner: trio.lowlevel.TrioToken | None = None
 
     def __repr__(self) -> str:
         return f"<Listener {self._name!r}: {self._state.value}, at {self._progress.last_handled}>"
@@ -195,11 +199,11 @@ class Listener:
         """
         if self._task is not None:
             raise trio.BusyResourceError(f"listener {self._name!r} runs already; run it once at a time")
-        self._task = trio.lowlevel.current_task()
+        self._task, self._owner = trio.lowlevel.current_task(), trio.lowlevel.current_trio_token()
         try:
             await self._follower.run(task_status)
         finally:
-            self._task = None
+            self._task = self._owner = None
 
     async def pause(self) -> int | Position | None:
         """Handle nothing more until `resume`. Return the checkpoint of the last event that was handled, or None.
@@ -281,10 +285,12 @@ class Listener:
         leaves it out, because it was deleted, or because there is none at a position in the log, such as
         `Connection.head()` returns. The listener asks the server for that.
         """
+        check_run(self._owner)
         await wait_until_reached(self._follower, await self._source.checkpoint_of(written))
 
     def _refuse_handler(self, call: str) -> None:
-        task = trio.lowlevel.current_task()
+        check_run(self._owner)
+        task = on_behalf_of.get() or trio.lowlevel.current_task()
         if task is self._task or task.parent_nursery is self._delivery.workers:
             raise RuntimeError(
                 f"{call} waits until the handler has returned, so the handler cannot call it; return STOP, or call it "

@@ -18,6 +18,7 @@ from trio_extreme.model.events import PersistentEvent
 from trio_extreme.model.groups import NakAction, check_nak
 from trio_extreme.model.notices import FellBehind, Notice, StreamMissing, SubscriptionStatistics
 from trio_extreme.model.values import Credentials
+from trio_extreme.net.runs import check_run
 from trio_extreme.operations.persistent import Connect, Nak
 from trio_extreme.reading.auto_ack import Surroundings, can_auto_ack
 from trio_extreme.reading.deliveries import NOT_HANDLED, aliased_events
@@ -368,6 +369,7 @@ class PersistentSubscription(Subscription[PersistentEvent]):
 
     def _settle(self, events: Sequence[PersistentEvent | UUID | Sequence[PersistentEvent]], nak: Nak | None) -> int:
         """Ack or nak events, and return how many of them the server was waiting for. An error changes nothing."""
+        check_run(self._engine.requests.owner)
         buffer = self._buffer
         if buffer.error is not None:
             raise copy_error(buffer.error)
@@ -376,16 +378,21 @@ class PersistentSubscription(Subscription[PersistentEvent]):
         if handled and len(events) == 1 and isinstance(events[0], GroupEvents) and buffer.settle_all(events[0]):
             ids = events[0].ids
         else:
-            flat = [event for item in events for event in (item if isinstance(item, Sequence) else [item])]
-            for event in flat:
-                if not isinstance(event, PersistentEvent | UUID):
-                    raise InvalidArgument(f"events must come from this subscription, not {type(event).__name__}")
-                if isinstance(event, PersistentEvent) and event.lease.subscription is not buffer.identity:
-                    msg = f"events: {event!r} came through another subscription than that to {self._name}"
-                    raise InvalidArgument(msg)
-            ids = [ack_id for event in flat if (ack_id := buffer.settle(event, action))]
+            ids = [ack_id for event in self._check_events(events) if (ack_id := buffer.settle(event, action))]
         self._send(ids, nak)
         return len(ids)
+
+    def _check_events(
+        self, events: Sequence[PersistentEvent | UUID | Sequence[PersistentEvent]]
+    ) -> list[PersistentEvent | UUID]:
+        """Return the arguments of `ack` or `nak` as one list."""
+        flat = [event for item in events for event in (item if isinstance(item, Sequence) else [item])]
+        for event in flat:
+            if not isinstance(event, PersistentEvent | UUID):
+                raise InvalidArgument(f"events must come from this subscription, not {type(event).__name__}")
+            if isinstance(event, PersistentEvent) and event.lease.subscription is not self._buffer.identity:
+                raise InvalidArgument(f"events: {event!r} came through another subscription than that to {self._name}")
+        return flat
 
     def _send(self, ids: Sequence[bytes], nak: Nak | None) -> None:
         """Send acks or naks with the next write."""

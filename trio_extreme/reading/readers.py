@@ -19,6 +19,7 @@ from trio_extreme.errors import StreamNotFound
 from trio_extreme.model.events import Event, LogEvent
 from trio_extreme.model.filters import Filter
 from trio_extreme.model.values import NO_STREAM, Credentials, Position
+from trio_extreme.net.runs import check_run
 from trio_extreme.operations.filtering import LogRequests
 from trio_extreme.operations.reading import ReadStream, StreamPage
 from trio_extreme.reading.errand import Errand
@@ -178,6 +179,7 @@ class Reader(ListIterator[E]):
             await self._errand.stop()  # noqa: ASYNC102 - it shields itself
 
     async def _take(self) -> Sequence[E]:
+        check_run(self._requests.owner)
         while not self._done or (self._errand is not None and self._errand.pending):
             events = await self._wait_for_page()
             if len(events) >= self._left:

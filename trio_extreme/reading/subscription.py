@@ -18,6 +18,7 @@ from trio_extreme.errors import ConnectFailed, ConnectionClosed, DropReason, Sub
 from trio_extreme.model.events import Event, Positioned
 from trio_extreme.model.notices import CaughtUp, FellBehind, Notice, Reconnected, SubscriptionStatistics
 from trio_extreme.model.values import Credentials
+from trio_extreme.net.runs import check_run
 from trio_extreme.operations.subscribing import Confirmation, Subscribe
 from trio_extreme.reading.errand import Errand
 from trio_extreme.reading.readers import Batches, ListIterator
@@ -46,6 +47,7 @@ class Subscription(ABC, Generic[E]):
         return f"stream {self._stream!r}" if self._stream else "the log of all streams"
 
     async def __aenter__(self) -> Self:
+        check_run(self._engine.requests.owner)
         if self._entered:
             raise RuntimeError("a subscription can be entered once; ask the connection for another")
         self._entered = True
@@ -154,6 +156,7 @@ class Subscription(ABC, Generic[E]):
             logger.warning("the subscription to %s was dropped: %s", self._name, error)
 
     def _check_inside(self) -> None:
+        check_run(self._engine.requests.owner)
         if not self._inside:
             msg = "a subscription is iterated over inside its block: async with conn.subscribe(…) as events"
             raise RuntimeError(msg)

@@ -1,0 +1,21 @@
+"""The check that an object is used in the `trio.run` that it belongs to."""
+
+from __future__ import annotations
+
+from trio.lowlevel import TrioToken, current_trio_token
+
+
+def check_run(owner: TrioToken | None) -> None:
+    """Raise `RuntimeError` outside the run that has this token. With None, any run will do.
+
+    Tasks of two runs cannot wake each other, so a call from another one would damage both.
+    """
+    try:
+        if owner is None or current_trio_token() is owner:
+            return
+    except RuntimeError:
+        pass
+    raise RuntimeError(
+        "this connection belongs to the trio.run that opened it, and was used outside of that: open it with "
+        "trio_extreme.blocking to use it from any thread, or with trio_extreme.aio under asyncio"
+    )
