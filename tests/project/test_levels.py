@@ -26,7 +26,8 @@ LEVELS = [
     ["client"],
     ["admin", "aggregates", "checkpoints"],
     ["listeners"],
-    ["browsing", "copying", "telemetry"],
+    ["browsing", "copying", "faces", "telemetry"],
+    ["aio", "blocking"],
     # The public names.
     [""],
     ["testing"],

@@ -36,7 +36,13 @@ async def open_admin(settings: Settings | str, *, connect: Connect | None = None
     `connect` replaces the network in tests, as for `open_connection`. An embedded node's `connect` also reaches its web
     interface.
     """
-    admin = Admin(check_opening(settings), connect or connect_tcp)
+    async with closing(Admin(check_opening(settings), connect or connect_tcp)) as admin:
+        yield admin
+
+
+@asynccontextmanager
+async def closing(admin: Admin) -> AsyncIterator[Admin]:
+    """Close an `Admin` at the end of the block."""
     try:
         yield admin
     finally:

@@ -97,6 +97,7 @@ class Aggregates(Generic[S, E]):
         cache_size: int = 0,
         whole_history: bool = True,
     ) -> None:
+        validation.check_connection(conn, "Aggregates")
         validation.check_type("types", types, EventTypes)
         for argument, function in (("initial", initial), ("evolve", evolve)):
             if not callable(function) or iscoroutinefunction(function):

@@ -38,6 +38,7 @@ class FanoutListener:
         resolve_links: bool | None = None,
         credentials: Credentials | None = None,
     ) -> None:
+        validation.check_connection(conn, "FanoutListener")
         self._stream = stream if stream == ALL else validation.check_stream(stream)
         check_handler(handle)
         if gap is not None:

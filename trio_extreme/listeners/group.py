@@ -11,6 +11,7 @@ from typing import Any
 import trio
 
 from trio_extreme.client.connection import Connection
+from trio_extreme.client.validation import check_connection
 from trio_extreme.errors import TooManyConsumers, TrioExtremeError, refuse
 from trio_extreme.listeners.calling import call_handler
 from trio_extreme.listeners.delivery import MAX_CONCURRENCY, RETRY_DELAY, Brake, logger
@@ -59,6 +60,7 @@ class GroupListener:
         on_error: OnError | NakAction = _RETRY_THEN_PARK,
         credentials: Credentials | None = None,
     ) -> None:
+        check_connection(conn, "GroupListener")
         self._concurrency = check_integer("concurrency", concurrency, 1, MAX_CONCURRENCY)
         in_flight = 2 * concurrency if in_flight is None else in_flight
         self._subscribe = partial(

@@ -56,7 +56,7 @@ class Handlers:
         self._required = types if strict else None
         # For each event type its function, and the class of its body if it is typed.
         self._by_type: dict[str, tuple[Callable[..., Awaitable[object]], type | None]] = {}
-        self._otherwise: tuple[Callable[..., Awaitable[object]], None] = _ignore, None
+        self._otherwise: tuple[Callable[..., Awaitable[object]], None] = ignore, None
 
     def __repr__(self) -> str:
         return f"<Handlers of {', '.join(self._by_type) or 'nothing'}>"
@@ -89,13 +89,7 @@ class Handlers:
         """Handle one event, or those of a list one after another."""
         if isinstance(event, list):
             return InTurn(self)(event, *more)
-        handler, cls = self._by_type.get(event.type, self._otherwise)
-        if cls is not None:
-            event = with_body(event, event.parse(cls) if self._types is None else self._types.decode(event))
-        elif self._required is not None and not (
-            event.type in self._required or event.type in self._by_type or event.is_system
-        ):
-            raise UnknownEventType(event.stream, event.number, event.type)
+        handler, event = self._find(event)
         try:
             result = handler(event, *more)
         except TypeError:
@@ -104,6 +98,17 @@ class Handlers:
             raise
         check_awaitable(result, handler, "handler")
         return result
+
+    def _find(self, event: Event) -> tuple[Callable[..., Awaitable[object]], Event]:
+        """Return the function for an event, and the event as that function gets it."""
+        handler, cls = self._by_type.get(event.type, self._otherwise)
+        if cls is not None:
+            event = with_body(event, event.parse(cls) if self._types is None else self._types.decode(event))
+        elif self._required is not None and not (
+            event.type in self._required or event.type in self._by_type or event.is_system
+        ):
+            raise UnknownEventType(event.stream, event.number, event.type)
+        return handler, event
 
 
 class InTurn:
@@ -193,5 +198,5 @@ def check_awaitable(result: object, handler: object, argument: str = "handle") -
         raise UnusableHandler(msg) from None
 
 
-async def _ignore(*_: object) -> None:  # noqa: ASYNC910 - the listener lets other tasks run
+async def ignore(*_: object) -> None:  # noqa: ASYNC910 - the listener lets other tasks run
     """Handle an event by doing nothing."""

@@ -12,6 +12,7 @@ from opentelemetry.trace import SpanContext, SpanKind, TracerProvider
 
 from trio_extreme.client.connection import Connection
 from trio_extreme.client.validation import check_appends, check_events
+from trio_extreme.errors import refuse
 from trio_extreme.listeners.handlers import check_awaitable
 from trio_extreme.model.appends import NewAppend
 from trio_extreme.model.events import Event, NewEvent
@@ -140,4 +141,6 @@ def instrument(conn: Connection, *, tracer_provider: TracerProvider | None = Non
     Calls through `conn` itself stay untraced and as fast as before. `tracer_provider` is the global one by default.
     There is nothing to close.
     """
+    if not hasattr(conn, "_engine"):
+        refuse("conn", "a connection on Trio", conn, "those of aio and blocking cannot be traced")
     return TracedConnection(conn, tracer_provider)

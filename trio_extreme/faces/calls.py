@@ -1,0 +1,235 @@
+"""A call into Trio's thread, and the callbacks with which it runs the user's functions where the caller is.
+
+Rule 1: a caller that is interrupted cancels its task, and serves its callbacks until that task has ended. So nothing of
+a call outlives it.
+Rule 2: a task that is cancelled waits for its callback, which counts as finished only if it was not interrupted.
+"""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import Awaitable, Callable, Coroutine
+from contextvars import ContextVar, copy_context
+from typing import Any, ClassVar
+
+import trio
+from trio.lowlevel import Abort, RaiseCancelT, Task
+
+from trio_extreme.faces.home import Home
+from trio_extreme.faces.takers import Caller
+from trio_extreme.listeners.calling import on_behalf_of
+
+current_call: ContextVar[Call] = ContextVar("current_call")
+"""The call that a Trio task works for."""
+
+
+class Call(ABC):
+    """Runs a coroutine function as a task of Trio's thread. A subclass has all that is special to a face."""
+
+    #: The public module of the face.
+    module: ClassVar[str]
+    #: The tasks or threads that take events.
+    caller: ClassVar[type[Caller]]
+
+    def __init__(self, home: Home, function: Callable[[], Awaitable[Any]], *, needs_block: bool = True) -> None:
+        self.home = home
+        self.has_returned = False
+        #: The exception with which the caller or a callback was interrupted. It is raised when the task has ended.
+        self.interruption: BaseException | None = None
+        self._function = function
+        self._needs_block = needs_block
+        self._context = copy_context()
+        self._parent: Task | None = None
+        self._scope = trio.CancelScope()
+        self._is_spawned = False
+        self._value: Any = None
+        self._error: BaseException | None = None
+
+    # --- in the caller's thread
+
+    @abstractmethod
+    async def wait(self) -> Any:
+        """Start the call, serve its callbacks, and return or raise its outcome."""
+
+    def start(self) -> None:
+        """Have the task started. More than once does no harm."""
+        self.home.thread.post(self._spawn)
+
+    def interrupt(self, error: BaseException) -> None:
+        self.interruption = self.interruption or error
+        self.home.thread.post(self._cancel)
+
+    def _outcome(self) -> Any:
+        self.home.thread.join_if_ending()
+        error, interruption = self._error, self.interruption
+        self._error = self.interruption = None
+        try:
+            if interruption is not None:
+                if isinstance(error, Exception) and not isinstance(error, StopAsyncIteration):
+                    interruption.__context__ = error
+                raise interruption
+            if error is not None:
+                raise error
+            return self._value
+        finally:
+            # Without this, the frame and the errors keep each other alive.
+            del error, interruption
+
+    @staticmethod
+    @abstractmethod
+    def complete(coroutine: Coroutine[Any, Any, Any]) -> Any:
+        """Return what a method of this face returns: the coroutine, or its result."""
+
+    @staticmethod
+    @abstractmethod
+    async def checkpoint() -> None:
+        """Notice a cancellation, and let others run, although an event is there."""
+
+    @staticmethod
+    @abstractmethod
+    def is_nested() -> bool:
+        """Return whether the caller is inside another call, which cannot end before it goes on."""
+
+    @staticmethod
+    @abstractmethod
+    def cancellation() -> BaseException:
+        """Return the exception that stands for `trio.Cancelled`."""
+
+    @staticmethod
+    @abstractmethod
+    async def result_of(function: object, returned: Any, argument: str) -> Any:
+        """Return the result of a user's function. Raises `UnusableHandler` if it is written for another face."""
+
+    @staticmethod
+    @abstractmethod
+    async def enter(manager: Any) -> Any:
+        """Enter a user's context manager."""
+
+    @staticmethod
+    @abstractmethod
+    async def leave(manager: Any, error: BaseException | None) -> Any:
+        """Leave a user's context manager."""
+
+    # --- in Trio's thread
+
+    @classmethod
+    @abstractmethod
+    async def call_aside(cls, home: Home, function: Callable[[], Any]) -> Any:
+        """Call a user's function that the connection needs by itself, perhaps while nobody waits for a call."""
+
+    @abstractmethod
+    def send(self, callback: Callback) -> None:
+        """Have a callback run where the caller is."""
+
+    @abstractmethod
+    def withdraw(self, callback: Callback) -> None:
+        """Interrupt a callback that is running, if that is possible."""
+
+    @abstractmethod
+    def tell(self, function: Callable[[], object]) -> None:
+        """Have a plain function called where the caller is, without waiting for it."""
+
+    @abstractmethod
+    def _ended(self) -> None:
+        """Wake the caller."""
+
+    def _spawn(self) -> None:
+        if not self._is_spawned:
+            self._is_spawned = True
+            self.home.thread.spawn(self._run, self._context, self._ended)
+
+    def _cancel(self) -> None:
+        self._scope.cancel()
+
+    async def _run(self) -> None:
+        home, ended = self.home, trio.Event()
+        current_call.set(self)
+        on_behalf_of.set(self._parent)
+        try:
+            with self._scope:
+                if self._needs_block:
+                    if not home.is_open:
+                        await home.open()
+                    home.calls[self._scope] = ended
+                self._value = await self._function()
+                self.has_returned = True
+            if not self.has_returned and self.interruption is None:
+                self._error = home.error()
+        except BaseException as error:  # noqa: BLE001, ASYNC103 - the caller raises it
+            self._error = error
+        home.calls.pop(self._scope, None)
+        ended.set()
+
+
+class Callback:
+    """A user's function that a Trio task waits for. Create it in that task."""
+
+    def __init__(
+        self,
+        call: Call,
+        function: Callable[[], Awaitable[Any]],
+        *,
+        is_cleanup: bool = False,
+        is_concurrent: bool = False,
+    ) -> None:
+        self.call = call
+        self.is_concurrent = is_concurrent
+        self.task = trio.lowlevel.current_task()
+        #: True if a cancellation was raised in the function, which may have swallowed it.
+        self.is_interrupted = False
+        self.has_returned = False
+        self.value: Any = None
+        self._function = function
+        self._is_cleanup = is_cleanup
+        self._is_started = self._is_finished = False
+        self._error: BaseException | None = None
+        self._raise_cancel: RaiseCancelT | None = None
+
+    async def wait(self) -> Any:
+        """Have the function called, and return or raise its outcome. A cleanup is called even after a cancellation."""
+        if not self._is_cleanup:
+            await trio.lowlevel.checkpoint_if_cancelled()
+        self.call.send(self)
+        await trio.lowlevel.wait_task_rescheduled(self._abort)
+        error, self._error = self._error, None
+        try:
+            if self._raise_cancel is not None and (self.is_interrupted or not self._is_started):
+                self._raise_cancel()
+            if error is not None:
+                if not isinstance(error, Exception):
+                    # `run` has interrupted the call with it.
+                    await trio.lowlevel.checkpoint_if_cancelled()
+                raise error
+            return self.value
+        finally:
+            del error
+
+    def _abort(self, raise_cancel: RaiseCancelT) -> Abort:
+        self._raise_cancel = raise_cancel
+        self.call.withdraw(self)
+        return Abort.FAILED
+
+    async def run(self) -> None:
+        """Call the function in the caller's thread, unless it is too late for that, and wake the task."""
+        if not self._is_started and (self._raise_cancel is None or self._is_cleanup):
+            try:
+                self._is_started = True
+                self.value = await self._function()
+                self.has_returned = True
+            except Exception as error:  # noqa: BLE001 - the task raises it
+                self._error = error
+            except BaseException as error:  # noqa: BLE001, ASYNC103 - the caller raises it
+                self._error = error
+                if not self.is_interrupted or not isinstance(error, type(self.call.cancellation())):
+                    self.call.interrupt(error)
+        self.call.home.thread.post(self._finish)
+
+    def fail(self, error: BaseException) -> None:
+        """Wake the task, because nobody is left to call the function."""
+        self._is_started, self._error = True, error
+        self.call.home.thread.post(self._finish)
+
+    def _finish(self) -> None:
+        if not self._is_finished:
+            self._is_finished = True
+            trio.lowlevel.reschedule(self.task)

@@ -1,0 +1,174 @@
+"""The classes that both faces have, and the special methods by which they differ."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable, Coroutine
+from functools import partial
+from types import TracebackType
+from typing import Any, ParamSpec, TypeVar
+
+from trio_extreme.admin.admin import Admin, closing
+from trio_extreme.aggregates.commands import Aggregates
+from trio_extreme.checkpoints.postgres import PostgresTransaction
+from trio_extreme.checkpoints.sqlite import SqliteTransaction
+from trio_extreme.client.connection import Connection, check_settings, open_engine
+from trio_extreme.client.transaction import Transaction
+from trio_extreme.client.transports import transport_for
+from trio_extreme.engine.changes import ChangeIterator
+from trio_extreme.engine.engine import Engine
+from trio_extreme.faces.calls import Call
+from trio_extreme.faces.deriving import derive
+from trio_extreme.faces.face import Block, Face, Iterating, OnConnection, Root, Subscribing
+from trio_extreme.faces.home import Home
+from trio_extreme.faces.on_threads import ThreadCall
+from trio_extreme.faces.sources import GroupSource
+from trio_extreme.listeners.fanout import FanoutListener
+from trio_extreme.listeners.group import GroupListener
+from trio_extreme.listeners.listener import Listener
+from trio_extreme.model.settings import Settings
+from trio_extreme.net.transport import Connect, connect_tcp
+from trio_extreme.reading.catch_up import CatchUpSubscription
+from trio_extreme.reading.live import LiveSubscription
+from trio_extreme.reading.persistent import PersistentSubscription
+from trio_extreme.reading.readers import TURN, Batches, LogReader, StreamReader
+from trio_extreme.reading.subscription import Subscription, WithNotices
+
+P = ParamSpec("P")
+V = TypeVar("V")
+
+KINDS: dict[type, tuple[type[Face], ...]] = {
+    Connection: (Root,),
+    Admin: (Root,),
+    Transaction: (Block,),
+    StreamReader: (Iterating, Block),
+    LogReader: (Iterating, Block),
+    Subscription: (Subscribing,),
+    CatchUpSubscription: (Subscribing,),
+    LiveSubscription: (Subscribing,),
+    PersistentSubscription: (Subscribing,),
+    Batches: (Iterating,),
+    WithNotices: (Iterating,),
+    ChangeIterator: (Iterating,),
+    Aggregates: (OnConnection,),
+    Listener: (OnConnection,),
+    GroupListener: (OnConnection,),
+    FanoutListener: (OnConnection,),
+    SqliteTransaction: (Face,),
+    PostgresTransaction: (Face,),
+}
+"""The classes of the library that have a face, each with the bases of that."""
+
+
+class _AsyncBlock(Block):
+    async def __aenter__(self) -> Any:
+        return await self._enter()
+
+    async def __aexit__(self, kind: object, error: BaseException | None, traceback: TracebackType | None) -> None:
+        await self._leave(error)
+
+
+class _AsyncRoot(Root):
+    async def close(self) -> None:
+        """Close it, as the end of its block does."""
+        await self._leave(None)
+
+
+class _AsyncIterator(Iterating):
+    _turn = TURN
+
+    def __aiter__(self) -> Any:
+        return self._begin_loop()
+
+    def __anext__(self) -> Coroutine[Any, Any, Any]:
+        return self._ask(sys._getframe(1))  # noqa: SLF001 - documented despite its name
+
+
+class _BlockingBlock(Block):
+    def __enter__(self) -> Any:
+        return ThreadCall.complete(self._enter())
+
+    def __exit__(self, kind: object, error: BaseException | None, traceback: TracebackType | None) -> None:
+        ThreadCall.complete(self._leave(error))
+
+
+class _BlockingRoot(Root):
+    def close(self) -> None:
+        """Close it, as the end of its block does."""
+        ThreadCall.complete(self._leave(None))
+
+
+class _BlockingIterator(Iterating):
+    _turn = 0.0
+
+    def __iter__(self) -> Any:
+        return self._begin_loop()
+
+    def __next__(self) -> Any:
+        try:
+            return ThreadCall.complete(self._ask(sys._getframe(1)))  # noqa: SLF001 - documented despite its name
+        except StopAsyncIteration:
+            raise StopIteration from None
+
+
+_ASYNC = {Root: _AsyncRoot, Block: _AsyncBlock, Iterating: _AsyncIterator}
+_BLOCKING = {Root: _BlockingRoot, Block: _BlockingBlock, Iterating: _BlockingIterator}
+
+
+class _Connection(Connection):
+    """A connection whose consumers of groups hand their events to other threads."""
+
+    def __init__(self, engine: Engine, group_source: Callable[..., GroupSource]) -> None:
+        super().__init__(engine)
+        self._group_source = group_source
+
+    def _factory(self, kind: Callable[P, V]) -> Any:
+        return self._group_source if kind is PersistentSubscription else kind
+
+
+class Classes:
+    """The classes of one face, and its functions that open."""
+
+    def __init__(self, call: type[Call]) -> None:
+        self._call = call
+        self._of: dict[type, Any] = {}
+        is_blocking = call is ThreadCall
+        shared = type("Shared", (Face,), {"_call": call, "_faces": self._of})
+        for original, kinds in KINDS.items():
+            mixins = (_BLOCKING if is_blocking else _ASYNC).items()
+            special = [mixin for kind, mixin in mixins if any(issubclass(each, kind) for each in kinds)]
+            inherited = [face for base, face in self._of.items() if issubclass(original, base)]
+            bases = inherited or [*kinds, *special, shared]
+            self._of[original] = derive(original, _most_special_first(bases), is_blocking=is_blocking)
+
+    def __getitem__(self, name: str) -> Any:
+        return next(face for original, face in self._of.items() if original.__name__ == name)
+
+    def open_connection(self, settings: Settings | str, connect: Connect | None) -> Any:
+        checked = check_settings(settings)
+
+        def make(home: Home) -> Connection:
+            engine = Engine(self._relay_credentials(checked, home), connect or connect_tcp, transport_for(checked))
+            home.block = partial(open_engine, engine)
+            return _Connection(engine, partial(GroupSource, thread=home.thread, caller=self._call.caller))
+
+        return self._of[Connection](make)
+
+    def open_admin(self, settings: Settings | str, connect: Connect | None) -> Any:
+        checked = check_settings(settings)
+
+        def make(home: Home) -> Admin:
+            admin = Admin(self._relay_credentials(checked, home), connect or connect_tcp)
+            home.block = partial(closing, admin)
+            return admin
+
+        return self._of[Admin](make)
+
+    def _relay_credentials(self, settings: Settings, home: Home) -> Settings:
+        if settings.get_credentials is None:
+            return settings
+        return settings.replace(get_credentials=partial(self._call.call_aside, home, settings.get_credentials))
+
+
+def _most_special_first(bases: list[Any]) -> tuple[type, ...]:
+    return tuple(sorted(bases, key=lambda base: -len(base.__mro__)))

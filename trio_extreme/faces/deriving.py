@@ -1,0 +1,76 @@
+"""Makes the class of a face from a class of the library. Names and annotations say how each member is treated."""
+
+from __future__ import annotations
+
+import inspect
+import re
+from collections.abc import Callable, Iterator
+from functools import update_wrapper
+from typing import Any
+
+from trio_extreme.faces.face import Face
+
+INTERNAL = {"end", "next_list", "next_list_with_notices", "next_with_notices"}
+"""Members that are for the library itself, although their names have no underscore."""
+
+_BLOCKING_WORDS = {
+    r"async (with|for)\b": r"\1",
+    r"\bawait ": "",
+    r"\b([Aa])n async\b": r"\1n",
+    r"\bcoroutine function\b": "function",
+    r"The function may be async\. It": "The function",
+    r"\btask(s?)\b": r"thread\1",
+}
+_STARTING = r"`await nursery\.start\(listener\.run\)` returns"
+
+
+def reword(text: str, *, is_blocking: bool) -> str:
+    """Return a docstring in the words of a face."""
+    text = re.sub(_STARTING, "It calls `task_status.started()`", text)
+    for pattern, replacement in _BLOCKING_WORDS.items() if is_blocking else ():
+        text = re.sub(pattern, replacement, text)
+    return text
+
+
+def public_members(original: type) -> Iterator[tuple[str, Any]]:
+    """Yield the methods and properties that a face has, in the order of their definitions."""
+    names = dict.fromkeys(name for each in original.__mro__ for name in vars(each))
+    for name in names:
+        member = inspect.getattr_static(original, name)
+        if name[0] != "_" and name not in INTERNAL and (inspect.isfunction(member) or isinstance(member, property)):
+            yield name, member
+
+
+def derive(original: type, bases: tuple[type, ...], *, is_blocking: bool) -> type[Face]:
+    """Return a class with the members of `original`. Where a base has a member, it is used and only described."""
+    made: Any = type(original.__name__, bases, {"_original": original})
+    made.__module__ = made._call.module  # noqa: SLF001 - the other half of Face
+    made.__doc__ = reword(original.__doc__ or "", is_blocking=is_blocking)
+    for name, member in public_members(original):
+        if isinstance(member, property):
+            setattr(made, name, _property(name, member))
+            continue
+        method = _method(name, member, getattr(made, f"_own_{name}", None), is_blocking=is_blocking)
+        update_wrapper(method, member)
+        method.__module__, method.__doc__ = made.__module__, reword(member.__doc__ or "", is_blocking=is_blocking)
+        setattr(made, name, method)
+    return made  # type: ignore[no-any-return]
+
+
+def _property(name: str, original: property) -> property:
+    return property(lambda face: getattr(face._bind()[1], name), doc=original.__doc__)  # noqa: SLF001 - as above
+
+
+def _method(name: str, original: Callable[..., Any], own: Any, *, is_blocking: bool) -> Callable[..., Any]:
+    def plain(face: Face, /, *args: Any, **options: Any) -> Any:
+        return own(face, *args, **options) if own else face._call_plain(name, args, options)  # noqa: SLF001 - as above
+
+    async def awaited(face: Face, /, *args: Any, **options: Any) -> Any:
+        return await (own(face, *args, **options) if own else face._call_async(name, args, options))  # noqa: SLF001
+
+    def blocking(face: Face, /, *args: Any, **options: Any) -> Any:
+        return face._call.complete(awaited(face, *args, **options))  # noqa: SLF001 - as above
+
+    if not inspect.iscoroutinefunction(original):
+        return plain
+    return blocking if is_blocking else awaited

@@ -1,0 +1,178 @@
+"""A user's functions and stores as Trio's thread sees them: coroutines that wait for a callback."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from dataclasses import dataclass
+from functools import partial
+from inspect import Signature, isawaitable, signature
+from typing import Any
+
+import trio
+
+from trio_extreme.checkpoints.base import Checkpoints
+from trio_extreme.checkpoints.sql import CLEANUP_TIME
+from trio_extreme.checkpoints.transactional import TransactionalCheckpoints
+from trio_extreme.faces.calls import Callback, current_call
+from trio_extreme.listeners.handlers import Handlers, ignore
+from trio_extreme.model.events import Event
+
+
+@dataclass(frozen=True, slots=True, repr=False)
+class Relay:
+    """Calls a function where the caller is. It shows the function's signature and repr, which errors name."""
+
+    function: Callable[..., Any]
+    #: The name of the argument that it was given as.
+    argument: str
+    #: Turns each of the function's arguments into what the user gets.
+    convert: Callable[[Any], Any] = lambda value: value
+    #: True for a function that may be plain under asyncio too.
+    may_be_plain: bool = False
+    #: True if several calls are meant to run at a time.
+    is_concurrent: bool = False
+
+    def __repr__(self) -> str:
+        return repr(self.function)
+
+    @property
+    def __signature__(self) -> Signature | None:
+        try:
+            return signature(self.function, follow_wrapped=False)
+        except ValueError:
+            return None
+
+    def __call__(self, *args: Any) -> Awaitable[Any]:
+        call = current_call.get()
+        return Callback(call, partial(self._call, call.result_of, args), is_concurrent=self.is_concurrent).wait()
+
+    async def _call(self, result_of: Callable[..., Awaitable[Any]], args: tuple[Any, ...]) -> Any:
+        result = self.function(*map(self.convert, args))
+        if not self.may_be_plain:
+            return await result_of(self.function, result, self.argument)
+        if isawaitable(result):
+            result = await result_of(self.function, result, self.argument)
+        # The body of a generator is the user's code too.
+        return list(result) if isinstance(result, Iterator) else result
+
+
+class RelayedHandlers(Handlers):
+    """`Handlers` whose functions are relayed. An event that has none stays in Trio's thread."""
+
+    def __init__(self, handlers: Handlers, relay: Callable[[Callable[..., Any]], Relay]) -> None:
+        super().__init__()
+        self._handlers = handlers
+        self._relay = relay
+        self._is_plain = type(handlers).__call__.__module__.startswith("trio_extreme.")
+        if self._is_plain:
+            # For the check of their parameters.
+            self._by_type, self._otherwise = handlers._by_type, handlers._otherwise  # noqa: SLF001 - the same class
+
+    def __repr__(self) -> str:
+        return repr(self._handlers)
+
+    def _find(self, event: Event) -> tuple[Callable[..., Awaitable[object]], Event]:
+        if not self._is_plain:
+            return self._relay(self._handlers), event
+        handler, event = self._handlers._find(event)  # noqa: SLF001 - the same class
+        return (handler if handler is ignore else self._relay(handler)), event
+
+
+@asynccontextmanager
+async def relay_block(method: Callable[..., Any], *args: Any) -> AsyncIterator[Any]:
+    """Call a method that returns a context manager, and enter and leave that, all where the caller is."""
+    call = current_call.get()
+    manager = None
+
+    async def enter() -> Any:
+        nonlocal manager
+        manager = method(*args)
+        return await call.enter(manager)
+
+    def leave(error: BaseException | None) -> Awaitable[Any]:
+        return Callback(call, partial(call.leave, manager, error), is_cleanup=True).wait()
+
+    entering = Callback(call, enter)
+    try:
+        yield await entering.wait()
+        # After a cancellation, a transaction is rolled back rather than half committed.
+        await trio.lowlevel.checkpoint_if_cancelled()
+    except Exception as error:
+        if not entering.has_returned or not await leave(error):  # noqa: ASYNC120 - it is a cleanup
+            raise
+    except BaseException:
+        if entering.has_returned:
+            with trio.move_on_after(CLEANUP_TIME, shield=True):
+                await leave(call.interruption or call.cancellation())
+        raise
+    else:
+        await leave(None)
+
+
+class RelayedStore(Checkpoints):
+    """A user's store. The methods that it inherits from the library run in Trio's thread."""
+
+    def __init__(self, store: Any) -> None:
+        self._store = store
+
+    def __repr__(self) -> str:
+        return repr(self._store)
+
+    def __str__(self) -> str:
+        return str(self._store)
+
+    def _has_own(self, method: str) -> bool:
+        found = getattr(getattr(self._store, method, None), "__func__", getattr(self._store, method, None))
+        return found not in (None, getattr(Checkpoints, method, None), getattr(TransactionalCheckpoints, method, None))
+
+    async def load(self, name: str) -> str | None:
+        text: str | None = await Relay(self._store.load, "checkpoints.load")(name)
+        return text
+
+    async def store(self, name: str, checkpoint: str) -> None:
+        if self._has_own("store"):
+            await Relay(self._store.store, "checkpoints.store")(name, checkpoint)
+        else:
+            await super().store(name, checkpoint)  # type: ignore[safe-super]
+
+    def hold(self, name: str) -> Any:
+        return relay_block(self._store.hold, name) if self._has_own("hold") else super().hold(name)
+
+    def stand_by(self, name: str) -> AbstractAsyncContextManager[Callable[[], Awaitable[bool]]]:
+        return self._relay_stand_by(name) if self._has_own("stand_by") else super().stand_by(name)
+
+    @asynccontextmanager
+    async def _relay_stand_by(self, name: str) -> AsyncIterator[Callable[[], Awaitable[bool]]]:
+        async with relay_block(self._store.stand_by, name) as try_hold:
+            yield Relay(try_hold, "the value of checkpoints.stand_by")
+
+    @property
+    def _identity(self) -> Any:
+        return id(self._store)
+
+
+class RelayedTransactionalStore(RelayedStore, TransactionalCheckpoints[Any]):
+    """A user's store with transactions."""
+
+    def begin(self, name: str) -> AbstractAsyncContextManager[Any]:
+        return relay_block(self._store.begin, name)
+
+    async def replace(self, db: Any, name: str, checkpoint: str) -> str | None:
+        text: str | None = await Relay(self._store.replace, "checkpoints.replace")(db, name, checkpoint)
+        return text
+
+    def transaction(self, name: str, old: str | None, new: str) -> AbstractAsyncContextManager[Any]:
+        if self._has_own("transaction"):
+            return relay_block(self._store.transaction, name, old, new)
+        return super().transaction(name, old, new)
+
+
+def relay_store(store: Any) -> Any:
+    """Return a store for Trio's thread. Those of the library, and what is no store, stay as they are."""
+    ours = [each for each in type(store).__mro__ if each.__module__.startswith("trio_extreme.")]
+    if not hasattr(store, "load") or not {Checkpoints, TransactionalCheckpoints}.issuperset(ours):
+        return store
+    kind = RelayedTransactionalStore if isinstance(store, TransactionalCheckpoints) else RelayedStore
+    # Errors name the class of a store.
+    return type(type(store).__name__, (kind,), {})(store)

@@ -1,0 +1,235 @@
+"""Events on their way from Trio's thread to the user's.
+
+Rule 1: waiting takes nothing. Trio's thread makes a batch ready, and the user's thread takes from it without waiting.
+So a cancelled wait loses no event.
+Rule 2: an event of a group counts as taken only when the user has it. Nothing is ever sent about the rest of a batch.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections import deque
+from collections.abc import Sequence
+from contextlib import ExitStack, suppress
+from enum import Enum, auto
+from types import FrameType
+from typing import Any
+
+import trio
+
+from trio_extreme.engine.changes import ChangeIterator
+from trio_extreme.engine.failures import copy_error
+from trio_extreme.errors import TrioExtremeError
+from trio_extreme.faces.takers import Caller, Callers, is_for_loop
+from trio_extreme.faces.thread import TrioThread
+from trio_extreme.model.events import PersistentEvent
+from trio_extreme.model.groups import NakAction
+from trio_extreme.model.notices import Notice
+from trio_extreme.operations.persistent import Nak
+from trio_extreme.reading.persistent import PersistentSubscription
+from trio_extreme.reading.subscription import logger
+
+_ONE_AT_A_TIME = "another task has an event of this subscription, which would be acked; with auto_ack one at a time"
+
+
+class Wanted(Enum):
+    """The items of an iterator."""
+
+    EVENTS = auto()
+    LISTS = auto()
+    NOTICES_TOO = auto()
+
+
+class Source:
+    """The items of an iterator with one consumer. Only `fill` is for Trio's thread."""
+
+    def __init__(self, iterator: Any) -> None:
+        self.is_cancelled = False
+        self._iterator = iterator
+        self._items: deque[Any] = deque()
+
+    def begin(self) -> None:
+        """React to the start of the block."""
+
+    def end(self) -> None:
+        """React to the end of the block."""
+
+    def begin_loop(self) -> None:
+        """React to the start of a loop."""
+
+    def ask(self, frame: FrameType) -> Any:
+        """React to a request for the next item from this frame. Return who asks, for `take`."""
+
+    def take(self, wanted: Wanted, asker: Any) -> Any:  # noqa: ARG002 - for a group
+        """Return the next item, or None if none is ready."""
+        items = self._items
+        while items and not self.is_cancelled:
+            try:
+                item = items.popleft()
+                if isinstance(item, Notice) and wanted is not Wanted.NOTICES_TOO:
+                    continue
+                return [item, *_drain(items)] if wanted is Wanted.LISTS else item
+            except IndexError:
+                # Another thread was faster.
+                break
+        return None
+
+    def give_up(self) -> None:
+        """React to a wait that was interrupted."""
+
+    async def fill(self, wanted: Wanted) -> None:
+        """Wait for items, and make them ready. Raises what iterating raises."""
+        if isinstance(self._iterator, ChangeIterator):
+            self._items.append(await anext(self._iterator))
+        elif wanted is Wanted.NOTICES_TOO:
+            self._items += await self._iterator.next_list_with_notices()
+        else:
+            self._items += await self._iterator.next_list()
+
+
+def _drain(items: deque[Any]) -> list[Any]:
+    taken = []
+    with suppress(IndexError):
+        while True:
+            taken.append(items.popleft())
+    return taken
+
+
+class GroupSource(PersistentSubscription):
+    """A consumer of a group with the methods of a `Source`, whose takers and acks are in other threads."""
+
+    _takers: Callers
+
+    def __init__(self, *args: Any, thread: TrioThread, caller: type[Caller], **options: Any) -> None:
+        super().__init__(*args, **options)
+        self._acks_itself, self._auto_ack = self._auto_ack, False
+        self.is_cancelled = False
+        self._thread = thread
+        self._caller = caller
+        self._block = ExitStack()
+        # Keeps two threads from taking halves of the same event.
+        self._taking = threading.RLock()
+        self._settled: deque[tuple[Sequence[Any], Nak | None]] = deque()
+        self._is_posted = False
+        # With `auto_ack`: the events that the consumer has, who that is, and its interruptions at that moment.
+        self._in_work: tuple[Sequence[PersistentEvent], Caller, object] | None = None
+        self._is_same_loop = False
+        # At the end of the block: who leaves it, and whether the work on the last events is finished.
+        self._closer: object = None
+        self._is_done = False
+
+    def __repr__(self) -> str:
+        return super().__repr__().replace(type(self).__name__, PersistentSubscription.__name__, 1)
+
+    # --- in the user's threads
+
+    def begin(self) -> None:
+        if self._acks_itself:
+            self._block.enter_context(self._caller.noticing_interruptions())
+
+    def end(self) -> None:
+        self._closer = self._caller.current()
+        self._is_done = self._in_work is not None and self._is_finished(*self._in_work[1:])
+        self._block.close()
+
+    def begin_loop(self) -> None:
+        self._is_same_loop = False
+
+    def ask(self, frame: FrameType) -> Caller | None:
+        if not self._inside:
+            return None
+        connection = self._buffer.connection
+        with self._taking:
+            caller = self._takers.find(frame, () if connection is None else connection.held)
+            if self._in_work is not None:
+                self._settle_work(caller, frame, *self._in_work)
+        return caller
+
+    def _settle_work(
+        self, caller: Caller, frame: FrameType, events: Sequence[PersistentEvent], worker: Caller, before: object
+    ) -> None:
+        """Ack the events that the consumer had, unless its work on them may have been interrupted."""
+        if worker.key is not caller.key and not worker.has_ended:
+            raise trio.BusyResourceError(_ONE_AT_A_TIME)
+        self._in_work = None
+        if self._is_finished(worker, before) or (
+            worker.key is caller.key and self._is_same_loop and is_for_loop(frame)
+        ):
+            self._post(events, None)
+        else:
+            logger.warning(
+                "%s: the work on an event may have been interrupted, so auto_ack lets the group retry it; to avoid "
+                "that, take events with a for loop, or ack them yourself",
+                self._name,
+            )
+            self._post(events, (NakAction.RETRY, "its consumer was cancelled"))
+
+    def _is_finished(self, worker: Caller, before: object) -> bool:
+        return worker.interruptions() == before and (worker.key is self._caller.current() or worker.has_returned)
+
+    def take(self, wanted: Wanted, asker: Caller | None) -> Any:
+        buffer = self._buffer
+        if asker is None or self.is_cancelled or buffer.error is not None:
+            return None
+        with self._taking:
+            if self._in_work is not None:
+                raise trio.BusyResourceError(_ONE_AT_A_TIME)
+            if wanted is Wanted.NOTICES_TOO and buffer.notices:
+                with suppress(IndexError):
+                    return buffer.notices.popleft()
+            taken = list(buffer.ready_events) if wanted is Wanted.LISTS else next(buffer.ready_events, None)
+            if not taken:
+                return None
+            asker.taken = taken
+            if self._acks_itself:
+                # A copy, because the user may change the list.
+                self._in_work, self._is_same_loop = (list(asker.events), asker, asker.interruptions()), True
+        return taken
+
+    def give_up(self) -> None:
+        # An event wakes only one of those who wait, and it may have been this one.
+        self._thread.post(self._buffer.waiting.unpark)
+
+    def settle(self, events: Sequence[Any], nak: Nak | None) -> None:
+        """Ack or nak without waiting for Trio's thread. Raises what `ack` raises."""
+        if self._buffer.error is not None:
+            raise copy_error(self._buffer.error)
+        self._post(self._check_events(events), nak)
+
+    def _post(self, events: Sequence[Any], nak: Nak | None) -> None:
+        self._settled.append((events, nak))
+        if not self._is_posted:
+            self._is_posted = True
+            self._thread.post(self._send_settled)
+
+    # --- in Trio's thread
+
+    async def _start(self) -> None:
+        await super()._start()
+        self._takers = Callers(self._caller, self._buffer.max_events)
+
+    async def fill(self, wanted: Wanted) -> None:
+        self._send_settled()
+        notice = await self._fill(trio.lowlevel.checkpoint_if_cancelled, notices=wanted is Wanted.NOTICES_TOO)
+        if notice is not None:
+            self._buffer.notices.appendleft(notice)
+
+    def _send_settled(self) -> None:
+        self._is_posted = False
+        with suppress(TrioExtremeError):
+            while self._settled:
+                events, nak = self._settled.popleft()
+                if nak is not None or len(events) != 1 or not self._buffer.ack(events[0]):
+                    self._settle(events, nak)
+        if self._cancelled:
+            self._leave_if_settled()
+
+    def _body_ended(self, error: BaseException | None) -> None:
+        with self._taking:
+            if error is None and self._in_work is not None and self._is_done:
+                self._settled.append((self._in_work[0], None))
+            self._in_work, self.is_cancelled = None, True
+            self._send_settled()
+            self._takers.left_by(self._closer)
+            self._closer = None
+            super()._body_ended(error)

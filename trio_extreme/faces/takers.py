@@ -1,0 +1,95 @@
+"""The asyncio tasks or the threads that take a group's events: which of them failed, and which was interrupted."""
+
+from __future__ import annotations
+
+import dis
+from abc import ABC, abstractmethod
+from collections.abc import Container, Hashable
+from contextlib import AbstractContextManager, nullcontext
+from types import FrameType
+from typing import Any
+
+from trio_extreme.reading.persistent_takers import Taker, Takers, frames_of
+
+_LOOP_STEPS = {dis.opmap["FOR_ITER"], dis.opmap["GET_ANEXT"]}
+
+
+def is_for_loop(frame: FrameType) -> bool:
+    """Return whether a `for` statement asks for the next item, which shows that its body has run to its end."""
+    return frame.f_code.co_code[frame.f_lasti] in _LOOP_STEPS
+
+
+class Caller(Taker, ABC):
+    """A task or a thread that iterates over a subscription. Create it there, with the frame that asks."""
+
+    def __init__(self, frame: FrameType) -> None:
+        self.key = self.current()
+        self.frame = frame
+        self.taken = ()
+        # Nobody can list the tasks that it has started.
+        self.has_children, self.helpers = True, set()
+
+    @staticmethod
+    @abstractmethod
+    def current() -> Hashable:
+        """Return the task or the thread that is running."""
+
+    @staticmethod
+    def noticing_interruptions() -> AbstractContextManager[object]:
+        """Return a context manager in which `interruptions` counts."""
+        return nullcontext()
+
+    @abstractmethod
+    def interruptions(self) -> object:
+        """Return a value that changes whenever its work may have been interrupted."""
+
+    @property
+    @abstractmethod
+    def has_ended(self) -> bool:
+        """True if it will do nothing more."""
+
+    @property
+    @abstractmethod
+    def has_returned(self) -> bool:
+        """True if it is known to have ended without an exception."""
+
+
+class Callers(Takers):
+    """The tasks or threads that iterate over one subscription."""
+
+    def __init__(self, kind: type[Caller], limit: int) -> None:
+        self._kind = kind
+        self._limit = limit
+        self._owner: Any = None
+        self._by_task: dict[Any, Any] = {}
+        self.several = False
+
+    def find(self, frame: FrameType, held: Container[bytes]) -> Caller:
+        """Return the entry of the one that is running. Above the limit, forget those without `held` events."""
+        key = self._kind.current()
+        if key not in self._by_task:
+            self.several |= bool(self._by_task)
+            if len(self._by_task) > self._limit:
+                self._by_task = {other: each for other, each in self._by_task.items() if each.has_any(held)}
+            self._by_task[key] = self._kind(frame)
+        caller: Caller = self._by_task[key]
+        return caller
+
+    def left_by(self, key: Hashable) -> None:
+        """Note who has left the block. If that is the only taker, the block's error is its own."""
+        self._owner = None if self.several else key
+
+    def failed(self, error: BaseException, *, unacked: int) -> dict[Taker, bool]:
+        """As on Trio, but other tasks are unknown, so nothing is certain if they could be at fault."""
+        failed = super().failed(error, unacked=unacked)
+        for taker in failed:
+            has_passed_on = not self.several and unacked > len(taker.events)
+            failed[taker] &= not has_passed_on and _raised_by(taker, error)
+        return failed
+
+
+def _raised_by(taker: Taker, error: BaseException) -> bool:
+    """Return whether an error, or one in a group, has come through the taker's own code."""
+    if not isinstance(error, BaseExceptionGroup):
+        return True
+    return any(taker.frame in frames_of(inner) for inner in error.exceptions)

@@ -1,0 +1,177 @@
+"""The thread in which Trio runs for one connection.
+
+Rule 1: it runs exactly while it has tasks. An open connection is one of them. A call that comes later starts the thread
+again, and so gets the answer that it would get on Trio after the block.
+Rule 2: functions and tasks start in the order in which they were posted.
+"""
+
+from __future__ import annotations
+
+import atexit
+import logging
+import os
+import socket
+import threading
+from collections import deque
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from contextvars import Context
+from weakref import WeakSet
+
+import trio
+
+logger = logging.getLogger("trio_extreme.connection")
+
+_LAST_TURN = 0.1
+"""Seconds for which a program that ends waits for acks that are about to be sent."""
+
+_all: WeakSet[TrioThread] = WeakSet()
+
+
+class TrioThread:
+    """Runs functions and tasks for other threads."""
+
+    def __init__(self) -> None:
+        #: True after a fork, in the child, which has the thread's objects but not the thread.
+        self.is_inherited = False
+        # Reentrant, because a signal handler may post.
+        self._lock = threading.RLock()
+        self._posted: deque[Callable[[], object]] = deque()
+        self._is_starting = False
+        self._token: trio.lowlevel.TrioToken | None = None
+        self._nursery: trio.Nursery
+        self._thread: threading.Thread | None = None
+        self._ending: threading.Thread | None = None
+        self._tasks = 0
+        self._sockets = _Sockets()
+        self._idle = _Idle()
+        _all.add(self)
+
+    # --- for any thread
+
+    @property
+    def is_current(self) -> bool:
+        return threading.current_thread() is self._thread
+
+    @property
+    def is_running(self) -> bool:
+        return self._is_starting or self._token is not None
+
+    def post(self, function: Callable[[], object]) -> None:
+        """Have the thread call a function soon."""
+        with self._lock:
+            self._posted.append(function)
+            if self._token is not None:
+                self._token.run_sync_soon(self._call_posted, self._token)
+            elif not self._is_starting:
+                # A daemon, so that a connection that is never closed does not hold up the exit.
+                threading.Thread(target=trio.run, args=[self._serve], name="trio_extreme", daemon=True).start()
+                self._is_starting = True
+
+    def give_way(self, seconds: float) -> None:
+        """Block until Trio has nothing to do, for this long at most."""
+        if (token := self._token) is not None:
+            self._idle.event.clear()
+            with suppress(trio.RunFinishedError):
+                token.run_sync_soon(trio.lowlevel.add_instrument, self._idle)
+                self._idle.event.wait(seconds)
+
+    def join_if_ending(self) -> None:
+        """Wait for the thread if its last task has ended."""
+        if self._ending is not None:
+            self._ending.join()
+
+    # --- for the thread itself
+
+    def spawn(self, function: Callable[[], Awaitable[None]], context: Context, then: Callable[[], object]) -> None:
+        """Run a task. When `then` is called after it, `join_if_ending` knows whether it was the last."""
+        self._tasks += 1
+        context.run(self._nursery.start_soon, self._run_task, function, then)
+
+    async def _run_task(self, function: Callable[[], Awaitable[None]], then: Callable[[], object]) -> None:
+        await function()
+        self._tasks -= 1
+        self._end_if_idle()
+        then()
+
+    async def _serve(self) -> None:
+        trio.socket.set_custom_socket_factory(self._sockets)
+        async with trio.open_nursery() as nursery:
+            with self._lock:
+                # Ctrl-C in `post` can make it start two threads.
+                if self._token is not None:
+                    return
+                self._token = token = trio.lowlevel.current_trio_token()
+                self._nursery, self._thread, self._is_starting = nursery, threading.current_thread(), False
+            self._call_posted(token)
+            await trio.sleep_forever()
+
+    def _call_posted(self, token: trio.lowlevel.TrioToken) -> None:
+        # A run that is ending must leave the functions to the next one.
+        if token is not self._token:
+            return
+        while self._posted:
+            try:
+                self._posted.popleft()()
+            except Exception:
+                logger.exception("a call from another thread failed")
+        self._end_if_idle()
+
+    def _end_if_idle(self) -> None:
+        if self._tasks:
+            return
+        with self._lock:
+            if not self._posted:
+                self._nursery.cancel_scope.cancel()
+                self._token, self._ending = None, self._thread
+
+    def disown(self) -> None:
+        """In the child of a fork, close the copies of the sockets. That sends nothing while the parent has them."""
+        self.is_inherited = True
+        self._token, self._ending, self._is_starting = None, None, False
+        for each in list(self._sockets.opened):
+            each.close()
+
+
+class _Sockets(trio.abc.SocketFactory):
+    """Makes the sockets of a run, and remembers them."""
+
+    def __init__(self) -> None:
+        self.opened: WeakSet[socket.socket] = WeakSet()
+
+    def socket(
+        self, family: int = socket.AF_INET, type: int = socket.SOCK_STREAM, proto: int = 0
+    ) -> trio.socket.SocketType:
+        plain = socket.socket(family, type, proto)
+        self.opened.add(plain)
+        return trio.socket.from_stdlib_socket(plain)
+
+
+class _Idle(trio.abc.Instrument):
+    """Reports once that no task is ready to run."""
+
+    def __init__(self) -> None:
+        self.event = threading.Event()
+
+    def before_io_wait(self, timeout: float) -> None:
+        if timeout > 0:
+            trio.lowlevel.remove_instrument(self)
+            self.event.set()
+
+
+def _after_fork() -> None:
+    for thread in list(_all):
+        thread.disown()
+    # Older releases of Trio would hand the next lookup of a name to a worker thread that only the parent has.
+    with suppress(AttributeError):
+        trio._core._thread_cache.THREAD_CACHE._idle_workers.clear()  # noqa: SLF001
+
+
+@atexit.register
+def _send_last_acks() -> None:
+    for thread in list(_all):
+        thread.give_way(_LAST_TURN)
+
+
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_after_fork)
