@@ -6,6 +6,7 @@ import codecs
 from dataclasses import asdict
 
 import click
+import trio
 
 from trio_extreme.admin.admin import Admin
 from trio_extreme.cli.shared.event_json import dump
@@ -13,6 +14,7 @@ from trio_extreme.cli.shared.input import confirm
 from trio_extreme.cli.shared.options import yes_option
 from trio_extreme.cli.shared.output import notice, report_change, write_result
 from trio_extreme.cli.shared.url_option import WEB_EPILOG, admin_options
+from trio_extreme.errors import ProjectionFaulted, TrioExtremeError
 
 _LIST_EPILOG = f"""\
 Keys of a JSON line: name, status, reason, mode, position, progress (in percent, or
@@ -29,6 +31,8 @@ _EPILOG = f"""\
 Keys of the JSON line: name, result (what was done, such as "enabled").
 {WEB_EPILOG}"""
 _MAX_QUERY = 4 * 1024 * 1024
+_STATUS_TIME = 5.0
+"""Seconds to wait for the status of a projection, once its state or result is printed."""
 
 
 def _read_query(_context: click.Context, _parameter: click.Parameter, path: str) -> str:
@@ -79,10 +83,14 @@ async def list_projections(admin: Admin) -> None:
 @click.option("--partition", default="", help="Show the state of this partition.", show_default=False)
 @admin_options
 async def state(admin: Admin, *, name: str, partition: str) -> None:
-    """Show the state of a projection, or of one of its partitions, as JSON."""
+    """Show the state of a projection, or of one of its partitions, as JSON.
+
+    If the projection is faulted or stopped, standard error says so.
+    """
     found = await admin.projection_state(name, partition=partition)
     keys = {"name": name, "partition": partition, "state": found}
     await write_result(keys, dump(found).decode())
+    await _warn_if_old(admin, name, "state")
 
 
 @projection.command("result", short_help="Show the result of a projection.", epilog=_RESULT_EPILOG)
@@ -90,9 +98,29 @@ async def state(admin: Admin, *, name: str, partition: str) -> None:
 @click.option("--partition", default="", help="Show the result of this partition.", show_default=False)
 @admin_options
 async def show_result(admin: Admin, *, name: str, partition: str) -> None:
-    """Show the result of a projection as JSON: its state after transformBy and filterBy."""
+    """Show the result of a projection as JSON: its state after transformBy and filterBy.
+
+    If the projection is faulted or stopped, standard error says so.
+    """
     found = await admin.projection_result(name, partition=partition)
     await write_result({"name": name, "partition": partition, "result": found}, dump(found).decode())
+    await _warn_if_old(admin, name, "result")
+
+
+async def _warn_if_old(admin: Admin, name: str, kind: str) -> None:
+    """Say so if a projection has stopped handling events. The value is printed, so no error fails the command."""
+    try:
+        with trio.fail_after(_STATUS_TIME):
+            details = await admin.projection(name)
+    except (TrioExtremeError, trio.TooSlowError) as error:
+        reason = str(error) or f"no answer within {_STATUS_TIME:g} s"
+        notice(f"this {kind} may be old: the status of projection {name!r} is unknown: {reason}")
+        return
+    if details.is_faulted:
+        notice(f"this {kind} may be old: {ProjectionFaulted(name, details.reason)}")
+    # A one-time projection that has done its work is "Completed/Stopped".
+    elif "Stopped" in details.status and not details.status.startswith("Completed"):
+        notice(f"this {kind} may be old: projection {name!r} is stopped; `projection enable` starts it")
 
 
 @projection.command("create", short_help="Create a projection from a file.", epilog=_EPILOG)

@@ -1,0 +1,73 @@
+"""`projection state` and `projection result` say if their value may be old."""
+
+import pytest
+import trio
+
+from tests.cli.shell import run
+from trio_extreme import Admin, NewEvent
+from trio_extreme.admin.details import ProjectionDetails
+from trio_extreme.errors import AccessDenied
+
+QUERY = """fromStream('orders').when({
+    $init: () => ({n: 0}),
+    $any: (s, e) => { if (e.eventType === 'Bad') throw new Error('no\\x1b[2J\\nprice'); s.n++; },
+})"""
+
+
+@pytest.fixture
+def server_options():
+    return {"version": "23.10", "projections": True}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("grpc", [False, True])
+def test_a_stopped_or_faulted_projection_is_reported_on_standard_error(admin, server, monkeypatch, grpc):
+    def notices():
+        results = {kind: run(f"projection {kind} count") for kind in ("state", "result")}
+        for kind, result in results.items():
+            assert result.json() == {"name": "count", "partition": "", kind: {"n": 1}}
+        assert results["state"].err.replace("this state", "this result") == results["result"].err
+        return results["state"].err
+
+    if grpc:
+        monkeypatch.setenv("TRIO_EXTREME_URL", f"esdb://admin:changeit@127.0.0.1:{server.http_port}?tls=false")
+    server.append("orders", NewEvent.json("Good", {}))
+    assert run("projection create count -", stdin=QUERY).code == 0
+    assert notices() == ""
+    for command in ("disable", "abort"):
+        assert run(f"projection {command} count").code == 0
+        assert notices() == "this state may be old: projection 'count' is stopped; `projection enable` starts it\n"
+        assert run("projection enable count").code == 0
+
+    server.append("orders", NewEvent.json("Bad", {}))
+    run("projection ensure count -", stdin=QUERY).assert_fails(1, "is faulted")
+    (line,) = notices().splitlines()
+    assert line.startswith("this state may be old: projection 'count' is faulted: ")
+    assert "no [2J price" in line
+
+
+async def deny(*_):
+    raise AccessDenied("not for you")
+
+
+async def keep_silent(*_):
+    await trio.sleep_forever()
+
+
+@pytest.mark.parametrize(("look_up", "reason"), [(deny, "not for you"), (keep_silent, "no answer within 0.01 s")])
+def test_an_unknown_status_does_not_fail_the_command(admin, monkeypatch, look_up, reason):
+    monkeypatch.setattr(Admin, "projection", look_up)
+    monkeypatch.setattr("trio_extreme.cli.projection._STATUS_TIME", 0.01)
+    result = admin("projection state $streams")
+    assert result.json()["state"] is None
+    assert result.err == f"this state may be old: the status of projection '$streams' is unknown: {reason}\n"
+
+
+def test_a_completed_projection_is_not_called_stopped(admin, monkeypatch):
+    async def look_up(_, name):
+        await trio.lowlevel.checkpoint()
+        return ProjectionDetails(name, "Completed/Stopped/Writing results", "", "OneTime", "", 100.0, 0, 1)
+
+    monkeypatch.setattr(Admin, "projection", look_up)
+    result = admin("projection result $streams")
+    assert (result.code, result.err) == (0, "")
