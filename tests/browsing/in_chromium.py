@@ -4,18 +4,27 @@ import json
 import re
 import shutil
 import signal
+import socket
 import subprocess
 import sys
 from contextlib import contextmanager
+from datetime import timedelta
 from functools import partial
 
 import pytest
 import trio
 from playwright.sync_api import expect, sync_playwright
 
-from trio_extreme import NewEvent, open_connection
+from tests.cli.shell import Server, Subprocess
+from trio_extreme import Acl, DefaultAcl, NewEvent, StreamMetadata, open_admin, open_connection
+from trio_extreme.embedded import User
 
 MARKUP = "<img src=x onerror=alert(1)>"
+COUNT = """fromStream('orders').when({
+    $init: () => ({n: 0}),
+    $any: (state, event) => { if (event.body.error) throw new Error(event.body.error); state.n++; },
+})"""
+PLACED = partial(NewEvent.json, "Placed", {})
 
 
 @contextmanager
@@ -182,3 +191,203 @@ def test_a_search_that_begins_at_number_0_shows_its_event(page, server):
     page.route(re.compile(r"view/stream\?name=people&before=$"), add_next)
     open_view(page, server, "stream?name=people")
     expect(page.locator("summary")).to_have_count(1)
+
+
+# --- projections and metadata
+
+
+def run(server, *arguments, stdin=""):
+    """Run a command as admin."""
+    url = f"eventstore://admin:changeit@127.0.0.1:{server['port']}?http_port={server['http_port']}"
+    command = [sys.executable, "-m", "trio_extreme", *arguments, "--url", url]
+    subprocess.run(command, input=stdin.encode(), capture_output=True, check=True)
+
+
+def deploy(server, *names, query=COUNT):
+    async def main():
+        async with open_admin(f"eventstore://admin:changeit@127.0.0.1?http_port={server['http_port']}") as admin:
+            for name in names:
+                await admin.create_projection(name, query, watch=0)
+
+    trio.run(main)
+
+
+def fail(server, error="no such price"):
+    append(server, "orders", NewEvent.json("Placed", {"error": error}))
+
+
+@contextmanager
+def browsing(url):
+    """Run `trio-extreme browse`, and yield the address of its page."""
+    with Subprocess("browse", url) as command:
+        yield re.search(r"http://\S+", command.wait_for("Ctrl-C"))[0]
+
+
+@contextmanager
+def running(**options):
+    node = Server(users={"kate": User("secret")}, **options)
+    try:
+        yield node
+    finally:
+        node.stop()
+
+
+def cells(page, name):
+    return page.get_by_role("row").filter(has=page.get_by_role("cell", name=name, exact=True)).get_by_role("cell")
+
+
+def test_a_fault_appears_on_the_first_screen_until_it_is_repaired(page, server):
+    deploy(server, "count")
+    append(server, "orders", PLACED())
+    with page.expect_response(re.compile("view/faults")):
+        page.goto(f"http://127.0.0.1:{server['http_port']}/")
+    expect(page.get_by_role("link", name="orders")).to_be_visible()
+    expect(page.locator("#faults")).to_be_empty()
+    fail(server)
+    expect(page.get_by_role("alert")).to_have_text("Faulted projection: count", timeout=10_000)
+    expect(page.get_by_role("alert")).to_be_in_viewport()
+
+    page.get_by_role("alert").get_by_role("link").click()
+    expect(page.locator(".reason")).to_contain_text("no such price")
+    expect(page.locator("dd")).to_contain_text(["Faulted", "1 event", "orders: 0"])
+    expect(page.locator(".query pre")).to_have_text(COUNT)
+    expect(page.locator(".state pre")).to_have_text('{ "n": 1 }')
+    expect(page.get_by_text("its state may be old")).to_be_visible()
+
+    run(server, "projection", "update", "count", "-", stdin=COUNT.replace("event.body.error)", "false)", 1))
+    expect(page.locator(".state pre")).to_have_text('{ "n": 2 }')
+    expect(page.locator("#faults")).to_be_empty(timeout=10_000)
+    expect(page.locator(".reason")).to_have_count(0)
+    expect(page.get_by_text("its state may be old")).to_have_count(0)
+
+
+def test_projections_are_listed_with_status_lag_and_reason(page, server):
+    deploy(server, "a", "b", "c", "d", "e", "stopped")
+    run(server, "projection", "disable", "stopped")
+    run(server, "projection", "disable", "$streams")
+    append(server, "orders", PLACED(), PLACED())
+    fail(server)
+    open_view(page, server, "streams")
+    expect(page.get_by_role("alert")).to_have_text("Faulted projections: a, b, c and 2 more", timeout=10_000)
+    page.get_by_role("link", name="2 more").click()
+    expect(cells(page, "a")).to_have_text(["a", re.compile("Faulted.*no such price", re.DOTALL), "1 event"])
+    expect(cells(page, "stopped")).to_have_text(["stopped", "Stopped", "3 events"])
+    expect(cells(page, "$by_category")).to_have_text(["$by_category", "Running", "none"])
+    expect(cells(page, "$streams").last).to_have_text(re.compile(r"^[\d.]+ (bytes|kB) of the log$"))
+    page.get_by_role("link", name="$streams").click()
+    expect(page.locator(".query")).to_contain_text("built into the server")
+
+
+def test_the_state_of_a_partition_is_shown_and_stays_selected(page, server):
+    deploy(server, "count", query=COUNT.replace("fromStream('orders')", "fromCategory('order').foreachStream()"))
+    append(server, "order-1", PLACED(), PLACED())
+    open_view(page, server, "projection?name=count")
+    expect(page.locator(".state")).to_contain_text("If the query has partitions")
+    page.get_by_label("partition").fill("order-1")
+    page.keyboard.press("Enter")
+    expect(page.locator(".state pre")).to_have_text('{ "n": 2 }')
+    page.locator(".state pre").select_text()
+    for _ in range(2):
+        page.wait_for_event("requestfinished", lambda request: "view/state" in request.url)
+    assert json.loads(page.evaluate("getSelection().toString()")) == {"n": 2}
+
+
+def test_a_query_that_does_not_compile_is_shown_without_a_state(page, server):
+    with pytest.raises(subprocess.CalledProcessError):
+        run(server, "projection", "create", "broken", "-", stdin="fromStream(")
+    open_view(page, server, "projection?name=broken")
+    expect(page.locator(".reason")).to_contain_text("SyntaxError")
+    expect(page.locator(".query pre")).to_have_text("fromStream(")
+    expect(page.locator(".state")).to_contain_text("The state cannot be shown")
+    expect(page.get_by_role("status")).to_be_empty()
+
+
+@pytest.mark.parametrize("version", ["3.9.4", "26.1"])
+def test_a_stream_leads_to_its_limits_and_rights(page, version):
+    metadata = StreamMetadata(
+        max_count=1000, max_age=timedelta(days=7), acl=Acl(read=("kate", "staff"), delete=()), custom={"id": 2**63 - 1}
+    )
+    with running(version=version) as node:
+        node.call(lambda conn: conn.set_metadata("people", metadata))
+        node.call(lambda conn: conn.set_default_acl(DefaultAcl(user_streams=Acl(write="web"))))
+        over_grpc = f"esdb://admin:changeit@127.0.0.1:{node.http_port}?tls=false"
+        with browsing(node.admin_url if node.port else over_grpc) as address:
+            page.goto(f"{address}#/stream?name=people")
+            page.get_by_role("link", name="Metadata and rights").click()
+            expect(page.locator("dd")).to_have_text(["1,000", "7 days"])
+            expect(cells(page, "Read")).to_have_text(["Read", "kate staff", "this stream"])
+            expect(cells(page, "Write")).to_have_text(["Write", "web", "the default rights"])
+            expect(cells(page, "Delete")).to_have_text(["Delete", "$admins", "this stream"])
+            expect(cells(page, "Read metadata")).to_have_text(["Read metadata", "$all (everybody)", "the server"])
+            expect(page.locator("pre")).to_contain_text('"id": 9223372036854775807')
+
+            page.get_by_role("link", name="All events").click()
+            page.get_by_role("link", name="Metadata and rights").click()
+            expect(cells(page, "Read")).to_have_text(["Read", "$admins", "the server"])
+            page.get_by_role("link", name="Projections").click()
+            expect(page.locator("main")).to_contain_text("This server runs no projections.")
+            expect(page.locator("#faults")).to_be_empty()
+
+
+def test_invalid_metadata_and_a_soft_delete_are_pointed_out(page, server):
+    append(server, "$$people", NewEvent.json("$metadata", {"$maxCount": "ten"}))
+    open_view(page, server, "stream?name=$$people")
+    page.get_by_role("link", name="Metadata and rights").click()
+    expect(page.locator("em")).to_contain_text("This metadata is invalid ($maxCount is no whole number")
+    expect(page.locator("pre")).to_contain_text('"ten"')
+    append(server, "$$people", NewEvent.json("$metadata", {"$tb": 2**63 - 1}))
+    expect(page.locator("em")).to_have_text("This stream is soft-deleted.")
+
+
+def test_a_user_is_told_what_cannot_be_shown(page):
+    with running(version="5.0.11", projections=True) as node:
+        node.call(lambda conn: conn.set_metadata("secret", StreamMetadata(acl=Acl(read_metadata="staff"))))
+        node.append("people", NewEvent("Born"))
+        with browsing(f"{node.url}?http_port={node.http_port}") as address:
+            page.goto(f"{address}#/stream?name=people")
+            expect(page.locator("summary")).to_have_count(1)
+            expect(page.locator("#faults")).to_contain_text("cannot tell whether a projection is faulted")
+            expect(page.get_by_role("status")).to_be_empty()
+            page.get_by_role("link", name="See why").click()
+            expect(page.locator("main")).to_contain_text("anonymous users may not do this")
+
+            page.goto(f"{address}#/metadata?name=people")
+            expect(cells(page, "Read")).to_have_text(["Read", "unknown", "the default rights"])
+            expect(page.locator("main")).to_contain_text("You may not read the default rights")
+            page.goto(f"{address}#/metadata?name=secret")
+            expect(page.locator("main")).to_contain_text(re.compile("The metadata cannot be shown: .*'secret'"))
+
+
+def test_events_are_shown_without_a_web_interface(page):
+    with running(http_port=None) as node, socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        port = closed.getsockname()[1]
+        node.append("people", NewEvent("Born"))
+        with browsing(f"eventstore://admin:changeit@{node.address}?http_port={port}") as address:
+            page.goto(address)
+            expect(page.locator("#faults")).to_contain_text("cannot tell")
+            expect(page.get_by_role("link", name="people")).to_be_visible()
+            expect(page.get_by_role("status")).to_be_empty()
+            page.get_by_role("link", name="Projections").click()
+            expect(page.locator("main")).to_contain_text(re.compile(f"Projections cannot be shown: .*{port}"))
+
+
+@pytest.mark.parametrize("width", [375, 1280])
+@pytest.mark.parametrize("text", [MARKUP, "x" * 300], ids=["markup", "long"])
+def test_texts_in_projections_and_metadata_stay_text_within_the_page(page, server, text, width):
+    deploy(server, text, query=COUNT.replace("n: 0", f"n: 0, text: '{text}'"))
+    append(server, "orders", PLACED())
+    fail(server, text)
+    append(server, f"$${text}", NewEvent.json("$metadata", {"$acl": {"$r": text}, text: text}))
+    page.set_viewport_size({"width": width, "height": 720})
+    places = {
+        "projections": ["#faults a", "td a", "td .reason"],
+        f"projection?name={text}": ["h1", "pre.reason", ".query pre", ".state pre"],
+        f"metadata?name={text}": ["h1", "td code", "pre"],
+    }
+    for view, selectors in places.items():
+        open_view(page, server, view)
+        for selector in selectors:
+            expect(page.locator(selector).first).to_contain_text(text, timeout=10_000)
+        assert page.locator("img").count() == 0
+        assert page.evaluate("document.documentElement.scrollWidth") <= width, view

@@ -1,9 +1,9 @@
 """The page's data, as JSON. A view is a method of `Views` that gets the query of a request.
 
-Every view reads backwards from the end of a stream or of the log. `before` and `until` are checkpoints of events that
-the page has: the view reads only events older than `before` and newer than `until`. An answer's `next` is the `before`
-of the next request, or None at the end. A search returns a partial result after `_SEARCH_TIME`, so that the page can
-show its progress and no request takes long. It first uses all events that have arrived.
+A view of events reads backwards from the end of a stream or of the log. `before` and `until` are checkpoints of events
+that the page has: the view reads only events older than `before` and newer than `until`. An answer's `next` is the
+`before` of the next request, or None at the end. A search returns a partial result after `_SEARCH_TIME`, so that the
+page can show its progress and no request takes long. It first uses all events that have arrived.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ from typing import Any
 import trio
 
 from trio_extreme.admin.admin import Admin
+from trio_extreme.browsing import metadata, projections
 from trio_extreme.client.connection import Connection
 from trio_extreme.errors import AccessDenied, ConnectionClosed, StreamDeleted, StreamNotFound
 from trio_extreme.model.events import Event, RecordedEvent
@@ -169,6 +170,31 @@ class Views:
         # A group only knows the events that it has read into its buffer.
         unread = 0 if last is None or summary.last_known is None else max(0, last - summary.last_known)
         return unread + details.waiting + details.retrying + summary.in_flight
+
+    async def metadata(self, query: Mapping[str, str]) -> dict[str, Any]:
+        """Return the limits and rights of the stream `name`."""
+        return await metadata.describe(self._connection, query["name"])
+
+    async def faults(self, _: Mapping[str, str]) -> dict[str, Any]:
+        """Return the names of the faulted projections."""
+        return {"faulted": [one.name for one in await projections.list_all(self._admin) if one.is_faulted]}
+
+    async def projections(self, _: Mapping[str, str]) -> dict[str, Any]:
+        """Return all projections, with their status and lag."""
+        return {"projections": await projections.describe(self._connection, await projections.list_all(self._admin))}
+
+    async def projection(self, query: Mapping[str, str]) -> dict[str, Any]:
+        """Return the status and lag of the projection `name`."""
+        (described,) = await projections.describe(self._connection, [await self._admin.projection(query["name"])])
+        return described
+
+    async def query(self, query: Mapping[str, str]) -> dict[str, Any]:
+        """Return the query of the projection `name`."""
+        return await projections.read_query(self._admin, query["name"])
+
+    async def state(self, query: Mapping[str, str]) -> dict[str, Any]:
+        """Return the state of the projection `name`, or of its `partition`."""
+        return await projections.read_state(self._admin, query["name"], query.get("partition", ""))
 
     async def _search(self, query: Mapping[str, str], visit: Callable[[Event], bool]) -> dict[str, Any]:
         """Call `visit` with events of the log until it returns False, and return the progress."""

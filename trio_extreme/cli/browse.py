@@ -1,4 +1,4 @@
-"""`trio-extreme browse`: show a server's streams, events and groups in the browser."""
+"""`trio-extreme browse`: show a server's streams, events, groups and projections in the browser."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ _EPILOG = """\
 )
 @url_argument
 async def browse(target: Target, *, port: int) -> None:
-    """Show streams, events, groups and a chart on a page at this machine, until Ctrl-C.
+    """Show streams, events, groups, projections and a chart on a page at this machine, until Ctrl-C.
 
     The page only reads. Only those who have its address can open it, and the password never reaches the browser.
     """

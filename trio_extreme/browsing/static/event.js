@@ -1,7 +1,7 @@
 // Everything about one event, and the others of its correlation.
 import { parse, showContent } from "./events.js";
 import { shareSearched } from "./feed.js";
-import { address, colour, load, make, time } from "./tools.js";
+import { address, colour, facts, load, make, time } from "./tools.js";
 
 const STEP = 28;
 const INDENT = 18;
@@ -11,7 +11,7 @@ export async function showEvent(main, query, signal) {
   const number = BigInt(query.get("number"));
   const event = await load("event", { name, number }, signal);
   if (event === null) return;
-  const facts = {
+  const values = {
     Stream: make("a", { href: address("stream", { name: event.stream }) }, event.stream),
     Number: event.number,
     Time: time(event.created),
@@ -19,8 +19,8 @@ export async function showEvent(main, query, signal) {
     Size: `${event.size.toLocaleString()} bytes`,
   };
   if (event.link) {
-    facts["Linked from"] = make("a", { href: address("stream", { name, before: String(number + 1n) }) }, `${name} #${number}`);
-    facts.Event = make("a", { href: address("event", { name: event.stream, number: event.number }) },
+    values["Linked from"] = make("a", { href: address("stream", { name, before: String(number + 1n) }) }, `${name} #${number}`);
+    values.Event = make("a", { href: address("event", { name: event.stream, number: event.number }) },
       event.resolved ? `${event.stream} #${event.number}` : "gone");
   }
   main.append(
@@ -28,7 +28,7 @@ export async function showEvent(main, query, signal) {
     make("p", { class: "steps" },
       event.earlier && make("a", { href: address("event", { name, number: event.earlier }) }, "← earlier"),
       event.later && make("a", { href: address("event", { name, number: event.later }) }, "later →")),
-    make("dl", {}, ...Object.entries(facts).flatMap(([label, value]) => [make("dt", {}, label), make("dd", {}, value)])),
+    facts(values),
     showContent(event));
   const correlation = parse(event.metadata)?.$correlationId;
   if (typeof correlation === "string") await showCorrelated(main, event, correlation, signal);

@@ -5,14 +5,19 @@ import { address, colour, filters, layOut, make, time } from "./tools.js";
 const UNFOLDED = "unfolded";
 
 export function showLog(main, query, signal) {
-  main.append(make("h1", {}, "All events"));
+  main.append(make("h1", {}, "All events"), linkToMetadata("$all"));
   showEvents(main, "log", query, signal, { type: "part of a type", name: "part of a stream's name" });
 }
 
 export function showStream(main, query, signal) {
   const name = query.get("name");
-  main.append(make("h1", {}, name));
+  // The stream $$NAME has no metadata of its own: it holds that of NAME.
+  main.append(make("h1", {}, name), linkToMetadata(name?.replace(/^(\$\$)+/, "")));
   showEvents(main, "stream", query, signal, { type: "part of a type", before: "events before number" });
+}
+
+function linkToMetadata(name) {
+  return make("p", {}, make("a", { href: address("metadata", { name }) }, "Metadata and rights"));
 }
 
 function showEvents(main, view, query, signal, fields) {

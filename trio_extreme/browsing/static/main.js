@@ -3,11 +3,14 @@ import { showChart } from "./chart.js";
 import { showEvent } from "./event.js";
 import { showLog, showStream } from "./events.js";
 import { showGroups } from "./groups.js";
+import { showMetadata } from "./metadata.js";
+import { showFaults, showProjection, showProjections } from "./projections.js";
 import { showStreams } from "./streams.js";
 import { load } from "./tools.js";
 
 const VIEWS = {
   streams: showStreams, log: showLog, stream: showStream, event: showEvent, groups: showGroups, chart: showChart,
+  metadata: showMetadata, projections: showProjections, projection: showProjection,
 };
 let leaving = new AbortController();
 
@@ -44,3 +47,4 @@ addEventListener("keydown", (event) => {
 });
 show();
 nameServer();
+showFaults(document.querySelector("#faults"), new AbortController().signal);

@@ -22,24 +22,54 @@ export function address(view, query = {}) {
   return `#/${view}?${new URLSearchParams(given)}`;
 }
 
+/** Return a remark of the page itself. */
+export function note(...children) {
+  return make("p", { class: "empty" }, ...children);
+}
+
+/** Return a list of the values of an object, with its keys as labels. */
+export function facts(values) {
+  return make("dl", {}, ...Object.entries(values).flatMap(([label, value]) => [make("dt", {}, label), make("dd", {}, value)]));
+}
+
+/** Return a table whose cells wrap. Each row is an array of texts or elements. */
+export function table(columns, rows) {
+  return make("table", { class: "wrapping" },
+    make("thead", {}, make("tr", {}, ...columns.map((name) => make("th", { scope: "col" }, name)))),
+    make("tbody", {}, ...rows.map((cells) => make("tr", {}, ...cells.map((cell) => make("td", {}, cell))))));
+}
+
+/** Ask the server for a view. If it cannot answer, the result has only an `error`. */
+async function ask(view, query, signal) {
+  try {
+    return await (await fetch(`view/${view}?${new URLSearchParams(query)}`, { signal })).json();
+  } catch {
+    return { error: "This page has lost its program. It continues when the program runs again." };
+  }
+}
+
 /** Ask the server for a view. Returns null if it cannot answer, which the header reports until it can. */
 export async function load(view, query, signal) {
-  const state = document.querySelector("#state");
-  let problem;
-  try {
-    const response = await fetch(`view/${view}?${new URLSearchParams(query)}`, { signal });
-    const answer = await response.json();
-    if (response.ok) {
-      state.textContent = "";
-      return answer;
-    }
-    problem = answer.error;
-  } catch (error) {
-    if (signal.aborted) return null;
-    problem = "This page has lost its program. It continues when the program runs again.";
+  const answer = await ask(view, query, signal);
+  if (signal.aborted) return null;
+  document.querySelector("#state").textContent = answer.error ?? "";
+  return "error" in answer ? null : answer;
+}
+
+/** Keep a view up to date in `place`. `draw` turns an answer into elements, and `explain` an error into one. */
+export async function keepShown(place, view, query, { signal, seconds = 2 }, draw, explain) {
+  let shown;
+  async function update() {
+    const answer = await ask(view, query, signal);
+    const text = JSON.stringify(answer);
+    // Drawing the same again would take away the reader's selection and focus.
+    if (signal.aborted || text === shown) return;
+    shown = text;
+    place.replaceChildren(...("error" in answer ? [explain(answer.error)] : draw(answer).filter((child) => child !== null)));
   }
-  if (!signal.aborted) state.textContent = problem;
-  return null;
+
+  await update();
+  await repeat(seconds, signal, update);
 }
 
 /** Call a function again and again, while the page is visible, until its view is left. */
@@ -100,6 +130,6 @@ export function filters(view, query, fields) {
     location.hash = address(view, { ...kept, ...Object.fromEntries(new FormData(form)) });
   };
   const form = make("form", { onsubmit: apply, onchange: apply }, ...inputs,
-    view === "stream" ? null : make("label", {}, system, "$ system"));
+    ["streams", "log"].includes(view) ? make("label", {}, system, "$ system") : null);
   return form;
 }
