@@ -1,9 +1,10 @@
-"""`python -m benchmarks.grpc_clients`: this library and kurrentdbclient side by side, as a Markdown table.
+"""`python -m benchmarks.grpc_clients`: this library and kurrentdbclient side by side, as Markdown tables.
 
 An embedded node (26.1, in memory, no TLS) runs in another process. The clients take turns and do the same work with the
-same events, each on one connection that is already open. The median round counts, and the ratios are to the faster of
-kurrentdbclient's two clients. Processor time is that of the client's process, with all its threads. For the rows with a
-delay, a relay in a third process holds the bytes back.
+same events, each on one connection that is already open. The median round counts. The first table compares Trio with
+the faster of kurrentdbclient's two clients, the second each face with the client of its kind and with Trio. Processor
+time is that of the client's process, with all its threads. For the rows with a delay, a relay in a third process holds
+the bytes back.
 
 `--compression` measures instead what gzip saves and costs. gRPC compresses each event alone.
 """
@@ -25,7 +26,7 @@ from uuid import uuid4
 
 import trio
 
-from benchmarks.grpc_works import CLIENTS, GROUP, SHORT_STREAM, TYPE, Times, Work, new_events
+from benchmarks.grpc_works import CLIENTS, FACES, GROUP, SHORT_STREAM, TYPE, Times, Work, new_events
 from benchmarks.peer import running
 from trio_extreme import PersistentSettings, open_connection
 from trio_extreme.grpc.messages import streams
@@ -43,6 +44,9 @@ WORKS = [
     Work("catch up", "catch_up", 20_000, is_delayed=True),
     Work("consume a group", "consume", 3000, is_delayed=True),
     Work("read 20 events, then append one", "load_and_append", 10, is_delayed=True),
+    Work("read a stream", "read", 5000, is_busy=True),
+    Work("read 20 events, then append one", "load_and_append", 10, is_busy=True),
+    Work("appends in turn", "append", 50, is_busy=True),
 ]
 DELAY = 0.03
 """Seconds that the relay adds to a round trip."""
@@ -51,7 +55,7 @@ LONG_STREAM = "long"
 
 async def _prepare(url: str, work: Work) -> str:
     """Create what one round needs, and return the name of its stream."""
-    stream = LONG_STREAM if work.method in ("read", "catch_up") else uuid4().hex[:12]
+    stream = f"{LONG_STREAM}{work.total}" if work.method in ("read", "catch_up") else uuid4().hex[:12]
     async with open_connection(url) as conn:
         if work.method == "load_and_append":
             for number in range(work.total):
@@ -68,26 +72,59 @@ def _row(*cells: str) -> None:
     print("|", " | ".join(cells), "|", flush=True)
 
 
-def _compare(url: str, delayed_url: str, works: list[Work], rounds: int) -> None:
-    _row("a second (processor time for each)", *CLIENTS, "ratio by the clock", "by processor time")
+def _measure(url: str, delayed_url: str, work: Work, rounds: int) -> dict[str, Times]:
+    """Return the times of each client that does this work."""
+    if work.is_busy:
+        names = ["aio", FACES["aio"]]
+    else:
+        names = [name for name in CLIENTS if not (work.is_delayed and name in FACES)]
+    results = {name: Times() for name in names}
+    for _ in range(rounds):
+        for name, times in results.items():
+            CLIENTS[name](delayed_url if work.is_delayed else url, trio.run(_prepare, url, work), work, times)
+    return results
+
+
+def _compare_on_trio(measured: dict[Work, dict[str, Times]]) -> None:
+    names = ["Trio", *reversed(FACES.values())]
+    _row("a second (processor time for each)", *names, "ratio by the clock", "by processor time")
     print("|---" + "|--:" * 5 + "|")
-    for work in works:
-        results = [Times() for _ in CLIENTS]
-        for _ in range(rounds):
-            for run, times in zip(CLIENTS.values(), results, strict=True):
-                run(delayed_url if work.is_delayed else url, trio.run(_prepare, url, work), work, times)
-        ours, *theirs = results
-        name = f"{work.name}, {DELAY * 1000:g} ms away" if work.is_delayed else work.name
-        cells = [
-            f"{work.total / median(one.clock):,.0f} ({median(one.processor) / work.total * 1e6:,.0f} µs)"
-            for one in results
-        ]
-        by_clock = _ratio(ours.clock, [one.clock for one in theirs])
-        _row(name, *cells, by_clock, _ratio(ours.processor, [one.processor for one in theirs]))
+    for work, results in measured.items():
+        if work.is_busy:
+            continue
+        ours, *theirs = shown = [results[name] for name in names]
+        cells = [f"{_rate(work, one)} ({median(one.processor) / work.total * 1e6:,.0f} µs)" for one in shown]
+        by_clock = _ratio(ours.clock, *[one.clock for one in theirs])
+        _row(_name(work), *cells, by_clock, _ratio(ours.processor, *[one.processor for one in theirs]))
 
 
-def _ratio(ours: list[float], theirs: list[list[float]]) -> str:
-    """Return the median and the range, over the rounds, of how much longer the faster official client took."""
+def _compare_faces(measured: dict[Work, dict[str, Times]]) -> None:
+    _row("a second", *[cell for face in FACES for cell in (f"`{face}`", "to kurrentdbclient", "to Trio")])
+    print("|---" + "|--:" * 6 + "|")
+    for work, results in measured.items():
+        if work.is_delayed:
+            continue
+        cells = []
+        for face, official in FACES.items():
+            ours = results.get(face)
+            cells.append(_rate(work, ours) if ours else "")
+            others = results.get(official), results.get("Trio")
+            cells += [_ratio(ours.clock, other.clock) if ours and other else "" for other in others]
+        _row(_name(work), *cells)
+
+
+def _name(work: Work) -> str:
+    if work.is_busy:
+        return f"{work.name}, beside a busy task"
+    return f"{work.name}, {DELAY * 1000:g} ms away" if work.is_delayed else work.name
+
+
+def _rate(work: Work, times: Times) -> str:
+    return f"{work.total / median(times.clock):,.0f}"
+
+
+def _ratio(ours: list[float], *theirs: list[float]) -> str:
+    """Return the median and the range, over the rounds, of how much longer the fastest of the others took."""
     ratios = [other / own for own, other in zip(ours, min(theirs, key=median), strict=True)]
     return f"{median(ratios):.2f} ({min(ratios):.2f}–{max(ratios):.2f})"
 
@@ -184,7 +221,11 @@ def _main() -> None:
             running("benchmarks.grpc_clients", f"--relay={port}") as (relay_port, _),
         ):
             url, delayed_url = (f"kurrentdb://127.0.0.1:{each}?tls=false" for each in (port, relay_port))
-            _compare(url, delayed_url, [work for work in WORKS if arguments.only in work.name], arguments.rounds)
+            works = [work for work in WORKS if arguments.only in _name(work)]
+            measured = {work: _measure(url, delayed_url, work, arguments.rounds) for work in works}
+        _compare_on_trio(measured)
+        print()
+        _compare_faces(measured)
 
 
 if __name__ == "__main__":

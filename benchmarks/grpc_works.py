@@ -5,16 +5,16 @@ from __future__ import annotations
 import asyncio
 import json
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import AsyncIterator, Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import asynccontextmanager, contextmanager
 from dataclasses import dataclass
 from typing import NamedTuple
 
 import kurrentdbclient as official
 import trio
 
-from trio_extreme import Connection, NewEvent, open_connection
+from trio_extreme import Connection, NewEvent, aio, blocking, open_connection
 
 TYPE = "OrderPlaced"
 DATA = json.dumps({"text": "x" * 188}).encode()
@@ -23,6 +23,8 @@ IN_FLIGHT = 150
 """The official client's default for the events that a consumer holds."""
 SHORT_STREAM = 20
 ANY = official.StreamState.ANY
+BUSY = 0.002
+"""Seconds for which the task beside a client computes before it yields."""
 
 
 class Work(NamedTuple):
@@ -37,6 +39,8 @@ class Work(NamedTuple):
     tasks: int = 1
     batch: int = 1
     is_delayed: bool = False
+    #: True for asyncio's clients, beside a task that keeps their loop busy.
+    is_busy: bool = False
 
     @property
     def appends(self) -> range:
@@ -70,7 +74,7 @@ def _official_events(count: int) -> list[official.NewEvent]:
 
 @dataclass
 class _Ours:
-    conn: Connection
+    conn: Connection | aio.Connection
     stream: str
     work: Work
 
@@ -99,13 +103,57 @@ class _Ours:
             await self.conn.append(stream, new_events(1), expected=last)
 
     async def append(self) -> None:
-        async def in_turn() -> None:
-            for _ in self.work.appends:
-                await self.conn.append(self.stream, new_events(self.work.batch))
-
         async with trio.open_nursery() as nursery:
             for _ in range(self.work.tasks):
-                nursery.start_soon(in_turn)
+                nursery.start_soon(self._append_in_turn)
+
+    async def _append_in_turn(self) -> None:
+        for _ in self.work.appends:
+            await self.conn.append(self.stream, new_events(self.work.batch))
+
+
+class _OursAsyncio(_Ours):
+    async def append(self) -> None:
+        await asyncio.gather(*(self._append_in_turn() for _ in range(self.work.tasks)))
+
+
+@dataclass
+class _OursBlocking:
+    conn: blocking.Connection
+    stream: str
+    work: Work
+
+    def read(self) -> None:
+        assert sum(event.data == DATA for event in self.conn.read_stream(self.stream)) == self.work.total
+
+    def catch_up(self) -> None:
+        with self.conn.subscribe(self.stream) as events:
+            for event in events:
+                assert event.data == DATA
+                if event.number == self.work.total - 1:
+                    break
+
+    def consume(self) -> None:
+        with self.conn.subscribe_persistent(self.stream, GROUP, in_flight=IN_FLIGHT) as events:
+            for event in events:
+                assert event.data == DATA
+                events.ack(event)
+                if event.number == self.work.total - 1:
+                    break
+
+    def load_and_append(self) -> None:
+        for number in range(self.work.total):
+            stream = f"{self.stream}{number}"
+            last = sum(event.data == DATA for event in self.conn.read_stream(stream)) - 1
+            self.conn.append(stream, new_events(1), expected=last)
+
+    def append(self) -> None:
+        def in_turn(_task: int) -> None:
+            for _ in self.work.appends:
+                self.conn.append(self.stream, new_events(self.work.batch))
+
+        with ThreadPoolExecutor(self.work.tasks) as threads:
+            list(threads.map(in_turn, range(self.work.tasks)))
 
 
 @dataclass
@@ -195,6 +243,39 @@ async def _run_ours(url: str, stream: str, work: Work, times: Times) -> None:
         assert work.method != "append" or await conn.last_number(stream) == work.total - 1
 
 
+async def _run_ours_asyncio(url: str, stream: str, work: Work, times: Times) -> None:
+    async with aio.open_connection(url) as conn, _busy_loop(work):
+        await conn.last_number(stream)
+        with times.measure():
+            await getattr(_OursAsyncio(conn, stream, work), work.method)()
+        assert work.method != "append" or await conn.last_number(stream) == work.total - 1
+
+
+def _run_ours_blocking(url: str, stream: str, work: Work, times: Times) -> None:
+    with blocking.open_connection(url) as conn:
+        conn.last_number(stream)
+        with times.measure():
+            getattr(_OursBlocking(conn, stream, work), work.method)()
+        assert work.method != "append" or conn.last_number(stream) == work.total - 1
+
+
+@asynccontextmanager
+async def _busy_loop(work: Work) -> AsyncIterator[None]:
+    """Keep asyncio's loop busy during the block, if the work asks for that."""
+
+    async def compute() -> None:
+        while work.is_busy:
+            end = time.perf_counter() + BUSY
+            while time.perf_counter() < end:
+                pass
+            await asyncio.sleep(0)
+
+    async with asyncio.TaskGroup() as tasks:
+        computing = tasks.create_task(compute())
+        yield
+        computing.cancel()
+
+
 def _run_official(url: str, stream: str, work: Work, times: Times) -> None:
     with official.KurrentDBClient(url) as client:
         client.get_current_version(stream)
@@ -204,7 +285,7 @@ def _run_official(url: str, stream: str, work: Work, times: Times) -> None:
 
 
 async def _run_official_asyncio(url: str, stream: str, work: Work, times: Times) -> None:
-    async with official.AsyncKurrentDBClient(url) as client:
+    async with official.AsyncKurrentDBClient(url) as client, _busy_loop(work):
         await client.connect()
         await client.get_current_version(stream)
         with times.measure():
@@ -213,7 +294,11 @@ async def _run_official_asyncio(url: str, stream: str, work: Work, times: Times)
 
 
 CLIENTS: dict[str, Callable[[str, str, Work, Times], None]] = {
-    "trio_extreme": lambda *args: trio.run(_run_ours, *args),
+    "Trio": lambda *args: trio.run(_run_ours, *args),
+    "aio": lambda *args: asyncio.run(_run_ours_asyncio(*args)),
+    "blocking": _run_ours_blocking,
     "kurrentdbclient": _run_official,
     "kurrentdbclient, asyncio": lambda *args: asyncio.run(_run_official_asyncio(*args)),
 }
+FACES = {"aio": "kurrentdbclient, asyncio", "blocking": "kurrentdbclient"}
+"""Each face, with the official client of its kind."""
