@@ -30,13 +30,27 @@ async def test_a_scavenge_is_answered_over_grpc(autojump_clock):
         assert (await conn.scavenge()).status is ScavengeStatus.STARTED
 
 
+async def test_only_a_later_event_lets_a_scavenge_erase_the_last_one(autojump_clock):
+    """docs/metadata.md."""
+    async with (
+        open_node(port=None, version="26.1") as node,
+        open_connection(node.settings, connect=node.connect) as conn,
+    ):
+        for stream, types in {"kept": ["Secret"], "erased": ["Secret", "Harmless"]}.items():
+            written = await conn.append(stream, [NewEvent(name) for name in types])
+            await conn.delete_stream(stream, expected=written.last)
+        await conn.scavenge()
+        await trio.sleep(1)
+        assert [event.stream async for event in conn.read_all() if event.type == "Secret"] == ["kept"]
+
+
 def test_a_connection_string_can_choose_a_read_only_replica():
     """docs/settings.md."""
     assert Settings.from_url("GossipSeeds=a:2113;NodePreference=ReadOnlyReplica").mode == "replica"
 
 
-@pytest.mark.parametrize(("version", "pushed"), [("4.1.1", "Hidden"), ("23.10", "Hidden"), ("26.1", "$>")])
-async def test_only_tcp_pushes_the_event_of_a_link_to_a_forbidden_stream(version, pushed, autojump_clock):
+@pytest.mark.parametrize("version", ["4.1.1", "23.10", "26.1"])
+async def test_every_server_pushes_the_event_of_a_link_to_a_forbidden_stream(version, autojump_clock):
     """docs/metadata.md."""
     async with (
         open_node(port=None, version=version, users={"jane": User("secret")}) as node,
@@ -45,7 +59,7 @@ async def test_only_tcp_pushes_the_event_of_a_link_to_a_forbidden_stream(version
     ):
         await conn.append("$secret", NewEvent("Hidden"))
         await conn.append("links", NewEvent("$>", b"0@$secret"))
-        assert (await anext(events)).type == pushed
+        assert (await anext(events)).type == "Hidden"
 
 
 async def test_a_node_with_a_clock_and_a_seed_writes_the_same_log(autojump_clock):

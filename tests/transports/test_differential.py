@@ -8,7 +8,6 @@ What gRPC cannot say is left out, and docs/versions.md has the same list:
 - `StreamNotFound.last_number`.
 - Where the next event will be. So the values of `head()` differ, but not what is read from them.
 - New events below a `truncate_before` that was set in advance. Subscriptions over TCP get them.
-- The event of a link, if the user may not read its stream.
 
 In turn, TCP has no `WrongExpectedVersion.actual` for a delete, and keeps the order of appends only for admins.
 """

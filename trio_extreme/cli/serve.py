@@ -98,7 +98,7 @@ def _parse_user(text: str) -> tuple[str, User]:
 @click.option("--tls-cert", type=_FILE, metavar="FILE", help="Accept only TLS, with this certificate in PEM format.")
 @click.option("--tls-key", type=_FILE, metavar="FILE", help="The key of the certificate, if it is in another file.")
 @click.option("--https", is_flag=True, help="Use the certificate for the web interface too.")
-@click.option("--insecure", is_flag=True, help="Ignore credentials over gRPC, like a server started with this option.")
+@click.option("--insecure", is_flag=True, help="Ignore credentials over gRPC and HTTP, like a server with this option.")
 @json_option
 def serve(
     *,

@@ -131,6 +131,8 @@ class ServerVersion(FormerNames):
     #: Subscriptions work as from 25.1 on: they report their position, even in a missing stream, wait for a slow
     #: consumer instead of dropping it, and are confirmed before their start position is checked.
     has_new_subscriptions: Annotated[bool, "grpc_subscribe_slow"] = False
+    #: A subscription ends at its next event if its user has lost the right to read.
+    rechecks_subscriptions: Annotated[bool, SEEN] = False
     #: The limit for the data of one append, in bytes.
     max_append: Annotated[int, "grpc_append_large"] = _MIB
     #: A read without a format for ids is refused, instead of never answered.
@@ -243,6 +245,12 @@ class ServerVersion(FormerNames):
     has_new_projections: Annotated[bool, "grpc_projection_event"] = False
     #: `$by_category` links to every metadata event, not only to soft deletes.
     categorizes_metadata: Annotated[bool, SOURCES] = True
+    #: A query reads and writes only what the user who created it may.
+    checks_rights_of_queries: Annotated[bool, SOURCES] = True
+    #: Queries do not get events that claim to be JSON and are not.
+    skips_invalid_json: Annotated[bool, SOURCES] = False
+    #: The values of queries are written with `JSON.stringify`, instead of property by property.
+    stringifies_values: Annotated[bool, SOURCES] = True
 
     # Clusters and the web interface: sections 1.4 and 5
 
@@ -368,6 +376,8 @@ _V20 = replace(
     skips_expired=True,
     strategies=(*_V5.strategies, "PinnedByCorrelation"),
     projection_format=4,
+    checks_rights_of_queries=False,
+    skips_invalid_json=True,
     group_checks=GroupChecks.SILENT,
     refuses_anonymous_consumers=True,
     forgets_retries=False,
@@ -406,6 +416,7 @@ _V22 = replace(
     refuses_scavenges=False,
     writes_checkpoints_as_text=True,
     drops_first_read=True,
+    stringifies_values=False,
 )
 _V23 = replace(
     _V22,
@@ -432,6 +443,7 @@ _V26 = replace(
     summary="no TCP: only clients that speak gRPC",
     has_tcp=False,
     has_new_subscriptions=True,
+    rechecks_subscriptions=True,
     max_append=256 * _MIB,
     requires_id_option=True,
     names_missing_projections=True,

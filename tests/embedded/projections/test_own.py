@@ -11,7 +11,6 @@ from tests.grpc.client import open_client
 from trio_extreme import (
     ANY,
     Acl,
-    Credentials,
     NewEvent,
     ProjectionFaulted,
     ProjectionsNotRunning,
@@ -59,8 +58,8 @@ async def test_one_call_waits_for_a_chain_of_projections(node, admin, conn):
     await conn.append("a", [event(n=1) for _ in range(2 * PAGE + 1)])
     await node.wait_for_projections()
     assert (await admin.projection_state("last"))["n"] == 4 * PAGE + 2
-    await conn.append("a", [NewEvent("placed", b"{", is_json=True)])
-    with pytest.raises(ProjectionFaulted, match=f"'first' is faulted.*Event Position: a: {2 * PAGE + 1}.*SyntaxError"):
+    await conn.append("a", [NewEvent("placed", b"{")])
+    with pytest.raises(ProjectionFaulted, match=f"'first' is faulted.*Event Position: a: {2 * PAGE + 1}.*TypeError"):
         await node.wait_for_projections()
     await admin.disable_projection("first")
     await node.wait_for_projections()
@@ -140,7 +139,8 @@ FAULTS = {
     "fromStream(1)": "a name in fromStream must be a string",
     "emit('x', 'E', {})": "emit can only be called by a handler",
     "Object.prototype.toJSON = () => 1; fromAll()": "the query has changed how JSON is written",
-    handling("linkStreamTo('x', 'a')"): "linkStreamTo is not supported",
+    handling("copyTo('x', e)"): "copyTo is not supported",
+    handling("linkStreamTo('x', 'a', {})"): "linkStreamTo takes two streams and no metadata",
     handling("emit('x', 'E', 'text')"): "the body of emit must be of type object",
     handling("emit('taken', 'E', {})"): "has been written to from the outside",
     handling("emit('others', 'E', {})"): "Multiple projections emitting to the same stream",
@@ -165,11 +165,8 @@ async def test_anything_else_faults_the_projection_by_name(admin, conn):
     assert (await admin.projection("other")).is_running
 
 
-async def test_a_query_has_the_rights_of_its_user(node, admin, conn):
+async def test_a_transient_query_has_the_rights_of_its_user(node, admin, conn):
     await conn.append("a", [event()])
-    ops = Credentials("ops", "changeit")
-    with pytest.raises(ProjectionFaulted, match=r"user 'ops', who may not write to '\$settings'"):
-        await admin.create_projection("p", handling("emit('$settings', 'E', {})"), emit=True, credentials=ops)
     await admin.create_user("jane", "secret")
     async with open_client(node, "jane:secret") as client:
         await client.ask(

@@ -26,8 +26,8 @@ UNMATCHED = {
     "event": {},
     "faults": {
         SYNTAX: "the engines word their errors differently",
-        "stateReason is 'ReferenceError: fromNowhere is not defined', recorded 'fromNowhere is not": "likewise",
-        r"(?s)stateReason is 'The throws projection.*faults-a: 1.*on purpose', recorded .*Handler": "it has no Jint",
+        r"stateReason is 'ReferenceError: fromNowhere is not defined \(line 1:1\)', recorded 'fromNowh": "likewise",
+        r"(?s)stateReason is 'The throws.*faults-a: 1.*on purpose \(line 1:.*recorded .*Handler": "it has no Jint",
         r"progress is \d\d\.\d+, recorded 99\.": "it depends on the rest of the log",
     },
     "output": {},

@@ -9,8 +9,6 @@ from typing import Any
 from uuid import UUID
 
 from trio_extreme.embedded.grpc.errors import handler_failed
-from trio_extreme.embedded.requests.acl import Identity, is_allowed
-from trio_extreme.embedded.storage.metadata import Right
 from trio_extreme.embedded.storage.reading import resolve
 from trio_extreme.embedded.storage.records import (
     LINK_TYPE,
@@ -71,17 +69,16 @@ class EventEncoder:
     """
 
     store: Store
-    identity: Identity | None
     resolves: bool
     structured: bool
 
     def encode(self, record: Record) -> bytes:
-        """Return the answer, with the event that a link leads to if links are resolved."""
+        """Return the answer, with the event that a link leads to if links are resolved, whoever may read it."""
         stored = self._encode_event(record.event, record.position, record.commit)
         if not self.resolves or record.type != LINK_TYPE or not (found := resolve(self.store, record)).is_followed:
             return _answer(encode_field(1, stored), record.commit)
         target, events = found.target, encode_field(2, stored)
-        if target is not None and is_allowed(self.store, self.identity, Right.READ, target.stream):
+        if target is not None:
             events = encode_field(1, self._encode_event(target.event, target.position, target.commit)) + events
         return _answer(events, record.commit)
 

@@ -90,7 +90,7 @@ async def consume(core: Core, call: Call) -> None:
         raise handler_failed()
     stream, name = _names(options)
     structured = options.uuid_option.HasField("structured")
-    encoder = EventEncoder(core.store, call.identity, resolves=False, structured=structured)
+    encoder = EventEncoder(core.store, resolves=False, structured=structured)
     connect = schema.ConnectToPersistentSubscription(
         event_stream_id=stream, subscription_id=name, allowed_in_flight_messages=options.buffer_size
     )

@@ -22,6 +22,8 @@ from trio_extreme.embedded.requests.clients import NeverAnswered
 from trio_extreme.grpc.calls import CallFailed, Status
 
 _MODES = {"continuous": Mode.CONTINUOUS, "one_time": Mode.ONE_TIME, "transient": Mode.TRANSIENT}
+_MAX_MESSAGES = 260
+"""The nesting of the deepest state that runtime.js allows. Each of its 128 levels is two messages."""
 
 
 class ProjectionService:
@@ -129,7 +131,7 @@ class ProjectionService:
             await trio.sleep_forever()
         else:
             response = call.method.response()
-            ParseDict(value, getattr(response, method.lower()))
+            ParseDict(value, getattr(response, method.lower()), max_recursion_depth=_MAX_MESSAGES)
             await core.committer.wait_durable()
             await call.send_encoded([response.SerializeToString()])
 

@@ -80,8 +80,7 @@ class _Reader:
         self._is_log = options.HasField("all")
         self._backward = options.read_direction == 1
         self._stream = ALL_STREAM if self._is_log else decode_name(options.stream.stream_identifier)
-        if not is_allowed(core.store, call.identity, Right.READ, self._stream):
-            raise access_denied()
+        self._check_right()
         self.index = find_index(options) if core.store.version.has_indexes else None
         self._matches: Callable[[Record], bool] | None = None
         if self.index is None and options.HasField("filter"):
@@ -90,7 +89,11 @@ class _Reader:
             except Refusal as error:
                 raise handler_failed() from error
         structured = options.uuid_option.HasField("structured")
-        self._encode = EventEncoder(core.store, call.identity, options.resolve_links, structured).encode
+        self._encode = EventEncoder(core.store, options.resolve_links, structured).encode
+
+    def _check_right(self) -> None:
+        if not is_allowed(self._store, self._call.identity, Right.READ, self._stream):
+            raise access_denied()
 
     async def read_once(self) -> None:
         options = self._options
@@ -136,6 +139,8 @@ class _Reader:
         is_live = False
         while True:
             for page in follower.new_pages():
+                if page and version.rechecks_subscriptions:
+                    self._check_right()
                 waited = await self._send_page(page)
                 if waited > _SLOW_CONSUMER:
                     if is_live and not version.has_new_subscriptions:

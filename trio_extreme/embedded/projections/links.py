@@ -74,12 +74,21 @@ def find_source(store: Store, record: Record) -> Source | None:
 
 
 def read_correlation_id(metadata: bytes) -> str | None:
+    return _read_text(metadata, "$correlationId")
+
+
+def read_origin(metadata: bytes) -> str | None:
+    """Return the stream in which `$by_category` found an event, from the metadata of its link."""
+    return _read_text(metadata, "$o")
+
+
+def _read_text(metadata: bytes, key: str) -> str | None:
     try:
         document = json.loads(metadata)
     except (ValueError, RecursionError):
         return None
-    correlation = document.get("$correlationId") if isinstance(document, dict) else None
-    return correlation if isinstance(correlation, str) else None
+    value = document.get(key) if isinstance(document, dict) else None
+    return value if isinstance(value, str) else None
 
 
 def _streams(source: Source, _store: Store) -> Link | None:

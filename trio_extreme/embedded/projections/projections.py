@@ -171,11 +171,11 @@ class Projections:
         return {"name": name, "effectiveName": name, **_USUAL_FIGURES, **found.figures()}
 
     def read(self, name: str, partition: str) -> tuple[Any, Any]:
-        """Return the state and the result of a partition. Raises `NeverAnswered` if the query has never compiled."""
+        """Return the state and the result of a partition. Raises `NeverAnswered` if the query does not compile."""
         found = self.find(name)
         if isinstance(found, ProjectionState):
             return None, None
-        if found.plan is None and found.run is None and found.is_faulted:
+        if found.plan is None and found.is_faulted:
             raise NeverAnswered
         if not isinstance(self._store.storage, MemoryStorage):
             # Like everything that leaves a node with a file, a state has to survive a kill.

@@ -16,7 +16,7 @@ from urllib.parse import parse_qsl, unquote, urlsplit
 
 import trio
 
-from trio_extreme.embedded.requests.acl import ADMINS, DEFAULT_USERS, EVERYONE, Identity, has_role
+from trio_extreme.embedded.requests.acl import ADMINS, DEFAULT_USERS, EVERYONE, SYSTEM, Identity, has_role
 from trio_extreme.embedded.requests.clients import NeverAnswered
 from trio_extreme.embedded.service import Service
 from trio_extreme.embedded.storage.storage import StorageError
@@ -83,6 +83,8 @@ class Web:
         self._scheme = scheme
         self._service = service
         self.rules = service.store.version.web
+        # Servers have the option since they have gRPC.
+        self._is_insecure = service.is_insecure and service.store.version.has_grpc
         self._routes: list[_Route] = []
         #: Answers requests below /web/, where servers have their page for browsers. None if this node has no page.
         self.page: Handler | None = None
@@ -170,7 +172,10 @@ class Web:
                 if b64decode(header[6:]).count(b":") > 1:
                     header = None
         identity = None if header is None else self._identify(header)
-        if header is not None and identity is None:
+        if self._is_insecure:
+            # A valid login still says who `$current` is.
+            identity = SYSTEM if identity is None else Identity(identity.login, identity.roles | SYSTEM.roles)
+        elif header is not None and identity is None:
             return self.empty(401, ("www-authenticate", self.rules.challenge))
         if not found:
             return self.empty(404)

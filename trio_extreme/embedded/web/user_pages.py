@@ -11,7 +11,7 @@ from urllib.parse import quote
 
 from trio_extreme.embedded.cluster.gossip import encode_time
 from trio_extreme.embedded.requests.accounts import Stored, Unwritable
-from trio_extreme.embedded.requests.acl import ADMINS
+from trio_extreme.embedded.requests.acl import ADMINS, SYSTEM
 from trio_extreme.embedded.requests.clients import NeverAnswered
 from trio_extreme.embedded.service import Service
 from trio_extreme.embedded.web.http import ANY_USER, ANYBODY, PageRequest, Web, as_json, may_see
@@ -87,7 +87,8 @@ class UserPages:
     def change_password(self, visit: PageRequest) -> Response:
         """Set a password after checking the old one. Later servers let users change only their own."""
         login = visit.parts["login"]
-        if self._version.changes_own_password_only and (visit.identity is None or visit.identity.login != login):
+        is_own = visit.identity is not None and (visit.identity is SYSTEM or visit.identity.login == login)
+        if self._version.changes_own_password_only and not is_own:
             return self._web.deny()
         body = _Body(visit)
         current, password = body.password("currentPassword"), body.password("newPassword")

@@ -27,6 +27,7 @@ CONFIG = {
 }
 """How servers run every projection by default."""
 _SYSTEM_NAME = "$system"
+ANY_ALONE = "use $any as the only handler of events, and look at event.eventType in it"
 
 
 class Fault(Exception):
@@ -51,9 +52,11 @@ class Plan:
     streams: Sequence[str]
     #: The argument of `fromCategory`. Its stream of links is in `streams`.
     category: str | None
-    #: The event types that have a handler, and whether `$any` has one.
+    #: The event types that have a handler.
     types: Sequence[str]
+    #: True if `$any` is the last handler, and if it is an earlier one.
     any: bool
+    ignores_any: bool
     #: True after `when`.
     folds: bool
     by_stream: bool
@@ -69,11 +72,13 @@ class Plan:
             raise Fault("None of streams and categories are included")
         if self.all and self.streams:
             raise Fault("fromAll cannot be combined with another source")
+        if self.any and self.types:
+            raise Fault(f"Both AllEvents and specific event filters cannot be set: {ANY_ALONE}")
 
     @property
     def takes_all_types(self) -> bool:
         """True if events of every type are handled."""
-        return self.any or not self.types
+        return not self.types
 
     def document(self) -> dict[str, Any]:
         """Return the plan as servers show it. They leave out what is false."""
@@ -104,7 +109,7 @@ class Definition:
     """A projection's query and options."""
 
     query: str
-    #: The user whose rights it has.
+    #: The user who created it.
     run_as: Identity
     mode: Mode = Mode.CONTINUOUS
     is_enabled: bool = True

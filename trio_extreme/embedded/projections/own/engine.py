@@ -7,9 +7,12 @@ time of the whole process, counts only the query. The process stores nothing: if
 from __future__ import annotations
 
 import json
+import re
 import subprocess
 import sys
+from collections.abc import Sequence
 from contextlib import suppress
+from functools import cache
 from importlib.util import find_spec
 from itertools import count
 from pathlib import Path
@@ -33,6 +36,8 @@ _LIMITS = {
 _NO_MEMORY_FOR_ERROR = ("null", "(Failed obtaining QuickJS error string. Concurrency issue?)")
 _DIED = f"the JavaScript engine crashed, or the query ran for more than {PATIENCE:g} s"
 _LONGEST_REASON = 2000
+_FRAME = re.compile(r"<input>:(\d{1,9}):(\d{1,9})\)?\n(?!    at parse \(native\))")
+"""The line and column of a frame in a stack trace. One above `JSON.parse` has a place in the JSON instead."""
 
 
 class Program(NamedTuple):
@@ -47,6 +52,8 @@ class Answer(NamedTuple):
 
     results: list[Any]
     error: str | None
+    #: What is to be logged, each line after the name of its level.
+    notes: Sequence[Sequence[str]] = ()
 
 
 def find_engine() -> Path | None:
@@ -69,7 +76,8 @@ class Engine:
 
     def load(self, query: str) -> Program:
         """Return a new program. Its first order compiles it."""
-        return Program(next(self._numbers), query)
+        # The engine gives all code the same file name, so only their lines tell the query's frames from the runtime's.
+        return Program(next(self._numbers), "\n" * _runtime_lines() + query)
 
     def unload(self, program: Program) -> None:
         """Free a program's memory before the next order."""
@@ -109,7 +117,7 @@ class Engine:
                 self._process = _start(folder)
             except OSError as error:
                 return Answer([], f"the JavaScript engine cannot be started: {error}")
-            request = f"{json.dumps(Path(__file__).with_name('runtime.js').read_text('utf-8'))}\n".encode() + request
+            request = f"{json.dumps(_runtime())}\n".encode() + request
         if isinstance(trio.lowlevel.current_clock(), MockClock):
             # That clock would jump while a thread waits.
             lines = _talk(self._process, request)
@@ -118,11 +126,11 @@ class Engine:
         # When the node stops, the process is killed. That is no fault of the query.
         await trio.lowlevel.checkpoint_if_cancelled()
         try:
-            failure, results = map(json.loads, lines)
+            failure, results, notes = map(json.loads, lines)
         except (ValueError, RecursionError):
             self._stop()
             return Answer([], _DIED)
-        return Answer(results, None if failure is None else _explain(failure))
+        return Answer(results, None if failure is None else _explain(failure), notes)
 
     def _stop(self) -> None:
         process, self._process = self._process, None
@@ -130,6 +138,15 @@ class Engine:
             # Leaving the block closes the pipes, and waits for the process.
             with suppress(OSError), process:
                 process.kill()
+
+
+@cache
+def _runtime() -> str:
+    return Path(__file__).with_name("runtime.js").read_text("utf-8")
+
+
+def _runtime_lines() -> int:
+    return _runtime().count("\n")
 
 
 def _start(folder: Path) -> subprocess.Popen[bytes]:
@@ -141,7 +158,7 @@ def _start(folder: Path) -> subprocess.Popen[bytes]:
 
 
 def _talk(process: subprocess.Popen[bytes], request: bytes) -> list[bytes]:
-    """Send a request, and return the two lines of the answer. They are incomplete if the process has died."""
+    """Send a request, and return the three lines of the answer. They are incomplete if the process has died."""
     assert process.stdin is not None
     assert process.stdout is not None
     try:
@@ -149,16 +166,17 @@ def _talk(process: subprocess.Popen[bytes], request: bytes) -> list[bytes]:
         process.stdin.flush()
     except OSError:
         return []
-    return [process.stdout.readline(), process.stdout.readline()]
+    return [process.stdout.readline() for _ in range(3)]
 
 
 def _explain(error: str) -> str:
     """Return the reason for a fault: the error, and where in the query it was thrown."""
-    message, *frames = error.strip().split("\n    at ")
+    message, _, trace = error.strip().partition("\n    at ")
     if message.partition("\n")[0] in _NO_MEMORY_FOR_ERROR:
         message = "InternalError: out of memory"
     message = _LIMITS.get(message, message.removeprefix("Error: ").removesuffix("\nundefined"))
-    # A syntax error has one frame, without a function.
-    if len(frames) == 1 and frames[0].startswith("<input>:"):
-        message += f" (line {frames[0].removeprefix('<input>:')})"
-    return message[:_LONGEST_REASON].encode(errors="replace").decode()
+    message = message[:_LONGEST_REASON].encode(errors="replace").decode()
+    for line, column in _FRAME.findall(trace + "\n"):
+        if (own := int(line) - _runtime_lines()) > 0:
+            return f"{message} (line {own}:{column})"
+    return message

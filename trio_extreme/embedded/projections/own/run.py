@@ -3,20 +3,24 @@
 from __future__ import annotations
 
 import json
+import logging
 from collections.abc import Sequence
+from dataclasses import replace
 from typing import Any, NamedTuple
 from uuid import UUID
 
-from trio_extreme.embedded.projections.links import PREFIXES, STREAMS, read_correlation_id
-from trio_extreme.embedded.projections.own.definition import Definition, Fault, Plan
-from trio_extreme.embedded.projections.own.engine import Engine
+from trio_extreme.embedded.projections.links import PREFIXES, REFERENCE_TYPE, STREAMS, read_correlation_id, read_origin
+from trio_extreme.embedded.projections.own.definition import ANY_ALONE, Definition, Fault, Plan
+from trio_extreme.embedded.projections.own.engine import Answer, Engine
 from trio_extreme.embedded.projections.own.progress import ROOT, Progress, stream_of
 from trio_extreme.embedded.projections.own.sources import Input, Tag, open_source
 from trio_extreme.embedded.projections.state import STREAM
-from trio_extreme.embedded.requests.acl import is_allowed
+from trio_extreme.embedded.requests.acl import ADMINS, OPERATORS, is_allowed
 from trio_extreme.embedded.storage.metadata import META, Right
 from trio_extreme.embedded.storage.records import JSON, LINK_TYPE
 from trio_extreme.embedded.storage.store import OwnEvent, Store
+
+logger = logging.getLogger("trio_extreme.embedded")
 
 MAX_STATE = 16 * 1024 * 1024
 """Characters of JSON in a state and its result together, and in an emitted event."""
@@ -50,6 +54,9 @@ class Run:
         self.processed = 0
         #: Percent of the log that it has passed; -1 before it knows.
         self.percent = -1.0
+        if plan.ignores_any:
+            problem = "servers never call $any if the handler of an event type follows it"
+            logger.warning("projection %r: %s; %s", self._name, problem, ANY_ALONE)
 
     @property
     def has_inputs(self) -> bool:
@@ -74,6 +81,9 @@ class Run:
 
     def _check_right(self, right: Right, verb: str, stream: str) -> None:
         user = self._definition.run_as
+        # The transient projections of other users keep their rights, or any user could read the accounts.
+        if OPERATORS in user.roles and not self._store.version.checks_rights_of_queries:
+            user = replace(user, roles=user.roles | {ADMINS})
         if not is_allowed(self._store, user, right, stream):
             raise Fault(f"Access denied: it runs as user {user.login!r}, who may not {verb} {stream!r}")
 
@@ -87,16 +97,27 @@ class Run:
                 break
         error = None
         if self._plan.by_function:
-            partitions, error = await self._engine.ask(self.program, "partition", rows=rows)
+            partitions, error, _ = await self._ask("partition", rows=rows)
         elif self._plan.by_stream:
-            partitions = [None if row[0].startswith(META) else row[0] for row in rows]
+            partitions = [_partition_by_stream(one) for one in self._inputs[: len(rows)]]
         else:
             partitions = [ROOT] * len(rows)
         states, count = self._states_of(partitions)
-        answer = await self._engine.ask(self.program, "handle", rows=rows[:count], partitions=partitions, states=states)
+        stringifies = self._store.version.stringifies_values
+        answer = await self._ask(
+            "handle", rows=rows[:count], partitions=partitions, states=states, uses_stringify=stringifies
+        )
         # An error of `partitionBy` counts once the events before it are handled.
         is_complete = answer.error is None and len(answer.results) == len(partitions)
         return Step(partitions, answer.results, error if is_complete else answer.error)
+
+    async def _ask(self, order: str, **argument: object) -> Answer:
+        answer = await self._engine.ask(self.program, order, **argument)
+        for level, line in answer.notes:
+            # The line may have text from events.
+            shown = line if line.isprintable() else repr(line)
+            logger.log(logging.getLevelNamesMapping()[level], "projection %r: %s", self._name, shown)
+        return answer
 
     def _row(self, one: Input) -> list[Any]:
         """Return the fields of `Envelope` in runtime.js."""
@@ -178,8 +199,11 @@ class Run:
         if correlation := read_correlation_id(one.event.event.metadata):
             causes["$correlationId"] = correlation
         for stream, type_, data, extra in emitted:
-            metadata = progress.metadata(tag, json.loads(extra) | causes)
-            progress.add(OwnEvent(stream, type_, data.encode(), metadata, is_json=type_ != LINK_TYPE))
+            members = json.loads(extra)
+            # The query may choose the correlation, but not the cause.
+            members |= {key: value for key, value in causes.items() if key == "$causedBy" or key not in members}
+            is_json = type_ not in (LINK_TYPE, REFERENCE_TYPE)
+            progress.add(OwnEvent(stream, type_, data.encode(), progress.metadata(tag, members), is_json=is_json))
         if result is not None:
             metadata = progress.metadata(tag, causes)
             type_, data = ("ResultRemoved", "") if result == "null" else ("Result", result)
@@ -204,6 +228,14 @@ class Run:
         if stream == STREAMS or stream.startswith(_RESERVED):
             raise Fault(f"a query cannot write to {stream!r}, which the server manages")
         self._check_right(Right.WRITE, "write to", stream)
+
+
+def _partition_by_stream(one: Input) -> str | None:
+    """Return an event's partition in `foreachStream`: the stream that `$by_category` found it in, or else its own."""
+    record, event = one
+    if event.stream.startswith(META):
+        return None
+    return (record is not event and read_origin(record.event.metadata)) or event.stream
 
 
 def _text(data: bytes) -> str | None:

@@ -24,7 +24,7 @@ async def compile_query(engine: Engine, query: str) -> Plan | Fault:
     """Return the plan of a query, or why it has none."""
     program = engine.load(query)
     try:
-        results, error = await engine.ask(program, "describe")
+        results, error, _ = await engine.ask(program, "describe")
     finally:
         engine.unload(program)
     try:

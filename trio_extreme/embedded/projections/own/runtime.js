@@ -1,18 +1,29 @@
 // The functions that a query can call, and the loop that passes events to its handlers.
 //
 // This file is evaluated before the query, in the same context. Its value is the function through which worker.py
-// gives orders. An order leaves its results in `results`, so that they survive when the engine interrupts it.
+// gives orders. An order leaves its results in `results` and its lines for the log in `notes`, so that they survive
+// when the engine interrupts it.
 (() => {
   "use strict";
 
   // The query may replace globals.
   const { parse, stringify } = JSON;
-  const { defineProperty, entries, fromEntries } = Object;
+  const { defineProperty, entries, fromEntries, getOwnPropertyNames, getPrototypeOf } = Object;
+  const { isArray } = Array;
+  const { isFinite } = Number;
   const { now } = Date;
+  const PLAIN = Object.prototype;
 
   // An order returns early after this many milliseconds or characters, so the limits apply to single events.
   const SLICE_TIME = 50;
   const SLICE_SIZE = 1 << 20;
+  const LONGEST_NOTE = 2000;
+  // Levels of objects and arrays in a value: the limit of servers, and that of the node.
+  const SERVER_DEPTH = 64;
+  const MAX_DEPTH = 128;
+
+  // Otherwise an error deep inside a value would lose the query's own frame, which names its line.
+  Error.stackTraceLimit = 3 * MAX_DEPTH;
 
   const plan = {
     all: false,
@@ -20,6 +31,7 @@
     category: null,
     types: [],
     any: false,
+    ignores_any: false,
     folds: false,
     by_stream: false,
     by_function: false,
@@ -31,9 +43,18 @@
   const handlers = new Map();
   const transforms = [];
   let init = () => ({});
+  let onCreated = null;
   let findPartition = null;
   let emitted = null;
   let results = [];
+  // The items of a JSON array, each after a comma.
+  let notes = "";
+
+  function note(level, line) {
+    // A slice ends long before, so this only cuts off an event that logs without end.
+    if (notes.length > 2 * SLICE_SIZE) return;
+    notes += `,[${stringify(level)},${stringify(line.slice(0, LONGEST_NOTE))}]`;
+  }
 
   function unsupported(name) {
     throw new Error(`${name} is not supported by the embedded node`);
@@ -49,18 +70,116 @@
     return value;
   }
 
+  // --- Turning values into JSON
+
+  // Whether the server writes values with JSON.stringify, as those up to 20.10 do.
+  let usesStringify = false;
+  // The name of the value that is being written, and the key at each level below it.
+  const path = [];
+  const warned = new Set();
+
+  function place(depth) {
+    return path.slice(0, depth + 1).join(".");
+  }
+
+  function warnOnce(depth, kind, problem) {
+    const key = `${path[0]} ${kind}`;
+    if (!warned.has(key)) note("WARNING", `${place(depth)} ${problem}`);
+    warned.add(key);
+  }
+
+  // Returns the JSON that servers make of a state, a result, or what is emitted or logged. `name` is for messages.
+  function toJson(name, value) {
+    path[0] = name;
+    const json = write(value, 0);
+    return usesStringify ? (stringify(value) ?? "null") : json;
+  }
+
+  function write(value, depth) {
+    switch (typeof value) {
+      case "string":
+      case "boolean":
+        return stringify(value);
+      case "number":
+        return isFinite(value) ? `${value}` : refuse(value, depth);
+      case "bigint":
+        return `"${value}"`;
+      case "symbol":
+        return refuse(value, depth);
+      default:
+        return value === null || value === undefined ? "null" : writeMembers(value, depth);
+    }
+  }
+
+  function refuse(value, depth) {
+    // Older servers write null, but keep the value for the next event. Here that event would get the null.
+    if (usesStringify && path[0] !== "state") return "null";
+    const cause = Number.isNaN(value) ? " (arithmetic with a missing field gives that)" : "";
+    throw new TypeError(`${place(depth)} is ${String(value)}, which JSON cannot hold${cause}`);
+  }
+
+  function writeMembers(value, depth) {
+    if (depth >= SERVER_DEPTH) checkDepth(depth);
+    let json = "";
+    if (isArray(value)) {
+      for (let index = 0; index < value.length; index++) {
+        path[depth + 1] = index;
+        json += (index ? "," : "") + write(value[index], depth + 1);
+      }
+      return `[${json}]`;
+    }
+    if (getPrototypeOf(value) !== PLAIN || typeof value.toJSON === "function") {
+      if (value instanceof Envelope) value.parseAll();
+      else warnOfLoss(value, depth);
+      // Its own properties lead back to it.
+      if (typeof value === "function") return "{}";
+    }
+    const keys = getOwnPropertyNames(value);
+    for (let index = 0; index < keys.length; index++) {
+      const key = (path[depth + 1] = keys[index]);
+      const member = value[key];
+      if (member !== undefined) json += (json ? "," : "") + stringify(key) + ":" + write(member, depth + 1);
+    }
+    return `{${json}}`;
+  }
+
+  function checkDepth(depth) {
+    if (depth >= MAX_DEPTH) throw new TypeError(`${path[0]} is circular, or nested more than ${MAX_DEPTH} deep`);
+    warnOnce(0, "depth", `is nested more than ${SERVER_DEPTH} deep, which faults servers from 22.10; flatten it`);
+  }
+
+  // For the kinds of objects whose content is not in their own properties.
+  const REMEDIES = new Map([
+    ["Date", "use its toISOString() or getTime()"],
+    ["Map", "use a plain object, or Object.fromEntries(map)"],
+    ["Set", "use an array, or [...set]"],
+  ]);
+
+  function warnOfLoss(value, depth) {
+    const kind = PLAIN.toString.call(value).slice("[object ".length, -1);
+    if (kind !== "Object") {
+      const remedy = REMEDIES.get(kind) ?? "use plain objects, arrays, strings and numbers";
+      warnOnce(depth, kind, `is of type ${kind}, whose content servers from 22.10 leave out of JSON; ${remedy}`);
+    } else if (typeof value.toJSON === "function") {
+      warnOnce(depth, kind, "has a method toJSON, which servers from 22.10 do not call; call it yourself");
+    }
+  }
+
   // --- Defining a projection
 
   const METHODS = {
     when(given) {
       for (const [name, handler] of entries(ofType("object", "the argument of when", given))) {
-        if (["$created", "$deleted", "$initShared"].includes(name)) unsupported(name);
+        if (["$deleted", "$initShared"].includes(name)) unsupported(name);
         if (typeof handler !== "function") continue;
         if (name === "$init") init = handler;
+        else if (name === "$created") onCreated = handler;
         else handlers.set(name, handler);
       }
       plan.folds = true;
-      plan.any = handlers.has("$any");
+      // On servers, the last handler decides whether events of all types are read.
+      plan.any = [...handlers.keys()].at(-1) === "$any";
+      plan.ignores_any = handlers.has("$any") && !plan.any;
       plan.types = [...handlers.keys()].filter((name) => name !== "$any");
       return chain("when", "transformBy", "filterBy", "outputState");
     },
@@ -119,7 +238,8 @@
   function output(where, stream, type, data, metadata) {
     if (emitted === null) throw new Error(`${where} can only be called by a handler`);
     const extra = metadata === undefined ? {} : ofType("object", `the metadata of ${where}`, metadata);
-    emitted.push([text(`the stream of ${where}`, stream), type, data, stringify({ ...extra })]);
+    if (extra instanceof Envelope) extra.parseAll();
+    emitted.push([text(`the stream of ${where}`, stream), type, data, toJson("metadata", { ...extra })]);
   }
 
   Object.assign(globalThis, {
@@ -148,7 +268,7 @@
       }
     },
     emit(stream, type, body, metadata) {
-      const data = stringify(ofType("object", "the body of emit", body));
+      const data = toJson("body", ofType("object", "the body of emit", body));
       output("emit", stream, text("the type of emit", type), data, metadata);
     },
     linkTo(stream, event, metadata) {
@@ -156,8 +276,15 @@
       const number = ofType("number", "the sequenceNumber of linkTo's event", sequenceNumber);
       output("linkTo", stream, "$>", `${number}@${text("the streamId of linkTo's event", streamId)}`, metadata);
     },
+    linkStreamTo(stream, linked, ...rest) {
+      if (rest.length) throw new TypeError("linkStreamTo takes two streams and no metadata, with which servers fault");
+      output("linkStreamTo", stream, "$@", text("the linked stream of linkStreamTo", linked));
+    },
+    log(...values) {
+      note("INFO", values.map((value) => (typeof value === "object" ? toJson("log", value) : String(value))).join(" "));
+    },
   });
-  for (const name of ["fromCategories", "on_event", "on_any", "linkStreamTo", "copyTo", "log"]) {
+  for (const name of ["fromCategories", "on_event", "on_any", "copyTo"]) {
     globalThis[name] = () => unsupported(name);
   }
 
@@ -168,7 +295,7 @@
     return value;
   }
 
-  // An event as handlers get it. JSON is parsed on first use, so invalid JSON only fails handlers that read it.
+  // An event as handlers get it. JSON is parsed on first use, so invalid metadata only fails handlers that read it.
   class Envelope {
     constructor(row, partition) {
       this.streamId = row[0];
@@ -195,14 +322,20 @@
     get linkMetadata() {
       return keep(this, "linkMetadata", parse(this.linkMetadataRaw));
     }
+    // Reading a member makes it an own property.
+    parseAll() {
+      return [this.body, this.metadata, this.linkMetadata];
+    }
   }
 
-  function toJson(value) {
-    return stringify(value) ?? "null";
+  function create(row, partition) {
+    const state = init();
+    onCreated?.(state, new Envelope(row, partition));
+    return state;
   }
 
   function handle(state, event) {
-    // Servers skip the handler for JSON without data.
+    // Even servers that pass invalid JSON on skip the handler for JSON without data.
     if (event.isJson && !event.bodyRaw?.trim()) return state;
     const handler = handlers.get(event.eventType) ?? handlers.get("$any");
     const next = handler ? handler(state, event) : event.bodyRaw;
@@ -218,7 +351,8 @@
     const end = now() + SLICE_TIME;
     let size = 0;
     for (let index = 0; index < rows.length && size < SLICE_SIZE && (index === 0 || now() < end); index++) {
-      size += work(rows[index], index);
+      const logged = notes.length;
+      size += work(rows[index], index) + notes.length - logged;
     }
   }
 
@@ -239,9 +373,10 @@
 
     // One result for each row: the JSON of [state, result], the JSON of the result if it is to be written, and the
     // emitted events. The state passes through JSON after every event, so slices and restarts cannot change it.
-    handle({ rows, partitions, states }) {
+    handle({ rows, partitions, states, uses_stringify }) {
+      usesStringify = uses_stringify;
       const known = new Map();
-      for (const [partition, pair] of states) known.set(partition, parse(pair).map(toJson));
+      for (const [partition, pair] of states) known.set(partition, parse(pair).map((value) => stringify(value)));
       forSlice(rows, (row, index) => {
         const partition = partitions[index];
         if (partition === null) {
@@ -250,9 +385,11 @@
         }
         const [before, resultBefore = "null"] = known.get(partition) ?? [];
         const events = (emitted = []);
-        const state = toJson(handle(before === undefined ? init() : parse(before), new Envelope(row, partition)));
+        const previous = before === undefined ? create(row, partition) : parse(before);
+        const next = handle(previous, new Envelope(row, partition));
         emitted = null;
-        const result = plan.transforms ? toJson(transform(parse(state))) : state;
+        const state = toJson("state", next);
+        const result = plan.transforms ? toJson("result", transform(next)) : state;
         known.set(partition, [state, result]);
         results.push([`[${state},${result}]`, plan.outputs && result !== resultBefore ? result : null, events]);
         return events.reduce((size, event) => size + event[2].length + event[3].length, state.length + result.length);
@@ -261,7 +398,11 @@
   };
 
   return (order, argument) => {
-    if (order === "report") return stringify(results.splice(0));
+    if (order === "report") {
+      const report = `${stringify(results.splice(0))}\n[${notes.slice(1)}]`;
+      notes = "";
+      return report;
+    }
     results = [];
     ORDERS[order](parse(argument));
     return null;

@@ -5,16 +5,17 @@ A tag is the position of the last handled event, in the form that servers write 
 
 from __future__ import annotations
 
+import json
 from abc import ABC, abstractmethod
 from collections.abc import Sequence
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple, NoReturn, TypeAlias
 
 from trio_extreme.embedded.projections.own.definition import Fault, Plan
 from trio_extreme.embedded.requests.acl import ALL_STREAM
 from trio_extreme.embedded.storage.log import position_after
 from trio_extreme.embedded.storage.metadata import META, parse_metadata
 from trio_extreme.embedded.storage.reading import read_forward, resolve
-from trio_extreme.embedded.storage.records import LINK_TYPE, METADATA_TYPE, WIDE_TOMBSTONE, LogPosition, Record
+from trio_extreme.embedded.storage.records import JSON, LINK_TYPE, METADATA_TYPE, WIDE_TOMBSTONE, LogPosition, Record
 from trio_extreme.embedded.storage.store import Store
 
 Tag: TypeAlias = dict[str, Any]
@@ -53,9 +54,14 @@ class Source(ABC):
         inputs = []
         for record in records:
             event = resolve(self._store, record).target if record.type == LINK_TYPE else record
-            if event is not None and (self._types is None or event.type in self._types) and not self._deletes(event):
+            if event is not None and self._is_handled(event):
                 inputs.append(Input(record, event))
         return inputs
+
+    def _is_handled(self, event: Record) -> bool:
+        if (self._types is not None and event.type not in self._types) or self._deletes(event):
+            return False
+        return not (self._store.version.skips_invalid_json and _has_invalid_json(event))
 
     def _deletes(self, event: Record) -> bool:
         if event.type == METADATA_TYPE and event.stream.startswith(META):
@@ -158,6 +164,26 @@ class StreamSource(Source):
 def open_source(store: Store, plan: Plan, tag: Tag | None) -> Source:
     """Return the source of a query, after a tag or from its start. Raises `Fault` if the tag does not fit."""
     return (LogSource if plan.all else StreamSource)(store, plan, tag)
+
+
+def _refuse_constant(name: str) -> NoReturn:
+    raise ValueError(f"{name} is not JSON")
+
+
+# Python limits the digits of an integer, and JSON does not.
+_STRICT_JSON = json.JSONDecoder(parse_int=str, parse_constant=_refuse_constant)
+
+
+def _has_invalid_json(event: Record) -> bool:
+    """Return whether an event claims to be JSON and is not. Like servers, accept invalid UTF-8 inside a string."""
+    message = event.event
+    if message.data_content_type != JSON:
+        return False
+    try:
+        _STRICT_JSON.decode(message.data.decode(errors="replace"))
+    except (ValueError, RecursionError):
+        return True
+    return False
 
 
 def _position(record: Record) -> tuple[int, int]:

@@ -1,8 +1,8 @@
 """The program that runs queries, each in a context of the JavaScript engine. `engine` starts it, and nobody imports it.
 
 A context has the language and `runtime.js`, and nothing that leads outside. The first line on stdin is that file. Then
-each request is two lines: its head, and the argument of its order. Each answer is two lines on stdout: the error or
-null, and the results.
+each request is two lines: its head, and the argument of its order. Each answer is three lines on stdout: the error or
+null, the results, and the notes for the log.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ class Program:
         context.set_time_limit(seconds)
 
     def obey(self, query: str, order: str, argument: str) -> tuple[str | None, str]:
-        """Carry out an order. Return its error, and the JSON of its results up to the error."""
+        """Carry out an order. Return its error, and the lines of its results and notes up to the error."""
         error = None
         self._context.set_memory_limit(self._memory)
         try:
@@ -57,7 +57,7 @@ def serve(folder: str, seconds: float, memory: int, patience: float) -> None:
         faulthandler.dump_traceback_later(patience, exit=True)
         if order == "forget":
             programs.pop(number, None)
-            error, results = None, "[]"
+            error, results = None, "[]\n[]"
         else:
             if number not in programs:
                 programs[number] = Program(engine.Context(), runtime, seconds, memory)
