@@ -441,6 +441,9 @@ class ProjectionFaulted(ServerError):
 
     def __init__(self, name: str, reason: str) -> None:
         shown = " ".join("".join(one if one.isprintable() else " " for one in reason).split())
-        super().__init__(f"projection {name!r} is faulted: {shown[:1000]}; correct its query, and update it")
+        remedy = "correct its query, and update it"
+        if reason.startswith("'emit' is not allowed"):
+            remedy = "to allow that, deploy or update it with emit=True, or in a shell with --emit"
+        super().__init__(f"projection {name!r} is faulted: {shown[:1000]}; {remedy}")
         self.name = name
         self.reason = reason

@@ -40,11 +40,12 @@ def change(request: AdminRequest, method: str, /, **options: Any) -> Operation[N
 
 @asynccontextmanager
 async def watching_silence(check: Callable[[], Awaitable[None]]) -> AsyncIterator[None]:
-    """Run `check` beside a block that takes long. Servers never answer some reads, and `check` raises the reason."""
+    """Run `check` each second while a block waits. Servers never answer some reads, and `check` raises the reason."""
 
     async def watch() -> None:
-        await trio.sleep(_SILENCE)
-        await check()
+        while True:
+            await trio.sleep(_SILENCE)
+            await check()
 
     async with open_plain_nursery() as nursery:
         nursery.start_soon(watch)

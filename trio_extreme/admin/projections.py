@@ -26,6 +26,7 @@ from trio_extreme.errors import (
     ProjectionFaulted,
     ProjectionNotFound,
     ProjectionsNotRunning,
+    ProtocolError,
     refuse,
 )
 from trio_extreme.model.values import utf8_size
@@ -95,9 +96,13 @@ def read(kind: Literal["state", "result"], name: str, partition: str) -> Operati
 
     async def over_grpc(grpc: Grpc) -> Any:
         async with watching_silence(partial(_require_compiled, partial(look_up(name).over_grpc, grpc))):
-            answer = await grpc.send_for_one(
-                request, f"Projections/{kind.title()}", name=name, partition=partition or ""
-            )
+            try:
+                answer = await grpc.send_for_one(
+                    request, f"Projections/{kind.title()}", name=name, partition=partition or ""
+                )
+            except ProtocolError as error:
+                error.add_note("a value that is nested more than about 30 deep needs the web interface")
+                raise NotOverGrpc(error) from None
         value = _from_protobuf(getattr(answer, kind))
         if value != {}:
             return value
@@ -108,11 +113,12 @@ def read(kind: Literal["state", "result"], name: str, partition: str) -> Operati
 
 
 async def _require_compiled(look: Callable[[], Awaitable[ProjectionDetails]]) -> None:
-    """Raise the reason if a projection's query has never been compiled: servers then keep silent about its state."""
+    """Raise the reason if a projection's query does not compile: servers then keep silent about its state."""
     details = None
     with suppress(*FAILURES):
         details = await look()
-    if details is not None and details.is_faulted and not details.position:
+    # It has no position if its first query is at fault, and a second status if that of an update is.
+    if details is not None and details.is_faulted and (not details.position or details.status.startswith("Faulted/")):
         raise ProjectionFaulted(details.name, details.reason)
 
 

@@ -42,7 +42,7 @@ _HINTS: dict[type[TrioExtremeError], str] = {
     errors.UserExists: "trio-extreme user reset-password {login}{flag}, which sets a new password for that user",
     errors.ProjectionNotFound: "trio-extreme projection list{flag}, which shows all projections",
     errors.ProjectionExists: "trio-extreme projection update, which replaces its query",
-    errors.ProjectionFaulted: "trio-extreme projection update with a corrected query",
+    errors.ProjectionFaulted: "trio-extreme projection update with a corrected query, or with --emit if it lacks that",
     errors.ProjectionsNotRunning: "trio-extreme serve --projections, which starts a node with projections;"
     " or another server",
     errors.MetadataUnreadable: "trio-extreme read {metastream} --backwards --count 1{flag}, which shows what is stored",
