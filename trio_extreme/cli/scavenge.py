@@ -46,6 +46,8 @@ async def scavenge(target: Target) -> None:
 
     In a cluster it visits each node, one after another. If a scavenge is running already, it waits for that one and
     then starts its own. It needs a member of $admins or $ops. Ctrl-C ends only the waiting: the node goes on.
+
+    The last event of each stream stays in $all. To erase it, append a harmless event before you delete the stream.
     """
     async with connect(target):
         members = await _find_members(target.settings)

@@ -363,6 +363,8 @@ class Connection:
     async def scavenge(self, *, credentials: Credentials | None = None) -> ScavengeResult:
         """Make this node free the disk space of events that were deleted, truncated or have expired.
 
+        The last event of each stream stays in `$all`, even if it is hidden.
+
         Servers from 5.0 answer as soon as the scavenge has started, servers up to 4.1 when it has finished; the
         result's `status` says which, or that another scavenge is running. If there is no answer within
         `operation_timeout` (servers from 20.6: `attempt_timeout`), or the connection breaks, this raises
