@@ -151,7 +151,7 @@ async def test_a_time_does_not_excuse_lost_input(servers):
 
 
 async def test_a_time_is_no_difference_if_both_servers_lacked_the_same_input(servers):
-    text = query("s.at = new Date(); emit('invoices', 'Invoice', {at: Date.now()})")
+    text = query("s.at = new Date().toISOString(); emit('invoices', 'Invoice', {at: Date.now()})")
     await lose_first_order(servers)
     await start(servers, text)
     await move(servers, text)
