@@ -191,6 +191,8 @@ class Connection:
     async def scavenge(self, *, credentials: Credentials | None=None) -> ScavengeResult:
         """Make this node free the disk space of events that were deleted, truncated or have expired.
 
+        The last event of each stream stays in `$all`, even if it is hidden.
+
         Servers from 5.0 answer as soon as the scavenge has started, servers up to 4.1 when it has finished; the
         result's `status` says which, or that another scavenge is running. If there is no answer within
         `operation_timeout` (servers from 20.6: `attempt_timeout`), or the connection breaks, this raises
@@ -491,7 +493,8 @@ class Admin:
         """Return the state of a projection, or of one of its partitions, as parsed JSON.
 
         None means that it has no state, like the standard projections. Where only gRPC is offered, so does an empty
-        object. Raises `ProjectionNotFound`, and `ProjectionFaulted` if its query has never been compiled.
+        object. Raises `ProjectionNotFound`, and `ProjectionFaulted` after a second if its query does not compile.
+        If it has failed at an event or is stopped, you get the last state.
         """
 
     async def projection_result(self, name: str, *, partition: str='', credentials: Credentials | None=None) -> Any:
@@ -500,8 +503,9 @@ class Admin:
     async def ensure_projection(self, name: str, query: str, *, emit: bool=False, track_emitted_streams: bool | None=None, reset: bool=False, watch: float=..., credentials: Credentials | None=None) -> Literal['created', 'updated', 'unchanged']:
         """Create a projection, or update it if its query or `emit` differ, and return what was done.
 
-        Call it whenever your program starts; several replicas may do so at once. An update keeps the state and the
-        position, unless you pass `reset`. A stopped projection stays stopped. Line endings make no difference.
+        Call it whenever your program starts; several replicas may do so at once. An update keeps the state, but a
+        query with other sources or event types can get old events: pass `reset` to start over. A stopped projection
+        stays stopped. Line endings make no difference.
 
         The other arguments are those of `create_projection`. An update cannot change `track_emitted_streams`, so
         another value than the stored one raises `InvalidArgument`; None accepts either. Raises `ProjectionFaulted` as
@@ -511,9 +515,9 @@ class Admin:
     async def create_projection(self, name: str, query: str, *, emit: bool=False, track_emitted_streams: bool=False, enabled: bool=True, watch: float=..., credentials: Credentials | None=None) -> None:
         """Create a continuous projection from a query in JavaScript, and start it.
 
-        `emit` allows the query to call `emit` and `linkTo`. With `track_emitted_streams`, the server notes those
-        streams, so that `delete_projection` can delete them. With `enabled=False` it is not started, which needs the
-        web interface. Raises `ProjectionExists` and `ProjectionsNotRunning`.
+        `emit` allows the query to call `emit`, `linkTo` and `linkStreamTo`. With `track_emitted_streams`, the server
+        notes those streams, so that `delete_projection` can delete them. With `enabled=False` it is not started, which
+        needs the web interface. Raises `ProjectionExists` and `ProjectionsNotRunning`.
 
         Servers accept any query, and fault the projection afterwards. So this call watches it until it has caught up,
         for at most `watch` seconds, and raises `ProjectionFaulted` with the server's reason. The faulted projection
@@ -521,8 +525,9 @@ class Admin:
         """
 
     async def update_projection(self, name: str, query: str, *, emit: bool | None=None, watch: float=..., credentials: Credentials | None=None) -> None:
-        """Replace the query of a projection. It keeps its state and its position, and with None its `emit`.
+        """Replace the query of a projection. It keeps its state, and with None its `emit`.
 
+        A query with other sources or event types can get old events, so follow such an update with `reset_projection`.
         Raises `ProjectionNotFound`, and `ProjectionFaulted` as `create_projection` does.
         """
 
@@ -543,9 +548,10 @@ class Admin:
         """Stop a projection without a checkpoint. It resumes at its last one. Raises `ProjectionNotFound`."""
 
     async def reset_projection(self, name: str, *, credentials: Credentials | None=None) -> None:
-        """Restart a projection from the beginning. Its old output is hidden, and written again.
+        """Restart a projection from the beginning, so that it writes its output again.
 
-        That removes the rights and limits of the streams that it writes: set them again. Raises `ProjectionNotFound`.
+        When it first writes to a stream again, that hides the stream's old events and removes its rights and limits:
+        set them again. Other streams keep their old events until you delete them. Raises `ProjectionNotFound`.
         """
 
     async def groups(self, stream: str | None=None, *, credentials: Credentials | None=None) -> list[GroupSummary]:

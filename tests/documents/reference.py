@@ -4,6 +4,7 @@ import ast
 import dataclasses
 import re
 from importlib import import_module
+from textwrap import fill
 
 from tests.documents.definitions import (
     FUNCTIONS,
@@ -21,8 +22,9 @@ PAGE = ROOT / "docs" / "reference.md"
 PACKAGE = "trio_extreme"
 
 FIRST = [
-    *("open_connection", "Connection", "Settings", "NewEvent", "Event", "NO_STREAM", "WrongExpectedVersion"),
-    *("OutcomeUnknown", "Listener", "Handlers", "SqliteCheckpoints", "Filter"),
+    *("open_connection", "Connection", "Settings", "NewEvent", "Event", "EventTypes", "Aggregates", "Listener"),
+    *("Handlers", "TypedEvent", "PostgresCheckpoints", "SqliteCheckpoints", "Filter", "WrongExpectedVersion"),
+    "OutcomeUnknown",
 ]
 """The names that most programs need."""
 
@@ -50,6 +52,12 @@ MODULES = {
     "telemetry": "[OpenTelemetry](observability.md#opentelemetry), with the extra `otel`.",
 }
 """The other public modules, each with its introduction."""
+
+FACES = {
+    "aio": ("[For asyncio](asyncio.md).", []),
+    "blocking": ("[For blocking code](blocking.md), without `await`.", ["CancelScope", "move_on_after", "fail_after"]),
+}
+"""The modules that repeat the library's classes, each with its introduction and the names that only it has."""
 
 UNEXPORTED = {
     "embedded": [("embedded.faults", "Faults")],
@@ -105,13 +113,15 @@ def reference():
     top = exports_of(PACKAGE)
     sections = {title: [each for each in top if topic_of(each) == title] for title in TOPICS}
     sections = {title: definitions for title, definitions in sections.items() if definitions}
-    titles = [*sections, *(f"{PACKAGE}.{module}" for module in [*MODULES, "messages"])]
+    titles = [*sections, *(f"{PACKAGE}.{module}" for module in [*FACES, *MODULES, "messages"])]
     blocks = [HEAD, first_names(), "All sections: " + ", ".join(link(title, title) for title in titles) + "."]
     described = {(each.module, each.name) for each in top}
     for title, definitions in sections.items():
         blocks.append(f"## {title}")
         for definition in definitions:
             blocks += describe(definition, described)
+    for module, (introduction, own_names) in FACES.items():
+        blocks += describe_face(f"{PACKAGE}.{module}", introduction, own_names, described)
     for module, introduction in MODULES.items():
         blocks += [f"## {PACKAGE}.{module}", introduction, *describe_module(module, described)]
     blocks += [MESSAGES, message_fields()]
@@ -146,6 +156,16 @@ def first_names():
 
 def summary(doc):
     return re.split(r"(?<=\.)\s", doc, maxsplit=1)[0]
+
+
+def describe_face(module, introduction, own_names, described):
+    opening = ["open_connection", "open_admin"]
+    same = [f"`{name}`" for name in import_module(module).__all__ if name not in [*opening, *own_names]]
+    yield f"## {module}"
+    yield fill(f"{introduction} It has {', '.join(same)}, with the methods that are described for Trio.", 120)
+    for name in [*opening, *own_names]:
+        _, *blocks = describe(find(module, name), described)
+        yield from [f"### `{module.removeprefix(f'{PACKAGE}.')}.{name}`", *blocks]
 
 
 def describe_module(module, described):

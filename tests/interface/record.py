@@ -35,10 +35,12 @@ import click
 from trio_extreme import Settings
 from trio_extreme.cli.root import commands
 from trio_extreme.embedded.faults import Faults, Happening, Lasting
+from trio_extreme.faces.face import Face, OnConnection
 from trio_extreme.testing.threaded import EventStoreServer
 
 RELEASED = Path(__file__).with_name("released")
-MODULES = ["", ".embedded", ".testing", ".telemetry", ".messages", ".errors", ".checkpoints", ".copying"]
+FACES = [".aio", ".blocking"]
+MODULES = ["", ".embedded", ".testing", ".telemetry", ".messages", ".errors", ".checkpoints", ".copying", *FACES]
 """Every module that the documents import from."""
 UNEXPORTED = {
     "trio_extreme.embedded.Node.faults": Faults,
@@ -72,7 +74,7 @@ SPECIAL = {
 
 def interface():
     """Return what users can name or call."""
-    table = {}
+    table = {f"trio_extreme{face}": None for face in FACES}
     for path, kind in UNEXPORTED.items():
         table |= describe(path, kind)
         # The attribute that leads to the object is recorded with its owner.
@@ -137,7 +139,7 @@ def describe_class(path, kind):
         for enum in kind.DESCRIPTOR.enum_types:
             table |= {f"{path}.{enum.name}.{value.name}": f"= {value.number}" for value in enum.values}
         return table | {f"{path}.{name}": "attribute" for name in members_of(kind)}
-    if kind.__name__ not in NOT_CALLED and kind not in UNEXPORTED.values() and not issubclass(kind, Enum):
+    if is_called(kind):
         table[path] = f"class({parameters_of(kind)})"
         if not issubclass(kind, Exception):
             # One more abstract method breaks every subclass that users have written.
@@ -153,6 +155,12 @@ def describe_class(path, kind):
         else:
             table[f"{path}.{name}"] = "attribute"
     return table
+
+
+def is_called(kind):
+    if issubclass(kind, Face):
+        return issubclass(kind, OnConnection)
+    return kind.__name__ not in NOT_CALLED and kind not in UNEXPORTED.values() and not issubclass(kind, Enum)
 
 
 def is_public(base):

@@ -18,7 +18,17 @@ from trio_extreme.wire.commands import MESSAGES
 
 SOURCES = Path(trio_extreme.__file__).parent
 EXPORTED = {name: getattr(trio_extreme, name) for name in trio_extreme.__all__}
-PUBLIC_MODULES = ["", ".browsing", ".checkpoints", ".copying", ".embedded", ".telemetry", ".testing"]
+PUBLIC_MODULES = [
+    "",
+    ".aio",
+    ".blocking",
+    ".browsing",
+    ".checkpoints",
+    ".copying",
+    ".embedded",
+    ".telemetry",
+    ".testing",
+]
 METHODS = {name: method for name, method in inspect.getmembers(Connection, callable) if not name.startswith("_")}
 
 

@@ -227,11 +227,10 @@ async def abort(admin: Admin, *, name: str) -> None:
 @yes_option
 @admin_options
 async def reset(admin: Admin, *, name: str, yes: bool) -> None:
-    """Restart a projection from the beginning. The events that it wrote are hidden, and written again.
+    """Restart a projection from the beginning, so that it writes its events again.
 
-    That removes the rights and limits of their streams: set them again.
-
-    On a terminal it asks for confirmation. Elsewhere it needs --yes.
+    When it first writes to a stream again, that hides the stream's old events and removes its rights and limits: set
+    them again.
     """
     if not yes:
         await confirm(f"Restart {name} from the beginning?")
