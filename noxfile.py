@@ -16,6 +16,8 @@ PYTHONS = nox.project.python_versions(PROJECT)
 LOWEST_PYTHON = PYTHONS[0]
 EXTRAS = sorted(PROJECT["project"]["optional-dependencies"].keys() - {"check", "docs", "test"})
 WITH_SLOW = ["-n", "2", "-m", "not long and not postgres and not proxies"]
+# The slow tests run the examples in these. The README's test command has no time to install them.
+FRAMEWORKS = "tests/examples/requirements.txt"
 # A long test is not taken for one that hangs.
 PATIENT = ["-o", "faulthandler_timeout=1800"]
 
@@ -35,13 +37,13 @@ INTERNAL = re.compile(
 
 @nox.session(python=PYTHONS)
 def tests(session: nox.Session) -> None:
-    session.install("-e", ".[test]")
+    session.install("-e", ".[test]", "-r", FRAMEWORKS)
     session.run("pytest", *WITH_SLOW, *session.posargs)
 
 
 @nox.session(python=LOWEST_PYTHON)
 def lowest(session: nox.Session) -> None:
-    """The test suite with the oldest release of everything that pyproject.toml allows."""
+    """The test suite with the oldest release of everything that pyproject.toml and FRAMEWORKS allow."""
     session.install(*lowest_requirements())
     session.install("--no-deps", "-e", ".")
     session.run("pytest", *WITH_SLOW, *session.posargs)
@@ -51,13 +53,14 @@ def lowest_requirements() -> list[str]:
     project = PROJECT["project"]
     extras = project["optional-dependencies"]
     ranges = project["dependencies"] + [each for name in [*EXTRAS, "test"] for each in extras[name]]
+    ranges += [line for line in Path(FRAMEWORKS).read_text().splitlines() if not line.startswith("#")]
     return [requirement.replace(">=", "==") for requirement in ranges if ">=" in requirement]
 
 
 @nox.session(python=LOWEST_PYTHON)
 def postgres(session: nox.Session) -> None:
     """The tests that start a real PostgreSQL, also the long ones. Its programs must be installed."""
-    session.install("-e", ".[test]")
+    session.install("-e", ".[test]", "-r", FRAMEWORKS)
     session.run("pytest", "-m", "postgres", *PATIENT, *session.posargs)
 
 
@@ -73,7 +76,7 @@ def proxies(session: nox.Session) -> None:
 def released(session: nox.Session) -> None:
     """The examples and the documents' programs of each release, unchanged. It needs git's history and PostgreSQL."""
     # The tests of fffb429 read its pages with Sybil.
-    session.install("-e", ".[test]", "sybil>=9.0")
+    session.install("-e", ".[test]", "-r", FRAMEWORKS, "sybil>=9.0")
     session.run("python", "-m", "tests.released.programs", *session.posargs)
 
 
@@ -214,7 +217,7 @@ def clients(session: nox.Session) -> None:
 @nox.session(python=LOWEST_PYTHON)
 def long(session: nox.Session) -> None:
     """The long tests, and many more examples for the property tests. Half an hour at most, on two cores."""
-    session.install("-e", ".[test]")
+    session.install("-e", ".[test]", "-r", FRAMEWORKS)
     chosen = "(long or hypothesis) and not postgres and not proxies"
     options = ["-n", "2", "--durations=20", "--hypothesis-profile=long", "--ignore=tests/simulation", *PATIENT]
     session.run("pytest", "-m", chosen, *options, *session.posargs)
@@ -223,7 +226,7 @@ def long(session: nox.Session) -> None:
 @nox.session(python=LOWEST_PYTHON)
 def coverage(session: nox.Session) -> None:
     """Check that the tests run nearly every line. It needs PostgreSQL, and makes the tests three times slower."""
-    session.install("-e", ".[test]")
+    session.install("-e", ".[test]", "-r", FRAMEWORKS)
     session.run("coverage", "erase")
     session.run("coverage", "run", "-m", "pytest", "-n", "2", "-m", "not long and not proxies", *PATIENT)
     session.run("coverage", "combine", "--quiet")

@@ -1,0 +1,31 @@
+"""`python -m django count_sales` runs the listener. Several can run at once, and each order still counts once."""
+
+import signal
+from collections import Counter
+
+from django.core.management.base import BaseCommand
+from django.db.models import F
+
+from examples.django_shop.checkpoints import DjangoCheckpoints
+from examples.django_shop.events import conn
+from examples.django_shop.models import Sales
+from trio_extreme import Event, blocking
+
+
+def count(events: list[Event], _db: None) -> None:
+    """Add a batch of orders to the table."""
+    for item, many in Counter(event.json()["item"] for event in events).items():
+        Sales.objects.get_or_create(item=item)
+        Sales.objects.filter(item=item).update(many=F("many") + many)
+
+
+class Command(BaseCommand):
+    """Runs until SIGTERM. An error that ends the listener ends the command too."""
+
+    help = "Keep the table of sales up to date."
+
+    def handle(self, **_options: object) -> None:
+        listener = blocking.Listener(conn, "orders", count, checkpoints=DjangoCheckpoints(), standby=True, batch=500)
+        with blocking.CancelScope() as scope:
+            signal.signal(signal.SIGTERM, lambda *_: scope.cancel())
+            listener.run()

@@ -1,0 +1,23 @@
+"""The read model, and the checkpoints of its listeners."""
+
+from django.db import models
+
+
+class Sales(models.Model):
+    """How often an item was ordered."""
+
+    item = models.CharField(max_length=100, primary_key=True)
+    many = models.IntegerField(default=0)
+
+    def __str__(self) -> str:
+        return f"{self.many} × {self.item}"
+
+
+class Checkpoint(models.Model):
+    """How far a listener has come."""
+
+    name = models.CharField(max_length=200, primary_key=True)
+    text = models.TextField()
+
+    def __str__(self) -> str:
+        return f"{self.name} at {self.text}"

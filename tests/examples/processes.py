@@ -1,0 +1,77 @@
+"""Runs a framework's own program on an example. The packages are in requirements.txt."""
+
+import os
+import signal
+import socket
+import subprocess
+import sys
+import time
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from tempfile import NamedTemporaryFile
+
+import httpx
+
+ROOT = Path(__file__).parents[2]
+TIMEOUT = 60
+
+
+class Program:
+    """A process, and what it and its workers have written."""
+
+    def __init__(self, process, log):
+        self.process, self._log = process, log
+
+    @property
+    def log(self):
+        return self._log.read_text()
+
+    def until(self, condition):
+        """Wait until a function returns something true, and return that."""
+        deadline = time.monotonic() + TIMEOUT
+        while not (result := condition()):
+            assert self.process.poll() is None, self.log
+            assert time.monotonic() < deadline, self.log
+            time.sleep(0.01)
+        return result
+
+    def terminate(self):
+        self.process.terminate()
+        return self.process.wait(TIMEOUT)
+
+
+@contextmanager
+def running(folder, variables, *arguments, **options):
+    """Run `python -m` in a folder. At the end, the process is killed with its workers."""
+    environment = os.environ | variables | {"PYTHONPATH": str(ROOT)}
+    command = [sys.executable, "-m", *arguments]
+    with NamedTemporaryFile("a", dir=folder, suffix=".log", delete=False) as log:
+        options |= {"cwd": folder, "env": environment, "stdout": log, "stderr": log, "start_new_session": True}
+        process = subprocess.Popen(command, **options)
+    with process:
+        try:
+            yield Program(process, Path(log.name))
+        finally:
+            with suppress(ProcessLookupError):
+                os.killpg(process.pid, signal.SIGKILL)
+
+
+@contextmanager
+def serving(folder, variables, *arguments):
+    """Run a web server that inherits its socket, whose number replaces `{fd}`. Yield it, and a client for it."""
+    with socket.create_server(("127.0.0.1", 0)) as listening:
+        fd, url = listening.fileno(), f"http://127.0.0.1:{listening.getsockname()[1]}"
+        # A connection for each request, so that all workers get some.
+        limits = httpx.Limits(max_keepalive_connections=0)
+        with (
+            running(folder, variables, *(each.format(fd=fd) for each in arguments), pass_fds=[fd]) as server,
+            httpx.Client(base_url=url, timeout=TIMEOUT, limits=limits, trust_env=False) as client,
+        ):
+            listening.close()
+            yield server, client
+
+
+def url_of(server):
+    """Return the address of an `EventStoreServer`: for TCP if it speaks that."""
+    port = server.call(lambda node: node.port)
+    return f"eventstore://admin:changeit@127.0.0.1:{port}" if port else server.connection_string
