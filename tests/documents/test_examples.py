@@ -4,6 +4,7 @@ A short one goes into `main` of the program in docs/index.md first, as that page
 folder and a server, which is a node that keeps its log in a file. All nodes are in memory under a mock clock, so a
 program that waits for events for ever ends after a minute that takes no time. A block of `text` shows the output of the
 example before it. Programs that read `DATABASE_URL` run in processes of their own, with a real PostgreSQL.
+So do those for asyncio and blocking code, with a node on a port.
 """
 
 import logging
@@ -51,8 +52,10 @@ def examples_of(page):
             kind = "test"
         elif kind == "python" and "DATABASE_URL" in source:
             kind = "postgres"
-        elif kind == "text" and before == "postgres":
-            kind = "postgres_text"
+        elif kind == "python" and re.search(r"\b(aio|blocking)\.open_", source):
+            kind = "face"
+        elif kind == "text" and before in ("postgres", "face"):
+            kind = f"{before}_text"
         elif kind == "python" and "trio.run(" not in source:
             source = in_template(source)
         yield kind, source, names[0] if names else f"{kind}_{number}.py"
@@ -140,6 +143,21 @@ def test_the_tests_of_a_page_pass(page, folder):
     for kind, source, name in examples_of(page):
         (folder / ("pyproject.toml" if kind == "toml" else name)).write_text(source)
     assert pytest.main(["-q", "-p", "no:cacheprovider", "-p", "no:xdist"]) == 0
+
+
+def with_faces(page):
+    return [source for kind, source, _ in examples_of(page) if kind.startswith("face")]
+
+
+@pytest.mark.parametrize("page", [page for page in PAGES if with_faces(page)], ids=lambda page: page.stem)
+def test_the_programs_without_trio_print_the_output_that_their_page_shows(page, tmp_path, event_store_server):
+    environment = os.environ | {"TRIO_EXTREME_URL": event_store_server.connection_string, "PYTHONPATH": str(ROOT)}
+    blocks = with_faces(page)
+    for program, output in zip(blocks[::2], blocks[1::2], strict=True):
+        # Python 3.12 warns of any fork beside a thread.
+        command = [sys.executable, "-W", "error", "-W", "ignore:This process", "-c", program]
+        ended = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True, check=False)
+        assert (ended.returncode, ended.stderr, ended.stdout) == (0, "", output)
 
 
 def with_postgres(page):

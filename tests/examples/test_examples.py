@@ -24,10 +24,6 @@ anna is back at 10
 account-anna: 10
 account-ben: 15
 """,
-    "portal": """\
-blocking: ['OrderPlaced']
-asyncio: ['OrderPlaced', 'OrderPaid']
-""",
     "read_model": """\
 up to order 2: {'coffee': 1, 'tea': 2}
 up to order 4: {'coffee': 1, 'tea': 3, 'water': 1}

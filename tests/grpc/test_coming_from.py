@@ -7,13 +7,13 @@ from pathlib import Path
 import pytest
 
 import trio_extreme
-from trio_extreme import Admin, Connection, Filter
+from trio_extreme import Admin, Connection, Filter, aio, blocking
 
 official = pytest.importorskip("kurrentdbclient", reason="it needs a newer protobuf than `nox -s lowest` installs")
 
 PAGE = (Path(__file__).parents[2] / "docs" / "from-kurrentdbclient.md").read_text("utf-8")
 ROWS = re.findall(r"^\| (`.*`) \| (.*) \|$", PAGE, re.MULTILINE)
-OWNERS = {"conn": Connection, "admin": Admin, "Filter": Filter, "": trio_extreme}
+OWNERS = {"conn": Connection, "admin": Admin, "Filter": Filter, "": trio_extreme, "aio": aio, "blocking": blocking}
 
 
 def test_their_names_are_their_methods_and_classes():
