@@ -26,7 +26,7 @@ import trio_extreme
 import trio_extreme.embedded
 from tests.support.listening import listen, running
 from tests.support.postgres import dsn, postgres, query
-from trio_extreme import NewEvent, PostgresCheckpoints, open_connection
+from trio_extreme import ALL, Filter, NewEvent, PostgresCheckpoints, open_connection
 from trio_extreme.cli.root import commands
 from trio_extreme.embedded import open_node, run_inline
 
@@ -172,10 +172,23 @@ def test_each_program_with_postgres_has_a_test_below():
 
 
 @pytest.mark.postgres
-def test_the_read_model_in_postgres_prints_the_output_that_its_page_shows(dsn, tmp_path):
-    program, output = with_postgres(ROOT / "docs" / "stores.md")
-    environment = os.environ | {"DATABASE_URL": dsn, "PYTHONPATH": str(ROOT)}
-    assert subprocess.check_output([sys.executable, "-c", program], cwd=tmp_path, env=environment, text=True) == output
+async def test_two_replicas_in_postgres_print_the_output_that_their_page_shows(dsn):
+    page = ROOT / "docs" / "stores.md"
+    program, first = with_postgres(page)
+    (second,) = re.findall(r"it prints `(.+?)`", page.read_text())
+    async with open_node(version="22.10") as node, trio.open_nursery() as nursery:
+        url = f"eventstore://admin:changeit@127.0.0.1:{node.port}"
+        environment = os.environ | {"DATABASE_URL": dsn, "TRIO_EXTREME_URL": url, "PYTHONPATH": str(ROOT)}
+        start = partial(trio.run_process, [sys.executable, "-c", program], env=environment, stdout=subprocess.PIPE)
+        for output in (first, f"{second}\n"):
+            replica = await nursery.start(start)
+            printed = b""
+            async with replica.stdout:
+                async for chunk in replica.stdout:
+                    if (printed := printed + chunk).endswith(b"\n"):
+                        break
+            assert printed.decode() == output
+        nursery.cancel_scope.cancel()
 
 
 @pytest.mark.postgres
@@ -190,14 +203,15 @@ async def test_a_read_model_is_replaced_by_the_recipe_while_events_are_written(d
 
     async def order(count):
         data = {"item": "tea", "price": 2}
-        return await conn.append("orders", [NewEvent.json("OrderPlaced", data) for _ in range(count)])
+        return await conn.append("orders-ana", [NewEvent.json("OrderPlaced", data) for _ in range(count)])
 
     async with open_node() as node, open_connection(node.settings) as conn, trio.open_nursery() as nursery:
         url = f"eventstore://admin:changeit@127.0.0.1:{node.port}"
         environment = os.environ | {"DATABASE_URL": dsn, "TRIO_EXTREME_URL": url, "PYTHONPATH": str(ROOT)}
         store = PostgresCheckpoints(dsn, setup="CREATE TABLE IF NOT EXISTS sales (many INTEGER)")
-        old = listen(conn, version_1, "orders", checkpoints=store, name="sales")
-        new = listen(conn, version_2["handlers"], "orders", checkpoints=store, name="sales-v2", standby=True)
+        options = {"checkpoints": store, "filter": Filter.by_stream("orders-")}
+        old = listen(conn, version_1, ALL, name="sales", **options)
+        new = listen(conn, version_2["handlers"], ALL, name="sales-v2", standby=True, **options)
         async with running(old):
             await old.reached(await order(20))
             start = partial(trio.run_process, [sys.executable, "-c", program], env=environment, stdout=subprocess.PIPE)

@@ -1,0 +1,61 @@
+"""Every example imports or defines the names that it uses, also in the lines that no test runs.
+
+A block of `python` stands alone. A block of `py` may continue the earlier blocks of its page, or be an excerpt of a
+file in examples/.
+"""
+
+import builtins
+import re
+import symtable
+from pathlib import Path
+from textwrap import dedent, indent
+
+import pytest
+
+ROOT = Path(__file__).parents[2]
+PAGES = [page for page in [*ROOT.glob("*.md"), *sorted((ROOT / "docs").glob("*.md"))] if page.stem != "reference"]
+"""The blocks of the reference are signatures."""
+BLOCK = re.compile(r"^ *```(python|py)\n(.*?)^ *```$", re.DOTALL | re.MULTILINE)
+GIVEN = {"conn", "node", *vars(builtins)}
+"""docs/index.md introduces the first two."""
+
+
+def names_of(source):
+    """Return the names that a block defines, and those that it needs from elsewhere."""
+    # In a function, `await` is valid, `import *` is not, and only the names from elsewhere are global.
+    module = symtable.symtable(f"async def block():\n{indent(dedent(source), ' ')}", "example", "exec")
+    block = module.lookup("block").get_namespace()
+    defined = set(block.get_locals())
+    return defined, set(globals_of(block)) - defined
+
+
+def globals_of(table):
+    yield from (symbol.get_name() for symbol in table.get_symbols() if symbol.is_global())
+    for child in table.get_children():
+        yield from globals_of(child)
+
+
+def is_excerpt(source):
+    files = (ROOT / "examples").rglob("*.py")
+    return any(" ".join(source.split()) in " ".join(file.read_text("utf-8").split()) for file in files)
+
+
+def missing_names(text):
+    missing, earlier = set(), set()
+    for kind, source in BLOCK.findall(text):
+        if kind == "python" or not is_excerpt(source):
+            defined, needed = names_of(source)
+            missing |= needed - GIVEN - (earlier if kind == "py" else set())
+            earlier |= defined
+    return missing
+
+
+@pytest.mark.parametrize("page", PAGES, ids=lambda page: page.stem)
+def test_the_examples_of_a_page_have_all_their_imports(page):
+    assert missing_names(page.read_text("utf-8")) == set()
+
+
+@pytest.mark.parametrize(("kind", "missing"), [("python", {"Event", "STOP", "trio"}), ("py", {"Event", "STOP"})])
+def test_a_missing_import_is_found(kind, missing):
+    second = "async def handle(event: Event):\n    await trio.sleep(len(conn))\n    return STOP\n"
+    assert missing_names(f"```python\nimport trio\n```\n\n```{kind}\n{second}```\n") == missing
