@@ -10,7 +10,7 @@ from trio_extreme.embedded import User, open_node
 
 
 async def test_an_unanswered_scavenge_ends_after_attempt_timeout(autojump_clock):
-    """docs/metadata.md."""
+    """docs/admin.md."""
     async with (
         open_node(port=None, version="23.10") as node,
         open_connection(node.settings.replace(attempt_timeout=4), connect=node.connect) as conn,
@@ -22,7 +22,7 @@ async def test_an_unanswered_scavenge_ends_after_attempt_timeout(autojump_clock)
 
 
 async def test_a_scavenge_is_answered_over_grpc(autojump_clock):
-    """docs/metadata.md."""
+    """docs/admin.md."""
     async with (
         open_node(port=None, version="26.1") as node,
         open_connection(node.settings, connect=node.connect) as conn,
@@ -31,7 +31,7 @@ async def test_a_scavenge_is_answered_over_grpc(autojump_clock):
 
 
 async def test_only_a_later_event_lets_a_scavenge_erase_the_last_one(autojump_clock):
-    """docs/metadata.md."""
+    """docs/admin.md."""
     async with (
         open_node(port=None, version="26.1") as node,
         open_connection(node.settings, connect=node.connect) as conn,
