@@ -135,7 +135,7 @@ else:
         return sorted({*globals(), *_OF_COPYING})
 
 
-__version__ = "0.2.0"
+__version__ = "0.3.0"
 
 __all__ = [
     "ALL",
