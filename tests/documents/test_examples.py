@@ -4,7 +4,7 @@ A short one goes into `main` of the program in docs/index.md first, as that page
 folder and a server, which is a node that keeps its log in a file. All nodes are in memory under a mock clock, so a
 program that waits for events for ever ends after a minute that takes no time. A block of `text` shows the output of the
 example before it. Programs that read `DATABASE_URL` run in processes of their own, with a real PostgreSQL.
-So do those for asyncio and blocking code, with a node on a port.
+So do those for asyncio and blocking code, with a node on a port. test_web_services.py runs those with FastAPI.
 """
 
 import logging
@@ -50,6 +50,8 @@ def examples_of(page):
         kind, source = block.groups()
         if kind == "python" and "def test_" in source:
             kind = "test"
+        elif kind == "python" and "FastAPI(" in source:
+            kind = "web"
         elif kind == "python" and "DATABASE_URL" in source:
             kind = "postgres"
         elif kind == "python" and re.search(r"\b(aio|blocking)\.open_", source):

@@ -188,11 +188,3 @@ async def test_a_rebuild_gets_a_parked_event_into_the_table(conn, tmp_path):
             await balances.listener.rebuild(clear)
             await balances.listener.reached(written)
             assert db.execute("SELECT * FROM balances").fetchall() == [("ana", 500)]
-
-
-def test_the_excerpts_of_the_guide_are_in_the_examples():
-    sources = (ROOT / "examples/service").glob("*.py")
-    code = " ".join(" ".join(path.read_text() for path in sources).split())
-    excerpts = re.findall(r"^```py\n(.*?)^```$", (ROOT / "docs/service.md").read_text(), re.DOTALL | re.MULTILINE)
-    assert excerpts
-    assert [excerpt for excerpt in excerpts if " ".join(excerpt.split()) not in code] == []

@@ -63,12 +63,12 @@ def _parse_user(text: str) -> tuple[str, User]:
 
 
 @click.command(short_help="Run a node for development and tests.", epilog=_EPILOG)
-@click.option("--port", type=click.IntRange(0, 65_535), default=PORT, help="Where to listen; 0 takes a free port.")
+@click.option("--port", type=click.IntRange(0, 65_535), default=PORT, help="The TCP port; 0 takes a free one.")
 @click.option(
     "--http-port",
     type=_parse_port,
     metavar="PORT|none",
-    help="The port of the web interface: 2113 by default, or a free one with --port 0.",
+    help="The port of gRPC and the web interface: 2113 by default, or a free one with --port 0.",
 )
 @click.option("--host", default="127.0.0.1", help="The address to listen at; 0.0.0.0 means all of this machine.")
 @version_option("The server to imitate; see below.")

@@ -1,0 +1,64 @@
+"""The web services of the manual, saved beside the `sales.py` of docs/stores.md, in real servers with PostgreSQL."""
+
+import signal
+from contextlib import ExitStack
+
+import pytest
+
+from tests.documents.test_examples import PAGES, ROOT, examples_of, with_postgres
+from tests.examples.processes import TIMEOUT, serving, url_of
+from tests.support.postgres import dsn, postgres
+from trio_extreme import NewEvent, blocking
+
+__all__ = ["dsn", "postgres"]
+
+COMMANDS = {"service": ["web", "fd://{fd}"], "asyncio": ["uvicorn", "web:app", "--fd", "{fd}"]}
+
+
+def programs_of(page):
+    return [source for kind, source, _ in examples_of(page) if kind == "web"]
+
+
+def test_each_web_service_has_a_command():
+    assert {page.stem: len(programs_of(page)) for page in PAGES if programs_of(page)} == dict.fromkeys(COMMANDS, 1)
+
+
+@pytest.fixture(params=COMMANDS)
+def start(request, tmp_path, dsn, event_store_server):
+    """A function that starts a replica, and returns it with a client."""
+    (tmp_path / "sales.py").write_text(with_postgres(ROOT / "docs" / "stores.md")[0])
+    (tmp_path / "web.py").write_text(programs_of(ROOT / "docs" / f"{request.param}.md")[0])
+    variables = {"TRIO_EXTREME_URL": url_of(event_store_server), "DATABASE_URL": dsn}
+    with ExitStack() as stack:
+        yield lambda: stack.enter_context(serving(tmp_path, variables, *COMMANDS[request.param]))
+
+
+def order(client, id):
+    return client.post("/orders/ana", params={"item": "tea", "id": id})
+
+
+@pytest.mark.postgres
+def test_two_replicas_count_each_order_once(start, event_store_server):
+    first, to_first = start()
+    assert order(to_first, "1").json() == 1
+    second, to_second = start()
+    assert [order(to_second, each).json() for each in "12"] == [1, 2]
+    first.until(lambda: to_first.get("/sales").json() == [["tea", 2]])
+    # uvicorn raises the signal again when it is done.
+    assert first.terminate() in (0, -signal.SIGTERM)
+    assert "Traceback" not in first.log
+
+    event_store_server.call(lambda node: node.faults.restart(down=6))
+    assert order(to_second, "3").status_code == 503
+    second.until(lambda: order(to_second, "3").status_code == 200)
+    second.until(lambda: to_second.get("/sales").json() == [["tea", 3]])
+
+
+@pytest.mark.postgres
+def test_an_error_of_the_listener_ends_the_process(start, event_store_server):
+    replica, client = start()
+    assert order(client, "1").json() == 1
+    with blocking.open_connection(url_of(event_store_server)) as conn:
+        conn.append("orders-ben", NewEvent("Unheard"))
+    assert replica.process.wait(TIMEOUT) != 0
+    assert "UnknownEventType" in replica.log
