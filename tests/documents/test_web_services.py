@@ -23,7 +23,7 @@ def test_each_web_service_has_a_command():
     assert {page.stem: len(programs_of(page)) for page in PAGES if programs_of(page)} == dict.fromkeys(COMMANDS, 1)
 
 
-@pytest.fixture(params=COMMANDS)
+@pytest.fixture
 def start(request, tmp_path, dsn, event_store_server):
     """A function that starts a replica, and returns it with a client."""
     (tmp_path / "sales.py").write_text(with_postgres(ROOT / "docs" / "stores.md")[0])
@@ -38,6 +38,7 @@ def order(client, id):
 
 
 @pytest.mark.postgres
+@pytest.mark.parametrize("start", COMMANDS, indirect=True)
 def test_two_replicas_count_each_order_once(start, event_store_server):
     first, to_first = start()
     assert order(to_first, "1").json() == 1
@@ -55,6 +56,7 @@ def test_two_replicas_count_each_order_once(start, event_store_server):
 
 
 @pytest.mark.postgres
+@pytest.mark.parametrize("start", COMMANDS, indirect=True)
 def test_an_error_of_the_listener_ends_the_process(start, event_store_server):
     replica, client = start()
     assert order(client, "1").json() == 1
@@ -62,3 +64,12 @@ def test_an_error_of_the_listener_ends_the_process(start, event_store_server):
         conn.append("orders-ben", NewEvent("Unheard"))
     assert replica.process.wait(TIMEOUT) != 0
     assert "UnknownEventType" in replica.log
+
+
+@pytest.mark.postgres
+@pytest.mark.parametrize("start", ["asyncio"], indirect=True)
+def test_a_command_that_ends_the_listener_is_still_answered(start):
+    replica, client = start()
+    assert order(client, "1").json() == 1
+    assert client.post("/orders/ana", params={"item": "\0", "id": "2"}).json() == 2
+    assert replica.process.wait(TIMEOUT) != 0

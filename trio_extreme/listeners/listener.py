@@ -275,10 +275,10 @@ class Listener:
     async def reached(self, written: WriteResult | int | Position) -> None:
         """Wait until this listener has handled what was written, for example before you query its read model.
 
-        `written` is what an append to its stream returned (for a listener to the log, to any stream), or a checkpoint.
-        For a stream of links, whose events have numbers of their own, it must be a checkpoint. This also waits while
-        the listener is paused or offline. A waiting replica, and a listener that was never started, go by the
-        checkpoint that the working one has stored. After a `rebuild` by any replica, it waits until the events were
+        `written` is the result of an append or a command for its stream (for a listener to the log, for any stream), or
+        a checkpoint. For a stream of links, whose events have numbers of their own, it must be a checkpoint. This also
+        waits while the listener is paused or offline. A waiting replica, and a listener that was never started, go by
+        the checkpoint that the working one has stored. After a `rebuild` by any replica, it waits until the events were
         handled again. Raises `SubscriptionDropped` if the listener ends before, or has ended.
 
         An event that the listener never gets counts as handled when no other one is left before it: because the filter
