@@ -15,6 +15,7 @@ from trio_extreme import (
     CheckpointBeyondEnd,
     Connected,
     ConnectFailed,
+    NewAppend,
     NewEvent,
     NotAuthenticated,
     NotMaster,
@@ -187,6 +188,54 @@ async def test_leader_that_could_not_be_reached_is_tried_again_in_the_next_sessi
         await conn.append("s", NewEvent("Direct"))
         assert await anext(conn.changes()) == Connected(leader.host, leader.port)
         assert await conn.keeps_order()
+        assert_nothing_left(conn)
+
+
+async def test_group_reaches_a_leader_that_was_unreachable_a_while_ago(cluster):
+    follower, reachable = cluster.replicas[0], {cluster.replicas[0].settings.port}
+
+    async def through_firewall(host, port):
+        if port not in reachable:
+            raise ConnectionRefusedError
+        return await cluster.connect(host, port)
+
+    async with open_connection(follower.settings, connect=through_firewall) as conn:
+        for _ in range(3):
+            with pytest.raises(NotMaster):
+                await conn.create_persistent("s", "g")
+        assert conn.statistics().reconnects == 1
+        reachable.add(cluster.master.settings.port)
+        await trio.sleep(follower.settings.attempt_timeout)
+        await conn.create_persistent("s", "g")
+
+
+@pytest.mark.parametrize("version", ["26.1"])
+async def test_atomic_append_to_one_address_waits_for_the_successor_of_a_dead_leader(cluster):
+    async with open_connection(cluster.replicas[0].settings, connect=cluster.connect) as conn:
+        cluster.kill()
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(conn.append_atomically, [NewAppend("s", NewEvent("First"))])
+            await trio.sleep(0.01)
+            await conn.append("s", NewEvent("Second"))
+        assert await types(conn) == ["First", "Second"]
+        assert_nothing_left(conn)
+
+
+@pytest.mark.parametrize("version", ["26.1"])
+async def test_atomic_append_is_refused_at_its_deadline_if_the_leader_stays_unreachable(cluster):
+    settings = cluster.replicas[0].settings
+
+    async def through_load_balancer(host, port):
+        if port != settings.port:
+            raise ConnectionRefusedError
+        return await cluster.connect(host, port)
+
+    async with open_connection(settings, connect=through_load_balancer) as conn:
+        began = trio.current_time()
+        with pytest.raises(NotMaster):
+            await conn.append_atomically([NewAppend("s", NewEvent("E"))])
+        assert trio.current_time() - began == pytest.approx(settings.operation_timeout, abs=1)
+        assert conn.statistics().reconnects <= settings.operation_timeout / settings.attempt_timeout + 1
         assert_nothing_left(conn)
 
 

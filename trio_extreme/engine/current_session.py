@@ -136,6 +136,8 @@ class CurrentSession:
             return False
         if session is None or number not in (None, session.number):
             return True
+        if not operation.can_be_forwarded:
+            nodes.forget_old_failures()
         if nodes.leave_for_master(refusal):
             self.begin(session.leave)
             self.is_left = True

@@ -78,8 +78,8 @@ class NodeSelector:
         self._is_redirected = False
         # Nodes where an attempt has just failed: others come first.
         self._failed: set[Endpoint] = set()
-        # Masters that a single node has named, and that could not be reached.
-        self._unreachable: set[Endpoint] = set()
+        # Masters that a single node has named, and that could not be reached, each with the time of that attempt.
+        self._unreachable: dict[Endpoint, float] = {}
         # Nodes that have refused our credentials, or whose certificates were refused.
         self._refusing: set[Address] = set()
 
@@ -121,8 +121,17 @@ class NodeSelector:
         return self.address  # noqa: ASYNC910 - the caller connects next
 
     def failed(self) -> None:
-        if self._chosen is not None:
-            (self._failed if self.is_cluster else self._unreachable).add(self._chosen.advertised)
+        if self._chosen is None:
+            return
+        if self.is_cluster:
+            self._failed.add(self._chosen.advertised)
+        else:
+            self._unreachable[self._chosen.advertised] = trio.current_time()
+
+    def forget_old_failures(self) -> None:
+        """Give the masters that could not be reached a while ago another chance. They may only have restarted."""
+        since = trio.current_time() - self._settings.attempt_timeout
+        self._unreachable = {master: at for master, at in self._unreachable.items() if at > since}
 
     def connected(self) -> None:
         self._failed.clear()

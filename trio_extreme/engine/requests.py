@@ -318,6 +318,11 @@ class RequestManager:
             request.wait_again()
             self._dispatch(request)
             return True  # noqa: ASYNC910 - the refusal was waited for
+        waits_for_master = self._current.forwards and operation.changed_stream and operation.require_master is None
+        if isinstance(refusal, NotMaster) and waits_for_master:
+            # No follower passes an atomic append on. If the master has died, this one will name its successor.
+            await self._retry_later(request, RetryLater(refusal, executed=False))
+            return True
         if request.credentials.renewable and await self._renew(request, refusal):
             await self._send_again(request)
             return True
