@@ -209,8 +209,8 @@ class AsyncioCall(Call):
         self._soon(self._end_mirrors)
 
     def _soon(self, function: Callable[[], object]) -> None:
-        # A loop that was closed has no caller any more.
-        with suppress(RuntimeError):
+        # A call that was only started has no loop, and a loop that was closed has no caller any more.
+        with suppress(AttributeError, RuntimeError):
             self._loop.call_soon_threadsafe(function)
 
     def _receive(self, callback: Callback) -> None:
