@@ -127,6 +127,7 @@ class AsyncioCall(Call):
         super().__init__(*args, **options)
         self._by_task: dict[Task, _Mirror] = {}
         self._mirrors: set[_Mirror] = set()
+        self._messages: tuple[Callable[[], object], ...] = ()
         self._is_over = False
         self._woken: asyncio.Future[None] | None = None
 
@@ -148,7 +149,18 @@ class AsyncioCall(Call):
                 await self._woken
             except asyncio.CancelledError as cancellation:  # noqa: ASYNC103 - `_outcome` raises it
                 self.interrupt(cancellation)
+            if self._messages:
+                self._call_messages()
         return self._outcome()
+
+    def _call_messages(self) -> None:
+        """Call them in the caller's task, which anyio's `task_status.started` needs."""
+        messages, self._messages = self._messages, ()
+        try:
+            for message in messages:
+                message()
+        except Exception as error:  # noqa: BLE001 - `_outcome` raises it
+            self.interrupt(error)
 
     @staticmethod
     def complete(coroutine: Coroutine[Any, Any, Any]) -> Any:
@@ -203,7 +215,7 @@ class AsyncioCall(Call):
         self._soon(partial(self._interrupt_callback, callback))
 
     def tell(self, function: Callable[[], object]) -> None:
-        self._soon(function)
+        self._soon(partial(self._receive_message, function))
 
     def _ended(self) -> None:
         self._soon(self._end_mirrors)
@@ -220,6 +232,10 @@ class AsyncioCall(Call):
             self._by_task[callback.task] = mirror = _Mirror(self._context, self._forget)
             self._mirrors.add(mirror)
         self._by_task[callback.task].callbacks.put_nowait(callback)
+
+    def _receive_message(self, function: Callable[[], object]) -> None:
+        self._messages += (function,)
+        self._wake()
 
     def _interrupt_callback(self, callback: Callback) -> None:
         if mirror := self._by_task.get(callback.task):
