@@ -202,6 +202,11 @@ class AsyncioCall(Call):
         call._loop = home.caller
         try:
             return await Callback(call, ask).wait()
+        except BaseException as error:
+            if error is not call.interruption:
+                raise
+            # No caller is there to raise it, and it would end Trio's thread.
+            raise RuntimeError(f"get_credentials was interrupted by {type(error).__name__}") from error
         finally:
             call._ended()
 
