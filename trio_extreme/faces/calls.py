@@ -56,7 +56,12 @@ class Call(ABC):
         self.home.thread.post(self._spawn)
 
     def interrupt(self, error: BaseException) -> None:
-        self.interruption = self.interruption or error
+        cancellation = type(self.cancellation())
+        # A scope would catch its cancellation, and Ctrl-C or an exit that came after it would be lost.
+        if self.interruption is None or (
+            isinstance(self.interruption, cancellation) and not isinstance(error, cancellation)
+        ):
+            self.interruption = error
         self.home.thread.post(self._cancel)
 
     def _outcome(self) -> Any:
