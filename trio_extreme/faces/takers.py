@@ -6,6 +6,7 @@ import dis
 from abc import ABC, abstractmethod
 from collections.abc import Container, Hashable
 from contextlib import AbstractContextManager, nullcontext
+from inspect import CO_ASYNC_GENERATOR, CO_GENERATOR
 from types import FrameType
 from typing import Any
 
@@ -15,8 +16,12 @@ _LOOP_STEPS = {dis.opmap["FOR_ITER"], dis.opmap["GET_ANEXT"]}
 
 
 def is_for_loop(frame: FrameType) -> bool:
-    """Return whether a `for` statement asks for the next item, which shows that its body has run to its end."""
-    return frame.f_code.co_code[frame.f_lasti] in _LOOP_STEPS
+    """Return whether a `for` statement asks for the next item, which shows that its body has run to its end.
+
+    In a generator it shows nothing, because the work is done by whoever gets what that yields.
+    """
+    code = frame.f_code
+    return code.co_code[frame.f_lasti] in _LOOP_STEPS and not code.co_flags & (CO_GENERATOR | CO_ASYNC_GENERATOR)
 
 
 class Caller(Taker, ABC):
