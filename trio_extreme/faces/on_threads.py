@@ -248,4 +248,6 @@ class Handlers(handlers.Handlers):
         if isinstance(event, list):
             return next((STOP for each in event if self(each, *more) is STOP), None)
         handler, event = self._find(event)
+        if handler is handlers.ignore:
+            return None
         return ThreadCall.complete(ThreadCall.result_of(handler, handler(event, *more), "handler"))

@@ -122,7 +122,11 @@ class InTurn:
     async def __call__(self, events: list[Event], *more: Any) -> object:
         for index, event in enumerate(events):
             self.index = index
-            await trio.lowlevel.checkpoint_if_cancelled()
+            try:  # noqa: SIM105 - `suppress` would cost two calls for each event
+                await trio.lowlevel.checkpoint_if_cancelled()
+            except RuntimeError:
+                # A handler under asyncio has called `Handlers` with a list.
+                pass
             if await self._handle(event, *more) is STOP:
                 return STOP
         return None  # noqa: ASYNC910 - the listener lets other tasks run
