@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator
 from functools import update_wrapper
 from typing import Any
 
-from trio_extreme.faces.face import Face
+from trio_extreme.faces.face import Face, OnConnection
 
 INTERNAL = {"end", "next_list", "next_list_with_notices", "next_with_notices"}
 """Members that are for the library itself, although their names have no underscore."""
@@ -46,6 +46,8 @@ def derive(original: type, bases: tuple[type, ...], *, is_blocking: bool) -> typ
     made: Any = type(original.__name__, bases, {"_original": original})
     made.__module__ = made._call.module  # noqa: SLF001 - the other half of Face
     made.__doc__ = reword(original.__doc__ or "", is_blocking=is_blocking)
+    if issubclass(made, OnConnection):
+        made.__signature__ = inspect.signature(original)
     for name, member in public_members(original):
         if isinstance(member, property):
             setattr(made, name, _property(name, member))
