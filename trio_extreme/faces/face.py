@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import sys
 import threading
 import time
 from collections.abc import Callable, Coroutine, Mapping, Sequence
@@ -127,7 +128,7 @@ class Block(Face):
 
     async def _leave(self, error: BaseException | None) -> None:
         home, target = self._bound
-        if home.thread.is_inherited and error is not None:
+        if error is not None and (home.thread.is_inherited or sys.is_finalizing()):
             return
         home.check_process()
         call = self._call(home, partial(target.__aexit__, None if error is None else type(error), error, None))
@@ -170,7 +171,7 @@ class Root(Lasting, Block):
     async def _leave(self, error: BaseException | None) -> None:
         self._is_closed = True
         home = self._home
-        if home.thread.is_inherited:
+        if home.thread.is_inherited or sys.is_finalizing():
             return
         call = self._call(home, partial(home.close, hurry=error is not None), needs_block=False)
         if home.calls and self._call.is_nested():

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import signal
+import sys
 import threading
 from collections import deque
 from collections.abc import Callable, Coroutine, Iterator
@@ -17,6 +18,7 @@ from typing import Any
 import trio
 from trio.lowlevel import Task
 
+from trio_extreme.errors import ConnectionClosed
 from trio_extreme.faces.calls import Call, Callback
 from trio_extreme.faces.cancel_scopes import Cancelled, this_thread
 from trio_extreme.faces.home import Home
@@ -98,6 +100,8 @@ class ThreadCall(Call):
                 "the connection cannot be used by a function that runs in its own thread, such as evolve or key: "
                 "use it in a handler or a decision"
             )
+        if sys.is_finalizing():
+            raise ConnectionClosed("the program is ending, and Python has stopped the connection's thread")
         state = this_thread.state
         self._parent = _serving.get(threading.get_ident())
         state.wakers.append(self._wake)
