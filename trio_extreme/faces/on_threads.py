@@ -27,7 +27,8 @@ from trio_extreme.listeners import handlers
 from trio_extreme.listeners.handlers import STOP, UnusableHandler
 from trio_extreme.model.events import Event
 
-_LONGEST_WAIT = 3600.0
+_LONGEST_WAIT = 1.0
+"""Seconds. A signal that comes just before a wait, or in another thread, is handled only after that wait."""
 
 _serving: dict[int, Task | None] = {}
 """The threads that run a callback, each with the Trio task that waits for it."""
