@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import threading
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, suppress
 from enum import Enum, auto
 from types import FrameType
@@ -46,7 +46,9 @@ class Source:
     def __init__(self, iterator: Any) -> None:
         self.is_cancelled = False
         self._iterator = iterator
-        self._items: deque[Any] = deque()
+        # Iterators over lists, so that taking is one step, which neither a signal nor another thread can split.
+        self._items: Iterator[Any] = iter(())
+        self._notices: Iterator[Notice] = iter(())
 
     def begin(self) -> None:
         """React to the start of the block."""
@@ -61,17 +63,20 @@ class Source:
         """React to a request for the next item from this frame. Return who asks, for `take`."""
 
     def take(self, wanted: Wanted, asker: Any) -> Any:  # noqa: ARG002 - for a group
-        """Return the next item, or None if none is ready."""
-        items = self._items
-        while items and not self.is_cancelled:
-            try:
-                item = items.popleft()
-                if isinstance(item, Notice) and wanted is not Wanted.NOTICES_TOO:
-                    continue
-                return [item, *_drain(items)] if wanted is Wanted.LISTS else item
-            except IndexError:
-                # Another thread was faster.
-                break
+        """Return the next item, or None if none is ready.
+
+        Python raises `KeyboardInterrupt` at calls and at the end of a loop's body. So there is neither between taking
+        an item and returning it.
+        """
+        if self.is_cancelled:
+            return None
+        if wanted is Wanted.LISTS:
+            return [*self._items] or None
+        for item in self._items:
+            return item
+        if wanted is Wanted.NOTICES_TOO:
+            for notice in self._notices:
+                return notice
         return None
 
     def give_up(self) -> None:
@@ -79,20 +84,16 @@ class Source:
 
     async def fill(self, wanted: Wanted) -> None:
         """Wait for items, and make them ready. Raises what iterating raises."""
+        notices: Sequence[Any] = ()
         if isinstance(self._iterator, ChangeIterator):
-            self._items.append(await anext(self._iterator))
+            items = [await anext(self._iterator)]
         elif wanted is Wanted.NOTICES_TOO:
-            self._items += await self._iterator.next_list_with_notices()
+            items = await self._iterator.next_list_with_notices()
+            if isinstance(items[0], Notice):
+                items, notices = [], items
         else:
-            self._items += await self._iterator.next_list()
-
-
-def _drain(items: deque[Any]) -> list[Any]:
-    taken = []
-    with suppress(IndexError):
-        while True:
-            taken.append(items.popleft())
-    return taken
+            items = await self._iterator.next_list()
+        self._items, self._notices = iter([*self._items, *items]), iter(notices)
 
 
 class GroupSource(PersistentSubscription):
