@@ -21,7 +21,7 @@ from trio_extreme.engine.changes import ChangeIterator
 from trio_extreme.engine.failures import copy_error
 from trio_extreme.errors import TrioExtremeError
 from trio_extreme.faces.takers import Caller, Callers, is_for_loop
-from trio_extreme.faces.thread import TrioThread
+from trio_extreme.faces.thread import TrioThread, release_if_held
 from trio_extreme.model.events import PersistentEvent
 from trio_extreme.model.groups import NakAction
 from trio_extreme.model.notices import Notice
@@ -140,10 +140,14 @@ class GroupSource(PersistentSubscription):
         if not self._inside:
             return None
         connection = self._buffer.connection
-        with self._taking:
-            caller = self._takers.find(frame, () if connection is None else connection.held)
-            if self._in_work is not None:
-                self._settle_work(caller, frame, *self._in_work)
+        try:
+            with self._taking:
+                caller = self._takers.find(frame, () if connection is None else connection.held)
+                if self._in_work is not None:
+                    self._settle_work(caller, frame, *self._in_work)
+        except BaseException:
+            release_if_held(self._taking)
+            raise
         return caller
 
     def _settle_work(
@@ -172,19 +176,23 @@ class GroupSource(PersistentSubscription):
         buffer = self._buffer
         if asker is None or self.is_cancelled or buffer.error is not None:
             return None
-        with self._taking:
-            if self._in_work is not None:
-                raise trio.BusyResourceError(_ONE_AT_A_TIME)
-            if wanted is Wanted.NOTICES_TOO and buffer.notices:
-                with suppress(IndexError):
-                    return buffer.notices.popleft()
-            taken = list(buffer.ready_events) if wanted is Wanted.LISTS else next(buffer.ready_events, None)
-            if not taken:
-                return None
-            asker.taken = taken
-            if self._acks_itself:
-                # A copy, because the user may change the list.
-                self._in_work, self._is_same_loop = (list(asker.events), asker, asker.interruptions()), True
+        try:
+            with self._taking:
+                if self._in_work is not None:
+                    raise trio.BusyResourceError(_ONE_AT_A_TIME)
+                if wanted is Wanted.NOTICES_TOO and buffer.notices:
+                    with suppress(IndexError):
+                        return buffer.notices.popleft()
+                taken = list(buffer.ready_events) if wanted is Wanted.LISTS else next(buffer.ready_events, None)
+                if not taken:
+                    return None
+                asker.taken = taken
+                if self._acks_itself:
+                    # A copy, because the user may change the list.
+                    self._in_work, self._is_same_loop = (list(asker.events), asker, asker.interruptions()), True
+        except BaseException:
+            release_if_held(self._taking)
+            raise
         return taken
 
     def give_up(self) -> None:

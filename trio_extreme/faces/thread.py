@@ -59,14 +59,20 @@ class TrioThread:
 
     def post(self, function: Callable[[], object]) -> None:
         """Have the thread call a function soon."""
-        with self._lock:
-            self._posted.append(function)
-            if self._token is not None:
-                self._token.run_sync_soon(self._call_posted, self._token)
-            elif not self._is_starting:
-                # A daemon, so that a connection that is never closed does not hold up the exit.
-                threading.Thread(target=trio.run, args=[self._serve], name="trio_extreme", daemon=True).start()
-                self._is_starting = True
+        try:
+            with self._lock:
+                self._posted.append(function)
+                if self._token is not None:
+                    self._token.run_sync_soon(self._call_posted, self._token)
+                elif not self._is_starting:
+                    # A daemon, so that a connection that is never closed does not hold up the exit.
+                    threading.Thread(target=trio.run, args=[self._serve], name="trio_extreme", daemon=True).start()
+                    self._is_starting = True
+        except BaseException:
+            with suppress(AttributeError):
+                release_if_held(self._token._reentry_queue.lock)  # type: ignore[union-attr]  # noqa: SLF001
+            release_if_held(self._lock)
+            raise
 
     def give_way(self, seconds: float) -> None:
         """Block until Trio has nothing to do, for this long at most."""
@@ -131,6 +137,12 @@ class TrioThread:
         self._token, self._ending, self._is_starting = None, None, False
         for each in list(self._sockets.opened):
             each.close()
+
+
+def release_if_held(lock: threading.RLock) -> None:
+    """Release a lock after an exception in its `with`. Python 3.14 keeps it if Ctrl-C comes as the block begins."""
+    with suppress(RuntimeError):
+        lock.release()
 
 
 class _Sockets(trio.abc.SocketFactory):
