@@ -8,6 +8,8 @@ from contextlib import asynccontextmanager
 
 import trio
 
+from trio_extreme.net.runs import on_behalf_of
+
 
 class Turns:
     """Lets the tasks that use one stream go one after another, in the order in which they came."""
@@ -20,7 +22,7 @@ class Turns:
     async def take(self, stream: str) -> AsyncIterator[None]:
         """Wait for the turn, and keep it during the block. Raises `RuntimeError` if this task has it already."""
         lock = self._locks.setdefault(stream, trio.Lock())
-        if lock.statistics().owner is trio.lowlevel.current_task():
+        if lock.statistics().owner is (on_behalf_of.get() or trio.lowlevel.current_task()):
             raise RuntimeError(f"a command for stream {stream!r} cannot wait for itself; use the state that it gets")
         self._tasks[stream] += 1
         try:

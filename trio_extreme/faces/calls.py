@@ -17,7 +17,7 @@ from trio.lowlevel import Abort, RaiseCancelT, Task
 
 from trio_extreme.faces.home import Home
 from trio_extreme.faces.takers import Caller
-from trio_extreme.listeners.calling import on_behalf_of
+from trio_extreme.net.runs import on_behalf_of
 
 current_call: ContextVar[Call] = ContextVar("current_call")
 """The call that a Trio task works for."""

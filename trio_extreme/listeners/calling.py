@@ -3,14 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from contextvars import ContextVar
-
-import trio
 
 from trio_extreme.listeners.handlers import check_awaitable
-
-on_behalf_of: ContextVar[trio.lowlevel.Task | None] = ContextVar("on_behalf_of", default=None)
-"""In a call that a handler makes from another thread: the task that waits for that handler."""
 
 
 async def call_handler(handle: Callable[..., Awaitable[object]], *args: object, argument: str = "handle") -> object:

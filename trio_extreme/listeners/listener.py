@@ -14,7 +14,7 @@ from trio_extreme.checkpoints.transactional import TransactionalCheckpoints
 from trio_extreme.client.connection import Connection
 from trio_extreme.client.validation import check_connection
 from trio_extreme.errors import DropReason, InvalidArgument, SubscriptionDropped, refuse
-from trio_extreme.listeners.calling import call_handler, on_behalf_of
+from trio_extreme.listeners.calling import call_handler
 from trio_extreme.listeners.control import Control
 from trio_extreme.listeners.delivery import (
     BatchDelivery,
@@ -36,7 +36,7 @@ from trio_extreme.listeners.status import ListenerState, ListenerStatus
 from trio_extreme.listeners.transactions import TransactionalProgress
 from trio_extreme.model.filters import Filter
 from trio_extreme.model.values import ALL, END, START, Credentials, LogPlace, Position, StreamPlace, WriteResult
-from trio_extreme.net.runs import check_run
+from trio_extreme.net.runs import check_run, on_behalf_of
 
 _NEED_SERVER = (ListenerState.CATCHING_UP, ListenerState.LIVE, ListenerState.WAITING)
 

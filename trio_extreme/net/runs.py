@@ -2,7 +2,12 @@
 
 from __future__ import annotations
 
-from trio.lowlevel import TrioToken, current_trio_token
+from contextvars import ContextVar
+
+from trio.lowlevel import Task, TrioToken, current_trio_token
+
+on_behalf_of: ContextVar[Task | None] = ContextVar("on_behalf_of", default=None)
+"""In a call that a user's function makes from another thread: the task that waits for that function."""
 
 
 def check_run(owner: TrioToken | None) -> None:
