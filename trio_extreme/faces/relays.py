@@ -15,7 +15,7 @@ from trio_extreme.checkpoints.base import Checkpoints
 from trio_extreme.checkpoints.sql import CLEANUP_TIME
 from trio_extreme.checkpoints.transactional import TransactionalCheckpoints
 from trio_extreme.faces.calls import Callback, current_call
-from trio_extreme.listeners.handlers import Handlers, ignore
+from trio_extreme.listeners.handlers import Handlers, check_parameters, ignore
 from trio_extreme.model.events import Event
 
 
@@ -48,7 +48,13 @@ class Relay:
         return Callback(call, partial(self._call, call.result_of, args), is_concurrent=self.is_concurrent).wait()
 
     async def _call(self, result_of: Callable[..., Awaitable[Any]], args: tuple[Any, ...]) -> Any:
-        result = self.function(*map(self.convert, args))
+        try:
+            result = self.function(*map(self.convert, args))
+        except TypeError:
+            if self.argument == "handle":
+                # As in `Handlers`: it may have been registered after the listener checked them.
+                check_parameters(self.function, "event", *["db"] * (len(args) - 1))
+            raise
         if not self.may_be_plain:
             return await result_of(self.function, result, self.argument)
         if isawaitable(result):
