@@ -179,7 +179,7 @@ class GroupSource(PersistentSubscription):
         try:
             with self._taking:
                 if self._in_work is not None:
-                    raise trio.BusyResourceError(_ONE_AT_A_TIME)
+                    raise trio.BusyResourceError(_ONE_AT_A_TIME)  # noqa: TRY301 - `except` only cleans up
                 if wanted is Wanted.NOTICES_TOO and buffer.notices:
                     with suppress(IndexError):
                         return buffer.notices.popleft()
