@@ -9,6 +9,8 @@ import pytest
 from hypothesis import settings
 
 import trio_extreme
+from tests.faces.adapter import run_through
+from tests.faces.selection import faces_of, is_superfluous
 from tests.support.helpers import assert_nothing_left
 from tests.support.leaks import run_watched
 from trio_extreme import open_connection
@@ -38,8 +40,19 @@ def pytest_configure(config):
         compileall.compile_dir(Path(trio_extreme.__file__).parent, quiet=2)
 
 
+def pytest_generate_tests(metafunc):
+    if faces := faces_of(metafunc.definition):
+        metafunc.parametrize("through", [pytest.param(None, id=pytest.HIDDEN_PARAM), *faces])
+
+
+@pytest.fixture(autouse=True)
+def through():
+    """The face that a test for Trio is run through, or None. tests/faces/selection.toml lists those tests."""
+
+
 @pytest.hookimpl(trylast=True)
 def pytest_collection_modifyitems(items):
+    items[:] = [item for item in items if not is_superfluous(item)]
     for item in items:
         if item.get_closest_marker("trio"):
             # Before the marker of trio_mode, which names the plain trio.run.
@@ -55,6 +68,8 @@ def pytest_collection_finish():
 def run_test(item, test, **options):
     # pytest-trio sees a clock only where the test itself asks for one, and here fixtures do.
     options["clock"] = options["clock"] or item.funcargs.get("autojump_clock")
+    if face := item.funcargs["through"]:
+        test = partial(run_through, face, test)
     run_watched(test, **options)
 
 
