@@ -1,0 +1,220 @@
+"""The life of a connection and its thread: with a block, without one, and at the end."""
+
+import asyncio
+
+import pytest
+import trio
+
+import trio_extreme
+from tests.aggregates.accounts import TYPES, Account, deposit, evolve
+from tests.faces.using import AIO, BLOCKING, in_face, opened, start, trio_threads, until, write
+from tests.support.helpers import assert_nothing_left, new_events
+from trio_extreme import (
+    ConnectFailed,
+    ConnectionClosed,
+    InvalidArgument,
+    MemoryCheckpoints,
+    aio,
+    blocking,
+)
+
+ON_A_CONNECTION = {
+    "Aggregates": lambda kind, conn: kind(conn, TYPES, initial=Account, evolve=evolve),
+    "Listener": lambda kind, conn: kind(conn, "people", print, checkpoints=MemoryCheckpoints()),
+    "GroupListener": lambda kind, conn: kind(conn, "people", "group", print),
+    "FanoutListener": lambda kind, conn: kind(conn, "people", print),
+}
+
+
+async def ignore(event):
+    pass
+
+
+@in_face
+async def test_one_thread_lasts_as_long_as_the_block(face, settings):
+    async with opened(face, settings) as conn:
+        assert conn.is_connected
+        await face.do(conn.append("people", new_events(3)))
+        assert [event.number async for event in face.each(conn.read_stream("people"))] == [0, 1, 2]
+        assert len(trio_threads()) == 1
+    assert (trio_threads(), conn.is_connected) == ([], False)
+    with pytest.raises(ConnectionClosed):
+        await face.do(conn.ping())
+    assert trio_threads() == []
+    with pytest.raises(RuntimeError, match="was closed"):
+        async with face.block(conn):
+            pass
+
+
+@in_face
+async def test_a_block_that_cannot_be_entered_leaves_no_thread(face, server):
+    server.call(lambda node: node.faults.refuse())
+    with pytest.raises(ConnectFailed):
+        async with opened(face, server.settings.replace(first_attempts=1)):
+            pass
+    assert trio_threads() == []
+
+
+@in_face
+async def test_the_error_of_a_block_is_raised_as_it_is(face, settings):
+    error = KeyError("mine")
+    with pytest.raises(KeyError) as raised:
+        async with opened(face, settings):
+            raise error
+    assert (raised.value, trio_threads()) == (error, [])
+
+
+@in_face
+async def test_without_a_block_the_first_call_opens(face, settings):
+    conn, admin = face.module.open_connection(settings), face.module.open_admin(settings)
+    made = {name: make(getattr(face.module, name), conn) for name, make in ON_A_CONNECTION.items()}
+    assert (trio_threads(), conn.is_connected) == ([], False)
+    await face.do(made["Aggregates"].decide("a", deposit(5)))
+    assert (await face.do(admin.user("ops"))).login == "ops"
+    assert (len(trio_threads()), conn.is_connected) == (2, True)
+    for each in (conn, admin, conn):
+        await face.do(each.close())
+    assert trio_threads() == []
+    with pytest.raises(ConnectionClosed):
+        await face.do(admin.users())
+
+
+@in_face
+async def test_what_was_closed_before_its_first_call_never_opens(face, settings):
+    conn = face.module.open_connection(settings, connect=pytest.fail)
+    await face.do(conn.close())
+    with pytest.raises(ConnectionClosed):
+        await face.do(conn.ping())
+
+
+@in_face
+async def test_the_next_call_tries_a_failed_opening_again(face, server):
+    conn = face.module.open_connection(server.settings.replace(first_attempts=1))
+    accounts = face.module.Aggregates(conn, TYPES, initial=Account, evolve=evolve)
+    server.call(lambda node: node.faults.refuse())
+    for _ in range(2):
+        with pytest.raises(ConnectFailed):
+            await face.do(accounts.load("a"))
+        assert trio_threads() == []
+    server.call(lambda node: node.faults.accept())
+    assert (await face.do(accounts.decide("a", deposit(5)))).state.balance == 5
+    await face.do(conn.close())
+
+
+@in_face
+async def test_first_calls_at_the_same_time_share_one_connection(face, settings):
+    conn = face.module.open_connection(settings)
+
+    async def append():
+        return (await face.do(conn.append("people", new_events(1)))).last
+
+    calls = [face.start(append()) for _ in range(8)]
+    assert sorted([await face.join(call) for call in calls]) == list(range(8))
+    assert len(trio_threads()) == 1
+    assert_nothing_left(conn)
+    await face.do(conn.close())
+
+
+def test_one_connection_serves_one_loop_after_another(settings):
+    conn = aio.open_connection(settings)
+    assert [asyncio.run(conn.append("people", new_events(1))).last for _ in range(3)] == [0, 1, 2]
+    asyncio.run(conn.close())
+
+
+@in_face
+async def test_the_end_of_the_block_ends_calls_that_would_stay(face, settings):
+    store, handle = MemoryCheckpoints(), face.function(ignore)
+
+    async def take(events):
+        return [event async for event in face.each(events)]
+
+    async with opened(face, settings) as conn:
+        calls = [
+            await start(face, face.module.Listener(conn, "people", handle, checkpoints=store, **options))
+            for options in ({"paused": True}, {"standby": True}, {"name": "live"})
+        ]
+        events = await face.enter(conn.subscribe("people"))
+        calls.append(face.start(take(events)))
+    for call in calls:
+        with pytest.raises(ConnectionClosed):
+            await face.join(call)
+
+
+@in_face
+async def test_a_handler_can_close_the_connection(face, settings):
+    write(settings, 1)
+    conn = face.module.open_connection(settings)
+
+    async def handle(event):
+        await face.do(conn.close())
+
+    listener = face.module.Listener(conn, "people", face.function(handle), checkpoints=MemoryCheckpoints())
+    with pytest.raises(ConnectionClosed):
+        await face.join(await start(face, listener))
+
+
+@in_face
+async def test_a_time_limit_ends_an_opening(face, server):
+    server.call(lambda node: node.faults.pause())
+    with pytest.raises(TimeoutError):
+        async with face.fail_after(0.02), opened(face, server.settings):
+            pass
+    assert trio_threads() == []
+
+
+@in_face
+async def test_a_time_limit_withdraws_a_request(face, server):
+    async with opened(face, server.settings) as conn:
+        server.call(lambda node: node.faults.pause())
+        with pytest.raises(TimeoutError):
+            async with face.fail_after(0.02):
+                await face.do(conn.last_number("people"))
+        assert_nothing_left(conn)
+        server.call(lambda node: node.faults.resume())
+        assert await face.do(conn.last_number("people")) is None
+
+
+@pytest.mark.parametrize("name", ON_A_CONNECTION)
+def test_a_connection_is_refused_by_the_classes_of_others(name):
+    make, url = ON_A_CONNECTION[name], "tcp://127.0.0.1"
+    for module, other in [(aio, blocking), (blocking, aio)]:
+        conn = module.open_connection(url)
+        with pytest.raises(InvalidArgument, match=f"use {module.__name__}.{name}"):
+            make(getattr(trio_extreme, name), conn)
+        with pytest.raises(InvalidArgument, match=f"must come from {other.__name__}.open_connection"):
+            make(getattr(other, name), conn)
+
+
+async def test_a_connection_on_trio_is_refused_by_the_faces(conn):
+    for module in (aio, blocking):
+        for name, make in ON_A_CONNECTION.items():
+            with pytest.raises(InvalidArgument, match=f"must come from {module.__name__}.open_connection"):
+                make(getattr(module, name), conn)
+
+
+def test_aio_on_trio_names_the_remedy():
+    with pytest.raises(RuntimeError, match="needs asyncio: use trio_extreme itself"):
+        trio.run(aio.open_connection("tcp://127.0.0.1").ping)
+
+
+def test_wrong_settings_are_refused_at_once(face):
+    for function in (face.module.open_connection, face.module.open_admin):
+        with pytest.raises(InvalidArgument):
+            function(1113)
+
+
+@in_face
+async def test_a_generator_that_is_collected_in_the_trio_thread_leaves_its_block(face, settings):
+    """Any allocation can start the collector. Here `initial` does what the generator would do."""
+    write(settings, 1)
+    async with opened(face, settings) as conn:
+        events = await face.enter(conn.subscribe("people"))
+
+        def leave():
+            error = GeneratorExit, GeneratorExit(), None
+            BLOCKING.run(events.__aexit__(*error)) if face is AIO else events.__exit__(*error)
+            return Account()
+
+        await face.do(face.module.Aggregates(conn, TYPES, initial=leave, evolve=evolve).load("a"))
+        await until(face, lambda: not conn.statistics().subscriptions)
+        await face.do(conn.ping())

@@ -1,0 +1,96 @@
+"""Forks, exits and Ctrl-C, in the processes of programs.py."""
+
+import json
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.faces.using import rest_of_group, write
+
+pytestmark = pytest.mark.slow
+
+SEEDS = [0, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(1, 6))]
+NEVER_CLOSES = """
+import asyncio, sys
+from trio_extreme import aio, blocking
+
+url = sys.argv[2]
+conn, admin, other = blocking.open_connection(url), blocking.open_admin(url), aio.open_connection(url)
+admin.users()
+asyncio.run(other.ping())
+
+def follow():
+    with blocking.open_connection(url) as own, own.subscribe_persistent("people", "group", auto_ack=True) as events:
+        yield from events
+
+generator = follow()
+next(generator), next(generator)
+"""
+
+
+@pytest.fixture
+def run(settings):
+    """Run a program, which must succeed without a word on stderr, and return what it has printed."""
+    # By name: a child must not wait for a thread of the parent to look it up.
+    scheme, query = ("kurrentdb", "?tls=false") if settings.grpc else ("tcp", "")
+    url = f"{scheme}://admin:changeit@localhost:{settings.port}{query}"
+
+    def run(name, *args, program=None):
+        own_url = url if settings.grpc else f"{url}?http_port={settings.http_port}"
+        command = [
+            sys.executable,
+            *(["-c", program] if program else ["-m", "tests.faces.programs"]),
+            name,
+            own_url,
+            *map(str, args),
+        ]
+        done = subprocess.run(
+            command, cwd=Path(__file__).parents[2], capture_output=True, text=True, timeout=90, check=False
+        )
+        assert (done.returncode, done.stderr) == (0, ""), done.stderr
+        return done.stdout.strip()
+
+    return run
+
+
+@pytest.mark.parametrize("version", ["4.1.1", "26.1"])
+def test_a_child_gets_its_own_connection_and_the_parent_keeps_its(run, settings):
+    write(settings, 2, group=True)
+    assert run("fork") == "[1, 2, 3, 3]"
+    assert rest_of_group(settings) == ([0, 1, 2, 3], [])
+
+
+def test_a_child_under_asyncio_gets_its_own_connection(run):
+    assert run("fork_asyncio") == "1"
+
+
+@pytest.mark.long
+def test_a_fork_in_the_middle_of_calls(run):
+    assert run("fork_while_busy") == "2"
+
+
+def test_a_program_exits_without_closing_and_its_last_ack_is_sent(run, settings):
+    write(settings, 2, group=True)
+    assert run("", program=NEVER_CLOSES) == ""
+    assert rest_of_group(settings) == ([1], [])
+
+
+def test_a_program_can_close_at_its_exit(run):
+    assert run("close_at_exit") == ""
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_ctrl_c_loses_no_event_of_a_subscription(run, settings, seed):
+    write(settings, 4000)
+    assert run("ctrl_c_while_following", seed, 4000) == ""
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_ctrl_c_at_random_moments(run, settings, seed):
+    write(settings, 90, group=True, message_timeout=600.0, max_retry_count=100_000)
+    finished = json.loads(run("ctrl_c", seed, 90))
+    rest, parked = rest_of_group(settings)
+    assert ({*finished, *rest}, parked) == (set(range(90)), [])
+    assert len(rest) < 90
