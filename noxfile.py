@@ -27,7 +27,7 @@ ASYNC_RULES = [*range(100, 107), 109, 110, 113, 116, *range(118, 124), 900, 912]
 # Every public coroutine is a checkpoint. Tests, scripts and the helpers in these places need not be.
 CHECKPOINT_RULES = [910, 911]
 INTERNAL = re.compile(
-    r"^(tests|benchmarks|examples)/|/(cli|browsing|grpc)/|/copying/(?!copier)|/checkpoint_kit"
+    r"^(tests|benchmarks|examples)/|/(cli|browsing|faces|grpc)/|/copying/(?!copier)|/checkpoint_kit"
     r"|/listeners/(control|follower|lag|parking|reaching|source|transactions|group)"
     r"|/checkpoints/(sql\.|postgres_connection|postgres_session)"
     r"|/aggregates/(loading|turns)|/client/probing"

@@ -74,7 +74,7 @@ class OnTrio:
         return self
 
     async def __aexit__(self, *error):
-        await self._adapter.call(self._target, "__aexit__", *error)
+        await self._adapter.call(self._target, "__aexit__", *error)  # noqa: ASYNC102 - it waits for the face
 
     def __aiter__(self):
         return self
@@ -215,7 +215,7 @@ class AsyncioAdapter(Adapter):
         while not done.done():
             try:
                 await asyncio.shield(done)
-            except asyncio.CancelledError:
+            except asyncio.CancelledError:  # noqa: ASYNC103 - it is passed on
                 job.stop()
         if job.result() is CANCELLED:
             raise asyncio.CancelledError

@@ -151,7 +151,7 @@ async def test_aio_retries_after_a_timeout_around_the_loop(settings, goes_on, re
 
 @in_face
 async def test_aio_does_not_trust_the_loop_of_a_generator(settings):
-    async def numbers(events):
+    async def numbers(events):  # noqa: ASYNC900 - it holds nothing
         async for event in events:
             yield event.number
 

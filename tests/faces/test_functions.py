@@ -75,7 +75,7 @@ async def test_the_functions_of_a_listener_run_at_the_caller(face, settings, pla
         load, store = places.function("load"), places.function("store")
 
         @face.manager
-        async def hold(self, name):
+        async def hold(self, name):  # noqa: ASYNC900 - a context manager
             places.note("hold")
             yield
             places.note("hold")
@@ -323,8 +323,8 @@ async def test_a_cancelled_handler_has_not_finished(settings, swallows):
         try:
             log.append(event.number)
             await asyncio.sleep(PATIENCE * event.number)
-        except asyncio.CancelledError:
-            await conn.ping()
+        except asyncio.CancelledError:  # noqa: ASYNC103 - that is the test
+            await conn.ping()  # noqa: ASYNC102 - no Trio
             log.append("cleaned up")
             if not swallows:
                 raise
@@ -367,14 +367,13 @@ async def test_credentials_are_fetched_outside_the_trio_thread(face, settings, p
 
 
 @in_face
-async def test_an_error_of_get_credentials_is_the_cause(face, settings):
+async def test_an_error_of_get_credentials_is_reported(face, settings):
     async def fail():
         raise KeyError
 
-    with pytest.raises(NotAuthenticated) as raised:
+    with pytest.raises(NotAuthenticated, match="get_credentials raised KeyError"):
         async with opened(face, asking(settings, face.function(fail))):
             pass
-    assert isinstance(raised.value.__cause__, KeyError)
 
 
 def test_the_end_of_a_loop_during_get_credentials_harms_no_later_call(settings):

@@ -95,7 +95,7 @@ class Blocking:
     async def next(self, iterator):
         return next(iterator)
 
-    async def each(self, iterator):
+    async def each(self, iterator):  # noqa: ASYNC900 - it holds nothing
         for item in iterator:
             yield item
 
@@ -109,7 +109,7 @@ class Blocking:
             value = self.run(inner.__aenter__())
             try:
                 yield value
-            except BaseException as error:
+            except BaseException as error:  # noqa: ASYNC103 - it is passed on
                 if not self.run(inner.__aexit__(type(error), error, error.__traceback__)):
                     raise
             else:
@@ -139,7 +139,7 @@ def in_thread(function, *args):
     def run():
         try:
             future.set_result(function(*args))
-        except BaseException as error:  # noqa: BLE001 - the test raises it
+        except BaseException as error:  # noqa: ASYNC103, BLE001 - the test raises it
             future.set_exception(error)
 
     threading.Thread(target=run, daemon=True).start()
@@ -222,7 +222,7 @@ def store_for(face, *, delay=lambda: 0):
             return self.checkpoint
 
         @face.manager
-        async def begin(self, name):
+        async def begin(self, name):  # noqa: ASYNC900 - a context manager
             await self.step("begin")
             db = SimpleNamespace(rows=list(self.rows), checkpoint=self.checkpoint)
             self.open += 1

@@ -65,7 +65,7 @@ class _AsyncBlock(Block):
         return await self._enter()
 
     async def __aexit__(self, kind: object, error: BaseException | None, traceback: TracebackType | None) -> None:
-        await self._leave(error)
+        await self._leave(error)  # noqa: ASYNC102 - no Trio
 
 
 class _AsyncRoot(Root):

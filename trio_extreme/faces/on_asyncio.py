@@ -206,7 +206,7 @@ class AsyncioCall(Call):
             if error is not call.interruption:
                 raise
             # No caller is there to raise it, and it would end Trio's thread.
-            raise RuntimeError(f"get_credentials was interrupted by {type(error).__name__}") from error
+            raise RuntimeError(f"get_credentials was interrupted by {type(error).__name__}") from error  # noqa: ASYNC104
         finally:
             call._ended()
 

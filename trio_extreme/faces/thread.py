@@ -106,7 +106,7 @@ class TrioThread:
             with self._lock:
                 # Ctrl-C in `post` can make it start two threads.
                 if self._token is not None:
-                    return
+                    return  # noqa: ASYNC121 - the nursery is empty
                 self._token = token = trio.lowlevel.current_trio_token()
                 self._nursery, self._thread, self._is_starting = nursery, threading.current_thread(), False
             self._call_posted(token)
