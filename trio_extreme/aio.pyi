@@ -668,7 +668,7 @@ class LogReader(_Reader[LogEvent]):
     """Reads the log of all streams."""
 
 class Subscription(Generic[_E_Event]):
-    """Under `async with`, an async iterator of events. It opens no nursery, so it works in an async generator."""
+    """Under `async with`, an async iterator of events."""
 
     async def __aenter__(self) -> Self:
         ...
@@ -852,7 +852,7 @@ class Aggregates(Generic[_S, _E]):
 class Listener:
     """Calls `handle` for each event of a stream, in order, and remembers in `checkpoints` how far it has come.
 
-    `run` it as a task. It waits for a lost server or database, for as long as its nursery lasts. Each event is handled
+    `run` it as a task. It waits for a lost server or database, until it is cancelled. Each event is handled
     **at least once**: its checkpoint is stored after the handler has returned, so if the process dies between the two,
     the event is handled again. With a transactional store, such as `SqliteCheckpoints` and `PostgresCheckpoints`, it
     counts exactly once: the handler is `handle(event, db)`, and what it does with `db` is committed together with the
@@ -938,10 +938,10 @@ class Listener:
     async def reached(self, written: WriteResult | int | Position) -> None:
         """Wait until this listener has handled what was written, for example before you query its read model.
 
-        `written` is what an append to its stream returned (for a listener to the log, to any stream), or a checkpoint.
-        For a stream of links, whose events have numbers of their own, it must be a checkpoint. This also waits while
-        the listener is paused or offline. A waiting replica, and a listener that was never started, go by the
-        checkpoint that the working one has stored. After a `rebuild` by any replica, it waits until the events were
+        `written` is the result of an append or a command for its stream (for a listener to the log, for any stream), or
+        a checkpoint. For a stream of links, whose events have numbers of their own, it must be a checkpoint. This also
+        waits while the listener is paused or offline. A waiting replica, and a listener that was never started, go by
+        the checkpoint that the working one has stored. After a `rebuild` by any replica, it waits until the events were
         handled again. Raises `SubscriptionDropped` if the listener ends before, or has ended.
 
         An event that the listener never gets counts as handled when no other one is left before it: because the filter

@@ -671,7 +671,7 @@ class LogReader(_Reader[LogEvent]):
     """Reads the log of all streams."""
 
 class Subscription(Generic[_E_Event]):
-    """Under `with`, an iterator of events. It opens no nursery, so it works in an generator."""
+    """Under `with`, an iterator of events."""
 
     def __enter__(self) -> Self:
         ...
@@ -801,7 +801,7 @@ class WithNotices(Generic[_E_Event]):
         ...
 
 class ChangeIterator:
-    """The async iterator of `conn.changes()`. It starts with the present state and ends after `Closed`.
+    """The iterator of `conn.changes()`. It starts with the present state and ends after `Closed`.
 
     Iterators are independent. One that is far behind misses the oldest changes. Cancelling loses none.
     """
@@ -855,7 +855,7 @@ class Aggregates(Generic[_S, _E]):
 class Listener:
     """Calls `handle` for each event of a stream, in order, and remembers in `checkpoints` how far it has come.
 
-    `run` it as a thread. It waits for a lost server or database, for as long as its nursery lasts. Each event is handled
+    Call `run`. It waits for a lost server or database, until it is cancelled. Each event is handled
     **at least once**: its checkpoint is stored after the handler has returned, so if the process dies between the two,
     the event is handled again. With a transactional store, such as `SqliteCheckpoints` and `PostgresCheckpoints`, it
     counts exactly once: the handler is `handle(event, db)`, and what it does with `db` is committed together with the
@@ -898,8 +898,8 @@ class Listener:
 
         It calls `task_status.started()` with the first events or once it has caught up, or, if the listener
         starts paused or has to wait for another replica, when its checkpoint is loaded. Raises what the handler raised,
-        not wrapped in a group (the first error, if concurrent handlers fail together); `InvalidArgument` if it returns
-        nothing awaitable; `CheckpointError` for a checkpoint that cannot be used; and what iterating over a
+        not wrapped in a group (the first error, if concurrent handlers fail together); `InvalidArgument` if it is
+        async; `CheckpointError` for a checkpoint that cannot be used; and what iterating over a
         subscription raises. Being offline is not an error.
 
         However this ends, the store gets five seconds for the last checkpoint. Cancelling interrupts the handler, and
@@ -941,10 +941,10 @@ class Listener:
     def reached(self, written: WriteResult | int | Position) -> None:
         """Wait until this listener has handled what was written, for example before you query its read model.
 
-        `written` is what an append to its stream returned (for a listener to the log, to any stream), or a checkpoint.
-        For a stream of links, whose events have numbers of their own, it must be a checkpoint. This also waits while
-        the listener is paused or offline. A waiting replica, and a listener that was never started, go by the
-        checkpoint that the working one has stored. After a `rebuild` by any replica, it waits until the events were
+        `written` is the result of an append or a command for its stream (for a listener to the log, for any stream), or
+        a checkpoint. For a stream of links, whose events have numbers of their own, it must be a checkpoint. This also
+        waits while the listener is paused or offline. A waiting replica, and a listener that was never started, go by
+        the checkpoint that the working one has stored. After a `rebuild` by any replica, it waits until the events were
         handled again. Raises `SubscriptionDropped` if the listener ends before, or has ended.
 
         An event that the listener never gets counts as handled when no other one is left before it: because the filter
@@ -955,7 +955,7 @@ class Listener:
 class GroupListener:
     """Calls `handle` for each event that a group gives it, and acks the event when the handler has returned.
 
-    `run` it as a thread, in any number of processes. The group must exist. Each event is handled **at least once**, and
+    Call `run`, in any number of processes. The group must exist. Each event is handled **at least once**, and
     not always in order. Each is acked or nacked alone, so a bad event harms no other.
 
     There are exceptions to "at least once". Some groups lose events at a restart, an election or an update, as
@@ -1000,7 +1000,7 @@ class GroupListener:
 class FanoutListener:
     """Calls `handle` for each event that is written to a stream, or to ALL, while it runs, and never for older ones.
 
-    `run` it as a thread. It continues after the connection was lost, and after the server's events came faster than it
+    Call `run`. It continues after the connection was lost, and after the server's events came faster than it
     could handle them (`live_buffer_events`). In both cases events may be missing for good. Then a warning is logged,
     and `gap`, a function, is called before the next event. If `handle` returns STOP, it ends.
     """

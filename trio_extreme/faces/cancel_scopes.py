@@ -50,7 +50,7 @@ class CancelScope:
     """A `with` block that any thread or signal handler can end: `with blocking.CancelScope() as scope`.
 
     After `cancel`, the call of this library that the block waits for is cancelled, and so is each later one. The
-    program continues after the block. Other code is never interrupted, so a handler finishes its event.
+    program continues after the block. Other code, also that of a handler, runs on until it makes such a call.
     """
 
     def __init__(self) -> None:

@@ -13,21 +13,26 @@ from trio_extreme.faces.face import Face, OnConnection
 INTERNAL = {"end", "next_list", "next_list_with_notices", "next_with_notices"}
 """Members that are for the library itself, although their names have no underscore."""
 
+_WORDS = {
+    r"`await nursery\.start\(listener\.run\)` returns": "It calls `task_status.started()`",
+    r" It opens no nursery, so it works in an async generator\.": "",
+    r"for as long as its nursery lasts": "until it is cancelled",
+}
 _BLOCKING_WORDS = {
+    r"`run` it as a task": "Call `run`",
     r"async (with|for)\b": r"\1",
     r"\bawait ": "",
-    r"\b([Aa])n async\b": r"\1n",
+    r"\basync iterator\b": "iterator",
+    r"returns(\s+)nothing awaitable": r"is\1async",
     r"\bcoroutine function\b": "function",
     r"The function may be async\. It": "The function",
     r"\btask(s?)\b": r"thread\1",
 }
-_STARTING = r"`await nursery\.start\(listener\.run\)` returns"
 
 
 def reword(text: str, *, is_blocking: bool) -> str:
     """Return a docstring in the words of a face."""
-    text = re.sub(_STARTING, "It calls `task_status.started()`", text)
-    for pattern, replacement in _BLOCKING_WORDS.items() if is_blocking else ():
+    for pattern, replacement in (_WORDS | _BLOCKING_WORDS if is_blocking else _WORDS).items():
         text = re.sub(pattern, replacement, text)
     return text
 
@@ -50,7 +55,7 @@ def derive(original: type, bases: tuple[type, ...], *, is_blocking: bool) -> typ
         made.__signature__ = inspect.signature(original)
     for name, member in public_members(original):
         if isinstance(member, property):
-            setattr(made, name, _property(name, member))
+            setattr(made, name, _property(name, member, is_blocking=is_blocking))
             continue
         method = _method(name, member, getattr(made, f"_own_{name}", None), is_blocking=is_blocking)
         update_wrapper(method, member)
@@ -59,8 +64,12 @@ def derive(original: type, bases: tuple[type, ...], *, is_blocking: bool) -> typ
     return made  # type: ignore[no-any-return]
 
 
-def _property(name: str, original: property) -> property:
-    return property(lambda face: getattr(face._bind()[1], name), doc=original.__doc__)  # noqa: SLF001 - as above
+def _property(name: str, original: property, *, is_blocking: bool) -> property:
+    def get(face: Face) -> Any:
+        return getattr(face._bind()[1], name)  # noqa: SLF001 - as above
+
+    get.__doc__ = reword(original.__doc__ or "", is_blocking=is_blocking)
+    return property(get)
 
 
 def _method(name: str, original: Callable[..., Any], own: Any, *, is_blocking: bool) -> Callable[..., Any]:

@@ -212,6 +212,8 @@ class Iterating(Face):
             await self._call.checkpoint()
             self._turn_ends = time.monotonic() + self._turn
         while (item := source.take(self._wanted, asker)) is None:
+            if source.is_complete:
+                raise StopAsyncIteration
             try:
                 await self._call(self._bound[0], partial(source.fill, self._wanted)).wait()
             except BaseException:

@@ -27,6 +27,7 @@ from trio_extreme.model.groups import NakAction
 from trio_extreme.model.notices import Notice
 from trio_extreme.operations.persistent import Nak
 from trio_extreme.reading.persistent import PersistentSubscription
+from trio_extreme.reading.readers import Reader
 from trio_extreme.reading.subscription import logger
 
 _ONE_AT_A_TIME = "another task has an event of this subscription, which would be acked; with auto_ack one at a time"
@@ -45,6 +46,8 @@ class Source:
 
     def __init__(self, iterator: Any) -> None:
         self.is_cancelled = False
+        #: True if nothing follows the items that are ready. That saves a short read one change of threads.
+        self.is_complete = False
         self._iterator = iterator
         # Iterators over lists, so that taking is one step, which neither a signal nor another thread can split.
         self._items: Iterator[Any] = iter(())
@@ -94,11 +97,13 @@ class Source:
         else:
             items = await self._iterator.next_list()
         self._items, self._notices = iter([*self._items, *items]), iter(notices)
+        self.is_complete = isinstance(self._iterator, Reader) and self._iterator._is_exhausted  # noqa: SLF001 - no part of the interface
 
 
 class GroupSource(PersistentSubscription):
     """A consumer of a group with the methods of a `Source`, whose takers and acks are in other threads."""
 
+    is_complete = False
     _takers: Callers
 
     def __init__(self, *args: Any, thread: TrioThread, caller: type[Caller], **options: Any) -> None:

@@ -180,7 +180,7 @@ class Reader(ListIterator[E]):
 
     async def _take(self) -> Sequence[E]:
         check_run(self._requests.owner)
-        while not self._done or (self._errand is not None and self._errand.pending):
+        while not self._is_exhausted:
             events = await self._wait_for_page()
             if len(events) >= self._left:
                 events = events[: self._left]
@@ -196,6 +196,10 @@ class Reader(ListIterator[E]):
                 return events
         await checkpoint()
         raise StopAsyncIteration
+
+    @property
+    def _is_exhausted(self) -> bool:
+        return self._done and (self._errand is None or not self._errand.pending)
 
     async def _wait_for_page(self) -> Sequence[E]:
         if self._errand is not None:
