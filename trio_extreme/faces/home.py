@@ -13,6 +13,9 @@ from trio_extreme.engine.failures import copy_error
 from trio_extreme.errors import ConnectionClosed, TrioExtremeError
 from trio_extreme.faces.thread import TrioThread
 
+_TIME_TO_FAIL = 0.1
+"""Seconds that calls get to end by themselves after the block."""
+
 
 class Home:
     """One attempt to open, in one process. The first call that needs the block enters it.
@@ -80,7 +83,11 @@ class Home:
         except Exception as error:  # noqa: BLE001 - the calls raise it
             self.failure = error
         self._answered.set()
-        # Calls that waited for the server have their errors by now. Others, such as a paused listener, would stay.
+        # Calls that waited for the server are about to raise errors that say whether they may have changed something.
+        with trio.move_on_after(_TIME_TO_FAIL):  # noqa: ASYNC912 - mostly there is no call
+            for ended in list(self.calls.values()):
+                await ended.wait()
+        # Others, such as a paused listener, would stay.
         calls = self.calls.copy()
         for scope in calls:
             scope.cancel()
