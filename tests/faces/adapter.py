@@ -20,7 +20,15 @@ import pytest
 import trio
 
 import trio_extreme
-from tests.faces.lockstep import CANCELLED, ForeignClock, Job, Lockstep, TrioJob, foreign_connect
+from tests.faces.lockstep import (
+    CANCELLED,
+    ForeignClock,
+    Job,
+    Lockstep,
+    TrioJob,
+    foreign_connect,
+    wait_until_others_sleep,
+)
 from trio_extreme import Handlers, blocking
 from trio_extreme.faces.cancel_scopes import Cancelled
 from trio_extreme.faces.face import Face
@@ -144,6 +152,8 @@ class Adapter:
         if name not in NEVER_REFUSED:
             await trio.lowlevel.checkpoint_if_cancelled()
         job = self.start(trio.lowlevel.current_task(), self.bind(self.method(target, name), args, options))
+        # As on Trio, the call takes its first step before any other task of the test runs.
+        wait_until_others_sleep()
         return self.for_test(await job.wait())
 
 

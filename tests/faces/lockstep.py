@@ -128,11 +128,14 @@ class Lockstep(trio.abc.Instrument):
     """Holds up a run that has nothing to do until all other threads sleep."""
 
     def before_io_wait(self, timeout):
-        if trio.lowlevel.current_statistics().tasks_runnable:
-            return
-        # One look is not enough: a thread can wake another that was looked at before.
-        while (states := _sleeping_threads()) is None or states != _sleeping_threads():
-            time.sleep(0.00005)
+        if not trio.lowlevel.current_statistics().tasks_runnable:
+            wait_until_others_sleep()
+
+
+def wait_until_others_sleep():
+    # One look is not enough: a thread can wake another that was looked at before.
+    while (states := _sleeping_threads()) is None or states != _sleeping_threads():
+        time.sleep(0.00005)
 
 
 def _sleeping_threads():
