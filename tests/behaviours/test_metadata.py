@@ -217,8 +217,8 @@ async def test_a_right_is_given_to_users_and_groups(admin, roles):
     assert (await admin.read_event("persona", END)).number == 0
 
 
-async def test_a_revoked_right_ends_a_subscription_only_at_a_reconnect(version, autojump_clock):
-    """Servers check rights when a subscription is opened, which happens again in each session."""
+async def test_a_revoked_right_ends_a_subscription_at_a_reconnect_or_an_event(version, autojump_clock):
+    """Servers check rights when a subscription is opened, which happens in each session. 26.1 also does at events."""
     async with (
         open_node(port=None, version=version, users={"jane": User("secret")}) as node,
         open_connection(node.settings, connect=node.connect) as conn,
@@ -232,8 +232,9 @@ async def test_a_revoked_right_ends_a_subscription_only_at_a_reconnect(version, 
         await conn.set_metadata("persona", StreamMetadata(acl=Acl(read=())))
         await conn.append("persona", new_events(1))
         assert (await anext(live)).number == 0
-        assert [(await anext(events)).number, (await anext(live)).number] == [1, 1]
-        node.faults.kill_connections()
+        if version != "26.1":
+            assert [(await anext(events)).number, (await anext(live)).number] == [1, 1]
+            node.faults.kill_connections()
         for subscription in (events, live):
             with pytest.raises(AccessDenied):
                 await anext(subscription)

@@ -108,7 +108,9 @@ async def test_a_plain_client_at_a_tls_port(autojump_clock):
 
 async def test_a_tls_client_at_a_plain_port(autojump_clock):
     async with open_node(port=None) as node:
-        words = r"is it a port without TLS\?"
+        # The node takes the greeting's start for the length of a frame. It waits for the rest, or, after the longer
+        # greeting of OpenSSL 3.5, refuses that length.
+        words = r"is it a port without TLS\?|does not speak TLS on this port"
         await fail_to_open(node.settings.replace(tls=client(), first_attempts=1), node.connect, match=words)
 
 

@@ -231,6 +231,8 @@ async def reset(admin: Admin, *, name: str, yes: bool) -> None:
 
     When it first writes to a stream again, that hides the stream's old events and removes its rights and limits: set
     them again.
+
+    On a terminal it asks for confirmation. Elsewhere it needs --yes.
     """
     if not yes:
         await confirm(f"Restart {name} from the beginning?")
