@@ -195,3 +195,20 @@ async def test_the_end_of_the_block_ends_the_waiting(nursery):
     async with trio.open_nursery() as calls, open_admin(SINGLE, connect=server.connect) as admin:
         calls.start_soon(call)
         await trio.sleep(0.01)
+
+
+async def test_a_follower_confirms_no_change_that_the_next_leader_lacks():
+    async def isolate_once_written():
+        while old._service.accounts.find("jane") is None:
+            await trio.sleep(0.0001)
+        cluster.isolate(old)
+
+    async with open_cluster(port=None) as cluster:
+        old = cluster.master
+        async with open_admin(cluster.replicas[0].settings, connect=cluster.connect) as admin:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(isolate_once_written)
+                with pytest.raises(OutcomeUnknown):
+                    await admin.create_user("jane", "secret")
+            await cluster.wait_for_master()
+            assert "jane" not in [user.login for user in await admin.users()]

@@ -16,6 +16,7 @@ from trio_extreme.embedded.requests.scavenge_history import ScavengeHistory
 from trio_extreme.embedded.requests.writing import INVALID
 from trio_extreme.embedded.service import ABOUT_GROUPS, ACKS, reply_not_ready
 from trio_extreme.embedded.versions import ServerVersion
+from trio_extreme.embedded.web.http import Later
 from trio_extreme.model.values import ANY, STREAM_EXISTS
 from trio_extreme.net import http
 from trio_extreme.wire import schema
@@ -131,7 +132,7 @@ class Router:
         master = self._find_master()
         return master.service.scavenging.history if master is not None and self._peer.is_present else None
 
-    def ask_master(self, request: http.Request) -> http.Response | None:
+    def ask_master(self, request: http.Request) -> http.Response | Later | None:
         """Return the master's reply to a request for a page, or None if this node replies itself.
 
         If the master is missing, servers answer 500 while they still try to reach it, and then 503.
@@ -143,14 +144,22 @@ class Router:
         missing = [] if master is None else [each for each in (peer, master) if not each.is_present]
         if any(trio.current_time() < each.unnoticed_until for each in missing):
             return http.Response(500, (_FOR_BROWSERS,))
-        if master is None or missing:
+        is_change = request.method != "GET"
+        if master is None or missing or (is_change and not master.leads):
             # Its own log has the accounts, but it may not change them.
-            reads_users = request.method == "GET" and request.target.startswith("/users")
+            reads_users = not is_change and request.target.startswith("/users")
             return None if reads_users else http.Response(503, (_FOR_BROWSERS,))
         answer = master.node.web.answer(request)
         # Replicas do not pass the encoding on.
         headers = tuple((name, value.removesuffix("; charset=utf-8")) for name, value in answer.headers)
-        return http.Response(answer.status, headers, answer.body)
+        response = http.Response(answer.status, headers, answer.body)
+        return partial(_once_durable, master, master.committer.written, response) if is_change else response
+
+
+async def _once_durable(master: Peer, written: int, response: http.Response) -> http.Response:
+    """Return the reply to a change when a majority has that, or 500 if the master goes missing before."""
+    await master.committer.wait_durable()
+    return response if master.committer.durable >= written else http.Response(500, (_FOR_BROWSERS,))
 
 
 def reply_timeout(request: Request, result: str, text: str) -> None:

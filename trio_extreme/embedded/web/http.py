@@ -89,7 +89,7 @@ class Web:
         #: Answers requests below /web/, where servers have their page for browsers. None if this node has no page.
         self.page: Handler | None = None
         #: Forwards a request to the master. Returns None if this node should answer itself.
-        self.ask_master: Callable[[Request], Response | None] = lambda _: None
+        self.ask_master: Callable[[Request], Response | Later | None] = lambda _: None
 
     def add(
         self,
