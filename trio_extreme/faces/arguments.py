@@ -11,6 +11,10 @@ from typing import Any, NamedTuple
 from trio_extreme.faces.calls import current_call
 from trio_extreme.faces.relays import Relay, RelayedHandlers, relay_store
 from trio_extreme.listeners.handlers import Handlers
+from trio_extreme.model.events import NewEvent
+
+_READY = {list, tuple, NewEvent}
+"""Types that need no preparation. Most appends have one, and every microsecond of theirs delays the request."""
 
 
 class Context(NamedTuple):
@@ -29,11 +33,11 @@ def prepare(
     """Return the arguments for a method, without `self`. What is wrong with them is left for the method to refuse."""
     positional, named = list(args), dict(options)
     for index, name, preparation in _preparations(function):
-        context = Context(name, convert, name == "handle" and options.get("concurrency", 1) != 1)
-        if index is not None and index < len(args):
-            positional[index] = preparation(args[index], context)
-        elif name in options:
-            named[name] = preparation(options[name], context)
+        values: Any = named if index is None or index >= len(args) else positional
+        key = name if values is named else index
+        if (values is positional or name in named) and type(values[key]) not in _READY:
+            is_concurrent = name == "handle" and options.get("concurrency", 1) != 1
+            values[key] = preparation(values[key], Context(name, convert, is_concurrent))
     return positional, named
 
 

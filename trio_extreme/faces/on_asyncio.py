@@ -139,10 +139,10 @@ class AsyncioCall(Call):
             raise RuntimeError(msg) from None
         self._parent = _serving.get(asyncio.current_task())
         self.home.caller = loop
+        self.start()
         if loop not in _paced.get(self.home, ()):
             _paced.setdefault(self.home, WeakSet()).add(loop)
             _pace(self.home, loop)
-        self.start()
         while not self._is_over or self._mirrors:
             self._woken = loop.create_future()
             try:

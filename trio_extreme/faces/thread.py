@@ -43,6 +43,9 @@ class TrioThread:
         self._thread: threading.Thread | None = None
         self._ending: threading.Thread | None = None
         self._tasks = 0
+        # A task that waits for work, because starting and ending one would delay each of a series of calls.
+        self._spare: trio.lowlevel.Task | None = None
+        self._work_of: dict[trio.lowlevel.Task, tuple[Callable[[], Awaitable[None]], Callable[[], object]]] = {}
         self._sockets = _Sockets()
         self._idle = _Idle()
         _all.add(self)
@@ -92,13 +95,32 @@ class TrioThread:
     def spawn(self, function: Callable[[], Awaitable[None]], context: Context, then: Callable[[], object]) -> None:
         """Run a task. When `then` is called after it, `join_if_ending` knows whether it was the last."""
         self._tasks += 1
-        context.run(self._nursery.start_soon, self._run_task, function, then)
+        task, self._spare = self._spare, None
+        if task is None:
+            context.run(self._nursery.start_soon, self._work, function, then)
+        else:
+            task.context, self._work_of[task] = context.copy(), (function, then)
+            trio.lowlevel.reschedule(task)
 
-    async def _run_task(self, function: Callable[[], Awaitable[None]], then: Callable[[], object]) -> None:
-        await function()
-        self._tasks -= 1
-        self._end_if_idle()
-        then()
+    async def _work(self, function: Callable[[], Awaitable[None]], then: Callable[[], object]) -> None:
+        while True:
+            await function()
+            self._tasks -= 1
+            is_last = not self._tasks
+            self._end_if_idle()
+            then()
+            if self._spare is not None or is_last:
+                return
+            # The spare task keeps nothing of the user's alive.
+            del function, then
+            self._spare = task = trio.lowlevel.current_task()
+            task.context = Context()
+            await trio.lowlevel.wait_task_rescheduled(self._dismiss_spare)
+            function, then = self._work_of.pop(task)
+
+    def _dismiss_spare(self, _: object) -> trio.lowlevel.Abort:
+        self._spare = None
+        return trio.lowlevel.Abort.SUCCEEDED
 
     async def _serve(self) -> None:
         trio.socket.set_custom_socket_factory(self._sockets)
@@ -128,6 +150,7 @@ class TrioThread:
             return
         with self._lock:
             if not self._posted:
+                # That dismisses the spare task at once, so the next run cannot find it.
                 self._nursery.cancel_scope.cancel()
                 self._token, self._ending = None, self._thread
 
