@@ -199,7 +199,7 @@ async def test_the_end_of_the_block_ends_the_waiting(nursery):
 
 async def test_a_follower_confirms_no_change_that_the_next_leader_lacks():
     async def isolate_once_written():
-        while old._service.accounts.find("jane") is None:
+        while old._service.accounts.find("jane") is None:  # noqa: ASYNC110 - the node announces no change
             await trio.sleep(0.0001)
         cluster.isolate(old)
 
