@@ -2,7 +2,7 @@
 
 Rule 1: it runs exactly while it has tasks. An open connection is one of them. A call that comes later starts the thread
 again, and so gets the answer that it would get on Trio after the block.
-Rule 2: functions and tasks start in the order in which they were posted.
+Rule 2: functions are called in the order in which they were posted.
 """
 
 from __future__ import annotations
@@ -13,12 +13,16 @@ import os
 import socket
 import threading
 from collections import deque
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from contextvars import Context
+from functools import partial
+from typing import Any
 from weakref import WeakSet
 
 import trio
+
+from trio_extreme.faces.spare import Spare, Work
 
 logger = logging.getLogger("trio_extreme.connection")
 
@@ -40,12 +44,10 @@ class TrioThread:
         self._is_starting = False
         self._token: trio.lowlevel.TrioToken | None = None
         self._nursery: trio.Nursery
+        self._spare: Spare
         self._thread: threading.Thread | None = None
         self._ending: threading.Thread | None = None
         self._tasks = 0
-        # A task that waits for work, because starting and ending one would delay each of a series of calls.
-        self._spare: trio.lowlevel.Task | None = None
-        self._work_of: dict[trio.lowlevel.Task, tuple[Callable[[], Awaitable[None]], Callable[[], object]]] = {}
         self._sockets = _Sockets()
         self._idle = _Idle()
         _all.add(self)
@@ -65,7 +67,9 @@ class TrioThread:
         try:
             with self._lock:
                 self._posted.append(function)
-                if self._token is not None:
+                if self._token is not None and self._spare.is_waiting:
+                    self._spare.ring()
+                elif self._token is not None:
                     self._token.run_sync_soon(self._call_posted, self._token)
                 elif not self._is_starting:
                     # A daemon, so that a connection that is never closed does not hold up the exit.
@@ -92,47 +96,45 @@ class TrioThread:
 
     # --- for the thread itself
 
-    def spawn(self, function: Callable[[], Awaitable[None]], context: Context, then: Callable[[], object]) -> None:
+    def spawn(
+        self, function: Callable[[], Coroutine[Any, Any, None]], context: Context, then: Callable[[], object]
+    ) -> None:
         """Run a task. When `then` is called after it, `join_if_ending` knows whether it was the last."""
         self._tasks += 1
-        task, self._spare = self._spare, None
-        if task is None:
-            context.run(self._nursery.start_soon, self._work, function, then)
-        else:
-            task.context, self._work_of[task] = context.copy(), (function, then)
-            trio.lowlevel.reschedule(task)
+        work = Work(function, context.copy(), then)
+        if not self._spare.take(work):
+            Context().run(self._nursery.start_soon, self._work, work, self._spare)
 
-    async def _work(self, function: Callable[[], Awaitable[None]], then: Callable[[], object]) -> None:
+    async def _work(self, work: Work, spare: Spare) -> None:
         while True:
-            await function()
+            await work.run()
             self._tasks -= 1
-            is_last = not self._tasks
+            will_stay = self._tasks > 0 and not spare.is_waiting
             self._end_if_idle()
-            then()
-            if self._spare is not None or is_last:
+            if will_stay:
+                # Before the caller wakes, whose next call may follow at once.
+                spare.is_waiting = True
+            work.then()
+            if not will_stay:
                 return
             # The spare task keeps nothing of the user's alive.
-            del function, then
-            self._spare = task = trio.lowlevel.current_task()
-            task.context = Context()
-            await trio.lowlevel.wait_task_rescheduled(self._dismiss_spare)
-            function, then = self._work_of.pop(task)
-
-    def _dismiss_spare(self, _: object) -> trio.lowlevel.Abort:
-        self._spare = None
-        return trio.lowlevel.Abort.SUCCEEDED
+            del work
+            work = await spare.wait_for_work()
 
     async def _serve(self) -> None:
         trio.socket.set_custom_socket_factory(self._sockets)
-        async with trio.open_nursery() as nursery:
-            with self._lock:
-                # Ctrl-C in `post` can make it start two threads.
-                if self._token is not None:
-                    return  # noqa: ASYNC121 - the nursery is empty
-                self._token = token = trio.lowlevel.current_trio_token()
-                self._nursery, self._thread, self._is_starting = nursery, threading.current_thread(), False
-            self._call_posted(token)
-            await trio.sleep_forever()
+        token = trio.lowlevel.current_trio_token()
+        with Spare(partial(self._call_posted, token)) as spare:
+            self._sockets.opened.update(spare.sockets)
+            async with trio.open_nursery() as nursery:
+                with self._lock:
+                    # Ctrl-C in `post` can make it start two threads.
+                    if self._token is not None:
+                        return  # noqa: ASYNC121 - the nursery is empty
+                    self._token, self._nursery, self._spare = token, nursery, spare
+                    self._thread, self._is_starting = threading.current_thread(), False
+                self._call_posted(token)
+                await trio.sleep_forever()
 
     def _call_posted(self, token: trio.lowlevel.TrioToken) -> None:
         # A run that is ending must leave the functions to the next one.
@@ -150,7 +152,6 @@ class TrioThread:
             return
         with self._lock:
             if not self._posted:
-                # That dismisses the spare task at once, so the next run cannot find it.
                 self._nursery.cancel_scope.cancel()
                 self._token, self._ending = None, self._thread
 
