@@ -37,7 +37,7 @@ WORKS = [
     Work("catch up", "catch_up", 20_000),
     Work("consume a group", "consume", 3000),
     Work("read 20 events, then append one", "load_and_append", 150),
-    Work("appends in turn", "append", 500),
+    Work("appends in turn", "append", 150, turns=7),
     Work("appends, 100 at a time", "append", 1000, tasks=100),
     Work("appends of 100 events", "append", 10_000, batch=100),
     Work("read a stream", "read", 20_000, is_delayed=True),
@@ -79,7 +79,7 @@ def _measure(url: str, delayed_url: str, work: Work, rounds: int) -> dict[str, T
     else:
         names = [name for name in CLIENTS if not (work.is_delayed and name in FACES)]
     results = {name: Times() for name in names}
-    for _ in range(rounds):
+    for _ in range(rounds * work.turns):
         for name, times in results.items():
             CLIENTS[name](delayed_url if work.is_delayed else url, trio.run(_prepare, url, work), work, times)
     return results

@@ -41,6 +41,8 @@ class Work(NamedTuple):
     is_delayed: bool = False
     #: True for asyncio's clients, beside a task that keeps their loop busy.
     is_busy: bool = False
+    #: Multiplies the rounds. Many short ones suffer less from changes in the machine's speed.
+    turns: int = 1
 
     @property
     def appends(self) -> range:
