@@ -11,6 +11,7 @@ import os
 import subprocess
 import sys
 from contextlib import asynccontextmanager
+from dataclasses import dataclass
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from uuid import NAMESPACE_URL, uuid5
@@ -196,7 +197,22 @@ async def write_over_grpc(folder):
         (folder / "grpc.log").write_text("\n".join(await log_of(conn)), "utf-8")
 
 
+@dataclass
+class Deposited:
+    amount: int
+
+
+async def deposit(conn, amount):
+    """Send a command that always has the same id."""
+    types = trio_extreme.EventTypes(Deposited)
+    accounts = trio_extreme.Aggregates(conn, types, initial=int, evolve=lambda balance, event: balance + event.amount)
+    return await accounts.decide("account-1", lambda _: [Deposited(amount), Deposited(1)], id="request-1")
+
+
 async def write(folder):
+    if hasattr(trio_extreme, "Aggregates"):
+        async with opened(folder / "commands.db", "26.1") as (_, conn):
+            await deposit(conn, 30)
     async with opened(folder / "source.db", "4.1.1") as (node, conn):
         await fill(node, conn)
         await run_listeners(conn, FileCheckpoints(folder / "checkpoints.json"))
