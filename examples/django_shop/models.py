@@ -14,7 +14,7 @@ class Sales(models.Model):
 
 
 class Checkpoint(models.Model):
-    """How far a listener has come."""
+    """The checkpoint of one listener."""
 
     name = models.CharField(max_length=200, primary_key=True)
     text = models.TextField()

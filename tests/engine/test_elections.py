@@ -171,15 +171,19 @@ async def test_follower_passes_appends_on_if_the_leader_cannot_be_reached(cluste
     assert await types(conn) == names
 
 
-async def test_leader_that_could_not_be_reached_is_tried_again_in_the_next_session(cluster):
-    follower, reachable = cluster.replicas[0], {cluster.replicas[0].settings.port}
-
-    async def through_firewall(host, port):
+def through_firewall(cluster, reachable):
+    async def connect(host, port):
         if port not in reachable:
             raise ConnectionRefusedError
         return await cluster.connect(host, port)
 
-    async with open_connection(follower.settings, connect=through_firewall) as conn:
+    return connect
+
+
+async def test_leader_that_could_not_be_reached_is_tried_again_in_the_next_session(cluster):
+    follower, reachable = cluster.replicas[0], {cluster.replicas[0].settings.port}
+
+    async with open_connection(follower.settings, connect=through_firewall(cluster, reachable)) as conn:
         await conn.append("s", NewEvent("Forwarded"))
         leader = cluster.master.settings
         reachable.add(leader.port)
@@ -194,12 +198,7 @@ async def test_leader_that_could_not_be_reached_is_tried_again_in_the_next_sessi
 async def test_group_reaches_a_leader_that_was_unreachable_a_while_ago(cluster):
     follower, reachable = cluster.replicas[0], {cluster.replicas[0].settings.port}
 
-    async def through_firewall(host, port):
-        if port not in reachable:
-            raise ConnectionRefusedError
-        return await cluster.connect(host, port)
-
-    async with open_connection(follower.settings, connect=through_firewall) as conn:
+    async with open_connection(follower.settings, connect=through_firewall(cluster, reachable)) as conn:
         for _ in range(3):
             with pytest.raises(NotMaster):
                 await conn.create_persistent("s", "g")

@@ -32,7 +32,7 @@ class Program:
         while not (result := condition()):
             assert self.process.poll() is None, self.log
             assert time.monotonic() < deadline, self.log
-            time.sleep(0.01)
+            time.sleep(0.01)  # Another process has no mock clock.
         return result
 
     def terminate(self):

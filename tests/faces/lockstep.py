@@ -25,7 +25,7 @@ class Job(Future):
 
     def stop(self):
         """Cancel the work. Any thread may call this."""
-        raise NotImplementedError
+        raise NotImplementedError  # Each face has a subclass.
 
     async def wait(self):
         """Wait on Trio until the work has ended, and pass a cancellation on to it."""
@@ -135,6 +135,7 @@ class Lockstep(trio.abc.Instrument):
 def wait_until_others_sleep():
     # One look is not enough: a thread can wake another that was looked at before.
     while (states := _sleeping_threads()) is None or states != _sleeping_threads():
+        # The kernel offers no event for that.
         time.sleep(0.00005)
 
 

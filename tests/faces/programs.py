@@ -179,7 +179,7 @@ def ctrl_c(url, seed, count):
 
     def consume(events):
         for event in events:
-            time.sleep(0.0003)
+            time.sleep(0.0003)  # Time for Ctrl-C to come in the middle of an event.
             finished.add(event.number)
 
     def consume_in_block():
@@ -188,7 +188,7 @@ def ctrl_c(url, seed, count):
 
     def handle(event, db):
         db.rows.append(event.number)
-        time.sleep(0.0003)
+        time.sleep(0.0003)  # Likewise in the middle of a transaction.
 
     with blocking.open_connection(url) as conn:
         for _ in range(20):

@@ -153,7 +153,7 @@ def test_a_cancelled_scope_does_not_swallow_ctrl_c(conn):
     def handle(event):
         """In a worker thread, while the caller waits for the end of its cancelled call."""
         scope.cancel()
-        time.sleep(0.02)
+        time.sleep(0.02)  # Nothing shows when the caller has noticed that.
         signal.pthread_kill(threading.main_thread().ident, signal.SIGUSR1)
         pressed.wait(PATIENCE)
 

@@ -18,7 +18,7 @@ _READY = {list, tuple, NewEvent}
 
 
 class Context(NamedTuple):
-    """What the preparation of an argument may need."""
+    """The facts about a call that a preparation may need."""
 
     name: str
     #: Turns a value of the library into what the user gets.
@@ -30,7 +30,7 @@ class Context(NamedTuple):
 def prepare(
     function: Callable[..., Any], args: Sequence[Any], options: Mapping[str, Any], convert: Callable[[Any], Any]
 ) -> tuple[list[Any], dict[str, Any]]:
-    """Return the arguments for a method, without `self`. What is wrong with them is left for the method to refuse."""
+    """Return the arguments for a method, without `self`. The method itself refuses wrong ones."""
     positional, named = list(args), dict(options)
     for index, name, preparation in _preparations(function):
         values: Any = named if index is None or index >= len(args) else positional

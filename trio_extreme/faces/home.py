@@ -30,7 +30,7 @@ class Home:
         self.failure: Exception | None = None
         self.is_open = False
         self.is_closed = False
-        #: Whatever the face needs to know about its latest caller.
+        #: For `aio`, the loop of the latest caller.
         self.caller: Any = None
         #: The scopes of the calls that the end of the block cancels, each with an event for the end of the call.
         self.calls: dict[trio.CancelScope, trio.Event] = {}

@@ -89,7 +89,7 @@ class ThreadCall(Call):
 
     def __init__(self, *args: Any, **options: Any) -> None:
         super().__init__(*args, **options)
-        # The queue only wakes the caller. What it has to do is kept apart, so that Ctrl-C cannot lose it.
+        # The queue only wakes the caller. Its work is kept apart, so that Ctrl-C cannot lose it.
         self._wakeups: SimpleQueue[None] = SimpleQueue()
         self._callbacks: deque[Callback] = deque()
         self._messages: deque[Callable[[], object]] = deque()
@@ -150,7 +150,7 @@ class ThreadCall(Call):
         scopes = state.scopes
         try:
             if self.interruption is not None:
-                # What still comes is cleanup, which may need the connection.
+                # The remaining callbacks are cleanup, which may need the connection.
                 state.scopes = []
             _serve(callback)
         finally:

@@ -175,7 +175,7 @@ class RelayedTransactionalStore(RelayedStore, TransactionalCheckpoints[Any]):
 
 
 def relay_store(store: Any) -> Any:
-    """Return a store for Trio's thread. Those of the library, and what is no store, stay as they are."""
+    """Return a store for Trio's thread. The library's stores and other objects stay as they are."""
     ours = [each for each in type(store).__mro__ if each.__module__.startswith("trio_extreme.")]
     if not hasattr(store, "load") or not {Checkpoints, TransactionalCheckpoints}.issuperset(ours):
         return store

@@ -31,7 +31,7 @@ class Caller(Taker, ABC):
         self.key = self.current()
         self.frame = frame
         self.taken = ()
-        # Nobody can list the tasks that it has started.
+        # asyncio and threading do not list the children of a task or thread, so assume that it has some.
         self.has_children, self.helpers = True, set()
 
     @staticmethod

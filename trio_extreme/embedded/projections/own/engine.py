@@ -52,7 +52,7 @@ class Answer(NamedTuple):
 
     results: list[Any]
     error: str | None
-    #: What is to be logged, each line after the name of its level.
+    #: Lines for the log, each after the name of its level.
     notes: Sequence[Sequence[str]] = ()
 
 
