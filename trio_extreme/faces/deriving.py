@@ -51,7 +51,7 @@ def derive(original: type, bases: tuple[type, ...], *, is_blocking: bool) -> typ
     made: Any = type(original.__name__, bases, {"_original": original})
     made.__module__ = made._call.module  # noqa: SLF001 - the other half of Face
     made.__doc__ = reword(original.__doc__ or "", is_blocking=is_blocking)
-    if issubclass(made, OnConnection):
+    if any(issubclass(base, OnConnection) for base in bases):
         made.__signature__ = inspect.signature(original)
     for name, member in public_members(original):
         if isinstance(member, property):

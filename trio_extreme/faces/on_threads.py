@@ -8,7 +8,6 @@ import threading
 from collections import deque
 from collections.abc import Callable, Coroutine, Iterator
 from contextlib import contextmanager, suppress
-from functools import partial
 from inspect import isawaitable, iscoroutine
 from math import inf
 from queue import Empty, SimpleQueue
@@ -206,7 +205,8 @@ class ThreadCall(Call):
 
     def send(self, callback: Callback) -> None:
         if callback.is_concurrent:
-            trio.lowlevel.start_thread_soon(partial(self._context.copy().run, _serve, callback), lambda _: None)
+            context = self._context.copy()
+            trio.lowlevel.start_thread_soon(lambda: context.run(_serve, callback), lambda _: None)
         else:
             self._callbacks.append(callback)
             self._wake()

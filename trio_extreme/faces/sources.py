@@ -220,7 +220,7 @@ class GroupSource(PersistentSubscription):
 
     async def _start(self) -> None:
         await super()._start()
-        self._takers = Callers(self._caller, self._buffer.max_events)
+        self._takers = Callers(self._caller, self._buffer.max_events)  # pyright: ignore[reportIncompatibleVariableOverride]
 
     async def fill(self, wanted: Wanted) -> None:
         self._send_settled()
