@@ -20,6 +20,7 @@ from tests.released.write import (
     NOW,
     STORED,
     TIMEOUT,
+    deposit,
     id_of,
     listen,
     log_of,
@@ -172,6 +173,13 @@ async def test_a_projection_and_a_group_on_all_continue(folder):
         with trio.fail_after(TIMEOUT):
             async with conn.subscribe_persistent(ALL, "mail") as events:
                 assert (await anext(events)).type == "Moved"
+
+
+@releases(but=["fffb429", "4c35b40", "74bb5c2"])
+async def test_a_command_is_recognised_when_it_is_repeated(folder):
+    async with opened(folder / "commands.db", "26.1") as (_, conn):
+        result = await deposit(conn, 500)
+    assert (result.state, result.number, [event.amount for event in result.events]) == (31, 1, [30, 1])
 
 
 # --- checkpoints
