@@ -52,6 +52,8 @@ async def run_through(face, test):
         patch.setattr(
             trio, "run", lambda *args, **options: run(*args, clock=ForeignClock(adapter.token, clock), **options)
         )
+        # A thousand threads that each wake once a second would hardly ever all be seen asleep.
+        patch.setattr("trio_extreme.faces.on_threads._LONGEST_WAIT", 3600)
         for module in [module for name, module in sys.modules.items() if name.startswith("tests.")]:
             for name in REPLACED:
                 if vars(module).get(name) is getattr(trio_extreme, name):
