@@ -383,6 +383,7 @@ def usual_cases():
         yield pytest.param(name, grpc, of_all, marks=() if is_usual else pytest.mark.long)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("name", "grpc", "of_all"), list(usual_cases()))
 async def test_cancelled_at_each_step(name, grpc, of_all, autojump_clock):
     """Nothing stays open, and the next call is answered."""

@@ -16,6 +16,8 @@ from trio_extreme.embedded.requests import scavenging
 from trio_extreme.model.urls import StatedSeconds
 from trio_extreme.net.nursery import open_plain_nursery
 
+pytestmark = pytest.mark.slow
+
 SERVERS = [
     *((version, False) for version in ("3.9.4", "4.1.1", "5.0", "20.10", "22.10", "23.10")),
     *((version, True) for version in ("20.10", "23.10", "26.1")),

@@ -140,6 +140,7 @@ SAVED = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("save", SAVED.values(), ids=SAVED)
 def test_a_backup_is_whole_however_it_is_saved(backup, server, other, tmp_path, save):
     file = tmp_path / "backup"
@@ -198,6 +199,7 @@ DAMAGED = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("text", "words", "events"), DAMAGED.values(), ids=DAMAGED)
 def test_a_damaged_backup_is_restored_only_on_purpose(server, text, words, events):
     before = head(server)

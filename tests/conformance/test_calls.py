@@ -33,6 +33,7 @@ def read_calls(path, version):
         yield call, dict(other.split(" → ", 1) for other in others).get(version, result)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("version", ["20.10", "22.10", "23.10"])
 @pytest.mark.parametrize("path", CALLS, ids=lambda path: path.stem)
 async def test_calls_return_what_they_do_on_running_servers(path, version, autojump_clock):

@@ -79,6 +79,7 @@ async def test_a_group_without_a_checkpoint_keeps_its_waiting_events(servers, st
     assert letters(await consume(servers.new, stream, "g")) == "dg"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("stream", ["order-1", "$ce-order"])
 async def test_a_group_continues_there_and_back(servers, stream):
     await lose_orders(servers.old)
@@ -97,6 +98,7 @@ async def test_a_group_continues_there_and_back(servers, stream):
     assert letters(await consume(servers.old, stream, "g")) == "ps"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("resolves", [False, True])
 async def test_parked_events_of_a_category_lead_to_the_same_events(servers, resolves):
     async def parked(conn):
@@ -274,6 +276,7 @@ async def test_a_group_on_the_log_is_named_if_the_target_speaks_tcp(grpc_source)
 # --- listeners
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "options",
     [{}, {"renumber": True}, pytest.param({"filter": Filter.by_type(regex="[^c]")}, marks=pytest.mark.long)],

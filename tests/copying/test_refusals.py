@@ -46,6 +46,7 @@ CHANGES = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("change", CHANGES)
 async def test_swapped_servers_are_refused_until_everything_is_copied(servers, change):
     old, new = servers.old, servers.new

@@ -149,6 +149,7 @@ JSON = st.recursive(
 )
 
 
+@pytest.mark.slow
 @settings(max_examples=settings().max_examples // 2)
 @given(st.fixed_dictionaries({"members": JSON}))
 def test_any_document_is_gossip_or_a_protocol_error(document):

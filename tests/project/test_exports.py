@@ -62,6 +62,7 @@ def test_all_lists_every_public_name_once():
     assert sorted(trio_extreme.__all__) == sorted([*public, "__version__"])
 
 
+@pytest.mark.slow
 def test_types_in_public_signatures_are_exported(client_statements):
     """Otherwise a program could not annotate a function with them."""
     types = {node.name for node in client_statements if isinstance(node, ast.ClassDef)}

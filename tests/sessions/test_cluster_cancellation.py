@@ -2,6 +2,7 @@
 
 from functools import partial
 
+import pytest
 import trio
 import trio.testing
 
@@ -56,6 +57,7 @@ async def write(settings, counted):
         assert_nothing_left(conn)
 
 
+@pytest.mark.slow
 async def test_cancelled_discovery_closes_all_streams(autojump_clock):
     async with open_cluster(3, port=None, tls=server(), http_tls=server()) as cluster:
         await cluster.wait_for_master()
@@ -65,6 +67,7 @@ async def test_cancelled_discovery_closes_all_streams(autojump_clock):
         await at_each_step(counted, partial(write, settings, counted), stride=5)
 
 
+@pytest.mark.slow
 async def test_a_cancelled_redirect_closes_all_streams(autojump_clock):
     async with open_cluster(3, port=None) as cluster:
         master = await cluster.wait_for_master()

@@ -22,6 +22,7 @@ def run_days(seeds):
     return counts
 
 
+@pytest.mark.slow
 def test_a_few_days():
     counts = run_days(range(12))
     # It did not pass because nothing happened.

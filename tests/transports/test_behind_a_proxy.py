@@ -15,6 +15,8 @@ from trio_extreme.embedded import open_cluster, open_node
 from trio_extreme.grpc.calls import Status
 from trio_extreme.messages import Command
 
+pytestmark = pytest.mark.slow
+
 NOTICED = te.Settings.heartbeat_interval + te.Settings.heartbeat_timeout
 STATUSES = [404, 500, 502]
 

@@ -81,6 +81,7 @@ async def test_loading_a_stream_and_appending_to_it_takes_two_round_trips(node, 
         assert trio.current_time() - started == pytest.approx(0.2)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("options", "number"),
     [({"count": 20, "backwards": True}, 20), ({"count": 700}, 700), ({"page_size": 10}, 1500), ({}, 1500)],

@@ -13,6 +13,8 @@ from tests.support.proxy import open_proxy
 from trio_extreme.grpc import client_connection, consuming
 from trio_extreme.grpc.subscribing import MIN_STAY
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def protocol():
