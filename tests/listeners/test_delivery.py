@@ -110,7 +110,9 @@ async def test_park_waits_for_the_server(conn, node, concurrency, store):
         await conn.append("people", new_events(1))
         await trio.sleep(20)
         nursery.cancel_scope.cancel()
-    assert (calls, store.stored[-1]) == ([0, 0, 1], "1")
+    # Concurrent handlers without a key begin in any order.
+    assert calls == [0, 0, 1] or (concurrency > 1 and calls == [0, 1, 0])
+    assert store.stored[-1] == "1"
     assert await conn.last_number("parked") == 0
 
 
