@@ -47,7 +47,7 @@ def public_members(original: type) -> Iterator[tuple[str, Any]]:
 
 
 def derive(original: type, bases: tuple[type, ...], *, is_blocking: bool) -> type[Face]:
-    """Return a class with the members of `original`. Where a base has a member, it is used and only described."""
+    """Return a class with the members of `original`. A base's method `_own_NAME` replaces the method `NAME`."""
     made: Any = type(original.__name__, bases, {"_original": original})
     made.__module__ = made._call.module  # noqa: SLF001 - the other half of Face
     made.__doc__ = reword(original.__doc__ or "", is_blocking=is_blocking)

@@ -112,7 +112,7 @@ class TrioThread:
             will_stay = self._tasks > 0 and not spare.is_waiting
             self._end_if_idle()
             if will_stay:
-                # Before the caller wakes, whose next call may follow at once.
+                # Set before the caller wakes, because its next call may follow at once.
                 spare.is_waiting = True
             work.then()
             if not will_stay:
