@@ -124,6 +124,38 @@ def close_at_exit(url):
     atexit.register(unused.close)
 
 
+def exit_without_new_threads(url):
+    """Every Python does here what 3.12 does by itself: it starts no thread in an `atexit` function."""
+    used, unused, unused_aio = blocking.open_connection(url), blocking.open_connection(url), aio.open_connection(url)
+    listener = blocking.Listener(unused, "orders", print, checkpoints=MemoryCheckpoints(), name="unused")
+    used.ping()
+
+    def refuse(thread):
+        raise RuntimeError("can't create new thread at interpreter shutdown")
+
+    def print_error(function):
+        try:
+            function()
+        except (RuntimeError, ConnectionClosed) as error:
+            print(f"{type(error).__name__}: {error}")
+
+    @atexit.register
+    def finish():
+        threading.Thread.start = refuse
+        used.append("other", new_events(1))
+        print(used.last_number("other"))
+        used.close()
+        used.close()
+        print_error(used.ping)
+        print_error(unused.ping)
+        print_error(lambda: asyncio.run(unused_aio.ping()))
+        listener.resume()
+        unused.statistics()
+        unused.close()
+        asyncio.run(unused_aio.close())
+        print_error(unused.ping)
+
+
 class CtrlC:
     """Makes real signals arrive at random moments."""
 

@@ -81,6 +81,15 @@ def test_a_program_can_close_at_its_exit(run):
     assert run("close_at_exit") == ""
 
 
+def test_only_opening_fails_if_python_starts_no_more_threads(run):
+    closed = "ConnectionClosed: the connection's block was left"
+    refused = (
+        "RuntimeError: opening needs a thread, and Python starts none (can't create new thread at interpreter "
+        "shutdown): open it before the program exits, or allow the process more threads"
+    )
+    assert run("exit_without_new_threads").splitlines() == ["0", closed, refused, refused, closed]
+
+
 @pytest.mark.parametrize("seed", SEEDS)
 def test_ctrl_c_loses_no_event_of_a_subscription(run, settings, seed):
     write(settings, 4000)

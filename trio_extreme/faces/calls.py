@@ -153,7 +153,7 @@ class Call(ABC):
         try:
             with self._scope:
                 if self._needs_block:
-                    if not home.is_open:
+                    if not home.is_open or home.thread.refusal is not None:
                         await home.open()
                     home.calls[self._scope] = ended
                 self._value = await self._function()

@@ -53,6 +53,13 @@ class Home:
 
     async def open(self) -> None:
         """Enter the block, unless that has happened, and wait for it. Raises if it cannot be entered."""
+        if self.thread.refusal is not None:
+            if self._is_started or self.is_closed:
+                raise self.error()
+            raise RuntimeError(
+                f"opening needs a thread, and Python starts none ({self.thread.refusal}): open it before the program "
+                "exits, or allow the process more threads"
+            )
         if not self._is_started and not self.is_closed:
             self._is_started = True
             self.thread.spawn(self._hold, copy_context(), self._left.set)

@@ -38,6 +38,8 @@ class TrioThread:
     def __init__(self) -> None:
         #: True after a fork, in the child, which has the thread's objects but not the thread.
         self.is_inherited = False
+        #: Why Python started no thread, while the caller's own stands in for it. Tasks must then end without waiting.
+        self.refusal: str | None = None
         # Reentrant, because a signal handler may post.
         self._lock = threading.RLock()
         self._posted: deque[Callable[[], object]] = deque()
@@ -72,14 +74,32 @@ class TrioThread:
                 elif self._token is not None:
                     self._token.run_sync_soon(self._call_posted, self._token)
                 elif not self._is_starting:
-                    # A daemon, so that a connection that is never closed does not hold up the exit.
-                    threading.Thread(target=trio.run, args=[self._serve], name="trio_extreme", daemon=True).start()
-                    self._is_starting = True
+                    self._start()
         except BaseException:
             with suppress(AttributeError):
                 release_if_held(self._token._reentry_queue.lock)  # type: ignore[union-attr]  # noqa: SLF001
             release_if_held(self._lock)
             raise
+
+    def _start(self) -> None:
+        try:
+            # A daemon, so that a connection that is never closed does not hold up the exit.
+            threading.Thread(target=trio.run, args=[self._serve], name="trio_extreme", daemon=True).start()
+        except RuntimeError as error:
+            refusal = str(error)
+            # Ctrl-C can make `start` raise an error about a lock, although the thread runs.
+            if "new thread" not in refusal:
+                raise
+        else:
+            self._is_starting = True
+            return
+        # Python 3.12 starts no thread in an `atexit` function, where programs close their connections.
+        try:
+            self.refusal, self._is_starting = refusal, True
+            trio.run(self._serve)
+        finally:
+            self.refusal, self._is_starting = None, False
+            self._token = self._thread = self._ending = None
 
     def give_way(self, seconds: float) -> None:
         """Block until Trio has nothing to do, for this long at most."""
