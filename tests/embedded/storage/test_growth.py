@@ -7,7 +7,7 @@ import sys
 from contextlib import AsyncExitStack, contextmanager
 from pathlib import Path
 from random import Random
-from statistics import median
+from statistics import mean, median
 from tempfile import TemporaryDirectory
 from time import perf_counter
 
@@ -89,16 +89,31 @@ def settings(port):
     return Settings(port=port, username="admin", password="changeit", operation_timeout=600)
 
 
+async def catch_up(conn, events):
+    async with conn.subscribe_all() as subscription:
+        count = 0
+        async for batch in subscription.batches():
+            count += len(batch)
+            if count >= events:
+                break
+
+
+async def catch_up_ratio(nodes, running):
+    """Return the cost of a catch-up on the large file, in catch-ups on the small one."""
+    costs = {}
+    # The machine's speed changes within seconds. So the small file is read for as long, half before and half after.
+    for index in [0] * 5 + [1] + [0] * 5:
+        process, port = running[index]
+        async with open_connection(settings(port)) as conn:
+            with timed(costs, index, process):
+                await catch_up(conn, nodes[index].events)
+    return mean(costs[1]) / mean(costs[0])
+
+
 async def measure_log(settings, events, streams, costs, node):
-    """Measure the operations that read the whole log."""
+    """Measure a scavenge, after a catch-up that counts for the node's memory."""
     async with open_connection(settings) as conn:
-        with timed(costs, "catch-up", node):
-            async with conn.subscribe_all() as subscription:
-                count = 0
-                async for batch in subscription.batches():
-                    count += len(batch)
-                    if count >= events:
-                        break
+        await catch_up(conn, events)
         for stream in range(streams):
             await conn.set_metadata(f"stream-{stream}", StreamMetadata(max_count=10))
 
@@ -155,12 +170,14 @@ def test_a_tenfold_file_slows_only_operations_on_the_whole_log(tmp_path, scale):
     nodes = [Node(tmp_path, scale * 20_000, scale * 200), Node(tmp_path, scale * 200_000, scale * 2_000)]
     for node in nodes * 50:
         node.open()
-    with running_node(nodes[0].path) as (_, small_port), running_node(nodes[1].path) as (_, large_port):
-        trio.run(use_by_turns, nodes, (small_port, large_port))
+    with running_node(nodes[0].path) as first, running_node(nodes[1].path) as second:
+        trio.run(use_by_turns, nodes, [port for _, port in (first, second)])
+        ratios = [trio.run(catch_up_ratio, nodes, (first, second)) for _ in range(ROUNDS)]
+    assert min(ratios) < 12, ratios
     small, large = [node.costs for node in nodes]
     # Other programs can nearly double even the processor time. So a round in which they hit only the large file is
     # repeated. Work that grows faster than the file is too slow in every round.
-    too_slow = {"export", "import", "scavenge", "catch-up"}
+    too_slow = {"export", "import", "scavenge"}
     for _ in range(ROUNDS):
         for node in nodes:
             measure_whole_log(node)
@@ -174,4 +191,4 @@ def test_a_tenfold_file_slows_only_operations_on_the_whole_log(tmp_path, scale):
         assert costs[name][1] < 1.5 * costs[name][0], costs
     assert costs["ping during a scavenge"][1] < 0.5, costs
     assert max(large["memory"]) < 150, costs
-    print(costs)
+    print(costs, ratios)
