@@ -128,6 +128,8 @@ def exit_without_new_threads(url):
     """Every Python does here what 3.12 does by itself: it starts no thread in an `atexit` function."""
     used, unused, unused_aio = blocking.open_connection(url), blocking.open_connection(url), aio.open_connection(url)
     listener = blocking.Listener(unused, "orders", print, checkpoints=MemoryCheckpoints(), name="unused")
+    # Its store needs the caller's thread, which must not be busy with Trio then.
+    late = blocking.Listener(used, "orders", print, checkpoints=store_for(BLOCKING), name="late")
     used.ping()
 
     def refuse(thread):
@@ -147,6 +149,7 @@ def exit_without_new_threads(url):
         used.close()
         used.close()
         print_error(used.ping)
+        print_error(late.run)
         print_error(unused.ping)
         print_error(lambda: asyncio.run(unused_aio.ping()))
         listener.resume()

@@ -87,7 +87,7 @@ def test_only_opening_fails_if_python_starts_no_more_threads(run):
         "RuntimeError: opening needs a thread, and Python starts none (can't create new thread at interpreter "
         "shutdown): open it before the program exits, or allow the process more threads"
     )
-    assert run("exit_without_new_threads").splitlines() == ["0", closed, refused, refused, closed]
+    assert run("exit_without_new_threads").splitlines() == ["0", closed, closed, refused, refused, closed]
 
 
 @pytest.mark.parametrize("seed", SEEDS)
