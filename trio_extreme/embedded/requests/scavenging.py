@@ -30,6 +30,8 @@ _PAUSE = 0.001
 _RETRY = 0.1
 """Seconds until a report is tried again that could not be written."""
 _RESTARTED = "the node was restarted"
+_OVERFLOW = "eventNumber should be non negative. (Parameter 'eventNumber')"
+"""The error at an empty append to a hard-deleted stream: the number after that of a tombstone is negative."""
 
 
 class Scavenge:
@@ -41,6 +43,8 @@ class Scavenge:
         self._hidden: list[Record] = []
         self.started = store.now()
         self.bytes_saved = 0
+        #: True if it fails before it removes anything.
+        self.is_broken = bool(store.appends_past_tombstones())
 
     def step(self) -> bool:
         """Examine the next page, and return True if it was the last."""
@@ -141,6 +145,9 @@ class Scavenging:
     def _continue(self, scavenge: Scavenge, request: Request | None) -> None:
         """Do the next step and schedule the one after it, unless the scavenge was stopped."""
         if scavenge is not self._running:
+            return
+        if scavenge.is_broken:
+            self._report(self._end("Errored", _OVERFLOW))
             return
         if self._store.storage.is_removing or self._is_busy() or not scavenge.step():
             self._after(_PAUSE, partial(self._continue, scavenge, request))

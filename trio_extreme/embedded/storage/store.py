@@ -50,6 +50,9 @@ SOFT_DELETED, TOMBSTONED = -5, -6
 """States that an append to several streams can expect and report, besides those of other appends."""
 _CACHE_SIZE = 4 * 1024 * 1024
 """Roughly how many bytes the cached metadata of streams may take."""
+_PAST_TOMBSTONES = 1
+"""The id under which the storage keeps the marks of empty appends to hard-deleted streams. No transaction has it: their
+ids are positions, and this one is inside the log's first record."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -183,6 +186,10 @@ class Store:
         """Return whether `$tb` hides the whole stream, future events included."""
         return self.metadata(stream).truncate_before == self.version.tombstone
 
+    def appends_past_tombstones(self) -> dict[int, str]:
+        """Return the hard-deleted streams that accepted an empty append, by its position. Each breaks scavenges."""
+        return {mark.position: mark.data.decode() for mark in self.storage.transaction(_PAST_TOMBSTONES)}
+
     def _has_existed(self, stream: str) -> bool:
         """Return whether the stream has events or metadata."""
         return self.last_number(stream) >= 0 or self.last_number(META + stream) >= 0
@@ -209,7 +216,7 @@ class Store:
     def _pass_tombstone(self, stream: str) -> Written:
         """Accept an append without events to a hard-deleted stream, which stays deleted."""
         batch = Batch(self.storage)
-        position = batch.mark(self._empty_size(stream))
+        position = batch.mark(self._empty_size(stream), _PAST_TOMBSTONES, stream.encode())
         self._add(batch)
         # No number follows that of a tombstone.
         return Written(WIDE_TOMBSTONE, WIDE_TOMBSTONE, position)
@@ -321,6 +328,8 @@ class Store:
 
     def begun(self, transaction: int) -> schema.TransactionStart | None:
         """Return the first record of a transaction, or None if there is none with this id."""
+        if transaction == _PAST_TOMBSTONES:
+            return None
         begun = self._begun.get(str(transaction))
         if begun is None and (marks := self.storage.transaction(transaction)):
             begun = schema.TransactionStart.FromString(marks[0].data)
