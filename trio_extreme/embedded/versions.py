@@ -215,6 +215,8 @@ class ServerVersion(FormerNames):
     drops_first_read: Annotated[bool, SOURCES] = False
     #: A group's checkpoint moves to new events that its filter does not match, even past events that were not sent.
     checkpoints_unmatched: Annotated[bool, SEEN] = False
+    #: Over gRPC too, a join is never answered if it arrives before the groups have started.
+    ignores_early_joins: Annotated[bool, SOURCES] = True
     #: A replay drops parked events that are gone, instead of delivering their links.
     drops_dead_replays: Annotated[bool, SEEN] = False
     #: A replay before anything was parked blocks all later replays.
@@ -456,6 +458,7 @@ _V26 = replace(
     has_new_projections=True,
     checkpoint_type="$SubscriptionCheckpoint",
     empty_appends_ignore_deletes=True,
+    ignores_early_joins=False,
     drops_dead_replays=True,
 )
 
