@@ -1,0 +1,32 @@
+"""When to log a wait that has no deadline: after 1, 2, 4, 8 … minutes, and at least once an hour."""
+
+from __future__ import annotations
+
+import trio
+
+PATIENCE = 60.0
+"""Seconds after which a wait is logged for the first time."""
+
+_LONGEST_INTERVAL = 3600.0
+
+
+class Reminder:
+    """The schedule of one wait, which began `waited` seconds ago. It has no task: ask it, or sleep until `due`."""
+
+    def __init__(self, waited: float = 0.0) -> None:
+        self._since = trio.current_time() - waited
+        #: The time of the next reminder, on Trio's clock.
+        self.due = self._since + PATIENCE
+
+    @property
+    def waited(self) -> float:
+        """The seconds since the wait began."""
+        return trio.current_time() - self._since
+
+    def take(self) -> bool:
+        """Return whether a reminder is due, and if so, schedule the next one."""
+        now = trio.current_time()
+        if now < self.due:
+            return False
+        self.due = now + min(self.waited, _LONGEST_INTERVAL)
+        return True
