@@ -1,6 +1,7 @@
 """A command appends only to the state that its function saw, counts once, and takes its turn."""
 
 import pickle
+import random
 from contextlib import suppress
 from functools import partial
 from uuid import UUID
@@ -117,15 +118,29 @@ async def test_of_two_replicas_with_one_id_the_first_counts_whatever_the_second_
     assert await changes_in(conn) == [1, 2]
 
 
-async def test_event_ids_are_derived_from_the_id_and_the_stream_in_every_release(conn, accounts):
+async def test_of_two_replicas_that_decide_the_same_exactly_one_gets_a_position(conn, accounts):
+    results = []
+
+    async def overtaken(_):
+        results.append(await accounts_on(conn).decide("a", deposit(1, 2), id="x"))
+        # A program may seed it, and so both replicas do.
+        random.seed(0)
+        return [Deposited(1), Deposited(2)]
+
+    before = random.getstate()
+    random.seed(0)
+    results.append(await accounts.decide("a", overtaken, id="x"))
+    random.setstate(before)
+    assert [(result.position is None, result.first, result.last) for result in results] == [(False, 0, 1), (True, 0, 1)]
+    assert await changes_in(conn) == [1, 2]
+
+
+async def test_the_key_in_event_ids_is_derived_from_the_id_and_the_stream_in_every_release(conn, accounts):
     for stream in "ab":
         await accounts.decide(stream, deposit(1, 1), id="x")
-    assert [str(event.id) for stream in "ab" async for event in conn.read_stream(stream)] == [
-        "7f0fcd97-509c-8c68-937b-16926426249f",
-        "7f0fcd97-509c-8c68-937b-9a0c728364f9",
-        "7aa41706-c4f9-8e7b-ace8-16926426249f",
-        "7aa41706-c4f9-8e7b-ace8-9a0c728364f9",
-    ]
+    ids = [str(event.id) for stream in "ab" async for event in conn.read_stream(stream)]
+    assert [each[:-12] for each in ids] == ["7f0fcd97-509c-8c68-937b-"] * 2 + ["7aa41706-c4f9-8e7b-ace8-"] * 2
+    assert len({each[-12:] for each in ids}) == 4
 
 
 @pytest.mark.parametrize("id_", [None, "x"])
@@ -149,16 +164,17 @@ async def test_a_lost_answer_does_not_run_the_function_again(node, conn, account
 )
 async def test_an_append_that_stays_in_doubt_is_never_reported_as_failed(conn, accounts, monkeypatch, errors):
     await accounts.decide("a", deposit(5))
-    left = list(errors)
+    left, ids = list(errors), set()
 
-    async def append(*_, **__):
+    async def append(_, events, expected):
+        ids.update(event.id for event in events)
         raise left.pop(0)
 
     with monkeypatch.context() as patched:
         patched.setattr(conn, "append", append)
         with pytest.raises(type(errors[0])):
             await accounts.decide("a", deposit(1))
-    assert not left
+    assert (left, len(ids)) == ([], 1)
     assert await accounts.load("a") == (Account([5]), 0)
 
 

@@ -92,6 +92,7 @@ class _CommandDay(DayOfElections):
         self.trace.note("plan", f"{self._version} as {self._user}, {self._routes}")
         async with AsyncExitStack() as stack:
             stack.enter_context(patch("trio_extreme.aggregates.commands.uniform", self.random_source("pauses").uniform))
+            stack.enter_context(patch("trio_extreme.aggregates.ids.randbits", self.random_source("ids").getrandbits))
             self._cluster = await stack.enter_async_context(
                 open_cluster(
                     port=None,
@@ -195,6 +196,8 @@ class _CommandDay(DayOfElections):
                 self.trace.problem(f"{command.name} is stored {stored[command.name]} times")
             if stored[command.name] and not (command.results or command.is_in_doubt):
                 self.trace.problem(f"{command.name} is stored, although it was refused")
+            if sum(result.position is not None for result in command.results) > 1:
+                self.trace.problem(f"{command.name} has got a position twice")
             for result in command.results:
                 own = [event for event in events if event.command.removeprefix("receipt of ") == command.name]
                 if not own or not own == list(result.events) == events[result.first : result.last + 1]:

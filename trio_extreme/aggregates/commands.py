@@ -195,8 +195,7 @@ class Aggregates(Generic[S, E]):
         events = [self._types.encode(body, metadata) for body in bodies]
         # Before the append: an event that `evolve` fails at would stop every later command.
         state = history.state_after(from_json(type(body), new.data) for body, new in zip(bodies, events, strict=True))
-        previous_id = b"" if history.ends is None else history.ends[1].id_bytes
-        written = await self._append(history, with_ids(events, key, history.number, previous_id))
+        written = await self._append(history, with_ids(events, key))
         if written is None:
             return None
         # No listener ever gets to the position of an empty append.

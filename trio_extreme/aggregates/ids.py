@@ -3,20 +3,22 @@
 An id is a UUID of version 8. Its first ten bytes, the key, come from the stream and the command's id. So a command is
 recognised by any of its events.
 
-The other six come from the whole decision and the event before it. A server takes an append with ids that it has for a
-retry, and reports success; that must not happen if another replica has decided otherwise for the same command. And an
-id then stands for the history up to it, which shows a cache that a restored stream has taken another course.
+The other six are random for each decision. A server takes an append with ids that it has for a retry: it reports
+success, or gives no answer until the first is committed. A replica that gets the same command must meet a conflict
+instead. And since a decision rests on one history, an id shows a cache whether a restored stream still has that one.
 """
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 from hashlib import sha256
+from secrets import randbits
 from uuid import UUID
 
 from trio_extreme.model.events import NewEvent
 
 _KEY_SIZE = 10
+_REST_SIZE = 6
 _VERSION = 0x80
 _VARIANT = 0x80
 
@@ -34,10 +36,12 @@ def key_of(id_bytes: bytes) -> bytes | None:
     return id_bytes[:_KEY_SIZE] if len(id_bytes) > _KEY_SIZE and id_bytes[7] & 0xF0 == _VERSION else None
 
 
-def with_ids(events: Sequence[NewEvent], key: bytes, after: int, previous_id: bytes) -> list[NewEvent]:
-    """Return the events of a command with their ids, if they follow the event that has this number and id."""
-    decision = _digest(previous_id, *[part for event in events for part in (event.type.encode(), event.data)])
-    ids = [UUID(bytes_le=(key + _digest(decision, b"%d" % (after + 1 + index)))[:16]) for index in range(len(events))]
+def with_ids(events: Sequence[NewEvent], key: bytes) -> list[NewEvent]:
+    """Return the events of a decision with new ids, which begin with the key of its command."""
+    # Not from `random`, which replicas may seed alike. Counting up makes the ids of one decision differ for sure.
+    first = randbits(8 * _REST_SIZE)
+    rests = [(first + index) % 256**_REST_SIZE for index in range(len(events))]
+    ids = [UUID(bytes_le=key + rest.to_bytes(_REST_SIZE)) for rest in rests]
     return [
         NewEvent(event.type, event.data, event.metadata, id=event_id, is_json=True)
         for event, event_id in zip(events, ids, strict=True)
