@@ -26,6 +26,11 @@ from trio_extreme.model.values import ANY, STREAM_EXISTS, Credentials, WriteResu
 from trio_extreme.operations.atomic import AppendAtomically, AtomicRefusal, OneIsDeleted, Part
 from trio_extreme.operations.reading import LAST, ReadStream
 
+_NEW_CAPITALS = {0x19B: 0xA7DC, 0x264: 0xA7CB, 0x1C8A: 0x1C89, 0xA7CD: 0xA7CC, 0xA7DB: 0xA7DA} | {
+    small: small - 0x20 for small in range(0x10D70, 0x10D86)
+}
+"""The capitals that came with Unicode 16. Servers know them, and Python does from 3.14."""
+
 
 class AtomicAppend:
     """One call of `Connection.append_atomically`."""
@@ -113,8 +118,7 @@ def _check_names(streams: Sequence[str]) -> None:
     for stream in streams:
         if not stream.strip():
             refuse("stream", "more than white space in an atomic append", stream)
-        # .NET compares letter by letter, so "ß" does not become "SS".
-        key = "".join(letter.upper() if len(letter.upper()) == 1 else letter for letter in stream)
+        key = "".join(map(_capital, stream.translate(_NEW_CAPITALS)))
         if seen.get(key) == stream:
             raise InvalidArgument(
                 f"stream {stream!r} is given twice; put all its events into one NewAppend, and no check"
@@ -123,3 +127,8 @@ def _check_names(streams: Sequence[str]) -> None:
             msg = f"streams {seen[key]!r} and {stream!r} differ only in case, which servers confuse in an atomic append"
             raise InvalidArgument(f"{msg}; append to them separately")
         seen[key] = stream
+
+
+def _capital(letter: str) -> str:
+    """Return the upper case of a letter as .NET does, where no letter becomes two: "ß" stays, and "ᾳ" becomes "ᾼ"."""
+    return next(form for form in (letter.upper(), letter.title(), letter) if len(form) == 1)

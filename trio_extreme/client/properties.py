@@ -67,6 +67,9 @@ def _convert(value: Any, key: str, depth: int) -> Any:
     if isinstance(value, dict | list) and depth >= MAX_DEPTH:
         raise _CannotTravel(f"is more than {MAX_DEPTH} levels deep in {key!r}")
     if isinstance(value, dict):
+        if "" in value:
+            # Servers store it, and then fail whenever a read comes to the event, also in `$all`.
+            raise _CannotTravel(f"has an empty key in {key!r}")
         return {_check_text(name, key): _convert(inner, key, depth + 1) for name, inner in value.items()}
     if isinstance(value, list):
         return [_convert(inner, key, depth + 1) for inner in value]

@@ -18,7 +18,7 @@ FORMAT_NAMES: dict[int, str] = {
 
 
 class UnreadableProperty(Exception):
-    """A `Value` has no field set. Servers store it, and then fail whenever they read the event."""
+    """A `Value` has no field set, or an empty key. Servers store it, and then fail whenever they read the event."""
 
 
 def encode_metadata(record: Any) -> bytes:
@@ -63,7 +63,7 @@ def _encode_value(value: Any) -> str:
             return _encode_text(value.string_value)
         case "list_value":
             return _enclose("[", [_encode_value(item) for item in value.list_value.values], "]")
-        case "struct_value":
+        case "struct_value" if "" not in value.struct_value.fields:
             return _encode_object(_encode_members(value.struct_value.fields))
     raise UnreadableProperty
 

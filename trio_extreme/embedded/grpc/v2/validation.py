@@ -15,10 +15,21 @@ from trio_extreme.model.values import ANY, NO_STREAM, STREAM_EXISTS
 _Problems: TypeAlias = Iterator[tuple[str, str]]
 """The field and a sentence for each problem."""
 
+_CAPITALS = {
+    # Greek letters with an iota below, whose upper case in Python is two letters.
+    **{small: small + 8 for first in (0x1F80, 0x1F90, 0x1FA0) for small in range(first, first + 8)},
+    **{small: small + 9 for small in (0x1FB3, 0x1FC3, 0x1FF3)},
+    # Pairs of Unicode 16, which Python knows from 3.14.
+    **{small: small - 0x20 for small in range(0x10D70, 0x10D86)},
+    **{small: small - 1 for small in (0x1C8A, 0xA7CD, 0xA7DB)},
+    0x19B: 0xA7DC,
+    0x264: 0xA7CB,
+}
+
 
 def fold_case(stream: str) -> str:
     """Return the same text for names that differ only in case. As in .NET, no letter becomes two."""
-    return "".join(upper if len(upper := letter.upper()) == 1 else letter for letter in stream)
+    return "".join(upper if len(upper := letter.upper()) == 1 else letter for letter in stream.translate(_CAPITALS))
 
 
 def check_session_request(request: Any) -> None:
