@@ -17,6 +17,7 @@ from trio_extreme.errors import (
     TrioExtremeError,
     Unsupported,
 )
+from trio_extreme.model.events import NewEvent
 from trio_extreme.model.metadata import DefaultAcl, StreamMetadata
 from trio_extreme.model.values import ANY, Position
 from trio_extreme.operations.base import RetryLater, right_denied, server_error
@@ -42,7 +43,7 @@ Info = schema.NotHandled.MasterInfo
 OPERATIONS = [
     Ping(),
     Identify("name"),
-    Append("s", [], ANY, require_master=True),
+    Append("s", [NewEvent("Opened")], ANY, require_master=True),
     Delete("s", ANY, hard=False, require_master=True),
     ReadMetadata("s", require_master=False),
     ReadDefaultAcl(require_master=False),

@@ -3,11 +3,8 @@
 from __future__ import annotations
 
 from trio_extreme.client.connection import Connection
-from trio_extreme.errors import OutcomeUnknown, WrongExpectedVersion
-from trio_extreme.model.values import MAX_NARROW_NUMBER
-
-_TOO_HIGH = MAX_NARROW_NUMBER - 2
-"""An event number that no stream reaches. The last two have a meaning on servers up to 3.9."""
+from trio_extreme.errors import WrongExpectedVersion
+from trio_extreme.operations.writing import TOO_HIGH
 
 
 async def ask_last_number(conn: Connection, stream: str) -> int | None:
@@ -16,11 +13,6 @@ async def ask_last_number(conn: Connection, stream: str) -> int | None:
     Over gRPC, this is the only way to learn it for a soft-deleted stream.
     """
     try:
-        return (await conn.append(stream, (), expected=_TOO_HIGH)).last
+        return (await conn.append(stream, (), expected=TOO_HIGH)).last
     except WrongExpectedVersion as error:
         return error.actual
-    except OutcomeUnknown as error:
-        # The refusal of a second attempt is as good, because the first cannot have written anything.
-        if isinstance(error.__cause__, WrongExpectedVersion):
-            return error.__cause__.actual
-        raise

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from contextlib import suppress
 from types import TracebackType
 from typing import Self
 from uuid import UUID
@@ -11,10 +12,17 @@ import trio
 
 from trio_extreme.client.validation import check_events
 from trio_extreme.engine.requests import RequestManager
-from trio_extreme.errors import InvalidTransaction, OutcomeUnknown, TrioExtremeError
+from trio_extreme.errors import InvalidTransaction, OutcomeUnknown, TrioExtremeError, WrongExpectedVersion
 from trio_extreme.model.events import NewEvent
-from trio_extreme.model.values import Credentials, WriteResult
-from trio_extreme.operations.writing import CommitTransaction, StartTransaction, TransactionOrigin, WriteTransaction
+from trio_extreme.model.values import NO_STREAM, Credentials, WriteResult
+from trio_extreme.operations.writing import (
+    TOO_HIGH,
+    Append,
+    CommitTransaction,
+    StartTransaction,
+    TransactionOrigin,
+    WriteTransaction,
+)
 
 
 class Transaction:
@@ -47,6 +55,8 @@ class Transaction:
         self._is_writing = False
         #: False once a write was cancelled or not answered: the transaction may or may not have its events.
         self._is_certain = True
+        #: True once the id was handed out, so that others may have added events.
+        self._is_shared = False
         self._event_ids: list[UUID] = []
         self._started_at = 0.0
         self._result: WriteResult | None = None
@@ -60,6 +70,7 @@ class Transaction:
         """The id that `continue_transaction` needs to continue it, in any process."""
         if self._id is None:
             raise RuntimeError("a transaction has an id only inside its block: async with conn.transaction(…) as tx")
+        self._is_shared = True
         return self._id
 
     @property
@@ -123,7 +134,8 @@ class Transaction:
                 f"transaction {self._id}: a write was cancelled or not answered, so nobody knows which events it has; "
                 "it was not committed, and cannot be: begin another"
             )
-        return self.id
+        assert self._id is not None
+        return self._id
 
     async def __aexit__(  # noqa: ASYNC910 - an error is on its way if there is nothing to commit
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
@@ -136,6 +148,14 @@ class Transaction:
             await self._commit(to_commit)  # noqa: ASYNC102 - a cancelled block must not commit
 
     async def _commit(self, id: int) -> None:
+        origin = self._origin
+        if origin is not None and origin.expected <= NO_STREAM and not self._event_ids:
+            # A hard-deleted stream would accept this commit as it accepts an empty append, which damages the server.
+            if not self._is_shared:
+                self._result = await self._append_nothing(*origin)
+                return
+            with suppress(WrongExpectedVersion):
+                await self._append_nothing(origin.stream, TOO_HIGH)
         operation = CommitTransaction(id, self._origin, self._event_ids, require_master=self._require_master)
         self._result = result = await self._requests.call(operation, self._credentials, began=self._started_at)
         committed = result.last - result.first + 1
@@ -145,3 +165,11 @@ class Transaction:
                 "acknowledged events that it had not stored when it stopped, as servers up to 5.0 do"
             )
             raise OutcomeUnknown(msg, self._event_ids)
+
+    async def _append_nothing(self, stream: str, expected: int) -> WriteResult:
+        append = Append(stream, (), expected, require_master=self._require_master)
+        try:
+            return await self._requests.call(append, self._credentials)
+        except WrongExpectedVersion:
+            # The refusal of a commit names no number.
+            raise WrongExpectedVersion(stream, expected, None) from None

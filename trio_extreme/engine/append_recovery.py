@@ -10,12 +10,14 @@ up to which number the search must see.
 from __future__ import annotations
 
 from collections.abc import Collection
+from functools import partial
 from math import inf
 from typing import Any, TypeVar
 
 import trio
 
 from trio_extreme.engine.append_lookup import MAX_EVENTS, AppendLookup
+from trio_extreme.engine.append_nothing import carry_out
 from trio_extreme.engine.codec import EncodedCredentials
 from trio_extreme.engine.current_session import CurrentSession
 from trio_extreme.engine.page_sizes import PageSizer
@@ -127,7 +129,8 @@ class AppendRecovery:
         operation = request.operation
         assert operation.lookup_stream is not None
         empty = Append(operation.lookup_stream, (), ANY, require_master=operation.require_master)
-        return (await self._ask(empty, request.credentials, ELECTION_TIMEOUT)).last
+        ask = partial(self._ask, credentials=request.credentials, seconds=ELECTION_TIMEOUT)
+        return (await carry_out(empty, ask, self._current)).last
 
     async def _ask(self, operation: Operation[T], credentials: EncodedCredentials, seconds: float) -> T:  # noqa: ASYNC910 - see `settle`
         """Repeat a request until it has an answer. The first attempt waits `seconds`. Raises if the session ends."""

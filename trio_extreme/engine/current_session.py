@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
+from random import Random
 from typing import Any, TypeVarTuple
 
 import trio
@@ -25,8 +26,9 @@ class CurrentSession:
     Tasks that are started here end with their session.
     """
 
-    def __init__(self, nodes: NodeSelector, transport: Transport, renewal: Renewal) -> None:
+    def __init__(self, nodes: NodeSelector, transport: Transport, renewal: Renewal, rng: Random) -> None:
         self._nodes = nodes
+        self.rng = rng
         self.renewal = renewal
         self.transport = transport
         self._session: Session | None = None

@@ -86,7 +86,7 @@ class Engine:
         self._rng = rng or Random()  # noqa: S311 - for ids that must differ, and delays that should
         renewal = Renewal(settings)
         self._nodes = NodeSelector(settings, connect, self._rng, transport, renewal)
-        self.current = CurrentSession(self._nodes, transport, renewal)
+        self.current = CurrentSession(self._nodes, transport, renewal, self._rng)
         self.requests = RequestManager(settings, self.current, now)
         self.subscriptions = SubscriptionManager(self.requests, self.current)
         self.filter_support = FilterSupport(self.requests, self.current)

@@ -136,6 +136,10 @@ class ChangeOrder:
     def take_back(self, request: Change) -> None:
         """Hold later changes back, because this one has to be sent again."""
         self._is_wary = True
+        self.keep_turn(request)
+
+    def keep_turn(self, request: Change) -> None:
+        """Hold later changes back, because this one has more to send."""
         queue = self._queues[request.operation.changed_stream]
         if request in queue.under_way:
             queue.take_back(request)
@@ -251,7 +255,7 @@ class ChangeOrder:
                 and earlier.operation.is_append
                 and request.credentials == earlier.credentials
                 and operation.require_master is earlier.operation.require_master
-                and not (self._current.forwards or earlier.has_lost_call)
+                and not (self._current.forwards or earlier.has_lost_call or earlier.operation.has_steps)
             ):
                 return False
             if not (operation.is_unconditional and earlier.operation.is_unconditional) and not (

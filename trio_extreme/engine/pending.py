@@ -208,6 +208,15 @@ class PendingRequest(Generic[T]):
         self.size += len(credentials.data) - len(self.credentials.data)
         self.credentials = credentials
 
+    def proceed(self, step: Operation[Any], codec: Codec) -> None:
+        """Wait to send the next step of an operation, now that the last one has its answer."""
+        step.changed_stream = self.operation.changed_stream
+        self.operation, self.doubtful = step, False
+        self.size -= len(self.payload)
+        self.command, self.payload = codec.encoders[type(step)](step)
+        self.size += len(self.payload)
+        self.wait()
+
     def forward(self, codec: Codec) -> None:
         """Let the follower that gets it pass it on to the leader."""
         self.operation.allow_forwarding()

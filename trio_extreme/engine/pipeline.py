@@ -11,7 +11,8 @@ import logging
 from bisect import bisect_right
 from collections import deque
 from collections.abc import Sequence
-from itertools import accumulate
+from itertools import accumulate, takewhile
+from operator import itemgetter
 from typing import NamedTuple
 
 import trio
@@ -149,8 +150,9 @@ class Pipeline:
         return isinstance(error, UNAVAILABLE) or self._current.renewal.may_help(used, error)
 
     def _take_next(self) -> Sequence[Arguments]:
-        """Return the appends of the next batch: none if the first is too large for one."""
-        appends = self._appends[self._next : self._next + self._batch_appends]
+        """Return the appends of the next batch: none if the first is too large for one, or has no events."""
+        # An append without events may take several steps.
+        appends = list(takewhile(itemgetter(1), self._appends[self._next : self._next + self._batch_appends]))
         sizes = [len(event.data) + len(event.metadata) for append in appends for event in append[1]]
         if sum(sizes) + _EVENT_OVERHEAD * len(sizes) <= self._batch_bytes:
             return appends

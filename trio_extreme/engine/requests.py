@@ -15,6 +15,7 @@ from typing import Any, TypeVar
 
 import trio
 
+from trio_extreme.engine.append_nothing import carry_out
 from trio_extreme.engine.codec import EncodedCredentials
 from trio_extreme.engine.current_session import CurrentSession
 from trio_extreme.engine.failures import Interrupted, copy_error
@@ -49,6 +50,7 @@ from trio_extreme.net.runs import check_run
 from trio_extreme.operations.base import Operation, RetryLater
 from trio_extreme.operations.checks import CheckLeader
 from trio_extreme.operations.resending import Resend
+from trio_extreme.operations.writing import Append
 
 T = TypeVar("T")
 
@@ -129,9 +131,24 @@ class RequestManager:
             self._wake = self._sleep_scope.deadline = until
         try:
             await self.enter(request)
-            return await self.answer(request)
+            return await (self._take_steps(request) if operation.has_steps else self.answer(request))
         finally:
             self.abandon(request)
+
+    async def _take_steps(self, request: PendingRequest[Any]) -> Any:
+        """Return the value of an append without events. Its steps share one request, with its turn and its deadline."""
+
+        async def ask(step: Operation[T], /) -> T:
+            if step is not request.operation:
+                await trio.lowlevel.checkpoint_if_cancelled()
+                self.order.keep_turn(request)
+                request.proceed(step, self.codec)
+                self._dispatch(request)
+            value: T = await self.answer(request)
+            return value
+
+        assert isinstance(request.operation, Append)
+        return await carry_out(request.operation, ask, self._current)
 
     async def ask_leader(
         self, operation: Operation[T], stream: str, credentials: Credentials | None, deadline: float

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from typing import Any
 
+from trio_extreme.grpc.atomic import RECORDS
 from trio_extreme.grpc.calls import CallFailed
 from trio_extreme.grpc.exchange import Exchange, Features
 from trio_extreme.model.values import ScavengeResult, ScavengeStatus
@@ -24,7 +25,13 @@ async def ping(exchange: Exchange, _: Ping) -> None:
 
 async def check_filter_support(exchange: Exchange, _: CheckFilterSupport) -> ServerTraits:
     features = await exchange.session.features(exchange.credentials)
-    return ServerTraits(filters=True, skips_events=False, searches=features.version >= SAYS_CAUGHT_UP)
+    return ServerTraits(
+        filters=True,
+        skips_events=False,
+        searches=features.version >= SAYS_CAUGHT_UP,
+        # Both came with 26.0.3.
+        takes_deleted_for_missing=RECORDS.lower() in features.methods,
+    )
 
 
 async def scavenge(exchange: Exchange, operation: Scavenge) -> ScavengeResult:

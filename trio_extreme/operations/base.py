@@ -68,6 +68,8 @@ class Operation(Generic[T]):
     other_streams: Sequence[str] = ()
     #: True for an append, and for one that expects neither a number nor NO_STREAM.
     is_append = is_unconditional = False
+    #: True if more requests may have to follow its answer, before any later change of its stream.
+    has_steps = False
     #: The stream in which to look for this operation's events if no answer came; None if looking proves nothing.
     lookup_stream: str | None = None
     #: True if the server should answer within `attempt_timeout`. Some requests take longer by nature.

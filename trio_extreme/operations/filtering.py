@@ -91,7 +91,7 @@ class LogRequests:
 
 
 class ServerTraits(NamedTuple):
-    """A server's support for reading `$all`, as detected by `CheckFilterSupport`."""
+    """What differs between servers, as detected by `CheckFilterSupport`."""
 
     #: It filters, which servers do from 20.6 on.
     filters: bool
@@ -99,6 +99,8 @@ class ServerTraits(NamedTuple):
     skips_events: bool
     #: A filtered subscription can begin in the past, and says how far it has searched and when it has caught up.
     searches: bool = False
+    #: A soft-deleted stream accepts an append without events that expects NO_STREAM. Over TCP this cannot be seen.
+    takes_deleted_for_missing: bool = False
 
 
 class CheckFilterSupport(Operation[ServerTraits]):

@@ -9,15 +9,24 @@ from uuid import UUID
 from trio_extreme.errors import FrameTooLarge, OutcomeUnknown, ServerError, StreamDeleted, WrongExpectedVersion, named
 from trio_extreme.model.events import NewEvent
 from trio_extreme.model.settings import MAX_FRAME
-from trio_extreme.model.values import ANY, NO_STREAM, STREAM_EXISTS, DeleteResult, WriteResult
+from trio_extreme.model.values import ANY, MAX_NARROW_NUMBER, NO_STREAM, STREAM_EXISTS, DeleteResult, WriteResult
 from trio_extreme.operations.base import Operation, RetryLater
 from trio_extreme.operations.resending import Resend, rule_for_append
 
+TOO_HIGH = MAX_NARROW_NUMBER - 2
+"""An event number that no stream reaches. The last two have a meaning on servers up to 3.9."""
+
 
 class Append(Operation[WriteResult]):
-    """Write all of these events to one stream, or none."""
+    """Write all of these events to one stream, or none.
+
+    Without events, ANY and NO_STREAM can damage a server, so STREAM_EXISTS is sent instead. `engine/append_nothing.py`
+    takes the further steps that give the same result.
+    """
 
     is_append = can_be_forwarded = True
+    #: The expected version that was asked for, if it is not the one that is sent.
+    replaced: int | None = None
 
     def __init__(self, stream: str, events: Sequence[NewEvent], expected: int, *, require_master: bool | None) -> None:
         self.stream = self.lookup_stream = stream
@@ -31,10 +40,16 @@ class Append(Operation[WriteResult]):
         # `NewEvent` has checked that a single one fits.
         if len(events) > 1:
             _check_size(events)
+        elif not events and expected in (ANY, NO_STREAM):
+            self.expected, self.replaced, self.has_steps = STREAM_EXISTS, expected, True
 
     @property
     def event_ids(self) -> Sequence[UUID]:
         return [event.id for event in self.events]
+
+    def is_conclusive(self, refusal: ServerError) -> bool:
+        """True if it has no events, and the refusal is about the state of the stream."""
+        return not self.events and isinstance(refusal, WrongExpectedVersion | StreamDeleted)
 
     def found(self, first: int, last: int) -> WriteResult:
         """Return the numbers; reading a stream does not give the position in `$all`."""
@@ -43,6 +58,14 @@ class Append(Operation[WriteResult]):
     def deleted(self) -> StreamDeleted:
         """Return the error for the answer that the stream is deleted."""
         return StreamDeleted(self.stream, perhaps_softly=self.expected == STREAM_EXISTS)
+
+
+class AppendToUnusedName(Append):
+    """Pass through the leader's log, and create nothing. The name must be random, so that nobody can hard-delete it."""
+
+    def __init__(self, name: str, *, require_master: bool | None) -> None:
+        super().__init__(name, (), STREAM_EXISTS, require_master=require_master)
+        self.expected = ANY
 
 
 class Delete(Operation[DeleteResult]):

@@ -141,7 +141,8 @@ class TcpSession(Session):
         """Append no events after an append that got no answer.
 
         A new master may have the events and not have committed them. Servers up to 5.0 ignore retries until they have,
-        which takes another write.
+        which takes another write. The stream exists then, so it does not matter that `Append` sends STREAM_EXISTS for
+        ANY and NO_STREAM.
         """
         append = request.operation
         if isinstance(append, Append) and append.events:

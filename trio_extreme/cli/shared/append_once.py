@@ -97,7 +97,7 @@ class OnceWriter:
             self._check_start()
         if self._end == NO_STREAM and self._deleted_at > NO_STREAM:
             # An empty append makes a soft-deleted stream visible again. Events with NO_STREAM would be taken for a
-            # repetition of the hidden ones, and after an append with a number some servers keep the stream hidden.
+            # repetition of the hidden ones.
             self._end = (await self._conn.append(self._stream, (), expected=ANY)).last
             self._first_visible, self._deleted_at = 0, NO_STREAM
         try:
