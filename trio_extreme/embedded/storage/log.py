@@ -31,6 +31,8 @@ class Log:
         self._storage = storage
         #: The positions at which the log itself and each new master of this run begin.
         self.epochs = [0]
+        #: The events that were scavenged in this run, in the order of the log. Secondary indexes keep their entries.
+        self.scavenged: list[Record] = []
         if not storage.end:
             batch = Batch(storage)
             batch.mark(EPOCH_SIZE)
@@ -60,10 +62,19 @@ class Log:
         records = self._storage.backward(start, count)
         return LogPage(records, position_before(records[-1]) if records else start)
 
+    def keep_entries(self, records: Sequence[Record]) -> None:
+        """Add events that a scavenge removes to `scavenged`, without their data."""
+        self.scavenged += [record._replace(id=b"", field=b"") for record in records]
+        self.scavenged.sort(key=position_of)
+
     def _check(self, position: int) -> None:
         """Refuse a position where no record begins, as servers do. The next one will begin at the end."""
         if position != self.end and not self._storage.begins(position):
             raise LogReadError(f"Log record at actual pos {position} has an impossible length: no record begins there.")
+
+
+def position_of(record: Record) -> LogPosition:
+    return LogPosition(record.commit, record.position)
 
 
 def position_after(record: Record) -> LogPosition:
