@@ -241,6 +241,9 @@ class TcpSession(Session):
         elif command != Command.HEARTBEAT_RESPONSE:
             # Mostly answers whose caller has gone, and events after an unsubscribe (pitfall 11).
             self._counters.stray_frames += len(bodies)
+            if command == Command.PERSISTENT_SUBSCRIPTION_CONFIRMATION and not self.outbox.crowded:
+                # Our unsubscribe may have overtaken the join while the server checked its login or rights.
+                self.outbox.put_urgent(encode_frame(Command.UNSUBSCRIBE_FROM_STREAM, correlation))
 
     def _check_oversize(self, correlation: bytes, length: int) -> None:
         """Skip a frame above the limit if it answers a request of ours, even an abandoned one; else raise."""
