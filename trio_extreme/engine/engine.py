@@ -51,6 +51,7 @@ from trio_extreme.model.notices import (
 from trio_extreme.model.settings import Settings
 from trio_extreme.net.nursery import open_plain_nursery
 from trio_extreme.net.transport import Connect
+from trio_extreme.net.waits import Wait, describing_waits
 from trio_extreme.operations.base import RetryLater
 from trio_extreme.operations.node import Ping
 
@@ -104,7 +105,7 @@ class Engine:
         Until then it raises `ConnectFailed` after `opening_timeout` or `first_attempts`, and at once any error that
         another attempt would meet too. Later only `close` ends it.
         """
-        with self._scope:
+        with self._scope, describing_waits(self._describe_wait):
             async with open_plain_nursery() as nursery:
                 self.requests.nursery = nursery
                 self.requests.owner = self.changes.owner = trio.lowlevel.current_trio_token()
@@ -176,6 +177,19 @@ class Engine:
             self.current.disconnect()
             return session.cause or ConnectionLost("the connection is lost")
         raise ConnectionLost("there was neither a connection nor a refusal before the time was over")
+
+    def _describe_wait(self) -> Wait | None:
+        """Describe the opening, or the wait of the oldest request."""
+        oldest = self.requests.find_oldest() if self.current.sessions else (self, None)
+        if oldest is None:
+            return None
+        subject, reason = oldest
+        text = f"an answer from {self._nodes.address}"
+        if self.current.session is None:
+            change = self.changes.at(self.changes.newest) if self.changes.newest >= 0 else None
+            reason = change.reason if isinstance(change, Reconnecting) else None
+            text = f"a connection to {self.settings.address}"
+        return Wait(subject, text if reason is None else f"{text}: {reason}")
 
     def _forget_server(self) -> None:
         """Forget what a new session would forget, because this one has a new server."""

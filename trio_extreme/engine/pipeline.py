@@ -24,6 +24,7 @@ from trio_extreme.engine.session import Session
 from trio_extreme.errors import AppendsFailed, ConnectionLost, OperationTimedOut, OutcomeUnknown, TrioExtremeError
 from trio_extreme.model.settings import spelling_of
 from trio_extreme.model.values import Credentials, WriteResult
+from trio_extreme.net.waits import waiting_for
 from trio_extreme.operations.base import UNAVAILABLE
 from trio_extreme.operations.writing import Append
 
@@ -64,6 +65,7 @@ class Pipeline:
         self._credentials = credentials
         self._require_master = require_master
         settings = requests.settings
+        self._awaited = f"an answer from {settings.address}"
         self._batch_appends = min(BATCH_APPENDS, settings.max_in_flight // BATCHES)
         self._batch_bytes = min(BATCH_BYTES, settings.max_queued_bytes // BATCHES, settings.max_frame_size // 2)
         self._window: deque[UnderWay] = deque()
@@ -161,7 +163,7 @@ class Pipeline:
 
     async def _collect(self) -> None:
         """Wait for the outcomes of the oldest batch."""
-        with trio.move_on_at(self._requests.deadline()):
+        with trio.move_on_at(self._requests.deadline()), waiting_for(self._awaited):
             await self._wait_for_oldest()
         outcomes = self._finish_oldest(self._requests.out_of_time())
         self._outcomes += outcomes

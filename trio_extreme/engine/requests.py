@@ -82,7 +82,8 @@ class RequestManager:
         #: The run that serves the connection, for `check_run`. None before it starts and after it has ended.
         self.owner: trio.lowlevel.TrioToken | None = None
         self._current = current
-        self._requests: dict[PendingRequest[Any], None] = {}
+        # Each with the last answer that said "later".
+        self._requests: dict[PendingRequest[Any], TrioExtremeError | None] = {}
         self._serial = 0
         # Until when writes may be swallowed because the cluster elects a master; 0 when that is over.
         self._electing_until = 0.0
@@ -100,6 +101,11 @@ class RequestManager:
     def may_elect(self) -> bool:
         """True if the server may be electing a leader without our noticing."""
         return self._current.may_elect
+
+    def find_oldest(self) -> tuple[PendingRequest[Any], TrioExtremeError | None] | None:
+        """Return the oldest request that waits for the server, with its last refusal. None if there is none."""
+        # A page that was requested ahead stays here with its answer, for as long as its reader is busy.
+        return next((each for each in self._requests.items() if each[1] or each[0].state not in (OPEN, DONE)), None)
 
     # --- making a request
 
@@ -369,6 +375,8 @@ class RequestManager:
             raise request.failure(later.error)
         if request.ticket:
             self.order.take_back(request)
+        if request in self._requests:
+            self._requests[request] = later.error
         await trio.sleep_until(wake)
         await self._send_again(request)
 
