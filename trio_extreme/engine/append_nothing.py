@@ -66,7 +66,7 @@ class _Steps:
                     return WriteResult(0, last, accepted.position)
                 accepted = await self._pass_through_log(is_deleted=is_deleted)
                 server = self._current.servers
-            # A number that was found only once may be that of a stream which somebody has just recreated.
+            # Twice, because somebody may have recreated the stream between the probe and the question for its number.
             elif last == earlier and (revived := await self._revive(last)):
                 return revived
             earlier, probe = last, self._empty(self._stream, STREAM_EXISTS)
