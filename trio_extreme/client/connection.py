@@ -13,6 +13,7 @@ from google.protobuf.message import Message
 
 from trio_extreme.client import validation
 from trio_extreme.client.atomic import AtomicAppend, plan_atomic_append
+from trio_extreme.client.executing import execute
 from trio_extreme.client.groups import create_group, ensure_group
 from trio_extreme.client.transaction import Transaction
 from trio_extreme.client.transports import transport_for
@@ -169,8 +170,11 @@ class Connection:
         Give `command` if two requests share one message class (`ReadStreamEvents`, `ReadAllEvents`). Requests that
         belong to a subscription or to the session raise `InvalidArgument`. If no answer comes to anything but a read,
         this raises `OutcomeUnknown`. If you cancel it, the server may have carried out the request.
+
+        `WriteEvents` without events that expects ANY or NO_STREAM can damage a server. It is carried out as by
+        `append`, and the library makes the reply.
         """
-        return await self._engine.requests.call(Raw(message, command), credentials)
+        return await execute(self._engine.requests, Raw(message, command), credentials)
 
     async def ping(self, *, credentials: Credentials | None = None) -> float:
         """Return how many seconds a round trip to the server takes. The server checks the credentials."""
@@ -223,6 +227,9 @@ class Connection:
 
         If you cancel it, the events may have been written. To retry safely, append the same `NewEvent` objects with the
         same event number as `expected`. NO_STREAM is as safe unless the stream is deleted in between; ANY is not.
+
+        Without events, it checks `expected`, and recreates a soft-deleted stream. With ANY and NO_STREAM that can take
+        several requests (docs/sending-twice.md).
         """
         batch = validation.check_events(events)
         validation.check_stream(stream)
