@@ -131,6 +131,8 @@ class ServerVersion(FormerNames):
     #: Subscriptions work as from 25.1 on: they report their position, even in a missing stream, wait for a slow
     #: consumer instead of dropping it, and are confirmed before their start position is checked.
     has_new_subscriptions: Annotated[bool, "grpc_subscribe_slow"] = False
+    #: A subscription to the log drops the first event from its position on, even if that event is a later one.
+    drops_first_of_log: Annotated[bool, SEEN] = False
     #: A subscription ends at its next event if its user has lost the right to read.
     rechecks_subscriptions: Annotated[bool, SEEN] = False
     #: The limit for the data of one append, in bytes.
@@ -418,6 +420,7 @@ _V22 = replace(
     refuses_scavenges=False,
     writes_checkpoints_as_text=True,
     drops_first_read=True,
+    drops_first_of_log=True,
     stringifies_values=False,
 )
 _V23 = replace(
@@ -445,6 +448,7 @@ _V26 = replace(
     summary="no TCP: only clients that speak gRPC",
     has_tcp=False,
     has_new_subscriptions=True,
+    drops_first_of_log=False,
     rechecks_subscriptions=True,
     max_append=256 * _MIB,
     requires_id_option=True,
