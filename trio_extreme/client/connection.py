@@ -370,13 +370,13 @@ class Connection:
     async def scavenge(self, *, credentials: Credentials | None = None) -> ScavengeResult:
         """Make this node free the disk space of events that were deleted, truncated or have expired.
 
-        The last event of each stream stays in `$all`, even if it is hidden.
+        The last event of each stream stays in `$all`, even if it is hidden. From 22.10, a scavenge may only finish the
+        work of an earlier one, and leave what was deleted since. To erase data, use `trio-extreme scavenge`.
 
         Servers from 5.0 answer as soon as the scavenge has started, servers up to 4.1 when it has finished; the
         result's `status` says which, or that another scavenge is running. If there is no answer within
         `operation_timeout` (servers from 20.6: `attempt_timeout`), or the connection breaks, this raises
-        `OutcomeUnknown`, and the server continues. It also continues if you cancel. Over TCP, servers from 23.10 never
-        answer.
+        `OutcomeUnknown`, and the server continues. It also continues if you cancel.
 
         It affects only the connected node, and is not sent again if no answer comes. Users need to be in `$admins` or
         `$ops`; others get `AccessDenied`, but over TCP no answer from 22.10 on.

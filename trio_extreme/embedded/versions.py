@@ -231,6 +231,11 @@ class ServerVersion(FormerNames):
     #: A scavenge is answered when it finishes, instead of when it starts.
     reports_end_of_scavenge: Annotated[bool, "not_ready_scavenge"] = True
     answers_scavenges: Annotated[bool, "not_ready_scavenge"] = True
+    #: A scavenge removes only what was hidden before a scavenge point, and keeps the events of explicit transactions
+    #: unless their stream is hard-deleted. `/admin/scavenge/current` shows the one that is running.
+    has_scavenge_points: Annotated[bool, SEEN] = False
+    #: `/admin/scavenge/last` shows the result of the last scavenge since the start.
+    shows_last_scavenge: Annotated[bool, SOURCES] = False
     #: A user without the right to scavenge gets a refusal, instead of no answer.
     refuses_scavenges: Annotated[bool, "not_ready_scavenge"] = True
     denial: Annotated[str, "metadata"] = "Access denied."
@@ -418,6 +423,7 @@ _V22 = replace(
     group_checks=GroupChecks.REFUSED,
     refuses_empty_acks=False,
     refuses_scavenges=False,
+    has_scavenge_points=True,
     writes_checkpoints_as_text=True,
     drops_first_read=True,
     drops_first_of_log=True,
@@ -464,6 +470,7 @@ _V26 = replace(
     empty_appends_ignore_deletes=True,
     ignores_early_joins=False,
     drops_dead_replays=True,
+    shows_last_scavenge=True,
 )
 
 VERSIONS = {version.short: version for version in (_V3, _V4, _V5, _V20, _V22, _V23)}
