@@ -1,21 +1,27 @@
 """Secondary indexes, which clients read as `$all` with a filter whose one prefix is the name of the index.
 
-The node keeps no index: it searches the log, so an event is in its indexes as soon as it is written.
+The node keeps no index: it searches the log, so an event is in its indexes as soon as it is written. Servers keep
+the entries of scavenged events; the node takes those from `Log.scavenged`.
 """
 
 from __future__ import annotations
 
+import sys
+from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterator, Sequence
+from itertools import chain, islice
 from typing import Any
 
 from trio_extreme.embedded.grpc.pages import PAGE, LogFollower
-from trio_extreme.embedded.storage.log import position_after, position_before
+from trio_extreme.embedded.storage.log import position_after, position_before, position_of
 from trio_extreme.embedded.storage.records import LogPosition, Record
 from trio_extreme.embedded.storage.store import Store
 from trio_extreme.grpc.calls import CallFailed, Status
 
 _PREFIX = "$idx-"
 _EVERYTHING, _BY_CATEGORY, _BY_TYPE = "$idx-all", "$idx-ce-", "$idx-et-"
+_BATCH = 2000
+"""The most entries that a server takes at a time."""
 
 
 def find_index(options: Any) -> Callable[[Record], bool] | None:
@@ -47,34 +53,61 @@ def index_pages(
     store: Store, start: LogPosition, count: int, matches: Callable[[Record], bool], *, backward: bool
 ) -> Iterator[Sequence[Record]]:
     """Read at most `count` events of an index. `start` may be any number, and its event is included both ways."""
-    storage, end = store.storage, LogPosition(store.log.end, store.log.end)
-    start = min(start, end)
-    if backward:
-        # The storage returns events that end before a position, so start from the first event that is not wanted.
-        later = storage.forward(LogPosition(start.commit + 1, 0), 1)
-        start = position_before(later[0]) if later else end
-    read, next_position = (storage.backward, position_before) if backward else (storage.forward, position_after)
-    while count and (page := read(start, PAGE)):
-        records = [record for record in page if matches(record)][:count]
+    size = min(count, _BATCH)
+    while count and (records := _read_batch(store, start, size, matches, backward=backward)[:count]):
         count -= len(records)
-        start = next_position(page[-1])
+        start = LogPosition(records[-1].commit, records[-1].position + (-1 if backward else 1))
         yield records
 
 
+def _read_batch(
+    store: Store, start: LogPosition, size: int, matches: Callable[[Record], bool], *, backward: bool
+) -> list[Record]:
+    """Return the events that are left of `size` entries. If none is left, servers take that for the end."""
+    left = list(islice(filter(matches, _events_from(store, start, backward=backward)), size))
+    gone = store.log.scavenged
+    if backward:
+        gone = gone[: bisect_right(gone, start, key=position_of)][::-1]
+    else:
+        gone = gone[bisect_left(gone, start, key=position_of) :]
+    # An event is in both lists until its removal is on the disk.
+    entries = {position_of(record) for record in chain(left, islice(filter(matches, gone), size))}
+    batch = set(sorted(entries, reverse=backward)[:size])
+    return [record for record in left if position_of(record) in batch]
+
+
+def _events_from(store: Store, start: LogPosition, *, backward: bool) -> Iterator[Record]:
+    storage, end = store.storage, LogPosition(store.log.end, store.log.end)
+    origin = min(start, end)
+    if backward:
+        # The storage returns events that end before a position, so start from the first event that is not wanted.
+        later = storage.forward(LogPosition(origin.commit, origin.prepare + 1), 1)
+        origin = position_before(later[0]) if later else end
+    read, next_position = (storage.backward, position_before) if backward else (storage.forward, position_after)
+    while page := read(origin, PAGE):
+        origin = next_position(page[-1])
+        yield from page
+
+
 class IndexFollower(LogFollower):
-    """The events of an index. It has no checkpoints, and its progress is its last event, not that of the log."""
+    """The events of an index. It has no checkpoints, and its progress is its last event, not that of the log.
+
+    The stored events end at a batch of which none is left. New events come all the same.
+    """
 
     def __init__(
         self, store: Store, start: LogPosition, after: LogPosition | None, matches: Callable[[Record], bool]
     ) -> None:
-        super().__init__(store, start, after, matches)
+        super().__init__(store, LogPosition(store.log.end, 0), after, matches)
+        first = start if after is None else LogPosition(after.commit, after.prepare + 1)
+        self._stored = index_pages(store, first, sys.maxsize, matches, backward=False)
         if after is None and not start.commit:
             self._reached = None
 
     def new_pages(self) -> Iterator[Sequence[Record | LogPosition]]:
         reached = self._reached
-        for page in super().new_pages():
+        for page in chain(self._stored, super().new_pages()):
             if page and isinstance(last := page[-1], Record):
-                reached = last.commit, last.position
+                reached = self._after = position_of(last)
             self._reached = reached
             yield page

@@ -7,6 +7,7 @@ from math import inf
 from typing import Any
 
 from trio_extreme.embedded.grpc.errors import stream_deleted
+from trio_extreme.embedded.requests.filters import Search
 from trio_extreme.embedded.storage.log import LogReadError, position_after
 from trio_extreme.embedded.storage.reading import StreamResult, first_visible, read_backward, read_forward
 from trio_extreme.embedded.storage.records import WIDE_TOMBSTONE, LogPosition, Record
@@ -15,6 +16,8 @@ from trio_extreme.grpc.calls import CallFailed, Status
 
 PAGE = 500
 """Records that are taken from the storage at a time."""
+_BATCH = 32
+"""Events that a server looks for at a time in a filtered read."""
 
 
 class StreamNotFound(Exception):
@@ -41,21 +44,36 @@ def stream_pages(store: Store, stream: str, number: int, count: int, *, backward
 
 
 def log_pages(
-    store: Store, start: LogPosition, count: int, matches: Callable[[Record], bool] | None, *, backward: bool
+    store: Store,
+    start: LogPosition,
+    count: int,
+    matches: Callable[[Record], bool] | None,
+    window: int,
+    *,
+    backward: bool,
 ) -> Iterator[Sequence[Record]]:
-    """Read at most `count` of the matching events from `start` on. Raises `CallFailed` if no record begins there."""
+    """Read at most `count` of the matching events from `start` on. Raises `CallFailed` if no record begins there.
+
+    A filter examines `window` events at a time.
+    """
     if not backward and start.commit > store.log.last and not store.storage.begins(start.commit):
         # Within the last record, servers see that no other can follow, before they notice the wrong position.
         return
-    while count:
+    search = None
+    if matches is not None and store.version.skips_in_transactions:
+        search = Search(matches, min(count, _BATCH), window, skips=True)
+    is_end = False
+    while count and not is_end:
         try:
-            page = (store.log.backward if backward else store.log.forward)(start, PAGE)
+            if search is None:
+                page = (store.log.backward if backward else store.log.forward)(start, PAGE)
+                is_end = not page.records
+            else:
+                page, is_end = search.run(store.log, start, forward=not backward)
         except LogReadError as error:
             kind = "ReadAllResult" if matches is None else "FilteredReadAllResult"
             result = "Error" if start.commit > store.log.end else "InvalidPosition"
             raise _read_failed(store, kind, result, str(error)) from error
-        if not page.records:
-            return
         records = list(filter(matches, page.records))[:count]
         count -= len(records)
         start = page.next

@@ -125,7 +125,8 @@ class _Reader:
                 number = -1
             return stream_pages(self._store, self._stream, number, options.count, backward=backward)
         if self.index is None:
-            return log_pages(self._store, self._start_position(), options.count, self._matches, backward=backward)
+            start, window = self._start_position(), options.filter.max or _WINDOW
+            return log_pages(self._store, start, options.count, self._matches, window, backward=backward)
         if self._starts_at_end() and not backward:
             raise _invalid_position()
         return index_pages(self._store, self._start_position(), options.count, self.index, backward=backward)
@@ -182,8 +183,9 @@ class _Reader:
         after = start if options.all.HasField("position") and not self._starts_at_end() else None
         if self.index is not None:
             return IndexFollower(self._store, start, after, self.index)
-        if start.commit <= self._store.log.last:
-            self._store.log.forward(start, 1)
+        first = self._store.log.forward(start, 1).records if start.commit <= self._store.log.last else ()
+        if first and after is not None and after.commit and self._store.version.drops_first_of_log:
+            after = LogPosition(first[0].commit, first[0].position)
         if self._matches is None:
             return LogFollower(self._store, start, after, None)
         interval = (options.filter.max or _WINDOW) * (options.filter.checkpointIntervalMultiplier or 1)
