@@ -10,7 +10,7 @@ from abc import ABC, abstractmethod
 from bisect import bisect_left
 from collections.abc import Sequence
 from itertools import accumulate
-from typing import Any
+from typing import Any, TypeAlias
 
 from trio_extreme.errors import ProtocolError
 from trio_extreme.grpc.calls import CallCut, CallFailed, CallNotProcessed
@@ -21,8 +21,7 @@ from trio_extreme.grpc.messages import streams
 from trio_extreme.model.events import Positioned
 from trio_extreme.model.filters import Filter
 from trio_extreme.model.values import MAX_NUMBER, Position
-from trio_extreme.operations.base import INDEXES
-from trio_extreme.operations.reading import LAST, ReadAll, ReadStream
+from trio_extreme.operations.reading import LOG_END, ReadAll, ReadStream, needs_later_start
 
 GROWTH = 8
 LONG_READ = 100
@@ -31,7 +30,14 @@ LONG_READ = 100
 SEARCH_WINDOW = 1000
 """Events that the server examines at a time for a filter."""
 
-LOG_END = Position(LAST, LAST)
+OLD_WINDOW = 32
+"""The same for servers before 23.10, which look for this many matches at a time, or for the call's limit if it is less.
+
+If they may examine more events than that, they skip the rest of an explicit transaction.
+"""
+
+Location: TypeAlias = tuple[dict[str, Any], int]
+"""The options that say where a call reads, and its limit."""
 
 
 class OpenRead(ABC):
@@ -96,9 +102,11 @@ class OpenRead(ABC):
         """Wait for `count` events, `max_bytes` or the end. The reader wants `left` in all. Cancelling loses none."""
         attempts = 1
         while not self._has_page(count, max_bytes):
-            call = self._call or await self._open(exchange, count, left)
+            if self._call is None:
+                await self._open(exchange, count, left)
+                continue
             try:
-                messages = await call.receive()
+                messages = await self._call.receive()
             except (CallFailed, CallCut, CallNotProcessed) as error:
                 self._call = None
                 if self.bodies:
@@ -111,6 +119,15 @@ class OpenRead(ABC):
                 attempts += 1
             else:
                 self._add(messages)
+
+    async def find_first(self, exchange: Exchange) -> Positioned | None:
+        """Return the first event, and close the read."""
+        try:
+            await self.fill(exchange, 1, MAX_NUMBER, 1)
+            events, _ = self.take(1, MAX_NUMBER)
+        finally:
+            self.close()
+        return events[0] if events else None
 
     def take(self, count: int, max_bytes: int) -> tuple[Sequence[Positioned], int]:
         """Return the events of the next page, and their bytes."""
@@ -133,15 +150,18 @@ class OpenRead(ABC):
         beyond = self._limit - self._received + len(self.bodies) - count
         return len(self.bodies) >= count and (self._call is None or beyond > 1)
 
-    async def _open(self, exchange: Exchange, count: int, left: int) -> ClientCall:
-        start = self._after(decode_all(self.bodies[-1:])[0]) if self.bodies else self.start
+    async def _open(self, exchange: Exchange, count: int, left: int) -> None:
+        start = self._after(_decode(self.bodies[-1])) if self.bodies else self.start
         wanted = self._taken * GROWTH if self._taken >= min(LONG_READ, 2 * count) else count
-        where, limit = await self._locate(exchange, start, wanted, left - len(self.bodies))
+        location = await self._locate(exchange, start, wanted, left - len(self.bodies))
+        if location is None:
+            self.is_end = True
+            return
+        where, limit = location
         message = streams.ReadReq(options=self._options | where | {"count": min(limit, MAX_NUMBER)})
         self._call = exchange.call("Streams/Read", message, leader=self._leader)
         exchange.release(self._call)
         self._limit, self._received, self._is_stale, self._waits_since = limit, 0, False, 0
-        return self._call
 
     def _add(self, messages: list[bytes]) -> None:
         if not messages:
@@ -165,8 +185,8 @@ class OpenRead(ABC):
                 self._is_stale = False
 
     @abstractmethod
-    async def _locate(self, exchange: Exchange, start: Any, wanted: int, left: int) -> tuple[dict[str, Any], int]:
-        """Return the options of a call that reads from `start`, and its limit."""
+    async def _locate(self, exchange: Exchange, start: Any, wanted: int, left: int) -> Location | None:
+        """Return the options and the limit of a call that reads from `start`, or None if nothing is left."""
 
     @abstractmethod
     def _after(self, event: Positioned) -> Any:
@@ -187,7 +207,7 @@ class StreamRead(OpenRead):
         super().__init__(session, operation)
         self._stream = operation.stream
 
-    async def _locate(self, exchange: Exchange, start: int, wanted: int, left: int) -> tuple[dict[str, Any], int]:  # noqa: ARG002
+    async def _locate(self, exchange: Exchange, start: int, wanted: int, left: int) -> Location:  # noqa: ARG002
         return {"stream": stream_at(self._stream, start, otherwise="end"), "no_filter": {}}, min(wanted, left)
 
     def _after(self, event: Positioned) -> int:
@@ -198,7 +218,7 @@ class StreamRead(OpenRead):
         return following
 
     def _has_last_event(self) -> bool:
-        following = self._after(decode_all(self.bodies[-1:])[0]) if self.bodies else self.start
+        following = self._after(_decode(self.bodies[-1])) if self.bodies else self.start
         if self._backwards:
             return following < 0
         return self.last_number is not None and following > self.last_number
@@ -209,48 +229,52 @@ class LogRead(OpenRead):
 
     def __init__(self, session: Carrier, operation: ReadAll) -> None:
         super().__init__(session, operation)
-        self._options |= encode_filter(operation.filter, SEARCH_WINDOW)
+        self._filter = operation.filter
         # The call begins before its first event, until one on the right side of this position has come.
         self._boundary: Position | None = None
+        # The number of events that were dropped for that reason.
+        self._passed = 0
         #: The end of the log before a filtered search began, if the reader wants to know how far it has come.
         self.searched: Position | None = None
 
-    async def _locate(self, exchange: Exchange, start: Position, wanted: int, left: int) -> tuple[dict[str, Any], int]:
-        start = real_position(start)
-        if self._backwards and start.inclusive and 0 < start.prepare < start.commit:
-            # From inside an explicit transaction, a backward read would leave all of it out.
-            start = Position(start.commit, start.prepare - 1, past=True)
-        self._boundary = start if start.past else None
+    async def _locate(self, exchange: Exchange, start: Position, wanted: int, left: int) -> Location | None:
         # One more shows whether the log ends with the page.
-        limit = min(wanted + 1, left)
-        if start.past and self._backwards:
-            following = await read_log_now(exchange, start, backwards=False, leader=self._leader)
-            start = LOG_END if following is None else position_of(following)
+        return await self._locate_in_log(exchange, start, min(wanted + 1, left))
+
+    async def _locate_in_log(self, exchange: Exchange, start: Position, limit: int) -> Location:
+        start = real_position(start)
+        self._boundary = None
+        if self._backwards and needs_later_start(start):
+            self._boundary = start
+            commit = Position(start.commit, start.commit, past=True)
+            following = await read_log_now(exchange, commit, backwards=False, leader=self._leader)
+            start = LOG_END if following is None else Position(following.commit_position, following.commit_position)
+            # Nothing says how many events of a transaction come first. If they fill this call, the next one is longer.
+            limit += GROWTH * self._passed
         elif start.past:
+            self._boundary = start
             limit += 1
-        return {"all": encode_position(start)}, limit
+        window = SEARCH_WINDOW if self._filter is None else await find_window(exchange)
+        if window == OLD_WINDOW:
+            limit = max(limit, window)
+        return {"all": encode_position(start)} | encode_filter(self._filter, window), limit
 
     def _after(self, event: Positioned) -> Position:
         return position_of(event, past=not self._backwards)
 
     def _without_passed(self, bodies: list[bytes]) -> list[bytes]:
-        while self._boundary is not None and bodies:
-            if (position_of(decode_all(bodies[:1])[0]) < self._boundary) == self._backwards:
+        if self._boundary is None:
+            return bodies
+        for index, event in enumerate(map(_decode, bodies)):
+            if (position_of(event) < self._boundary) == self._backwards:
                 self._boundary = None
-            else:
-                bodies = bodies[1:]
-        return bodies
+                return bodies[index:]
+            self._passed += 1
+        return []
 
 
-class IndexRead(LogRead):
-    """A read of a secondary index. Unlike one of the log, it has the event at its position when it goes backwards."""
-
-    async def _locate(self, exchange: Exchange, start: Position, wanted: int, left: int) -> tuple[dict[str, Any], int]:
-        await exchange.require(INDEXES)
-        if not self._backwards or start.commit == LAST:
-            return await super()._locate(exchange, start, wanted, left)
-        self._boundary = real_position(start)
-        return {"all": encode_position(self._boundary)}, min(wanted + 1, left) + 1
+def _decode(body: bytes) -> Positioned:
+    return decode_all([body])[0]
 
 
 async def read_log_now(
@@ -258,13 +282,13 @@ async def read_log_now(
 ) -> Positioned | None:
     """Return the first event that a read of the log finds from here."""
     operation = ReadAll(start, 1, backwards=backwards, resolve_links=False, require_master=leader)
-    read = LogRead(exchange.session, operation)
-    try:
-        await read.fill(exchange, 1, MAX_NUMBER, 1)
-        events, _ = read.take(1, MAX_NUMBER)
-    finally:
-        read.close()
-    return events[0] if events else None
+    return await LogRead(exchange.session, operation).find_first(exchange)
+
+
+async def find_window(exchange: Exchange) -> int:
+    """Return how many events this server may examine at a time for a filter."""
+    features = await exchange.session.features(exchange.credentials)
+    return OLD_WINDOW if features.version < (23, 10) else SEARCH_WINDOW
 
 
 async def find_end(exchange: Exchange, *, leader: bool = False) -> Position:
@@ -289,11 +313,10 @@ def encode_position(position: Position) -> dict[str, Any]:
     return {"position": {"commit_position": int(position.commit), "prepare_position": int(position.prepare) % 2**64}}
 
 
-def encode_filter(filter: Filter | None, interval: int) -> dict[str, Any]:
+def encode_filter(filter: Filter | None, window: int = SEARCH_WINDOW, interval: int = 0) -> dict[str, Any]:
     """Return the option for a filter. A subscription gets a checkpoint after about `interval` events."""
     if filter is None:
         return {"no_filter": {}}
     by = "event_type" if filter.by == "type" else "stream_identifier"
     expression = {"prefix": filter.prefixes} if filter.regex is None else {"regex": filter.regex}
-    window = min(interval, SEARCH_WINDOW)
-    return {"filter": {by: expression, "max": window, "checkpointIntervalMultiplier": interval // window}}
+    return {"filter": {by: expression, "max": window, "checkpointIntervalMultiplier": max(interval // window, 1)}}

@@ -11,9 +11,10 @@ import trio
 from trio_extreme.engine.page_sizes import PAGE_BYTES
 from trio_extreme.errors import AccessDenied, EventNotFound, ServerError, StreamDeleted, StreamNotFound
 from trio_extreme.grpc.calls import CallFailed, Status
-from trio_extreme.grpc.cursor import IndexRead, LogRead, OpenRead, StreamRead, find_end, read_log_now
+from trio_extreme.grpc.cursor import LogRead, OpenRead, StreamRead, find_end, read_log_now
 from trio_extreme.grpc.events import number_of
 from trio_extreme.grpc.exchange import Exchange
+from trio_extreme.grpc.indexes import IndexRead
 from trio_extreme.grpc.refusals import hides_its_cause, reason_of
 from trio_extreme.grpc.streams import ask_for_last_number
 from trio_extreme.model.events import Event, Events, LogEvent, Positioned

@@ -2,10 +2,15 @@
 
 A subscription always names the event after which it begins. So if a proxy resets its call, or its connection is about
 to close, another call goes on from there, and the subscriber notices nothing, unless the server is a new one.
+
+Servers can leave out events without a word: old ones at the start of a call (`Feed._verify`), and all at scavenged
+events of an index (`IndexFeed`). Where that may have happened, what the call brings is held back until a read has shown
+that nothing is missing. Otherwise another call takes its place.
 """
 
 from __future__ import annotations
 
+from collections import deque
 from math import inf
 from typing import Any
 
@@ -17,11 +22,13 @@ from trio_extreme.engine.pending_subscription import PendingSubscription
 from trio_extreme.errors import AccessDenied, ProtocolError
 from trio_extreme.grpc.calls import CallCut, CallFailed, CallNotProcessed, Status
 from trio_extreme.grpc.client_call import ClientCall
-from trio_extreme.grpc.cursor import encode_filter, encode_position, find_end, read_log_now, real_position
+from trio_extreme.grpc.cursor import encode_filter, encode_position, find_end, find_window, read_log_now, real_position
 from trio_extreme.grpc.events import decode_all, number_of, position_of, split_events, stream_at
 from trio_extreme.grpc.exchange import Exchange
+from trio_extreme.grpc.indexes import filter_for_gap, is_cut, only_indexed
 from trio_extreme.grpc.messages import streams
 from trio_extreme.grpc.reading import explain_log_failure, find_last_number, raise_if_deleted
+from trio_extreme.model.filters import Filter
 from trio_extreme.model.notices import CaughtUp
 from trio_extreme.model.values import Position
 from trio_extreme.operations.base import INDEXES
@@ -34,10 +41,14 @@ SHORT_LIFE = 1.0
 MIN_STAY = 10.0
 """Seconds that a call stays on a connection that is about to close. Moving at once could close the next one too."""
 
+COMPARES_POSITIONS = (24, 10)
+"""The first version whose subscriptions to the log leave out their first event only if it is at their position."""
+
 
 async def subscribe(exchange: Exchange, operation: Subscribe) -> None:
     """Confirm the subscription and pass on what is pushed, until the server ends it."""
-    feed = Feed(exchange, operation)
+    is_index = isinstance(operation, SubscribeFiltered) and operation.filter.by == "index"
+    feed = (IndexFeed if is_index else Feed)(exchange, operation)
     try:
         await feed.run()
     except AccessDenied:
@@ -59,10 +70,11 @@ class Feed:
         self._exchange = exchange
         self._request = exchange.request
         self._stream = operation.stream
-        self.filter, interval = None, 0
+        self.filter: Filter | None = None
+        self._interval = 0
         if isinstance(operation, SubscribeFiltered):
-            self.filter, interval = operation.filter, operation.checkpoint_interval
-        self._options = encode_filter(self.filter, interval) | {
+            self.filter, self._interval = operation.filter, operation.checkpoint_interval
+        self._options = {
             "subscription": {},
             "uuid_option": {"structured": {}},
             "resolve_links": operation.resolve_links,
@@ -72,8 +84,13 @@ class Feed:
         self._last_body: bytes | None = None
         # The end of the log before a search of stored events began.
         self._log_end: Position | None = None
-        self._is_searching = False
+        self._is_searching = self.filter is not None and self._after is not None
         self._call: ClientCall
+        # What the call has brought and was not passed on, because it waits for `_verify`.
+        self._items: deque[list[bytes] | bytes] = deque()
+        self._is_held = False
+        # The notice of this call at which events may be missing.
+        self._doubted_notice = ""
         self._changed = trio.Event()
         self._error: ProtocolError | None = None
 
@@ -81,21 +98,16 @@ class Feed:
         """Return when the server ends the subscription. Raises the error of a call that cannot be replaced."""
         exchange, attempts = self._exchange, 1
         await exchange.session.watch.confirm()
-        is_index = self.filter is not None and self.filter.by == "index"
-        if is_index:
-            await exchange.require(INDEXES)
-        self._is_searching = self.filter is not None and self._after is not None
-        if self._after is None:
-            # Servers confirm before they listen, so "from the end" could miss an event that follows the confirmation.
-            self._after = await (find_last_number(exchange, self._stream) if self._stream else find_end(exchange))
-        elif self.filter is not None and not is_index:
-            # An index lags behind the log: it may catch up without the last events.
-            self._log_end = await find_end(exchange)
+        await self._prepare()
         while True:
             self._call = call = exchange.call("Streams/Read", streams.ReadReq(options=await self._locate()))
+            self._items.clear()
+            self._is_held = False
             call.on_receive = self._receive
             began = trio.current_time()
-            await self._wait_for_end(began + MIN_STAY)
+            if not await self._follow_call(began + MIN_STAY):
+                exchange.close(call)
+                continue
             error = self._error or (call.error if call.is_done else CallCut("its connection is about to close"))
             exchange.close(call)
             if error is None:
@@ -111,30 +123,69 @@ class Feed:
             exchange.session.watch.doubt()
             await exchange.session.watch.confirm()
 
-    async def _wait_for_end(self, stay_until: float) -> None:
-        """Wait until the call ends, or it is time to leave its connection."""
-        while not (self._call.is_done or self._error):
-            if self._call.is_retiring and trio.current_time() >= stay_until:
-                return
-            self._changed = trio.Event()
-            with trio.move_on_at(stay_until if self._call.is_retiring else inf):
-                await self._changed.wait()
+    async def _prepare(self) -> None:  # noqa: ASYNC910 - the call follows
+        exchange = self._exchange
+        if self._after is None:
+            # Servers confirm before they listen, so "from the end" could miss an event that follows the confirmation.
+            self._after = await (find_last_number(exchange, self._stream) if self._stream else find_end(exchange))
+        elif self.filter is not None:
+            self._log_end = await find_end(exchange)
+
+    async def _follow_call(self, stay_until: float) -> bool:
+        """Wait until the call ends, or it is time to leave its connection. Return False if it was found unfit."""
+        while not self._error:
+            if self._is_held:
+                if not await self._verify():
+                    return False
+                self._is_held = False
+                self._receive()
+            elif self._call.is_done or (self._call.is_retiring and trio.current_time() >= stay_until):
+                break
+            else:
+                self._changed = trio.Event()
+                with trio.move_on_at(stay_until if self._call.is_retiring else inf):
+                    await self._changed.wait()
+        return True
+
+    async def _verify(self) -> bool:
+        """Return whether the call has begun with the right event. If not, prepare for one that does.
+
+        Old servers drop the first event from the position on, unseen. That is the wrong one if the position's own event
+        was scavenged. This looks after the confirmation, because a scavenge may come at any moment before it.
+        """
+        first = await read_log_now(self._exchange, Position(self._after.commit, self._after.prepare), backwards=False)
+        if first is None or position_of(first, past=True) == self._after:
+            self._confirm()
+            return True
+        self._after = await self._find_event_before(self._after)
+        return False
 
     async def _locate(self) -> dict[str, Any]:
         """Return the options of the next call."""
-        if self._last_body is not None:
-            (last,) = decode_all([self._last_body])
-            self._after, self._last_body = number_of(last) if self._stream else position_of(last), None
+        self._move_past_events()
         if self._stream:
-            return self._options | {"stream": stream_at(self._stream, self._after, otherwise="start")}
+            return self._options | {"stream": stream_at(self._stream, self._after, otherwise="start"), "no_filter": {}}
         after = real_position(self._after)
         if not after.inclusive:
-            return self._options | {"all": encode_position(Position(after.commit, after.prepare, past=True))}
-        # Subscriptions leave out the event at their position, so this one has to begin at the event before.
-        before = await self._find_event_before(after) if after.commit or after.prepare else None
-        return self._options | {"all": {"start": {}} if before is None else encode_position(before)}
+            self._after = Position(after.commit, after.prepare, past=True)
+        elif after.commit or after.prepare:
+            # Subscriptions leave out the event at their position, so this one has to begin at the event before.
+            self._after = await self._find_event_before(after)
+        return self._options | {"all": encode_position(self._after)} | await self._choose_filter()
 
-    async def _find_event_before(self, position: Position) -> Position | None:
+    async def _choose_filter(self) -> dict[str, Any]:
+        """Return the option for the filter of the next call, and note when that call has to be verified."""
+        features = await self._exchange.session.features(self._exchange.credentials)
+        self._doubted_notice = "confirmation" if self._after.past and features.version < COMPARES_POSITIONS else ""
+        return encode_filter(self.filter, await find_window(self._exchange), self._interval)
+
+    def _move_past_events(self) -> None:
+        if self._last_body is not None:
+            (last,) = decode_all([self._last_body])
+            self._after, self._last_body = number_of(last) if self._stream else position_of(last, past=True), None
+
+    async def _find_event_before(self, position: Position) -> Position:
+        """Return the position past the last event before this one, or the start of the log."""
         try:
             event = await read_log_now(self._exchange, position, backwards=True)
         except CallFailed as failure:
@@ -142,28 +193,41 @@ class Feed:
             end = await find_end(self._exchange)  # noqa: ASYNC120 - a cancellation makes the error moot
             if failure.status != Status.UNKNOWN or end > position:
                 raise
-            return end if end.past else None
-        return None if event is None else position_of(event, past=True)
+            return end
+        return Position(0, 0, inclusive=True) if event is None else position_of(event, past=True)
 
     def _receive(self) -> None:
+        if self._is_held:
+            # Flow control makes the server wait.
+            return
         messages = self._call.take_nowait()
         self._exchange.session.count(received=len(messages))
+        items = self._items
+        items += split_events(messages)
         try:
-            for item in split_events(messages):
+            while items and not self._is_held:
+                item = items.popleft()
                 if isinstance(item, list):
-                    self._last_body = item[-1]
-                    self._request.push(item)
+                    self._take_events(item)
                 else:
                     self._take_notice(streams.ReadResp.FromString(item))
         except DecodeError:
             self._error = ProtocolError("the peer sent a subscription a message that cannot be decoded")
-        if self._call.is_done or self._call.is_retiring or self._error:
+        except ProtocolError as error:
+            self._error = error
+        if self._is_held or self._call.is_done or self._call.is_retiring or self._error:
             self._changed.set()
+
+    def _take_events(self, bodies: list[bytes]) -> None:
+        self._last_body = bodies[-1]
+        self._request.push(bodies)
 
     def _take_notice(self, response: Any) -> None:
         kind = response.WhichOneof("content")
-        if kind == "confirmation":
-            self._request.confirm((Confirmation(-1, self._after if self._stream else None), None))
+        if kind == self._doubted_notice:
+            self._is_held = True
+        elif kind == "confirmation":
+            self._confirm()
         elif kind == "checkpoint" and self.filter is not None:
             # It is inclusive, because an event may still be written exactly there (KurrentDB#4970).
             reached = Position(
@@ -171,8 +235,56 @@ class Feed:
             )
             self._after, self._last_body = reached, None
             self._request.mark(reached)
-        elif kind == "caught_up" and self._is_searching:
+        elif kind == "caught_up":
+            self._report_caught_up()
+
+    def _confirm(self) -> None:
+        self._request.confirm((Confirmation(-1, self._after if self._stream else None), None))
+
+    def _report_caught_up(self) -> None:
+        if self._is_searching:
             if self._log_end is not None:
                 self._request.mark(self._log_end)
             self._request.mark(CaughtUp())
             self._is_searching = False
+
+
+class IndexFeed(Feed):
+    """A subscription to a secondary index.
+
+    At a run of scavenged events, a server says that it has caught up, and goes on with new events. Then this subscribes
+    to the log until the next event of the index comes. Unlike a read, such a search reports its progress.
+    """
+
+    filter: Filter
+    # The filter for the log while it stands in for the index.
+    _gap_filter: Filter | None = None
+
+    async def _prepare(self) -> None:
+        await self._exchange.require(INDEXES)
+        # There is no `_log_end`: an index lags behind the log, so it may catch up without the last events.
+        if self._after is None:
+            self._after = await find_end(self._exchange)
+
+    async def _choose_filter(self) -> dict[str, Any]:  # noqa: ASYNC910 - the call follows
+        self._doubted_notice = "caught_up" if self._gap_filter is None else ""
+        return encode_filter(self._gap_filter or self.filter, interval=self._interval)
+
+    async def _verify(self) -> bool:
+        if self._gap_filter is not None:
+            self._gap_filter = None
+            return False
+        self._move_past_events()
+        if await is_cut(self._exchange, self.filter, self._after, backwards=False):
+            self._gap_filter = filter_for_gap(self.filter, self._after)
+            return False
+        self._report_caught_up()
+        return True
+
+    def _take_events(self, bodies: list[bytes]) -> None:
+        if self._gap_filter is None:
+            super()._take_events(bodies)
+        elif indexed := only_indexed(bodies):
+            super()._take_events(indexed)
+            # The gap has ended: `_verify` returns to the index.
+            self._is_held = True

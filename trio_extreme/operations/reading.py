@@ -17,6 +17,8 @@ T = TypeVar("T")
 LAST = -1
 """The last event, the end of a stream, the end of `$all`."""
 
+LOG_END = Position(LAST, LAST)
+
 
 class StreamPage(NamedTuple):
     """A page of a stream; `size` is in bytes."""
@@ -148,6 +150,16 @@ class ReadAll(ReadPage[LogPage]):
         self.backwards = backwards
         self.resolve_links = resolve_links
         self.require_master = require_master
+
+
+def needs_later_start(start: Position) -> bool:
+    """True if a backward read from here would leave out earlier events.
+
+    Servers go back from the record at `commit`, and return what ends before the position. So they miss the event that
+    it is `past`, and the rest of an explicit transaction. Such a read has to begin at the next commit that has events,
+    and drop the events that are not before `start`.
+    """
+    return start.past or start.prepare != start.commit
 
 
 def read_denied(stream: str, *, resolve_links: bool) -> AccessDenied:

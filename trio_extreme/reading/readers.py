@@ -21,7 +21,7 @@ from trio_extreme.model.filters import Filter
 from trio_extreme.model.values import NO_STREAM, Credentials, Position
 from trio_extreme.net.runs import check_run
 from trio_extreme.operations.filtering import LogRequests
-from trio_extreme.operations.reading import ReadStream, StreamPage
+from trio_extreme.operations.reading import LOG_END, ReadStream, StreamPage, needs_later_start
 from trio_extreme.reading.errand import Errand
 from trio_extreme.reading.paging import LogPager, Pager
 
@@ -189,13 +189,18 @@ class Reader(ListIterator[E]):
             if self._done:
                 self._pager.drop()
             if self._reads_ahead and not self._done:
-                await self._pager.fetch_ahead(self._next, self._left)
+                await self._pager.fetch_ahead(self._next, self._limit)
             # Many loops look at a few events only. After a whole page, the loop will probably continue.
             self._reads_ahead = True
             if events:
                 return events
         await checkpoint()
         raise StopAsyncIteration
+
+    @property
+    def _limit(self) -> int:
+        """The most events that the next page should have."""
+        return self._left
 
     @property
     def _is_exhausted(self) -> bool:
@@ -211,7 +216,7 @@ class Reader(ListIterator[E]):
             raise
 
     async def _next_page(self) -> Sequence[E]:
-        page = await self._pager.fetch(self._next, self._requests.deadline(), self._left)
+        page = await self._pager.fetch(self._next, self._requests.deadline(), self._limit)
         events: Sequence[E] = page.events
         self._next, self._done = page.next, page.is_end
         if isinstance(page, StreamPage):
@@ -288,3 +293,39 @@ class LogReader(Reader[LogEvent]):
         super().__init__(
             requests, self._pager_class(requests, log.request, credentials, page_size, support), start, count
         )
+        # If a backward read begins too late on purpose: the position before which its events are, until one has come.
+        self._boundary: Position | None = None
+        self._scout: LogPager | None = None
+        # Over gRPC, every page continues from an event, so the transport sees to that.
+        if backwards and needs_later_start(start) and not requests.codec.resumes:
+            onwards = LogRequests(None, backwards=False, resolve_links=False, require_master=require_master)
+            self._boundary, self._scout = start, LogPager(requests, onwards.request, credentials, 1, support)
+
+    @property
+    def _limit(self) -> int:
+        return self._left if self._boundary is None else sys.maxsize
+
+    async def _next_page(self) -> Sequence[LogEvent]:
+        if self._boundary is None:
+            return await super()._next_page()
+        if self._scout is not None:
+            self._next = await self._find_next_commit(self._scout, self._boundary.commit)
+            self._scout = None
+        events = await super()._next_page()
+        for index, event in enumerate(events):
+            if event.position < self._boundary:
+                self._boundary = None
+                return events[index:]
+        return ()
+
+    async def _find_next_commit(self, scout: LogPager, commit: int) -> Position:
+        """Return the position at which the first commit after this one begins that has events, or the end."""
+        start = Position(commit, commit, past=True)
+        while True:
+            page = await scout.fetch(start, self._requests.deadline())
+            if page.events:
+                following = page.events[0].position.commit
+                return Position(following, following)
+            if page.is_end:
+                return LOG_END
+            start = page.next
