@@ -1,5 +1,6 @@
 """`ensure_persistent(update=True)` sends an update only if it may be needed, and a filter gets a warning."""
 
+import json
 import ssl
 from contextlib import asynccontextmanager
 
@@ -21,6 +22,7 @@ from trio_extreme import (
     NewEvent,
     PersistentSettings,
     Settings,
+    open_admin,
     open_connection,
 )
 from trio_extreme.embedded import open_cluster, open_node
@@ -105,6 +107,40 @@ async def test_each_setting_is_compared(protocol, user):
         for name, value in CHANGES.items():
             settings = settings.replace(**{name: value})
             assert [await updates(node, conn, "a/b ž", "g?", settings) for _ in range(2)] == [True, False], name
+
+
+@pytest.mark.parametrize(
+    ("version", "protocol"), [("26.1", "only grpc"), ("23.10", "tcp"), slow("23.10", "only grpc"), slow("5.0", "tcp")]
+)
+async def test_a_group_without_timed_checkpoints_is_not_updated(version, protocol):
+    settings = PersistentSettings(checkpoint_after_time=0)
+    async with connected(version, protocol, "ops") as (node, conn):
+        await conn.ensure_persistent("jobs", "g", settings, update=True)
+        await conn.append("jobs", new_events(5))
+        assert not await updates(node, conn, "jobs", "g", settings)
+        assert await drain_numbers(conn, "jobs") == [0, 1, 2, 3, 4]
+        at = node.settings.replace(grpc=True, port=node.http_port) if protocol != "tcp" else node.settings
+        async with open_admin(at, connect=node.connect) as admin:
+            assert (await admin.group("jobs", "g")).settings == settings
+
+
+@pytest.mark.parametrize(("shown", "is_same"), [(0, True), (2**31 - 1, True), (-(2**31), True), (2**31 - 2, False)])
+def test_servers_show_no_timed_checkpoints_as_either_end_of_32_bits(shown, is_same):
+    config = {
+        "startFrom": -1,
+        "messageTimeoutMilliseconds": 30_000,
+        "liveBufferSize": 500,
+        "readBatchSize": 20,
+        "bufferSize": 500,
+        "maxRetryCount": 10,
+        "checkPointAfterMilliseconds": shown,
+        "minCheckPointCount": 10,
+        "maxCheckPointCount": 1000,
+        "namedConsumerStrategy": "RoundRobin",
+    }
+    page = json.dumps({"eventStreamId": "s", "groupName": "g", "config": config}).encode()
+    update = UpdateGroup("s", "g", PersistentSettings(checkpoint_after_time=0), repeatable=True)
+    assert compare_page(update, page) is is_same
 
 
 async def test_starts_are_compared_as_the_server_has_them():

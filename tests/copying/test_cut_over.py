@@ -173,6 +173,17 @@ async def test_the_next_cut_over_brings_the_changed_settings_of_a_group(servers)
     assert await servers.differences() == []
 
 
+async def test_a_group_without_timed_checkpoints_is_the_same_after_a_tool_wrote_back_what_it_was_shown(servers):
+    settings = EAGER.replace(start_from=0, checkpoint_after_time=0)
+    await servers.old.create_persistent("s", "g", settings)
+    await servers.cut_over()
+    with pytest.warns(UserWarning, match="seconds"):
+        as_shown = settings.replace(checkpoint_after_time=(2**31 - 1) / 1000)
+    await servers.new.update_persistent("s", "g", as_shown)
+    await servers.cut_over()
+    assert await servers.differences() == []
+
+
 async def test_a_group_that_goes_on_during_the_cut_over_skips_nothing_in_a_renumbered_stream(servers, monkeypatch):
     async def record_gaps_late(stream, *args, append=servers.new.append, **options):
         await trio.sleep(30 if stream == "$copy-renumbered" else 0)

@@ -12,7 +12,14 @@ from typing import Any, TypeVar
 
 from trio_extreme.admin.details import ProjectionDetails, UserDetails
 from trio_extreme.errors import InvalidArgument, ProtocolError
-from trio_extreme.model.groups import ConsumerStrategy, GroupConsumer, GroupDetails, GroupSummary, PersistentSettings
+from trio_extreme.model.groups import (
+    ConsumerStrategy,
+    GroupConsumer,
+    GroupDetails,
+    GroupSummary,
+    PersistentSettings,
+    read_checkpoint_time,
+)
 from trio_extreme.model.values import ALL, END, START, Place, Position
 
 V = TypeVar("V")
@@ -182,7 +189,7 @@ def _read_settings(document: Any) -> PersistentSettings | None:
                 read_batch_size=member(document, "readBatchSize", int, 0),
                 buffer_size=member(document, "bufferSize", int, 0),
                 max_retry_count=member(document, "maxRetryCount", int, 0),
-                checkpoint_after_time=member(document, "checkPointAfterMilliseconds", int, 0) / 1000,
+                checkpoint_after_time=read_checkpoint_time(member(document, "checkPointAfterMilliseconds", int, 0)),
                 checkpoint_min_count=member(document, "minCheckPointCount", int, 0),
                 checkpoint_max_count=member(document, "maxCheckPointCount", int, 0),
                 subscriber_max_count=member(document, "maxSubscriberCount", int, 0),

@@ -12,7 +12,7 @@ from trio_extreme.copying.servers import Source
 from trio_extreme.errors import InvalidArgument
 from trio_extreme.model.events import Event
 from trio_extreme.model.filters import Filter
-from trio_extreme.model.groups import PersistentSettings
+from trio_extreme.model.groups import PersistentSettings, read_checkpoint_time
 from trio_extreme.model.values import ALL, END, Position
 from trio_extreme.operations.group_settings import CONFIGURATION
 
@@ -24,7 +24,7 @@ _SETTINGS: dict[str, tuple[str, Callable[[Any], Any]]] = {
     "read_batch_size": ("readBatchSize", int),
     "buffer_size": ("historyBufferSize", int),
     "max_retry_count": ("maxRetryCount", int),
-    "checkpoint_after_time": ("checkPointAfter", lambda milliseconds: milliseconds / 1000),
+    "checkpoint_after_time": ("checkPointAfter", read_checkpoint_time),
     "checkpoint_min_count": ("minCheckPointCount", int),
     "checkpoint_max_count": ("maxCheckPointCount", int),
     "subscriber_max_count": ("maxSubscriberCount", int),

@@ -129,6 +129,15 @@ _SECONDS = (
 _POSITIVE = ("live_buffer_size", "read_batch_size", "buffer_size", "checkpoint_min_count", "checkpoint_max_count")
 
 
+def read_checkpoint_time(milliseconds: int) -> float:
+    """Return the `checkpoint_after_time` that a server shows in milliseconds.
+
+    Servers take 0 for the longest time, and show that in 32 bits: as the highest or, depending on their .NET and
+    processor, the lowest number. Tools that write back what they were shown store that number too.
+    """
+    return 0.0 if milliseconds in (MAX_INT32, -MAX_INT32 - 1) else milliseconds / 1000
+
+
 @dataclass(frozen=True, slots=True)
 class GroupSummary:
     """A group in short, as `Admin.groups` returns it."""

@@ -12,6 +12,7 @@ from typing import Any, NamedTuple
 
 from trio_extreme.errors import ServerError
 from trio_extreme.model.events import Event
+from trio_extreme.model.groups import read_checkpoint_time
 from trio_extreme.model.values import ALL, END, START, Position
 from trio_extreme.operations.base import Operation
 from trio_extreme.operations.persistent import UpdateGroup
@@ -20,7 +21,7 @@ from trio_extreme.operations.reading import LAST, ReadOne
 CONFIGURATION = "$persistentSubscriptionConfig"
 """The stream whose last event has the settings of all groups."""
 
-_INVALID_JSON = (ValueError, LookupError, TypeError, AttributeError, RecursionError)
+_INVALID_JSON = (ValueError, LookupError, TypeError, AttributeError, OverflowError, RecursionError)
 
 
 class _Names(NamedTuple):
@@ -105,9 +106,11 @@ def _start_in(document: Mapping[str, object]) -> str:
     return str(document.get("startPosition") or document.get("startFrom", 0))
 
 
-def _is_same(update: UpdateGroup, shown: Mapping[str, object], start: str) -> bool:
+def _is_same(update: UpdateGroup, shown: dict[str, Any], start: str) -> bool:
     wanted = {setting: getattr(update.settings, setting) for setting in _NAMES}
     wanted |= {setting: round(wanted[setting] * 1000) for setting in _IN_MILLISECONDS}
+    for settings in (shown, wanted):
+        settings["checkpoint_after_time"] = read_checkpoint_time(settings["checkpoint_after_time"])
     return shown == wanted and start == _start_of(update)
 
 

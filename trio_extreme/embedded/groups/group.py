@@ -102,6 +102,11 @@ class Group:
         return ("ReplayingParkedMessages, " if self.is_replay_stuck else "") + ("Live" if self.is_live else "Behind")
 
     @property
+    def shown_checkpoint_time(self) -> int:
+        """`checkpoint_after_time` as servers show it. They take 0 for the longest time, and cut that to 32 bits."""
+        return self.settings.checkpoint_after_time or 2**31 - 1
+
+    @property
     def rate(self) -> float:
         """Deliveries per second."""
         seconds = self._clock() - self.began

@@ -304,7 +304,7 @@ def _info(core: Core, group: Group) -> dict[str, Any]:
         "live_buffer_size": settings.live_buffer_size,
         "buffer_size": settings.buffer_size,
         "read_batch_size": settings.read_batch_size,
-        "check_point_after_milliseconds": settings.checkpoint_after_time,
+        "check_point_after_milliseconds": group.shown_checkpoint_time,
         "min_check_point_count": settings.checkpoint_min_count,
         "max_check_point_count": settings.checkpoint_max_count,
         "read_buffer_count": group.backlog.new,

@@ -28,7 +28,6 @@ _CONFIG = {
     "liveBufferSize": "live_buffer_size",
     "bufferSize": "buffer_size",
     "readBatchSize": "read_batch_size",
-    "checkPointAfterMilliseconds": "checkpoint_after_time",
     "minCheckPointCount": "checkpoint_min_count",
     "maxCheckPointCount": "checkpoint_max_count",
     "maxSubscriberCount": "subscriber_max_count",
@@ -121,6 +120,7 @@ class GroupPages:
         if group is None:
             return plain(404, "", kind=JSON)
         config = {key: getattr(group.settings, name) for key, name in _CONFIG.items()}
+        config["checkPointAfterMilliseconds"] = group.shown_checkpoint_time
         config["preferRoundRobin"] = group.settings.named_consumer_strategy == ROUND_ROBIN
         document = self._summary(group, visit)
         del document["connectionCount"]
