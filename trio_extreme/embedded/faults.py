@@ -136,6 +136,7 @@ class Faults:
         self._next_startup: Callable[[], None] | None = None
         self._delay = self._lasting("delay", partial(injector.set_delay, 0))
         self._is_stopping = False
+        service.groups.is_unconfirmed = injector.is_late
 
     def __repr__(self) -> str:
         return f"<Faults: {len(self.history)} happened>"
@@ -287,8 +288,8 @@ class Faults:
 
         For `silent` seconds it ignores requests with credentials, and answers others with NotReady. For another
         `refusing` seconds it refuses correct passwords, like a server that has not created its users yet. It ignores
-        requests about groups for the first `groupless` seconds. The defaults are the longest times recorded with a
-        small log; with a large one, `silent` was 2.3 seconds.
+        requests about groups for the first `groupless` seconds; over gRPC only joins, and none as 26.1. The defaults
+        are the longest times recorded with a small log; with a large one, `silent` was 2.3 seconds.
         """
         for name, seconds in (("silent", silent), ("refusing", refusing), ("groupless", groupless)):
             _check_seconds(seconds, name)
@@ -391,6 +392,9 @@ class Faults:
 
         The requests are carried out at once. Later frames with the same correlation id wait too, because no server
         pushes an event before it has confirmed the subscription.
+
+        As on servers, a consumer that leaves a group before its late confirmation stays there: over gRPC until the
+        group is loaded again, and over TCP until it unsubscribes again or disconnects.
         """
         _check_seconds(seconds)
         self._add("answer_late", f", {seconds:g} s late", command, count, partial(self._injector.send_late, seconds))

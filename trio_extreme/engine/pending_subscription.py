@@ -46,6 +46,12 @@ class PendingSubscription(PendingRequest[Confirmation]):
         self.was_open = False
         #: Counts the times in a row that the server ended it before it pushed anything.
         self.drops = 0
+        #: An attempt was given up without an answer. The server may hold it until its late confirmation has come.
+        self.was_overdue = False
+
+    def expire(self, cause: TrioExtremeError) -> None:
+        self.was_overdue = True
+        super().expire(cause)
 
     def wait(self, state: State = WAITING) -> None:
         super().wait(state)

@@ -19,7 +19,7 @@ from trio_extreme.engine.mailbox import Inbox
 from trio_extreme.engine.pending import RETRY_DELAY
 from trio_extreme.engine.pending_subscription import PendingSubscription
 from trio_extreme.engine.requests import RequestManager
-from trio_extreme.errors import StreamDeleted, TrioExtremeError
+from trio_extreme.errors import StreamDeleted, TooManyConsumers, TrioExtremeError
 from trio_extreme.model.values import Credentials
 from trio_extreme.operations.subscribing import Confirmation, Subscribe
 
@@ -57,7 +57,7 @@ class SubscriptionManager:
         )
         try:
             await requests.enter(request)
-            confirmation = await requests.answer(request)
+            confirmation = await self._first_confirmation(request)
         except BaseException:
             requests.abandon(request)
             raise
@@ -68,6 +68,19 @@ class SubscriptionManager:
             if self._current.session is not None:
                 self._current.begin(self._keep_open, request, self._lasting[request])
         return confirmation, partial(self._close, request)
+
+    async def _first_confirmation(self, request: PendingSubscription) -> Confirmation:
+        """Wait for the confirmation. Try a full group for a while if an earlier attempt may be what has filled it."""
+        patience = request.deadline - RETRY_DELAY
+        while True:
+            try:
+                return await self._requests.answer(request)
+            except TooManyConsumers:
+                patience = min(patience, trio.current_time() + self._requests.settings.attempt_timeout)
+                if not request.was_overdue or trio.current_time() >= patience:
+                    raise
+            await trio.sleep(RETRY_DELAY)
+            self._requests.adopt(request)
 
     def connected(self) -> None:
         """Reopen the lasting subscriptions in a new session."""

@@ -17,12 +17,13 @@ import trio
 
 from trio_extreme.engine.pending_subscription import PendingSubscription
 from trio_extreme.errors import AccessDenied, GroupNotFound, TooManyConsumers
-from trio_extreme.grpc.calls import CallCut, CallFailed, CallNotProcessed, ChannelLost, prefixed
+from trio_extreme.grpc.calls import CallCut, CallFailed, ChannelLost, prefixed
 from trio_extreme.grpc.channel import Channel
 from trio_extreme.grpc.client_call import ClientCall
 from trio_extreme.grpc.events import name_stream, set_id, split_events
 from trio_extreme.grpc.exchange import MAX_BODY, Exchange
 from trio_extreme.grpc.groups import group_exists, name_group
+from trio_extreme.grpc.joining import METHOD, Joins
 from trio_extreme.grpc.messages import METHODS
 from trio_extreme.grpc.reading import find_last_number
 from trio_extreme.grpc.refusals import hides_its_cause
@@ -32,14 +33,10 @@ from trio_extreme.operations.checks import NO_GROUP, CheckLeader
 from trio_extreme.operations.persistent import Connect, Settlement
 from trio_extreme.operations.subscribing import Confirmation
 
-METHOD = "PersistentSubscriptions/Read"
 _Request = METHODS[METHOD].request
 
 DRAIN_TIME = 10.0
 """Seconds to wait for the last acks of a full call. After that, the group delivers their events again."""
-
-DISCONNECT_LAG = 0.5
-"""Seconds in which a server may still count a consumer that has just left."""
 
 PROXY_LAG = 0.05
 """Seconds for a proxy to pass on the last acks. It answers pings itself."""
@@ -92,7 +89,6 @@ class Consumer:
         self._operation = operation
         # The acks of all events in flight must still fit, and a nak with a long reason.
         self._full_at = max(MAX_BODY // 8, MAX_BODY * 7 // 8 - operation.in_flight * _ACK_SIZE)
-        self._joining: Any
         self._call: ClientCall
         self._subscription_id = b""
         self._has_acked = False
@@ -103,46 +99,30 @@ class Consumer:
     async def run(self) -> None:
         """Return when the server ends the subscription, or its events must be delivered again."""
         exchange, stream = self._exchange, self._operation.stream
+        # The engine would begin another attempt after a second. `Joins` sends more by itself, and keeps the first.
+        exchange.extend_attempt()
         await exchange.session.watch.confirm()
-        self._joining = _join_request(
-            await name_group(exchange, stream, self._operation.group), self._operation.in_flight
-        )
+        joining = _join_request(await name_group(exchange, stream, self._operation.group), self._operation.in_flight)
         # A consumer of this connection that is still leaving would get the next events.
         await exchange.session.wound_up()
-        call = exchange.call(METHOD, self._joining, end=False)
-        last_number = None if stream == ALL else await find_last_number(exchange, stream)
-        first = await self._join(call)
+        with Joins(exchange, self._operation, joining) as joins:
+            last_number = None if stream == ALL else await find_last_number(exchange, stream)
+            exchange.lift_attempt_timeout()
+            first = await self._join(joins)
         exchange.acknowledge = self._acknowledge
         self._request.confirm((Confirmation(-1, last_number), None))
         while await self._serve(first):
             await exchange.session.wound_up()
             try:
-                first = await self._join(exchange.call(METHOD, self._joining, end=False))
+                with Joins(exchange, self._operation, joining) as joins:
+                    first = await self._join(joins)
             except CallFailed:
                 # The engine tries again, and knows which refusals may pass.
                 return
 
-    async def _join(self, call: ClientCall) -> list[bytes]:
+    async def _join(self, joins: Joins) -> list[bytes]:
         """Wait for the group's confirmation, and return the first messages."""
-        exchange, attempts = self._exchange, 1
-        patience = trio.current_time() + DISCONNECT_LAG
-        messages: list[bytes] = []
-        while True:
-            try:
-                messages = await call.receive()
-                break
-            except CallNotProcessed:
-                if not exchange.may_call_again(attempts):
-                    raise
-                attempts += 1
-            except CallFailed as failure:
-                if failure.exception != "maximum-subscribers-reached" or trio.current_time() > patience:
-                    raise
-                await trio.sleep(DISCONNECT_LAG / 10)
-            exchange.close(call)
-            call = exchange.call(METHOD, self._joining, end=False)
-        if not messages:
-            raise CallCut("the call ended without a confirmation")
+        call, messages = await joins.confirmed()
         for item in split_events(messages):
             if isinstance(item, bytes):
                 confirmation = call.method.response.FromString(item).subscription_confirmation

@@ -58,8 +58,13 @@ class Carrier(Protocol):
     def finish(self, correlation: int, value: object, error: Exception | None) -> None:
         """Give the request with this id its outcome."""
 
-    def wind_up(self, work: Callable[[], Coroutine[Any, Any, None]], *, is_awaited: bool) -> None:
-        """Do the last work on a call in a task of the session. `wound_up` waits for it if it `is_awaited`."""
+    def wind_up(
+        self, work: Callable[[], Coroutine[Any, Any, None]], *, is_awaited: bool, seconds: float | None = None
+    ) -> None:
+        """Do the last work on a call in a task of the session, within `seconds` or else `attempt_timeout`.
+
+        `wound_up` waits for it if it `is_awaited`.
+        """
 
     async def wound_up(self) -> None:
         """Wait for that work."""
@@ -106,6 +111,10 @@ class Exchange:
         request, expires = self.request, trio.current_time() + self.session.settings.attempt_timeout
         request.expires = min(max(request.expires, expires), request.deadline)
 
+    def lift_attempt_timeout(self) -> None:
+        """Let an attempt that was sent last until the deadline of the call."""
+        self.request.expires = self.request.deadline
+
     async def ask(self, name: str, *, leader: bool = False, **fields: Any) -> Any:
         """Return the answer of a call with one message each way. Raises the call's error, and `DecodeError`."""
         method = METHODS[name]
@@ -134,6 +143,10 @@ class Exchange:
     def may_call_again(self, attempts: int) -> bool:
         """True if a call that the peer has not looked at this many times should be made again at once."""
         return attempts < MAX_UNPROCESSED and self.session.channel.error is None
+
+    def adopt(self, call: ClientCall) -> None:
+        """Let a released call end with this exchange after all."""
+        self._calls.add(call)
 
     def release(self, call: ClientCall) -> None:
         """Let a call outlive this exchange."""

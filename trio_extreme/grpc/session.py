@@ -166,9 +166,11 @@ class GrpcSession(Session):
             request.send(0.0, inf)
         request.deliver((value, error))
 
-    def wind_up(self, work: Callable[[], Coroutine[Any, Any, None]], *, is_awaited: bool) -> None:
+    def wind_up(
+        self, work: Callable[[], Coroutine[Any, Any, None]], *, is_awaited: bool, seconds: float | None = None
+    ) -> None:
         async def run() -> None:
-            with trio.move_on_after(self.settings.attempt_timeout):
+            with trio.move_on_after(self.settings.attempt_timeout if seconds is None else seconds):
                 await work()
             self._winding_up.discard(done)
             done.set()

@@ -46,6 +46,8 @@ class Groups:
         self._groups: dict[str, Group] = {}
         self._by_stream: dict[str, list[Group]] = {}
         self._consumers: dict[tuple[Client, bytes], tuple[Group, Consumer]] = {}
+        #: Returns whether a fault still holds back the confirmation of this consumer.
+        self.is_unconfirmed: Callable[[Client, bytes], bool] = lambda _, __: False
         hub.on_write = self._take
         self.load()
 
@@ -243,7 +245,8 @@ class Groups:
     def unsubscribe(self, request: Request) -> bool:
         """End a subscription, and reply before others get its events. Return whether there was one with this id."""
         is_there = (request.client, request.correlation) in self._consumers
-        if is_there:
+        # An unsubscribe overtakes a join whose login or rights a server is still checking, and then finds no consumer.
+        if is_there and not self.is_unconfirmed(request.client, request.correlation):
             request.reply(Command.SUBSCRIPTION_DROPPED, schema.SubscriptionDropped())
             self.remove(request.client, request.correlation)
         return is_there

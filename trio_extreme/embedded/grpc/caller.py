@@ -5,6 +5,7 @@ So both protocols share the rules of clusters and the faults.
 
 from __future__ import annotations
 
+from collections import deque
 from types import SimpleNamespace
 from typing import Any
 from uuid import UUID
@@ -38,7 +39,7 @@ class Caller(Client):
         self._call = call
         self._core = core
         self._requires_leader = call.headers.get("requires-leader", "").lower() == "true"
-        self._answers: list[tuple[int, bytes]] = []
+        self._answers: deque[tuple[int, bytes]] = deque()
         self._wake = trio.lowlevel.ParkingLot()
 
     def ask(self, command: Command, message: Any) -> None:
@@ -75,7 +76,7 @@ class Caller(Client):
         """Return the next answer or event. Raises `CallFailed` if the node is not the leader, or not ready."""
         while not self._answers:
             await self._wake.park()
-        command, payload = self._answers.pop(0)
+        command, payload = self._answers.popleft()
         if command in (Command.BAD_REQUEST, Command.PONG):
             return None
         message = decode_payload(command, payload)
@@ -97,6 +98,10 @@ class Caller(Client):
             super().reply(command, correlation, payload)
         else:
             self._keep(command, payload)
+
+    def discard_answers(self) -> None:
+        """Keep nothing from here on, because the call has ended."""
+        self._answers = deque(maxlen=0)
 
     def _keep(self, command: int, payload: bytes) -> None:
         self._answers.append((command, payload))

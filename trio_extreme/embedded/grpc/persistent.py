@@ -5,6 +5,8 @@ from __future__ import annotations
 import math
 from typing import Any
 
+import trio
+
 from trio_extreme.embedded.cluster.states import State
 from trio_extreme.embedded.groups.group import Group
 from trio_extreme.embedded.groups.streams import LogSettings, show_position
@@ -94,9 +96,13 @@ async def consume(core: Core, call: Call) -> None:
     connect = schema.ConnectToPersistentSubscription(
         event_stream_id=stream, subscription_id=name, allowed_in_flight_messages=options.buffer_size
     )
+    startup = core.service.startup
+    if core.store.version.ignores_early_joins and startup is not None and startup.clock() < startup.groupless:
+        await trio.sleep_forever()
     caller = Caller(core, call)
     caller.ask(Command.CONNECT_TO_PERSISTENT_SUBSCRIPTION, connect)
     bodies: list[bytes] = []
+    is_confirmed = False
     try:
         async with open_plain_nursery() as nursery:
             while True:
@@ -112,13 +118,18 @@ async def consume(core: Core, call: Call) -> None:
                         await call.send_encoded(bodies)
                         bodies = []
                 elif isinstance(message, schema.PersistentSubscriptionConfirmation):
+                    is_confirmed = True
                     nursery.start_soon(_receive_acks, call, caller, message.subscription_id)
                     await call.send(subscription_confirmation={"subscription_id": message.subscription_id})
                 else:
                     raise _error(_DROPS.get(message.reason, "Dropped"), stream, name)
     finally:
-        # For a server, the end of a call is an unsubscribe, even if the connection broke. It never parks an event.
-        core.service.groups.forget(caller, lost=False)
+        if is_confirmed:
+            # For a server, the end of a call is an unsubscribe, even if the connection broke. It never parks an event.
+            core.service.groups.forget(caller, lost=False)
+        else:
+            # Servers miss an earlier end. The consumer stays, and gets events, until the group is loaded again.
+            caller.discard_answers()
 
 
 async def _receive_acks(call: Call, caller: Caller, subscription: str) -> None:

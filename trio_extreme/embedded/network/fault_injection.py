@@ -146,6 +146,10 @@ class FaultInjector:
         self._late[connection, correlation] = [answer]
         self._scheduler.after(seconds, partial(self._release, connection, correlation))
 
+    def is_late(self, client: Client, correlation: bytes) -> bool:
+        """Return whether the answer to this request is being held back."""
+        return any(connection.client is client and late == correlation for connection, late in self._late)
+
     def _release(self, connection: FaultyConnection, correlation: bytes) -> None:
         for frame in self._late.pop((connection, correlation), ()):
             self.pass_on(connection, frame)
