@@ -29,6 +29,7 @@ from trio_extreme.errors import (
     refuse,
 )
 from trio_extreme.model.values import Credentials
+from trio_extreme.net.waits import waiting_for
 from trio_extreme.operations.base import UNAVAILABLE
 
 T = TypeVar("T")
@@ -63,7 +64,11 @@ class Deployment:
 
     async def _watch_for_fault(self) -> None:
         """Raise `ProjectionFaulted` if it faults before it has caught up, or the time is over."""
-        end, pause = trio.current_time() + self._watch, _FIRST_POLL
+        with waiting_for(f"projection {self._name!r} to catch up"):
+            await self._poll_until(trio.current_time() + self._watch)
+
+    async def _poll_until(self, end: float) -> None:
+        pause = _FIRST_POLL
         while True:
             # The change is made, and these errors would say that it is not.
             with suppress(ConnectFailed, *UNAVAILABLE):

@@ -37,6 +37,7 @@ from trio_extreme.errors import (
 from trio_extreme.model.settings import Settings, spelling_of
 from trio_extreme.model.values import Credentials
 from trio_extreme.net.transport import Connect
+from trio_extreme.net.waits import Wait, describing_waits
 
 T = TypeVar("T")
 
@@ -88,7 +89,11 @@ class Sender:
         call = Call(operation.request.action, self._connect)
         refusal: TrioExtremeError | None = None
         delay = _FIRST_DELAY
-        with trio.move_on_after(settings.operation_timeout) as scope:
+
+        def describe() -> Wait:
+            return Wait(call, f"an answer from {call.address or self.address}: {refusal or call.action}")
+
+        with trio.move_on_after(settings.operation_timeout) as scope, describing_waits(describe):
             self._calls.add(scope)
             try:
                 while True:
