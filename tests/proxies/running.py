@@ -52,9 +52,20 @@ def run_nginx(folder, backend, *, listen="http2", extra=""):
     return _run([find_program("nginx"), "-e", "stderr", "-p", folder, "-c", config], port, signal.SIGHUP)
 
 
-def run_haproxy(folder, backend, *, bind="proto h2"):
-    port = free_port()
-    text = HAPROXY.replace(":8080 proto h2", f"127.0.0.1:{port} {bind}")
+def haproxy_lines(row):
+    """Return the lines of haproxy's configuration in this row of the guide's table."""
+    (cell,) = re.findall(rf"^\| {row} \|(.*)$", GUIDE, re.MULTILINE)
+    return re.findall("`(.*?)`", cell)
+
+
+def run_haproxy(folder, backend, *, lines=()):
+    """Run haproxy before the server on the port `backend`. Each of `lines` replaces the one with its first word."""
+    port, text = free_port(), HAPROXY
+    for line in lines:
+        text, count = re.subn(rf"(?m)^    {line.split()[0]} .*$", f"    {line}", text)
+        assert count == 1, line
+    text = re.sub(r"bind :\d+", f"bind 127.0.0.1:{port}", text)
+    text = re.sub(r"\w+\.pem", lambda name: str(folder / name[0]), text)
     config = folder / "haproxy.cfg"
     config.write_text(text.replace("10.0.0.1:2113", f"127.0.0.1:{backend}"))
     return _run([find_program("haproxy"), "-W", "-db", "-f", config], port, signal.SIGUSR2)

@@ -5,10 +5,9 @@ import sys
 
 import pytest
 import trio
-import trustme
 
 import trio_extreme as te
-from tests.proxies.running import free_port, run_haproxy, run_nginx
+from tests.proxies.running import free_port, haproxy_lines, run_haproxy, run_nginx
 
 pytestmark = pytest.mark.proxies
 
@@ -29,18 +28,10 @@ async def failure_to_connect(url):
     return str(caught.value)
 
 
-@pytest.fixture
-def certificate(tmp_path):
-    """The file with the proxy's key and certificate. ca.pem is next to it."""
-    authority, path = trustme.CA(), tmp_path / "proxy.pem"
-    authority.cert_pem.write_to_path(tmp_path / "ca.pem")
-    authority.issue_cert("127.0.0.1").private_key_and_cert_chain_pem.write_to_path(path)
-    return path
-
-
 def run_with_tls(run_proxy, certificate, backend, *, http2):
     if run_proxy is run_haproxy:
-        return run_haproxy(certificate.parent, backend, bind=f"ssl crt {certificate} {'alpn h2' if http2 else ''}")
+        lines = [line if http2 else line.removesuffix(" alpn h2") for line in haproxy_lines("to the proxy")]
+        return run_haproxy(certificate.parent, backend, lines=lines)
     extra = f"ssl_certificate {certificate}; ssl_certificate_key {certificate};"
     return run_nginx(certificate.parent, backend, listen="ssl http2" if http2 else "ssl", extra=extra)
 

@@ -9,6 +9,7 @@ from functools import partial
 from math import inf
 
 import trio
+from h2.errors import ErrorCodes
 
 from trio_extreme.embedded.grpc import information, operations, persistent, projections, reading, users, writing
 from trio_extreme.embedded.grpc.calls import Call
@@ -32,6 +33,7 @@ class GrpcServer:
     def __init__(self, core: Core) -> None:
         self._core = core
         self._version = core.store.version
+        self._scheme = core.node.web_address.partition(":")[0]
         handlers = persistent.HANDLERS | users.HANDLERS | reading.HANDLERS | writing.HANDLERS
         handlers |= operations.HANDLERS | information.HANDLERS
         if self._version.appends_to_several:
@@ -45,9 +47,7 @@ class GrpcServer:
 
     async def serve(self, stream: trio.abc.Stream, connections: dict[GrpcConnection, None]) -> None:
         """Serve one HTTP/2 connection until either side ends it. Until then it is one of `connections`."""
-        connection = GrpcConnection(
-            stream, lambda request, peer: self.answer(request, peer.cut), self._version, self._core.injector
-        )
+        connection = GrpcConnection(stream, self._answer_client, self._version, self._core.injector)
         connections[connection] = None
         try:
             await connection.serve()
@@ -55,6 +55,13 @@ class GrpcServer:
             # A half-open connection was removed already.
             connections.pop(connection, None)
             self._core.injector.forget(connection)
+
+    async def _answer_client(self, request: Http2Request, connection: GrpcConnection) -> None:  # noqa: ASYNC910 - a reset needs no wait
+        """Serve a call, unless its scheme is not that of the port, as from a proxy that only ends TLS."""
+        if request.headers.get(":scheme") == self._scheme:
+            await self.answer(request, connection.cut)
+        else:
+            request.reset(ErrorCodes.PROTOCOL_ERROR)
 
     async def answer(self, request: Http2Request, cut_connection: Callable[[], None]) -> None:
         """Serve one call."""
