@@ -7,6 +7,8 @@ from contextlib import asynccontextmanager
 from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+import trio
+
 from trio_extreme.admin.call import MAX_ANSWER, Call
 from trio_extreme.admin.http import Web, refusal_of
 from trio_extreme.admin.requests import AdminRequest, Refusal, not_leader
@@ -22,7 +24,7 @@ from trio_extreme.errors import (
 )
 from trio_extreme.grpc.calls import AnswerUnreadable, CallCut, CallFailed, CallNotProcessed, ChannelLost, Status
 from trio_extreme.grpc.gossip import read_members
-from trio_extreme.grpc.refusals import hides_its_cause, leader_in
+from trio_extreme.grpc.refusals import HANDLER_DELAY, HANDLER_RETRIES, has_handler_failed, hides_its_cause, leader_in
 from trio_extreme.model.settings import Settings
 from trio_extreme.net.transport import Address
 
@@ -145,7 +147,7 @@ class Grpc:
         call = self.call
         call.may_have_changed = changes
         try:
-            answers = await self._channel.ask(method, call.authorization, **fields)
+            answers = await self._ask(method, fields, retries=0 if changes else HANDLER_RETRIES)
         except AnswerUnreadable as error:
             raise ProtocolError(f"{call.action}: the server's answer cannot be read: {error}") from error
         except (CallNotProcessed, CallCut) as error:
@@ -153,6 +155,17 @@ class Grpc:
             raise call.failure(ConnectionLost(str(error))) from error
         call.may_have_changed = False
         return answers
+
+    async def _ask(self, method: str, fields: Mapping[str, Any], *, retries: int) -> list[Any]:
+        """Make a call, and up to `retries` more while the server's own code fails."""
+        for _ in range(retries):
+            try:
+                return await self._channel.ask(method, self.call.authorization, **fields)
+            except CallFailed as failure:
+                if not has_handler_failed(failure):
+                    raise
+            await trio.sleep(HANDLER_DELAY)
+        return await self._channel.ask(method, self.call.authorization, **fields)
 
     async def _explain(self, request: AdminRequest, method: str, failure: CallFailed) -> Exception:
         """Return the exception for a refusal."""

@@ -9,7 +9,7 @@ from trio_extreme.grpc.calls import CallFailed, Status
 from trio_extreme.grpc.cursor import LOG_END, SEARCH_WINDOW, encode_filter, encode_position, real_position
 from trio_extreme.grpc.events import name_stream, stream_at
 from trio_extreme.grpc.exchange import Exchange
-from trio_extreme.grpc.refusals import hides_its_cause, reason_of
+from trio_extreme.grpc.refusals import has_handler_failed, hides_its_cause, reason_of
 from trio_extreme.model.groups import ConsumerStrategy, PersistentSettings
 from trio_extreme.model.values import ALL, END, START, Position
 from trio_extreme.operations.base import GROUPS_ON_ALL
@@ -59,7 +59,9 @@ async def compare_info(exchange: Exchange, compare: CompareInfo) -> bool | None:
     options = await name_group(exchange, compare.update.stream, compare.update.group)
     try:
         answer = await exchange.ask("PersistentSubscriptions/GetInfo", options=options)
-    except CallFailed:
+    except CallFailed as failure:
+        if has_handler_failed(failure):
+            raise
         # Servers before 22.10 lack the method, and followers refuse it. There are other ways to the settings.
         return None
     return compare.value_of(answer.subscription_info)

@@ -25,6 +25,12 @@ from trio_extreme.wire.commands import decode_text
 
 CALL_ERRORS = (CallFailed, CallCut, CallNotProcessed)
 
+HANDLER_RETRIES = 2
+"""How often a call that changes nothing is made again after `has_handler_failed`."""
+
+HANDLER_DELAY = 0.1
+"""Seconds before each of these calls."""
+
 _REFUSED = (Status.INVALID_ARGUMENT, Status.PERMISSION_DENIED, Status.RESOURCE_EXHAUSTED)
 _REFUSED_BY_HTTP = (400, 403, 404, 405, 413, 415, 431)
 
@@ -79,6 +85,16 @@ def was_not_begun(failure: CallFailed) -> bool:
     """True if a proxy, or the server's check of the login, has refused a whole call for now."""
     is_of_login = failure.status == Status.UNAVAILABLE and failure.details == "Server not ready"
     return is_of_login or isinstance(failure, CallNotRouted)
+
+
+def has_handler_failed(error: BaseException | None) -> bool:
+    """True if the server says only that its own code has failed.
+
+    That may pass: a call that a follower has ended early can make it fail a later one on the same HTTP/2 connection,
+    which behind a proxy is shared by several clients.
+    """
+    is_unknown = isinstance(error, CallFailed) and error.status == Status.UNKNOWN
+    return is_unknown and str(error).startswith("Exception was thrown by handler")
 
 
 def leader_in(failure: CallFailed) -> Endpoint | None:

@@ -22,14 +22,14 @@ from trio_extreme.engine.codec import EncodedCredentials
 from trio_extreme.engine.pending import OPEN, SENT, PendingRequest
 from trio_extreme.engine.pending_subscription import PendingSubscription
 from trio_extreme.engine.session import Session, SessionContext
-from trio_extreme.errors import FrameTooLarge, OperationTimedOut, ProtocolError, TrioExtremeError
+from trio_extreme.errors import FrameTooLarge, OperationTimedOut, ProtocolError, ServerError, TrioExtremeError
 from trio_extreme.grpc.appends import CHECK_INTERVAL, AppendCalls
 from trio_extreme.grpc.calls import CallFailed, Status
 from trio_extreme.grpc.channel import Channel
 from trio_extreme.grpc.client_call import ClientCall
 from trio_extreme.grpc.exchange import Exchange, Features
 from trio_extreme.grpc.node import read_features
-from trio_extreme.grpc.refusals import CALL_ERRORS, explain
+from trio_extreme.grpc.refusals import CALL_ERRORS, HANDLER_DELAY, HANDLER_RETRIES, explain, has_handler_failed
 from trio_extreme.grpc.server_watch import ServerWatch
 from trio_extreme.net.nursery import open_plain_nursery
 from trio_extreme.operations.base import Operation, RetryLater
@@ -214,7 +214,7 @@ class GrpcSession(Session):
         error: Exception | None = None
         with exchange.scope:
             try:
-                value = await self._handlers[operation.__class__](exchange, operation)
+                value = await self._run_handler(exchange)
             except CALL_ERRORS as ending:
                 error = explain(ending, operation)
                 if request.state is OPEN and not isinstance(error, FrameTooLarge):
@@ -233,6 +233,22 @@ class GrpcSession(Session):
             self._exchanges[exchange.correlation].remove(exchange)
             self._cancel_exchanges(exchange.correlation)
             self.finish(exchange.correlation, value, error)
+
+    async def _run_handler(self, exchange: Exchange) -> Any:
+        """Carry out the operation, and start a harmless one again if the server's own code fails."""
+        request, operation = exchange.request, exchange.request.operation
+        retries = HANDLER_RETRIES if operation.is_harmless else 0
+        while True:
+            try:
+                return await self._handlers[operation.__class__](exchange, operation)
+            except (CallFailed, ServerError) as error:
+                # Operations raise their own error for that failure, such as one that blames a position.
+                may_pass = has_handler_failed(error) or has_handler_failed(error.__context__)
+                if not (may_pass and retries) or request.state is OPEN:
+                    raise
+            retries -= 1
+            exchange.close_calls()
+            await trio.sleep(HANDLER_DELAY)
 
     async def _serve(self, nursery: trio.Nursery) -> None:
         self._nursery = nursery
