@@ -155,7 +155,8 @@ class Admin:
 
         None means that it has no state, like the standard projections. Where only gRPC is offered, so does an empty
         object. Raises `ProjectionNotFound`, and `ProjectionFaulted` after a second if its query does not compile.
-        If it has failed at an event or is stopped, you get the last state.
+        If it has failed at an event or is stopped, you get the last state. While its status shows that it is being
+        loaded, as after an election, the call waits, and raises `NotReady` after `operation_timeout`.
         """
         return await self._sender.send(projections.read("state", name, partition), credentials)
 

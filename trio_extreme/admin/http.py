@@ -43,12 +43,12 @@ class Web:
     """HTTP/1.1 to one node. Each request has its own connection."""
 
     def __init__(self, call: Call, node: Settings) -> None:
-        self._call = call
+        self.call = call
         self._node = node
 
     async def send(self, request: AdminRequest) -> Any:
         """Send a request, and return the JSON of the answer."""
-        call = self._call
+        call = self.call
         response = await self.exchange(request.method, request.target, request.encoded_body)
         call.may_have_changed = False
         if response.status in answers.SUCCESS:
@@ -62,10 +62,10 @@ class Web:
 
     def _explain(self, request: AdminRequest, response: Response) -> TrioExtremeError:
         text = response.body.decode("utf-8", "replace")
-        error = request.error_for(_refusal_in(response), str(response.status), text, self._call.secrets)
+        error = request.error_for(_refusal_in(response), str(response.status), text, self.call.secrets)
         # A proxy may also answer 503 after it has passed a change on.
         if isinstance(error, NotReady) and (not request.changes or _is_from_server(response)):
-            self._call.mark_temporary(error)
+            self.call.mark_temporary(error)
         return error
 
     async def require_leader(self) -> None:
@@ -74,14 +74,14 @@ class Web:
         A change that a follower fails to pass on is in doubt. For some seconds after its leader has died, the
         follower's state does not show that.
         """
-        request = AdminRequest(self._call.action, "GET", _FORWARDED_PAGE)
+        request = AdminRequest(self.call.action, "GET", _FORWARDED_PAGE)
         response = await self.exchange(request.method, request.target)
         if _refusal_in(response) in (Refusal.NOT_READY, Refusal.UNANSWERED):
             raise self._explain(request, response)
 
     async def exchange(self, method: str, target: str, body: bytes = b"") -> Response:
         """Send an HTTP request, and return the response."""
-        call = self._call
+        call = self.call
         content_type = {"content-type": "application/json"} if body else {}
         headers = {"accept": "application/json", **call.authorization, **content_type}
         http = Request(method, target, tuple(headers.items()), body)

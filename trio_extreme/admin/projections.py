@@ -14,6 +14,7 @@ from urllib.parse import quote, urlencode
 import trio
 
 from trio_extreme.admin import answers
+from trio_extreme.admin.call import Call
 from trio_extreme.admin.details import ProjectionDetails
 from trio_extreme.admin.grpc import FAILURES, Grpc, NotOverGrpc
 from trio_extreme.admin.http import Web
@@ -22,6 +23,7 @@ from trio_extreme.admin.requests import AdminRequest, about_projection, escape
 from trio_extreme.errors import (
     AccessDenied,
     InvalidArgument,
+    NotReady,
     ProjectionExists,
     ProjectionFaulted,
     ProjectionNotFound,
@@ -32,6 +34,8 @@ from trio_extreme.errors import (
 from trio_extreme.model.values import utf8_size
 
 _STANDARD = ("$streams", "$stream_by_category", "$by_category", "$by_event_type", "$by_correlation_id")
+_LOADING = ("Creating", "Loading", "Loaded", "Preparing", "Prepared", "Starting")
+"""How the status of a projection begins until the server has its state."""
 _LARGEST_PLAIN = 1e21
 """JavaScript writes smaller whole numbers without an exponent, so JSON makes integers of them."""
 
@@ -90,11 +94,11 @@ def read(kind: Literal["state", "result"], name: str, partition: str) -> Operati
         page += "?" + urlencode({"partition": partition})
     request = about_projection(f"reading the {kind} of", name, "GET", page)
 
-    async def over_http(web: Web) -> Any:
+    async def ask_web(web: Web) -> Any:
         async with watching_silence(partial(_require_compiled, partial(look_up(name).over_http, web))):
             return await web.send(request)
 
-    async def over_grpc(grpc: Grpc) -> Any:
+    async def ask_grpc(grpc: Grpc) -> Any:
         async with watching_silence(partial(_require_compiled, partial(look_up(name).over_grpc, grpc))):
             try:
                 answer = await grpc.send_for_one(
@@ -107,9 +111,29 @@ def read(kind: Literal["state", "result"], name: str, partition: str) -> Operati
         if value != {}:
             return value
         # Only the web interface tells an empty object from none.
-        return await over_http(grpc.web) if await grpc.web.is_offered() else None
+        return await ask_web(grpc.web) if await grpc.web.is_offered() else None
+
+    async def over_http(web: Web) -> Any:
+        return await _read_once_loaded(web.call, partial(ask_web, web), partial(look_up(name).over_http, web))
+
+    async def over_grpc(grpc: Grpc) -> Any:
+        return await _read_once_loaded(grpc.call, partial(ask_grpc, grpc), partial(look_up(name).over_grpc, grpc))
 
     return Operation(request, over_http, over_grpc)
+
+
+async def _read_once_loaded(
+    call: Call, ask: Callable[[], Awaitable[Any]], look: Callable[[], Awaitable[ProjectionDetails]]
+) -> Any:
+    """Return a state or result. Servers answer that there is none until they have loaded the projection."""
+    if (value := await ask()) is not None:
+        return value
+    with suppress(AccessDenied):
+        status = (await look()).status
+        if status.startswith(_LOADING):
+            raise call.mark_temporary(NotReady(f"{call.action}: it is still being loaded; its status is {status!r}"))
+    # It may have been loaded between the two answers.
+    return await ask()
 
 
 async def _require_compiled(look: Callable[[], Awaitable[ProjectionDetails]]) -> None:

@@ -173,7 +173,8 @@ class Projections:
     def read(self, name: str, partition: str) -> tuple[Any, Any]:
         """Return the state and the result of a partition. Raises `NeverAnswered` if the query does not compile."""
         found = self.find(name)
-        if isinstance(found, ProjectionState):
+        # Servers answer with success and no state until they have loaded a projection.
+        if isinstance(found, ProjectionState) or found.status is Status.STARTING:
             return None, None
         if found.plan is None and found.is_faulted:
             raise NeverAnswered
