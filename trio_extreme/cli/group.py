@@ -76,9 +76,9 @@ async def create(target: Target, *, stream: str, group: str, **options: Any) -> 
     """Create a group for a stream, which need not exist yet, or over gRPC for '$all'. Its filter cannot be changed.
 
     At a restart, an election or an update, the server loses the waiting events of a group with a filter, and of one
-    that starts at the end and has no checkpoint yet. To get every event, give no filter, and --start-from start or a
-    number. It also loses an event if the last handled one was truncated, replayed events that were not handled yet,
-    and on 23.10 those that wait for a slow consumer of a pinned group.
+    that starts at the end and has no checkpoint yet. To avoid that, give no filter, and --start-from start or a
+    number. Any group loses an event if the last handled one was truncated, has expired, was deleted or scavenged. It
+    also loses replayed events that were not handled yet, and on 23.10 those that wait for a slow pinned consumer.
     """
     chosen = _take_filter(stream, options)
     settings = make_settings(stream, options)

@@ -1,13 +1,25 @@
-"""The events that running servers lose when they load a group again, and the ways that are safe."""
+"""The events that running servers lose when they load a group again, and the ways that avoid it."""
 
 from contextlib import asynccontextmanager
+from datetime import timedelta
 
 import pytest
 import trio
 
 from tests.support.draining import drain, drain_numbers
 from tests.support.helpers import new_events
-from trio_extreme import ALL, START, Filter, PersistentSettings, open_admin, open_connection
+from trio_extreme import (
+    ALL,
+    START,
+    BadRequest,
+    Filter,
+    Listener,
+    MemoryCheckpoints,
+    PersistentSettings,
+    Position,
+    open_admin,
+    open_connection,
+)
 from trio_extreme.embedded import open_cluster, open_node
 
 FROM_START = PersistentSettings(start_from=START)
@@ -23,6 +35,10 @@ async def serving(version, **options):
         open_admin(node.connection_string, connect=node.connect) as admin,
     ):
         yield node, conn, admin
+
+
+def over_grpc(node):
+    return open_connection(node.settings.replace(grpc=True, port=node.http_port), connect=node.connect)
 
 
 class Server:
@@ -108,6 +124,71 @@ async def test_an_event_is_lost_if_that_of_the_checkpoint_is_gone(server, metada
     await conn.append("jobs", new_events(5))
     await server.reload("jobs")
     assert await drain_numbers(conn, "jobs") == list(range(first, 25))
+
+
+async def handle_twenty(conn, stream):
+    """Let a group store its checkpoint at the last of twenty events of "jobs"."""
+    await conn.create_persistent(stream, "g", FROM_START.replace(checkpoint_min_count=1))
+    await conn.append("jobs", new_events(20))
+    await drain(conn, stream)
+    await trio.sleep(3)
+
+
+async def test_a_soft_delete_hides_the_event_of_the_checkpoint(server):
+    await handle_twenty(server.conn, "jobs")
+    await server.conn.delete_stream("jobs", expected=19)
+    await server.conn.append("jobs", new_events(5))
+    await server.reload("jobs")
+    assert await drain_numbers(server.conn, "jobs") == [21, 22, 23, 24]
+
+
+@pytest.mark.parametrize("version", ["23.10", "26.1"])
+async def test_max_age_hides_the_event_of_the_checkpoint(version, autojump_clock):
+    async with serving(version, now=lambda: 1_700_000_000 + trio.current_time()) as (node, conn, admin):
+        await conn.update_metadata("jobs", max_age=timedelta(seconds=60))
+        await handle_twenty(conn, "jobs")
+        await trio.sleep(60)
+        await conn.append("jobs", new_events(5))
+        await Server(node, conn, admin, "restart").reload("jobs")
+        assert await drain_numbers(conn, "jobs") == [21, 22, 23, 24]
+
+
+@pytest.mark.parametrize("version", ["26.1", pytest.param("23.10", marks=pytest.mark.slow)])
+@pytest.mark.parametrize("is_scavenged", [False, True])
+async def test_a_group_without_a_filter_loses_an_event_after_a_scavenge_and_a_listener_does_not(
+    version, is_scavenged, autojump_clock
+):
+    async with serving(version) as (node, _, admin), over_grpc(node) as conn:
+        store, heard = MemoryCheckpoints(), []
+
+        async def hear(event):
+            heard.append(event)
+
+        async def listen():
+            with trio.move_on_after(3):
+                await Listener(conn, ALL, hear, name="l", checkpoints=store).run()
+
+        await handle_twenty(conn, ALL)
+        await listen()
+        await conn.append("order-1", new_events(5))
+        await conn.delete_stream("jobs", expected=19, hard=True)
+        if is_scavenged:
+            await conn.scavenge()
+        await Server(node, conn, admin, "restart").reload(ALL)
+        assert await drain_numbers(conn, ALL, of="order-1") == (FIVE[1:] if is_scavenged else FIVE)
+        await listen()
+        assert [event.number for event in heard if event.stream == "order-1"] == FIVE
+
+
+async def test_a_group_that_starts_at_the_head_gets_the_last_old_event(autojump_clock):
+    async with serving("26.1") as (_, conn, _):
+        await conn.append("order-1", new_events(2))
+        head = await conn.head()
+        with pytest.raises(BadRequest, match="Invalid Start From position"):
+            await conn.create_persistent(ALL, "g", PersistentSettings(start_from=Position(*[head.commit + 1] * 2)))
+        await conn.create_persistent(ALL, "g", PersistentSettings(start_from=head))
+        await conn.append("order-1", new_events(1))
+        assert await drain_numbers(conn, ALL, of="order-1") == [1, 2]
 
 
 async def test_a_group_without_a_checkpoint_starts_at_the_end_again(server):
