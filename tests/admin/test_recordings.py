@@ -146,7 +146,7 @@ async def test_calls_over_http(version, nursery):
         (lambda admin: admin.create_projection("mine", query, emit=True), 0, [page(0), stopped], None),
         (lambda admin: admin.create_projection("mine", query, emit=True), 1, [page(1)], ProjectionExists),
         (lambda admin: admin.ensure_projection("mine", query, emit=True), 3, [stopped, page(3), stopped], "unchanged"),
-        (lambda admin: admin.projection_result("mine"), 5, [page(5)], None),
+        (lambda admin: admin.projection_result("mine"), 5, [page(5), stopped, page(5)], None),
         (lambda admin: admin.update_projection("mine", lines[6]["body"]), 6, [page(6), stopped], None),
         (lambda admin: admin.delete_projection("mine"), 8, [stopped, page(8)], ServerError),
         (lambda admin: admin.abort_projection("mine"), 9, [page(9)], None),

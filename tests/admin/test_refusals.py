@@ -124,8 +124,15 @@ async def test_projections(nursery):
 async def test_the_state_of_a_projection(nursery):
     state, server = await run_call(nursery, lambda admin: admin.projection_state("p"), told({"count": 3}))
     assert (state, server.requests[0].target) == ({"count": 3}, "/projection/p/state")
-    state, server = await run_call(nursery, lambda admin: admin.projection_state("p", partition="a&b"), Response(200))
+    answers = Response(200), told(PROJECTION), Response(200)
+    state, server = await run_call(nursery, lambda admin: admin.projection_state("p", partition="a&b"), *answers)
     assert (state, server.requests[0].target) == (None, "/projection/p/state?partition=a%26b")
+
+
+async def test_no_state_is_none_for_a_user_who_may_not_see_the_status(nursery):
+    answers = Response(200), Response(401), told({}), Response(200)
+    state, server = await run_call(nursery, lambda admin: admin.projection_state("p"), *answers)
+    assert (state, len(server.requests)) == (None, 4)
 
 
 # --- refusals
