@@ -409,12 +409,13 @@ class Connection:
 
         At a restart, an election or an update, servers load each group again, and **these lose waiting events**:
 
-        - a group with a `filter`, so creating one logs a WARNING. Instead, ignore the other events in the handler, or
-          use a group on `$ce-…`, or a `Listener` with the filter;
+        - a group with a `filter`, so creating one logs a WARNING;
         - a group with `start_from=END` before its first checkpoint. Start from START or a number;
-        - a group whose last handled event was truncated or has expired;
+        - any group whose last handled event is gone: truncated, expired or deleted, and on ALL scavenged. It loses one;
         - a group with replayed parked events that were not handled yet;
         - on 23.10, a PINNED group with a slow consumer.
+
+        Where no event may be lost, use a `Listener`.
 
         Raises `GroupExists`, `Unsupported` if the server does not know the consumer strategy, `BadRequest` for other
         settings it refuses, and `OutcomeUnknown` if no answer comes. By default only `$admins` may create groups, from
