@@ -31,6 +31,7 @@ from trio_extreme.errors import ConnectFailed, ConnectionLost, NotReady, Protoco
 from trio_extreme.model.nodes import join_address
 from trio_extreme.model.settings import Settings, spelling_of
 from trio_extreme.net.transport import connect_tcp
+from trio_extreme.net.waits import waiting_for
 
 _EPILOG = """\
 \b
@@ -65,7 +66,7 @@ async def doctor(target: Target) -> None:
     for name, step in [(name, step) for name, is_needed, step in plan if is_needed]:
         result = "ok"
         try:
-            with library_warnings(shown=False):
+            with library_warnings(shown=False), waiting_for(f"the step {name!r} at {settings.address}"):
                 says = await step()
         except TrioExtremeError as error:
             result = "failed"

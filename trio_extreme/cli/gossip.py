@@ -18,6 +18,7 @@ from trio_extreme.errors import TrioExtremeError
 from trio_extreme.model.nodes import join_address
 from trio_extreme.model.settings import Settings
 from trio_extreme.net.transport import connect_tcp
+from trio_extreme.net.waits import waiting_for
 
 _EPILOG = """\
 \b
@@ -38,9 +39,12 @@ async def gossip(target: Target) -> None:
     settings = as_cluster(target.settings)
     discovery = Discovery(settings, connect_tcp, Random(), transport_for(settings))  # noqa: S311 - the order in which nodes are asked
     answers = 0
-    for asked in sorted(await discovery.seeds()):
+    with waiting_for(f"the addresses of {settings.address}"):
+        seeds = await discovery.seeds()
+    for asked in sorted(seeds):
         try:
-            members = await discovery.ask(asked)
+            with waiting_for(f"the gossip of {asked.seed}"):
+                members = await discovery.ask(asked)
         except TrioExtremeError as error:
             notice(f"{asked.seed}: {error}")
             continue

@@ -24,6 +24,7 @@ from trio_extreme.errors import CheckpointError
 from trio_extreme.model.events import LINK_TYPE, Event, LogEvent
 from trio_extreme.model.metadata import is_metastream, stream_of
 from trio_extreme.model.values import ALL, Position
+from trio_extreme.net.waits import waiting_for
 
 T = TypeVar("T")
 
@@ -145,14 +146,15 @@ class Positions:
             if found is not None and self.pair.is_ordered:
                 return found
             deadline = trio.current_time() + (_PATIENCE if found is None else 4 * _POLL)
-            while await target.last_number(stream) == last:
-                if trio.current_time() < deadline:
-                    await trio.sleep(_POLL)
-                elif found is not None:
-                    return found
-                else:
-                    problem = f"stream {stream!r} of the target lacks events that it has on the source"
-                    raise CheckpointError(f"{problem}; start its projection there, let it catch up, and try again")
+            with waiting_for(f"the projection that writes stream {stream!r} on the target"):
+                while await target.last_number(stream) == last:
+                    if trio.current_time() < deadline:
+                        await trio.sleep(_POLL)
+                    elif found is not None:
+                        return found
+                    else:
+                        problem = f"stream {stream!r} of the target lacks events that it has on the source"
+                        raise CheckpointError(f"{problem}; start its projection there, let it catch up, and try again")
 
     async def _read_sides(
         self, stream: str, before: AsyncIterable[Sequence[Event]], after: AsyncIterable[Sequence[Event]] | None

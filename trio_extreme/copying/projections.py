@@ -17,6 +17,7 @@ from trio_extreme.admin.details import ProjectionDetails
 from trio_extreme.copying.emitted import emitter_of
 from trio_extreme.copying.servers import Server, Source
 from trio_extreme.errors import OperationTimedOut, ProjectionsNotRunning
+from trio_extreme.net.waits import waiting_for
 
 DEFINITIONS = "$projections-"
 """The beginning of the names of the streams with a projection's definition, checkpoints and results."""
@@ -106,7 +107,7 @@ async def wait_for_projections(server: Server) -> dict[str, ProjectionDetails]:
     Raises `OperationTimedOut` after `PATIENCE`, and the errors of `Admin`.
     """
     earlier = None
-    with trio.move_on_after(PATIENCE):
+    with trio.move_on_after(PATIENCE), waiting_for("the projections to catch up"):
         async with server.open_admin() as admin:
             while True:
                 try:

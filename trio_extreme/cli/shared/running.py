@@ -1,4 +1,4 @@
-"""Running a command: a signal ends it cleanly, and every error becomes a sentence and an exit code."""
+"""Running a command: a signal ends it, long waits are reported, and every error becomes a sentence and an exit code."""
 
 from __future__ import annotations
 
@@ -13,7 +13,9 @@ from trio_extreme.cli.shared.errors import USAGE
 from trio_extreme.cli.shared.explaining import explain
 from trio_extreme.cli.shared.output import notice
 from trio_extreme.cli.shared.target import Target
+from trio_extreme.cli.shared.waiting import report_waits
 from trio_extreme.net.nursery import open_plain_nursery
+from trio_extreme.net.waits import collect_waits
 
 SIGNALS = (signal.SIGINT, signal.SIGTERM)
 INTERRUPTED = 128 + signal.SIGINT
@@ -35,7 +37,9 @@ def run(command: Callable[[], Awaitable[None]], target: Target | None = None) ->
     async def run_until_signal() -> None:
         async with open_plain_nursery() as nursery:
             await nursery.start(cancel_on_signal, nursery.cancel_scope)
-            await command()
+            with collect_waits() as waits:
+                nursery.start_soon(report_waits, waits)
+                await command()
             nursery.cancel_scope.cancel()
 
     try:

@@ -21,6 +21,7 @@ from trio_extreme.model.settings import Settings, seeds_of, spelling_of
 from trio_extreme.net.http import Redirected, Request, Response, exchange
 from trio_extreme.net.nursery import open_plain_nursery
 from trio_extreme.net.transport import Address, connect_tcp
+from trio_extreme.net.waits import waiting_for
 
 PORT, WEB_PORT = Settings.port, Settings.http_port
 """The default ports of servers."""
@@ -165,10 +166,11 @@ def _password_error(target: Target, error: NotAuthenticated) -> CommandFailed:
 async def speaks_tcp(settings: Settings, node: Address) -> bool:
     """Return whether a port that has failed to speak gRPC answers in the TCP protocol. No credentials are sent."""
     probe = Settings(host=node.host, port=node.port, tls_server_name=node.name, first_attempts=1)
-    for tls in dict.fromkeys([None, settings.tls or None]):
-        with trio.move_on_after(PROBE_TIMEOUT), suppress(TrioExtremeError), library_warnings(shown=False):
-            async with open_connection(probe.replace(tls=tls)):
-                return True
+    with waiting_for(f"an answer from {node}"), library_warnings(shown=False):
+        for tls in dict.fromkeys([None, settings.tls or None]):
+            with trio.move_on_after(PROBE_TIMEOUT), suppress(TrioExtremeError):
+                async with open_connection(probe.replace(tls=tls)):
+                    return True
     return False  # noqa: ASYNC910 - it has tried to connect
 
 

@@ -1,0 +1,44 @@
+"""Says on standard error what a command waits for.
+
+Rule 1: a command that is idle, or whose server answers, says nothing.
+Rule 2: time is counted in ticks, so a prompt that blocks the whole program is not taken for a wait.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import suppress
+from math import inf
+
+import trio
+
+from trio_extreme.cli.shared.output import notice
+from trio_extreme.net.waits import Describe
+
+_TICK = 0.25
+_PATIENCE = 8
+"""Ticks after which a wait is reported: two seconds, which leaves one for Python to start."""
+_BETWEEN_REASONS = 10.0
+"""Seconds until a line may follow that says something else. The reasons of failed attempts can alternate."""
+_REMINDER = 60.0
+
+
+async def report_waits(sources: Sequence[Describe]) -> None:
+    """Print what these functions describe, whenever a wait lasts. Runs until it is cancelled."""
+    ages: dict[object, int] = {}
+    said, said_at = "", -inf
+    while True:
+        await trio.sleep(_TICK)
+        waits = dict(filter(None, [describe() for describe in sources]))
+        ages = {subject: ages.get(subject, -1) + 1 for subject in waits}
+        lasting = [text for subject, text in waits.items() if ages[subject] >= _PATIENCE]
+        if not lasting:
+            said_at = -inf
+            continue
+        # Of nested waits, the innermost says most.
+        text = lasting[-1]
+        if trio.current_time() >= said_at + (_REMINDER if text == said else _BETWEEN_REASONS):
+            said, said_at = text, trio.current_time()
+            # A closed standard error must not end the command.
+            with suppress(OSError):
+                notice(f"waiting for {text}")
