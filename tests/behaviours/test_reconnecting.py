@@ -139,9 +139,7 @@ async def open_over_link(node):
 async def erase(conn, stream):
     """Soft-delete a stream and scavenge it. Until then, servers recognise its events by their ids."""
     await conn.delete_stream(stream, expected=ANY)
-    # Servers from 23.10 never answer.
-    with trio.move_on_after(0.1):
-        await conn.scavenge()
+    await conn.scavenge()
 
 
 @pytest.mark.parametrize("is_deleted", [False, True])

@@ -331,11 +331,6 @@ async def test_scavenging(conn, is_since):
     # From 22.10 on, servers do not answer users without the right.
     with pytest.raises(OutcomeUnknown if is_since("22.10") else AccessDenied):
         await conn.scavenge(credentials=JANE)
-    if is_since("23.10"):
-        # It scavenges, and never says so.
-        with pytest.raises(OutcomeUnknown):
-            await conn.scavenge()
-        return
     result = await conn.scavenge()
     await trio.sleep(5)
     if is_since("5.0"):

@@ -40,9 +40,7 @@ async def shown(conn):
 
 
 async def scavenge(conn):
-    """Servers from 23.10 never answer."""
-    with trio.move_on_after(1):
-        await conn.scavenge()
+    await conn.scavenge()
     await trio.sleep(1)
 
 

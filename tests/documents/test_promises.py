@@ -12,12 +12,12 @@ from trio_extreme.embedded import User, open_node
 async def test_an_unanswered_scavenge_ends_after_attempt_timeout(autojump_clock):
     """docs/admin.md."""
     async with (
-        open_node(port=None, version="23.10") as node,
+        open_node(port=None, version="23.10", users={"jane": User("secret")}) as node,
         open_connection(node.settings.replace(attempt_timeout=4), connect=node.connect) as conn,
     ):
         began = trio.current_time()
         with pytest.raises(OutcomeUnknown):
-            await conn.scavenge()
+            await conn.scavenge(credentials=Credentials("jane", "secret"))
         assert trio.current_time() - began == pytest.approx(4, abs=0.5)
 
 

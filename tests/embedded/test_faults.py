@@ -336,8 +336,7 @@ async def test_a_node_that_is_not_ready_refuses_each_request(node, version):
         assert reply.command != Command.NOT_HANDLED
 
 
-async def test_a_node_that_is_not_ready_answers_pings_and_handshakes(node, version):
-    scavenged = Command.SCAVENGE_DATABASE_COMPLETED if VERSIONS[version].answers_scavenges else None
+async def test_a_node_that_is_not_ready_answers_pings_and_handshakes(node):
     raw = await connect_raw(node)
     await raw.ask(Command.SUBSCRIBE_TO_STREAM, subscribe("people"))
     node.faults.not_ready()
@@ -348,7 +347,7 @@ async def test_a_node_that_is_not_ready_answers_pings_and_handshakes(node, versi
         (Command.AUTHENTICATE, b"x", Command.AUTHENTICATED),
         (Command.IDENTIFY_CLIENT, identity, Command.CLIENT_IDENTIFIED),
         (Command.UNSUBSCRIBE_FROM_STREAM, schema.UnsubscribeFromStream(), None),
-        (Command.SCAVENGE_DATABASE, schema.ScavengeDatabase(), scavenged),
+        (Command.SCAVENGE_DATABASE, schema.ScavengeDatabase(), Command.SCAVENGE_DATABASE_COMPLETED),
         (Command.CHECKPOINT_REACHED, schema.CheckpointReached(), Command.BAD_REQUEST),
     ):
         await raw.send(command, message, ADMIN)

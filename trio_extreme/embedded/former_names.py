@@ -36,5 +36,7 @@ class FormerNames:
     number_recreates = True
     #: A request with a transaction id at which no record begins is answered.
     answers_impossible_transactions = True
+    #: A request to scavenge is answered over TCP, if the user has the right.
+    answers_scavenges = True
     #: `/users/LOGIN` shows users without the role `$admins` their own account. They have `/users/$current`.
     lets_users_see_themselves = False

@@ -148,7 +148,7 @@ class Node:
         service.groups.start_clock(scheduler.after, trio.current_time, lambda: injector.stopped)
         service.scavenging.run_in_steps(scheduler.after, lambda: injector.stopped)
         service.scavenging.endpoint = lambda: f"{self.host}:{self.http_port}"
-        service.scavenging.report_unfinished()
+        service.scavenging.recall()
         service.accounts.after = scheduler.after
         self.web = web = Web(service, "http" if options.http_tls is None else "https", options.host)
         NodePages(service, self, web, gossips=gossips)

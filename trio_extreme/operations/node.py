@@ -23,7 +23,7 @@ class Scavenge(Operation[ScavengeResult]):
     """Start a scavenge, which frees the disk space of deleted events, on the node that gets the request."""
 
     resend = Resend.NEVER
-    if_ignored = ": servers from 22.10 do not answer users who may not scavenge, and those from 23.10 answer nobody"
+    if_ignored = ": servers from 22.10 do not answer users who may not scavenge"
 
     def __init__(self, *, prompt: bool = False) -> None:
         # Servers up to 4.1 answer when the scavenge has finished.

@@ -6,7 +6,7 @@ import pytest
 from trio.testing import wait_all_tasks_blocked
 
 from tests.embedded.raw_client import ADMIN, OPS, Server, connect_raw, new_event, new_events, read_event, read_stream
-from trio_extreme.embedded.requests import scavenging
+from trio_extreme.embedded.requests import scavenge_pass
 from trio_extreme.embedded.storage.storage import MemoryStorage
 from trio_extreme.wire import schema
 from trio_extreme.wire.commands import Command
@@ -53,6 +53,7 @@ def test_truncated_events_and_earlier_metadata_are_removed(server, metadata, lef
 
 
 def test_expired_events_are_removed_except_the_last(server):
+    of_transaction = [3] if server.store.version.has_scavenge_points else []
     server.write("s", new_events(2))
     # The age of a transaction's events counts from the write, not from the commit.
     transaction = server.begin("s", new_events(1))
@@ -62,10 +63,10 @@ def test_expired_events_are_removed_except_the_last(server):
     server.write("s", new_events(1))
     server.set_metadata("s", b'{"$maxAge":50}')
     server.service.scavenging.begin()
-    assert in_log(server) == server.numbers("s") == [2, 4]
+    assert (in_log(server), server.numbers("s")) == ([2, *of_transaction, 4], [2, 4])
     server.clock.seconds += 100
     server.service.scavenging.begin()
-    assert (in_log(server), server.numbers("s")) == ([4], [])
+    assert (in_log(server), server.numbers("s")) == ([*of_transaction, 4], [])
 
 
 def test_a_soft_deleted_stream_keeps_its_numbering(server):
@@ -99,7 +100,7 @@ def test_numbers_and_positions_stay(server):
     server.service.scavenging.begin()
     events = server.read_log().events
     assert min(one.commit_position for one in events if "$scavenges" in one.event.event_stream_id) == end
-    kept = [one for one in events if "$scavenges" not in one.event.event_stream_id]
+    kept = [one for one in events if "$scavenge" not in one.event.event_stream_id]
     assert all(by_id[one.event.event_id] == one.commit_position for one in kept)
     # Removed events do not come back without the limit.
     server.set_metadata("s", b"{}")
@@ -125,7 +126,7 @@ def test_an_append_is_idempotent_only_for_remaining_events(server):
 
 @pytest.mark.parametrize("size", [1, 2, 3])
 def test_the_result_does_not_depend_on_the_size_of_the_steps(server, size, monkeypatch):
-    monkeypatch.setattr(scavenging, "_PAGE", size)
+    monkeypatch.setattr(scavenge_pass, "_PAGE", size)
     monkeypatch.setattr(MemoryStorage, "removes_at_once", size)
     for stream in ("s", "t"):
         server.write(stream, new_events(7))
@@ -153,7 +154,7 @@ def test_newer_versions_answer_with_a_new_id():
 @pytest.fixture
 async def raw(node, monkeypatch):
     """A connection that has just asked for a scavenge of many steps."""
-    monkeypatch.setattr(scavenging, "_PAGE", 1)
+    monkeypatch.setattr(scavenge_pass, "_PAGE", 1)
     node.store.append("s", -2, new_events(20))
     node.store.append("$$s", -2, [new_event("$metadata", b'{"$maxCount":1}')])
     raw = await connect_raw(node)

@@ -4,7 +4,7 @@ import re
 
 from tests.embedded.raw_client import new_event, new_events
 from tests.embedded.storage.persisting import flush, open_file
-from trio_extreme.embedded.requests.scavenging import Scavenge
+from trio_extreme.embedded.requests.scavenge_pass import Scavenge
 from trio_extreme.embedded.storage.records import LogPosition
 from trio_extreme.model.values import ANY
 

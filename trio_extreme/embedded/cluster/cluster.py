@@ -67,6 +67,7 @@ class Cluster:
             router = Router(peer, self._scheduler, lambda: self._master)
             peer.service.admits, peer.node.web.ask_master = router.admits, router.ask_master
             peer.service.scavenging.find_history = router.find_scavenge_history
+            peer.service.scavenging.is_confirmed = peer.committer.is_confirmed
             peer.node.members = partial(self._members, peer)
             peer.node.faults.watch = partial(self._update, peer)
             peer.copy.on_write = self._replicate_soon

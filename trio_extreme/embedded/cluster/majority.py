@@ -58,6 +58,10 @@ class MajorityCommitter(Committer):
             return False
         return self._copy.end - self._copy.journal[self._confirmed - 1].batch.end > _MOST_PENDING
 
+    def is_confirmed(self, position: int) -> bool:
+        """Return whether a majority has the record that this node shows at a position."""
+        return self.is_durable or position < self._copy.journal[self._confirmed - 1].batch.end
+
     async def wait_durable(self) -> None:
         """Wait until a majority has all batches up to this moment, or the node stops being the master."""
         await trio.lowlevel.checkpoint()

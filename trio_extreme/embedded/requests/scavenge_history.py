@@ -1,6 +1,7 @@
 """What a node reports about its scavenges (docs/protocol.md, 3.11).
 
-Each scavenge has a stream `$scavenges-ID` with its start and its end, and `$scavenges` links to both.
+Each scavenge has a stream `$scavenges-ID` with its start and its end, and `$scavenges` links to both. From 22.10,
+`$scavengePoints` has the points up to which nodes scavenge.
 """
 
 from __future__ import annotations
@@ -13,6 +14,7 @@ from trio_extreme.embedded.requests.subscriptions import Hub
 from trio_extreme.embedded.storage.metadata import META
 from trio_extreme.embedded.storage.store import OwnEvent, Store
 
+POINTS = "$scavengePoints"
 _INDEX = "$scavenges"
 _MAX_AGE = 30 * 24 * 3600
 _FOR_OPERATORS = {"$r": OPERATORS, "$w": [], "$d": [], "$mr": [], "$mw": []}
@@ -47,24 +49,43 @@ class ScavengeHistory:
     def write(self, report: Report, endpoint: str) -> None:
         """Write a report of the node with this HTTP endpoint."""
         store, stream = self._store, f"{_INDEX}-{report.id}"
-        # Up to 4.1, only admins may read them.
-        metadata = {"$maxAge": _MAX_AGE} | ({} if store.version.reports_end_of_scavenge else {"$acl": _FOR_OPERATORS})
-        new = [name for name in (_INDEX, stream) if store.last_number(META + name) < 0]
         members = {"scavengeId": report.id, "nodeEndpoint": endpoint, **report.members}
         events = [
-            *(OwnEvent(META + name, "$metadata", _encode(metadata), is_json=True) for name in new),
+            *([self._metadata(_INDEX)] if store.last_number(META + _INDEX) < 0 else []),
             OwnEvent(stream, report.type, _encode(members), is_json=True),
             OwnEvent(_INDEX, "$>", f"{store.last_number(stream) + 1}@{stream}".encode()),
         ]
         self._hub.publish(store.emit(events))
 
+    def write_rights(self, id: str) -> None:
+        """Write the metadata of a scavenge's stream."""
+        self._hub.publish(self._store.emit([self._metadata(f"{_INDEX}-{id}")]))
+
+    def _metadata(self, stream: str) -> OwnEvent:
+        # Up to 4.1, only admins may read the reports.
+        rights = {} if self._store.version.reports_end_of_scavenge else {"$acl": _FOR_OPERATORS}
+        return OwnEvent(META + stream, "$metadata", _encode({"$maxAge": _MAX_AGE, **rights}), is_json=True)
+
+    def add_point(self, expected: int) -> bool:
+        """Append a scavenge point, or return False if the last one has another number."""
+        if self._store.last_number(POINTS) != expected:
+            return False
+        self._hub.publish(self._store.emit([OwnEvent(POINTS, "$scavengePoint", b"{}", is_json=True)]))
+        return True
+
     def unfinished(self) -> str | None:
         """Return the id of the last scavenge of a single node, if only its start is reported."""
-        if self._store.last_number(_INDEX) < 0:
-            return None
-        links = [record.event.data.decode(errors="replace") for record in self._store.records(_INDEX)[-1:]]
-        start = f"0@{_INDEX}-"
-        return next((link.removeprefix(start) for link in links if link.startswith(start)), None)
+        link, start = self._last_link(), f"0@{_INDEX}-"
+        return link.removeprefix(start) if link.startswith(start) else None
+
+    def has_succeeded(self) -> bool:
+        """Return whether the last scavenge of a single node is reported as a success."""
+        report = self._store.storage.last_event(self._last_link().partition("@")[2])
+        return report is not None and b'"result":"Success"' in report.event.data
+
+    def _last_link(self) -> str:
+        link = self._store.storage.last_event(_INDEX)
+        return "" if link is None else link.event.data.decode(errors="replace")
 
 
 def _encode(members: object) -> bytes:

@@ -1,77 +1,49 @@
-"""Scavenging: removing deleted and expired events from the log (docs/protocol.md, 3.11).
+"""The scavenges of one node: starting and ending them, their points, and their reports (docs/protocol.md, 3.11).
 
-Event numbers and positions do not change. The last event of each stream is kept, because it holds the stream's last
-number. Unlike the node, real servers leave the newest part of their log alone.
+From 22.10, a scavenge works up to a scavenge point. If the node was interrupted at one, it finishes that. Otherwise it
+takes the last one, unless it has finished that before. Only then does it append a new one.
 """
 
 from __future__ import annotations
 
-from collections import deque
 from collections.abc import Callable
+from dataclasses import dataclass
 from functools import partial
 from uuid import UUID
 
 from trio_extreme.embedded.requests.acl import ADMINS, OPERATORS, has_role
 from trio_extreme.embedded.requests.clients import Request
-from trio_extreme.embedded.requests.scavenge_history import Report, ScavengeHistory, completed, started
-from trio_extreme.embedded.storage.log import position_after
-from trio_extreme.embedded.storage.reading import first_visible, oldest_visible
-from trio_extreme.embedded.storage.records import WIDE_TOMBSTONE, LogPosition, Record
+from trio_extreme.embedded.requests.scavenge_history import POINTS, Report, ScavengeHistory, completed, started
+from trio_extreme.embedded.requests.scavenge_pass import Scavenge
 from trio_extreme.embedded.storage.store import Store
 from trio_extreme.wire import schema
 
 _Report = schema.ScavengeDatabaseCompleted
 _Finished = schema.ScavengeDatabaseCompleted.ScavengeResult
 _Started = schema.ScavengeDatabaseResponse.ScavengeResult
-_PAGE = 1000
-"""Events to examine in one step."""
 _PAUSE = 0.001
 """Seconds between two steps."""
-_RETRY = 0.1
-"""Seconds until a report is tried again that could not be written."""
+_POLL = 0.1
+"""Seconds between two looks at a paused node, a missing master, or a point that has not arrived."""
+_RIGHTS_DELAY = 0.05
+"""Seconds after the start of a scavenge until operators may read its reports."""
+_REPEATS, _REPEAT_DELAY = 5, 5.0
+"""How often a report is sent again while there is no master, and the seconds before each time. Then it is dropped."""
+_POINT_POLLS = 300
+"""How often a node looks for the point that it has appended."""
 _RESTARTED = "the node was restarted"
 _OVERFLOW = "eventNumber should be non negative. (Parameter 'eventNumber')"
 """The error at an empty append to a hard-deleted stream: the number after that of a tombstone is negative."""
 
 
-class Scavenge:
-    """One pass over the log, which removes all events hidden by `$tb`, `$maxCount`, `$maxAge` or a hard delete."""
+@dataclass(eq=False)
+class _Run:
+    """A running scavenge. `started` is in microseconds since 1970, and `request` is answered at the end."""
 
-    def __init__(self, store: Store) -> None:
-        self._store = store
-        self._position, self._end = LogPosition(0, 0), store.log.end
-        self._hidden: list[Record] = []
-        self.started = store.now()
-        self.bytes_saved = 0
-        #: True if it fails before it removes anything.
-        self.is_broken = bool(store.appends_past_tombstones())
-
-    def step(self) -> bool:
-        """Examine the next page, and return True if it was the last."""
-        storage = self._store.storage
-        # In the order of the log, because events that were written together are next to each other in the file.
-        records = storage.forward(self._position, _PAGE, with_data=False) if self._position.commit < self._end else ()
-        limits = {stream: self._limits(stream) for stream in {record.stream for record in records}}
-        for record in records:
-            last, lowest, oldest = limits[record.stream]
-            if record.number != last and (record.number < lowest or record.written < oldest):
-                self._hidden.append(record)
-                self.bytes_saved += record.end - record.position
-        is_done = len(records) < _PAGE
-        if self._hidden and (is_done or len(self._hidden) >= storage.removes_at_once):
-            storage.remove(self._hidden)
-            self._hidden = []
-        if not is_done:
-            self._position = position_after(records[-1])
-        return is_done
-
-    def _limits(self, stream: str) -> tuple[int, int, int]:
-        """Return a stream's last event number, and the lowest number and the oldest date that are visible."""
-        last = self._store.storage.last_number(stream)
-        if self._store.last_number(stream) == WIDE_TOMBSTONE:
-            return last, WIDE_TOMBSTONE, 0
-        metadata = self._store.metadata(stream)
-        return last, first_visible(metadata, last), oldest_visible(self._store, metadata)
+    started: int
+    request: Request | None
+    #: None until it has its point.
+    scavenge: Scavenge | None = None
 
 
 class Scavenging:
@@ -82,12 +54,15 @@ class Scavenging:
         self.history = history
         #: Returns the history in the log that takes writes: in a cluster the master's, or None if there is none.
         self.find_history: Callable[[], ScavengeHistory | None] = lambda: history
+        #: Returns whether the record at a position will stay in the log: in a cluster, a majority has to have it.
+        self.is_confirmed: Callable[[int], bool] = lambda _: True
         #: Returns the HTTP endpoint by which reports name this node.
         self.endpoint: Callable[[], str] = str
-        self._reports: deque[Report] = deque()
-        self._running: Scavenge | None = None
-        #: The id of the last scavenge that was started.
-        self.id = ""
+        self._running: _Run | None = None
+        # The numbers of the last scavenge point that it has begun to work on, and of the last that it has finished.
+        self._begun = self._finished = -1
+        #: The id and the result of the last scavenge since the node has started.
+        self.id, self.result = "", "Unknown"
         self.run_in_steps(lambda _, call: call(), lambda: False)
 
     def run_in_steps(self, after: Callable[[float, Callable[[], None]], None], is_busy: Callable[[], bool]) -> None:
@@ -101,12 +76,15 @@ class Scavenging:
     def interrupt(self) -> None:
         """Abandon the running scavenge, like a killed server. That is reported once the node is back."""
         if self.is_running:
-            self._report(self._end("Failed", _RESTARTED), delay=_PAUSE)
+            self._after(_PAUSE, partial(self._report_when_back, self._end("Failed", _RESTARTED)))
+        self.id, self.result = "", "Unknown"
 
-    def report_unfinished(self) -> None:
-        """Report the end of a scavenge that was running when the node's file was last open."""
-        if unfinished := self.history.unfinished():
-            self._report(completed(unfinished, "Failed", error=_RESTARTED), delay=_PAUSE)
+    def recall(self) -> None:
+        """Learn from the node's file how its last scavenge ended, and report one that was still running."""
+        if self.history.has_succeeded():
+            self._begun = self._finished = self._last_point()
+        elif unfinished := self.history.unfinished():
+            self._after(_PAUSE, partial(self._report_when_back, completed(unfinished, "Failed", error=_RESTARTED)))
 
     @property
     def is_running(self) -> bool:
@@ -116,10 +94,19 @@ class Scavenging:
         """Start a scavenge, or return False if one is running. It answers `request` when it ends."""
         if self.is_running:
             return False
-        self.id = str(UUID(bytes=self._store.new_id()))
-        self._running = Scavenge(self._store)
+        self.id, self.result = str(UUID(bytes=self._store.new_id())), "InProgress"
+        self._running = run = _Run(self._store.now(), request)
+        write_rights = partial(self._send, partial(ScavengeHistory.write_rights, id=self.id))
+        if self._store.version.reports_end_of_scavenge:
+            write_rights()
+        else:
+            self._after(_RIGHTS_DELAY, write_rights)
         self._report(started(self.id))
-        self._continue(self._running, request)
+        if self._store.version.has_scavenge_points:
+            self._choose_point(run)
+        else:
+            run.scavenge = Scavenge(self._store)
+            self._continue(run)
         return True
 
     def scavenge(self, request: Request) -> None:
@@ -139,44 +126,86 @@ class Scavenging:
         if is_allowed:
             reply.result = _Started.Started if self.begin() else _Started.InProgress
             reply.scavengeId = self.id
-        if version.answers_scavenges:
-            request.complete(reply)
+        request.complete(reply)
 
-    def _continue(self, scavenge: Scavenge, request: Request | None) -> None:
+    # Scavenge points
+
+    def _last_point(self) -> int:
+        point = self._store.storage.last_event(POINTS)
+        return -1 if point is None else point.number
+
+    def _choose_point(self, run: _Run) -> None:
+        last = self._last_point()
+        if self._begun > self._finished:
+            self._wait_for_point(run, self._begun)
+        elif last > self._finished:
+            self._wait_for_point(run, last)
+        elif (history := self.find_history()) is None:
+            self._fail("Timed out while trying to write a scavenge point")
+        elif history.add_point(last):
+            self._wait_for_point(run, last + 1)
+        else:
+            self._fail("Failed to add new scavenge point: WrongExpectedVersion")
+
+    def _wait_for_point(self, run: _Run, number: int, polls: int = _POINT_POLLS) -> None:
+        """Start the work as soon as this node's log has the point for good."""
+        if run is not self._running:
+            return
+        point = self._store.storage.event(POINTS, number)
+        if point is not None and self.is_confirmed(point.commit):
+            self._begun = number
+            if any(position < point.commit for position in self._store.appends_past_tombstones()):
+                self._fail(_OVERFLOW)
+            else:
+                run.scavenge = Scavenge(self._store, point)
+                self._continue(run)
+        elif polls:
+            self._after(_POLL, partial(self._wait_for_point, run, number, polls - 1))
+        else:
+            self._fail(f"Unable to read back new scavenge point {number}")
+
+    # The work
+
+    def _continue(self, run: _Run) -> None:
         """Do the next step and schedule the one after it, unless the scavenge was stopped."""
-        if scavenge is not self._running:
+        if run is not self._running:
             return
-        if scavenge.is_broken:
-            self._report(self._end("Errored", _OVERFLOW))
+        assert run.scavenge is not None
+        if self._store.storage.is_removing or self._is_busy() or not run.scavenge.step():
+            self._after(_PAUSE, partial(self._continue, run))
             return
-        if self._store.storage.is_removing or self._is_busy() or not scavenge.step():
-            self._after(_PAUSE, partial(self._continue, scavenge, request))
-            return
+        self._finished = self._begun
         self._report(self._end("Success"))
-        if request is not None:
-            reply = _Report(result=_Finished.Success, total_space_saved=scavenge.bytes_saved)
-            reply.total_time_ms = max((self._store.now() - scavenge.started) // 1000, 1)
-            request.complete(reply)
+        if run.request is not None:
+            reply = _Report(result=_Finished.Success, total_space_saved=run.scavenge.bytes_saved)
+            reply.total_time_ms = max((self._store.now() - run.started) // 1000, 1)
+            run.request.complete(reply)
+
+    def _fail(self, error: str) -> None:
+        self._report(self._end("Errored", error))
 
     def _end(self, result: str, error: str | None = None) -> Report:
-        scavenge, self._running = self._running, None
-        assert scavenge is not None
-        time = self._store.now() - scavenge.started
-        return completed(self.id, result, error=error, microseconds=time, saved=scavenge.bytes_saved)
+        run, self._running, self.result = self._running, None, result
+        assert run is not None
+        saved = 0 if run.scavenge is None else run.scavenge.bytes_saved
+        return completed(self.id, result, error=error, microseconds=self._store.now() - run.started, saved=saved)
 
-    def _report(self, report: Report, delay: float = 0) -> None:
-        self._reports.append(report)
-        if len(self._reports) > 1:
-            return
-        if delay:
-            self._after(delay, self._write_reports)
+    # Reports
+
+    def _report(self, report: Report) -> None:
+        self._send(lambda history: history.write(report, self.endpoint()))
+
+    def _report_when_back(self, report: Report) -> None:
+        if self.find_history() is None:
+            self._after(_POLL, partial(self._report_when_back, report))
         else:
-            self._write_reports()
+            self._report(report)
 
-    def _write_reports(self) -> None:
-        history = None if self._is_busy() else self.find_history()
-        if history is None:
-            self._after(_RETRY, self._write_reports)
-            return
-        while self._reports:
-            history.write(self._reports.popleft(), self.endpoint())
+    def _send(self, write: Callable[[ScavengeHistory], None], repeats: int = _REPEATS) -> None:
+        """Have something written to the log that takes writes. It is lost if there is none for long."""
+        if self._is_busy():
+            self._after(_POLL, partial(self._send, write, repeats))
+        elif (history := self.find_history()) is not None:
+            write(history)
+        elif repeats:
+            self._after(_REPEAT_DELAY, partial(self._send, write, repeats - 1))

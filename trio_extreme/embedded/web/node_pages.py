@@ -1,4 +1,4 @@
-"""The pages about the node itself: `/gossip`, `/health/live`, `/info`, `/ping` and `/stats` (docs/protocol.md, 5)."""
+"""The pages about the node itself: its gossip, health, version, statistics and scavenges (docs/protocol.md, 5)."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ from xml.sax.saxutils import escape
 
 from trio_extreme.embedded.cluster.gossip import Endpoints, Member, encode_gossip, encode_time
 from trio_extreme.embedded.cluster.states import State
+from trio_extreme.embedded.requests.acl import ADMINS, OPERATORS
 from trio_extreme.embedded.requests.clients import Client, NeverAnswered
 from trio_extreme.embedded.service import Service
 from trio_extreme.embedded.web.http import (
@@ -77,6 +78,11 @@ class NodePages:
         web.add("GET", "/stats/tcp", self.connections, roles=for_statistics)
         web.add("GET", "/stats/replication", _never_answer, roles=for_statistics)
         web.add("GET", "/streams/{stream}", self.stream, roles=ANY_USER)
+        for_operators = frozenset((ADMINS, OPERATORS))
+        if self._version.has_scavenge_points:
+            web.add("GET", "/admin/scavenge/current", self.current_scavenge, roles=for_operators, reads_log=False)
+        if self._version.shows_last_scavenge:
+            web.add("GET", "/admin/scavenge/last", self.last_scavenge, roles=for_operators, reads_log=False)
         if web.rules.has_health_check:
             is_new = web.rules.has_new_health_check
             for method in ("GET", "HEAD"):
@@ -117,6 +123,14 @@ class NodePages:
         if visit.content_type == XML:
             return _as_xml("TextMessage", {"Text": _PING})
         return as_json(self._web.document("ping", {"text": _PING}))
+
+    def current_scavenge(self, _: PageRequest) -> Response:
+        scavenging = self._service.scavenging
+        return as_json(_describe_scavenge(scavenging.id if scavenging.is_running else ""))
+
+    def last_scavenge(self, _: PageRequest) -> Response:
+        scavenging = self._service.scavenging
+        return as_json(_describe_scavenge(scavenging.id) | {"scavengeResult": scavenging.result})
 
     def _redirect(self, page: str, _: PageRequest) -> Response:
         return plain(302, "Moved", ("location", f"{self._node.web_address}/web/{page}"))
@@ -164,6 +178,10 @@ def _elements(value: object) -> str:
     if isinstance(value, list):
         return "".join(f"<MemberInfoDto>{_elements(inner)}</MemberInfoDto>" for inner in value)
     return escape(str(value).lower() if isinstance(value, bool) else str(value))
+
+
+def _describe_scavenge(id: str) -> dict[str, str]:
+    return {"scavengeId": id, "scavengeLink": id and f"/admin/scavenge/{id}"}
 
 
 def _describe_connection(traffic: Traffic) -> dict[str, Any]:
