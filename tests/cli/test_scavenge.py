@@ -9,10 +9,11 @@ import trio
 
 from tests.cli.shell import run
 from trio_extreme import AccessDenied, Credentials, NewEvent, open_connection
+from trio_extreme.cli.moving.scavenge_status import Pages
 from trio_extreme.cli.moving.scavenging import scavenge_node
 from trio_extreme.cli.shared.errors import CommandFailed
 from trio_extreme.embedded import User, open_cluster, open_node
-from trio_extreme.embedded.requests import scavenging
+from trio_extreme.embedded.requests import scavenge_pass, scavenging
 from trio_extreme.model.urls import StatedSeconds
 from trio_extreme.net.nursery import open_plain_nursery
 
@@ -43,7 +44,7 @@ def results(node):
 @pytest.fixture
 def slowly(monkeypatch):
     """Let a scavenge take minutes, which is longer than any timeout."""
-    monkeypatch.setattr(scavenging, "_PAGE", 1)
+    monkeypatch.setattr(scavenge_pass, "_PAGE", 1)
     monkeypatch.setattr(scavenging, "_PAUSE", 3)
 
 
@@ -62,8 +63,11 @@ async def filled(version, grpc, **login):
 @pytest.mark.parametrize("user", ["admin", "ops"])
 async def test_it_returns_when_the_events_are_gone(autojump_clock, slowly, version, grpc, user):
     async with filled(version, grpc, username=user) as (node, conn):
-        done = await scavenge_node(conn, "n", print)
-        assert (left(node), results(node)) == (1, ["Success"])
+        done = await scavenge_node(conn, "n", print, Pages(node.settings.replace(username=user), node.connect))
+        has_points = node.store.version.has_scavenge_points
+        # Operators cannot see that the first one has appended a scavenge point.
+        runs = 3 if has_points and user == "ops" else 1
+        assert (left(node), results(node), done.has_points) == (1, ["Success"] * runs, has_points)
         assert done.space_saved > 0
 
 
@@ -117,7 +121,7 @@ async def test_other_users_are_denied_also_by_servers_that_keep_silent(autojump_
 
 
 async def test_a_server_that_ignores_the_request_is_given_up(autojump_clock, monkeypatch):
-    monkeypatch.setattr(scavenging.Scavenging, "begin", lambda _: False)
+    monkeypatch.setattr(scavenging.Scavenging, "scavenge", lambda *_: None)
     async with filled("23.10", grpc=False) as (_, conn):
         with pytest.raises(CommandFailed, match="does not answer the request to scavenge"):
             await scavenge_node(conn, "n", print)
@@ -126,6 +130,7 @@ async def test_a_server_that_ignores_the_request_is_given_up(autojump_clock, mon
 async def test_the_node_reports_like_servers(autojump_clock):
     async with filled("26.1", grpc=True) as (node, conn):
         scavenge_id = (await conn.scavenge()).scavenge_id
+        await trio.sleep(1)
         reports = conn.read_stream("$scavenges", resolve_links=True, credentials=Credentials("ops", "changeit"))
         first, last = [event async for event in reports]
         both = {"scavengeId": scavenge_id, "nodeEndpoint": f"{node.host}:{node.http_port}"}
@@ -136,7 +141,7 @@ async def test_the_node_reports_like_servers(autojump_clock):
 
 
 async def test_a_node_reports_the_scavenge_that_was_running_when_its_file_was_closed(tmp_path, monkeypatch):
-    monkeypatch.setattr(scavenging.Scavenge, "step", lambda _: False)
+    monkeypatch.setattr(scavenge_pass.Scavenge, "step", lambda _: False)
     async with open_node(path=tmp_path / "db", version="5.0") as node, open_connection(node.settings) as conn:
         stream = f"$scavenges-{(await conn.scavenge()).scavenge_id}"
     async with open_node(path=tmp_path / "db", version="5.0") as node, open_connection(node.settings) as conn:
@@ -189,7 +194,9 @@ async def test_each_node_of_a_cluster_is_scavenged(version, kind, is_one_down, m
         ports = [int(line["node"].rpartition(":")[2]) for line in result.json_lines(code=int(is_one_down))]
         assert ports == [node.http_port if "grpc" in kind else node.port for node in nodes]
         assert [left(node) for node in nodes] == [1] * len(nodes)
-        assert results(cluster.master) == ["Success"] * len(nodes)
+        # Each node after the first works up to the point before its own.
+        runs = 2 * len(nodes) - 1 if nodes[0].store.version.has_scavenge_points else len(nodes)
+        assert results(cluster.master) == ["Success"] * runs
         if down:
             assert "is not scavenged: it is down" in result.err
             assert "has not finished on 1 of 3 nodes" in result.err

@@ -7,34 +7,48 @@ from dataclasses import replace
 from random import Random
 
 import click
+import trio
 
-from trio_extreme.cli.moving.scavenging import scavenge_node
+from trio_extreme.cli.moving.scavenge_status import Pages
+from trio_extreme.cli.moving.scavenging import PATIENCE, scavenge_node
 from trio_extreme.cli.shared.errors import NO_CONNECTION, NOT_ALLOWED, CommandFailed
 from trio_extreme.cli.shared.explaining import explain
 from trio_extreme.cli.shared.options import json_option
 from trio_extreme.cli.shared.output import notice, report_change
 from trio_extreme.cli.shared.target import Target, connect
 from trio_extreme.cli.shared.url_option import url_option
+from trio_extreme.client.connection import Connection
 from trio_extreme.client.transports import transport_for
+from trio_extreme.copying.calls import retry
 from trio_extreme.engine.gossip import Member
 from trio_extreme.engine.nodes import Discovery, locate
 from trio_extreme.errors import ReadOnly, TrioExtremeError
-from trio_extreme.model.nodes import join_address
-from trio_extreme.model.settings import Settings
+from trio_extreme.model.nodes import join_address, map_endpoint
+from trio_extreme.model.settings import Settings, web_tls_of
 from trio_extreme.model.urls import StatedSeconds
+from trio_extreme.model.values import Position
 from trio_extreme.net.transport import connect_tcp
+from trio_extreme.net.waits import waiting_for
 
 _NO_TIMEOUT = StatedSeconds(1e9)
 """Servers up to 4.1 answer only at the end, which can take days."""
 _ATTEMPTS = 120
 """Attempts to reach a node again. With the default delays they take about five minutes."""
+_POLL = 0.1
+_WHEN_UP = "the same command again when all nodes are up, and can be reached from here"
+
+_LAST_EVENTS = "  - the last event of each stream, unless the stream is hard-deleted"
+_TRANSACTIONS = "  - events that were written in explicit transactions, unless their stream is hard-deleted"
+_NEWEST_PART = "  - on servers before 22.10: events in the newest part of the log, up to 256 MB"
+_NOT_RECEIVED = "  - on servers before 22.10: events whose deletion had not yet reached a follower"
 
 _EPILOG = """\
 \b
   trio-extreme scavenge --url esdb://admin@new:2113
 
-Keys of a JSON line, one for each node that has finished: node, id (null on servers
-that answer without one), space_saved (in bytes; it can be negative).
+Keys of a JSON line, one for each node that has finished: node, id (of its last
+scavenge; null on servers that answer without one), space_saved (in bytes; it can
+be negative).
 """
 
 
@@ -44,43 +58,80 @@ that answer without one), space_saved (in bytes; it can be negative).
 async def scavenge(target: Target) -> None:
     """Remove deleted, truncated and expired events from the log for good, and wait until the server has finished.
 
-    In a cluster it visits each node, one after another. If a scavenge is running already, it waits for that one and
-    then starts its own. It needs a member of $admins or $ops. Ctrl-C ends only the waiting: the node goes on.
+    Exit code 0 means that all that was deleted before the command began is gone from every node, apart from the
+    exceptions that it prints. That can take three scavenges on each node. In a cluster it visits the nodes one after
+    another. If a scavenge is running already, it waits for that one and then starts its own. It needs a member of
+    $admins or $ops. Ctrl-C ends only the waiting: the node goes on.
 
     The last event of each stream stays in $all. To erase it, append a harmless event before you delete the stream.
     """
     async with connect(target):
-        members = await _find_members(target.settings)
-    if not members:
-        await _visit(target)
-        return
-    missed = []
+        with waiting_for(f"the gossip of {target.address}"):
+            members = await _find_members(target.settings)
+    head = await _find_head(target, members)
+    has_points = await (_visit_all(target, members, head) if members else _visit(target, None, is_alone=True))
+    notice("deleted, truncated and expired events are gone, except:", _LAST_EVENTS, _TRANSACTIONS)
+    if not has_points:
+        notice(_NEWEST_PART, *([_NOT_RECEIVED] if members and head is None else []))
+
+
+async def _visit_all(cluster: Target, members: list[Member], head: Position | None) -> bool:
+    """Scavenge each node, and return whether all have scavenge points."""
+    with_points, hints = 0, {}
     # The leader comes last, so that a scavenge which fails everywhere does not burden it first.
     for member in sorted(members, key=lambda one: one.is_master):
-        name = _name(member, target.settings)
+        name = _name(member, cluster.settings)
         try:
-            await _visit(replace(target, settings=_settings_of(member, target.settings)))
+            node = replace(cluster, settings=_settings_of(member, cluster.settings))
+            with_points += await _visit(node, head, is_alone=len(members) == 1)
         except (CommandFailed, TrioExtremeError) as error:
-            code, sentence, _ = explain(error, None)
+            code, sentence, hint = explain(error, None)
             if code == NOT_ALLOWED or isinstance(error, ReadOnly):
                 raise
             notice(f"node {name} is not scavenged: {sentence}")
-            missed.append(name)
-    if missed:
-        msg = f"the scavenge has not finished on {len(missed)} of {len(members)} nodes: {', '.join(missed)}"
-        raise CommandFailed(msg, "the same command again when all nodes are up, and can be reached from here")
+            hints[name] = hint if hint and code != NO_CONNECTION else _WHEN_UP
+    if hints:
+        msg = f"the scavenge has not finished on {len(hints)} of {len(members)} nodes: {', '.join(hints)}"
+        raise CommandFailed(msg, "; or ".join(dict.fromkeys(hints.values())))
+    return with_points == len(members)  # noqa: ASYNC910 - there is at least one node
 
 
-async def _visit(node: Target) -> None:
+async def _visit(node: Target, head: Position | None, *, is_alone: bool) -> bool:
+    """Scavenge a node once its log has reached `head`, and return whether it has scavenge points."""
     settings = node.settings
     attempts = _ATTEMPTS if settings.max_attempts is None else settings.max_attempts
+    patience = max(PATIENCE, attempts * settings.max_reconnect_delay)
     # In another mode, the connection could leave this node for the leader.
     settings = settings.replace(mode="any", operation_timeout=_NO_TIMEOUT, max_attempts=attempts)
     async with connect(replace(node, settings=settings), shows_log=True) as conn:
-        done = await scavenge_node(conn, node.address, notice)
+        if head is not None:
+            await _wait_for_head(conn, node.address, head)
+        pages = Pages(settings, connect_tcp)
+        done = await scavenge_node(conn, node.address, notice, pages, is_alone=is_alone, patience=patience)
     saved = "" if done.space_saved is None else f", {done.space_saved:,} bytes saved"
     keys = {"node": node.address, "id": done.scavenge_id, "space_saved": done.space_saved}
     await report_change(keys, f"{node.address}: the scavenge has finished{saved}")
+    return done.has_points
+
+
+async def _find_head(cluster: Target, members: list[Member]) -> Position | None:
+    """Return the end of the leader's log. None for a single node, without a leader, and for operators."""
+    await trio.lowlevel.checkpoint()
+    for leader in (one for one in members if one.is_master):
+        # If the leader cannot be reached, its own visit reports that.
+        with suppress(CommandFailed, TrioExtremeError):
+            async with connect(replace(cluster, settings=_settings_of(leader, cluster.settings))) as conn:
+                return await conn.head()
+    return None
+
+
+async def _wait_for_head(conn: Connection, node: str, head: Position) -> None:
+    """Wait until a follower has all deletes. Without scavenge points, it would scavenge what it has so far."""
+    with trio.move_on_after(PATIENCE), waiting_for(f"{node} to catch up with its leader"):
+        while await retry(conn.head) < head:  # noqa: ASYNC110 - nodes do not announce that
+            await trio.sleep(_POLL)
+        return
+    raise CommandFailed(f"it has not caught up with its leader within {PATIENCE:g} s")
 
 
 async def _find_members(settings: Settings) -> list[Member]:
@@ -108,4 +159,8 @@ def _settings_of(member: Member, cluster: Settings) -> Settings:
     if not member.is_alive or endpoint is None:
         raise CommandFailed("it has no port for this kind of URL" if member.is_alive else "it is down")
     address = locate(cluster, endpoint, is_master=member.is_master).address
-    return cluster.replace(host=address.host, port=address.port, tls_server_name=address.name, nodes=(), cluster_dns="")
+    node = cluster.replace(host=address.host, port=address.port, tls_server_name=address.name, nodes=(), cluster_dns="")
+    if cluster.grpc or member.http is None:
+        return node
+    host, port = map_endpoint(cluster.endpoint_map, *member.http)
+    return node.replace(http_host=host, http_port=port, gossip_tls=web_tls_of(cluster))
