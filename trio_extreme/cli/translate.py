@@ -25,6 +25,7 @@ from trio_extreme.cli.shared.url_option import find_target, parse_url
 from trio_extreme.copying.checkpoints import move_checkpoint, open_positions, translate_text
 from trio_extreme.copying.positions import Positions
 from trio_extreme.model.settings import Settings
+from trio_extreme.net.waits import waiting_for
 
 _EPILOG = f"""\
 \b
@@ -106,7 +107,8 @@ async def _translate(
                 if store is None:
                     text = await translate_one(positions, one, "the checkpoint")
                 else:
-                    text = await move_checkpoint(positions, store, one, translate_one)
+                    with waiting_for(f"checkpoint {one!r} of {store}"):
+                        text = await move_checkpoint(positions, store, one, translate_one)
             except NewerThanBackup as error:
                 notice(str(error))
                 newer += 1

@@ -20,24 +20,26 @@ _PATIENCE = 8
 """Ticks after which a wait is reported: two seconds, which leaves one for Python to start."""
 _BETWEEN_REASONS = 10.0
 """Seconds until a line may follow that says something else. The reasons of failed attempts can alternate."""
-_REMINDER = 60.0
+_FIRST_REMINDER, _LONGEST_REMINDER = 60.0, 3600.0
+"""Seconds until the same line is printed again. Each reminder doubles them."""
 
 
 async def report_waits(sources: Sequence[Describe]) -> None:
     """Print what these functions describe, whenever a wait lasts. Runs until it is cancelled."""
     ages: dict[object, int] = {}
-    said, said_at = "", -inf
+    said, said_at, reminder = "", -inf, _FIRST_REMINDER
     while True:
         await trio.sleep(_TICK)
         waits = dict(filter(None, [describe() for describe in sources]))
         ages = {subject: ages.get(subject, -1) + 1 for subject in waits}
         lasting = [text for subject, text in waits.items() if ages[subject] >= _PATIENCE]
         if not lasting:
-            said_at = -inf
+            said, said_at = "", -inf
             continue
         # Of nested waits, the innermost says most.
         text = lasting[-1]
-        if trio.current_time() >= said_at + (_REMINDER if text == said else _BETWEEN_REASONS):
+        if trio.current_time() >= said_at + (reminder if text == said else _BETWEEN_REASONS):
+            reminder = min(2 * reminder, _LONGEST_REMINDER) if text == said else _FIRST_REMINDER
             said, said_at = text, trio.current_time()
             # A closed standard error must not end the command.
             with suppress(OSError):
