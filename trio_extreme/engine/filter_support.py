@@ -80,6 +80,10 @@ class FilterSupport:
         finally:
             self._asking.release()
 
+    def forget(self) -> None:
+        """Have the next caller ask again, because the server may be about to change."""
+        self._server = 0
+
     def mark_unsupported(self) -> None:
         """Note that the server did not know a filtered request, which was meant for an earlier, newer server."""
         self._traits = ServerTraits(filters=False, skips_events=False)

@@ -90,6 +90,9 @@ class FilteredSubscription(CatchUpSubscription[LogEvent]):
     async def _read(self) -> None:  # noqa: ASYNC910 - subscribing follows
         """Read a page, or leave the stored events to a subscription: over gRPC, only that reports its progress."""
         support = self._engine.filter_support
+        if self._interrupted and support.searches:
+            # No page will be read, so it takes this question to wait until the server is back.
+            support.forget()
         if support.known is None:
             await support.detect(self._credentials, inf)
         if self._is_dense or not support.searches:
