@@ -18,6 +18,7 @@ from trio_extreme.grpc.client_call import ClientCall
 from trio_extreme.grpc.events import decode_all, number_of, position_of, split_events, stream_at
 from trio_extreme.grpc.exchange import Carrier, Exchange
 from trio_extreme.grpc.messages import streams
+from trio_extreme.grpc.searching import SilentSearch
 from trio_extreme.model.events import Positioned
 from trio_extreme.model.filters import Filter
 from trio_extreme.model.values import MAX_NUMBER, Position
@@ -26,6 +27,9 @@ from trio_extreme.operations.reading import LOG_END, ReadAll, ReadStream, needs_
 GROWTH = 8
 LONG_READ = 100
 """After this many events, or two pages, each call asks for `GROWTH` times as many as were read."""
+
+GAP_LIMIT = 500
+"""The least limit of a call among the numbers of scavenged events. A server steps through them by the call's limit."""
 
 SEARCH_WINDOW = 1000
 """Events that the server examines at a time for a filter."""
@@ -72,6 +76,11 @@ class OpenRead(ABC):
         if self._call is not None:
             self._call.cancel()
             self._call = None
+
+    @property
+    def call(self) -> ClientCall | None:
+        """The call that brings more, if one is open."""
+        return self._call
 
     @property
     def bytes_received(self) -> int:
@@ -180,6 +189,8 @@ class OpenRead(ABC):
             response = streams.ReadResp.FromString(item)
             if response.HasField("last_stream_position"):
                 self.last_number = response.last_stream_position
+            elif response.HasField("first_stream_position"):
+                self._skip_to(response.first_stream_position)
             elif response.HasField("stream_not_found"):
                 self.is_missing = True
                 self._is_stale = False
@@ -191,6 +202,9 @@ class OpenRead(ABC):
     @abstractmethod
     def _after(self, event: Positioned) -> Any:
         """Return the start of the page that follows this event."""
+
+    def _skip_to(self, number: int) -> None:  # noqa: B027 - only streams have numbers
+        """Take the server's report that it has found no event before this number."""
 
     def _has_last_event(self) -> bool:
         """True if the call has reached its limit and the end at once."""
@@ -206,9 +220,30 @@ class StreamRead(OpenRead):
     def __init__(self, session: Carrier, operation: ReadStream) -> None:
         super().__init__(session, operation)
         self._stream = operation.stream
+        # How often the server has reported numbers without events since the last event, and where it has got to.
+        self._skips = self._first = 0
 
     async def _locate(self, exchange: Exchange, start: int, wanted: int, left: int) -> Location:  # noqa: ARG002
-        return {"stream": stream_at(self._stream, start, otherwise="end"), "no_filter": {}}, min(wanted, left)
+        limit = min(wanted, left)
+        if self._is_in_gap:
+            start, limit = max(start, self._first), max(limit, GAP_LIMIT)
+        return {"stream": stream_at(self._stream, start, otherwise="end"), "no_filter": {}}, limit
+
+    @property
+    def _is_in_gap(self) -> bool:
+        # A server gets past truncated or expired events in one step.
+        return self._skips > 1
+
+    def _skip_to(self, number: int) -> None:
+        if not self._backwards:
+            self._skips, self._first = self._skips + 1, number
+
+    def _add(self, messages: list[bytes]) -> None:
+        super()._add(messages)
+        if self._received or self._call is None:
+            self._skips = 0
+        elif self._is_in_gap and self._limit < GAP_LIMIT and not self._call.is_done:
+            self.close()
 
     def _after(self, event: Positioned) -> int:
         following = number_of(event) + (-1 if self._backwards else 1)
@@ -236,6 +271,8 @@ class LogRead(OpenRead):
         self._passed = 0
         #: The end of the log before a filtered search began, if the reader wants to know how far it has come.
         self.searched: Position | None = None
+        #: With a filter, the search for the next event. The read that replaces this one goes on with it.
+        self.search: SilentSearch | None = None
 
     async def _locate(self, exchange: Exchange, start: Position, wanted: int, left: int) -> Location | None:
         # One more shows whether the log ends with the page.

@@ -16,6 +16,7 @@ from trio_extreme.grpc.events import number_of
 from trio_extreme.grpc.exchange import Exchange
 from trio_extreme.grpc.indexes import IndexRead
 from trio_extreme.grpc.refusals import hides_its_cause, reason_of
+from trio_extreme.grpc.searching import SilentSearch
 from trio_extreme.grpc.streams import ask_for_last_number
 from trio_extreme.model.events import Event, Events, LogEvent, Positioned
 from trio_extreme.model.filters import Filter
@@ -47,12 +48,12 @@ _BEYOND_THE_END = MAX_NUMBER // 2
 
 
 async def read_one(exchange: Exchange, read: ReadOne[T]) -> T:
-    is_last = read.number == LAST
+    # Forwards, a server would go through all scavenged numbers to find a later event.
     page = ReadStream(
         read.stream,
         read.number,
         1,
-        backwards=is_last,
+        backwards=True,
         resolve_links=read.resolve_links,
         require_master=read.require_master,
     )
@@ -60,7 +61,7 @@ async def read_one(exchange: Exchange, read: ReadOne[T]) -> T:
         events, _, _ = await _read_events(exchange, page)
     except (StreamNotFound, StreamDeleted, AccessDenied) as error:
         return read.value_without(error)
-    if events and (is_last or number_of(events[0]) == read.number):
+    if events and (read.number == LAST or number_of(events[0]) == read.number):
         return read.value_of(Event(events[0]))
     return read.value_without(EventNotFound(read.stream, read.number))
 
@@ -161,14 +162,9 @@ async def read_log_page(exchange: Exchange, operation: ReadAll) -> LogPage:
         if start.commit == LAST and not operation.backwards:
             end = await find_end(exchange, leader=is_leader)
             return LogPage(Events(LogEvent, ()), end, is_end=True, size=0, at=end)
-        read = _resume(exchange, operation, LogRead)
-        if read is None and operation.filter is not None and operation.filter.by == "index":
-            # An index lags behind the log, so its end says nothing about how far the log was searched.
-            read = IndexRead(exchange.session, operation)
-        elif read is None:
-            read = LogRead(exchange.session, operation)
-            if operation.filter is not None and operation.cursor is not None and operation.cursor.follows:
-                read.searched = await find_end(exchange, leader=is_leader)
+        search = _continue_search(exchange, operation)
+        read = _resume(exchange, operation, LogRead) or await _begin_log_read(exchange, operation)
+        read.search = search
         with _reading(operation, read):
             limits = await _wait_for_page(exchange, operation, read, may_be_empty=operation.filter is not None)
             events, size = read.take(*limits)
@@ -177,8 +173,36 @@ async def read_log_page(exchange: Exchange, operation: ReadAll) -> LogPage:
             raise read_denied(ALL, resolve_links=operation.resolve_links) from None
         raise await explain_log_failure(exchange, failure, start, operation.filter) from None
     is_end = read.is_end and not read.bodies
+    if events or is_end:
+        read.search = None
+    elif search is not None:
+        search.note_silence(read.call)
     following = max(read.start, read.searched) if is_end and read.searched else read.start
     return LogPage(Events(LogEvent, events), following, is_end, size, start)
+
+
+async def _begin_log_read(exchange: Exchange, operation: ReadAll) -> LogRead:
+    if operation.filter is not None and operation.filter.by == "index":
+        # An index lags behind the log, so its end says nothing about how far the log was searched.
+        return IndexRead(exchange.session, operation)
+    read = LogRead(exchange.session, operation)
+    if operation.filter is not None and operation.cursor is not None and operation.cursor.follows:
+        read.searched = await find_end(exchange, leader=bool(operation.require_master))
+    return read
+
+
+def _continue_search(exchange: Exchange, operation: ReadAll) -> SilentSearch | None:
+    """Return the search that a page with a filter is part of. Raises `OperationTimedOut` if it cannot end."""
+    cursor = operation.cursor
+    if operation.filter is None or cursor is None:
+        return None
+    search = cursor.read.search if isinstance(cursor.read, LogRead) else None
+    if search is None:
+        return SilentSearch(operation.filter)
+    # A subscription outlasts all outages, so it only logs the cuts.
+    if not cursor.follows:
+        search.check(exchange.session)
+    return search
 
 
 async def explain_log_failure(
@@ -240,6 +264,9 @@ async def _wait_for_page(
         count, max_bytes, left = operation.count, PAGE_BYTES, operation.count
     else:
         count, max_bytes, left = min(cursor.page_size, cursor.left), cursor.page_bytes, cursor.left
+        if cursor.follows and read.call is None:
+            # Behind a proxy, this page may come from a new server. Noticed later, that would look like another restart.
+            await exchange.session.watch.confirm()
     while True:
         await read.prepare(exchange, count, max_bytes, left)
         received = read.bytes_received

@@ -51,6 +51,9 @@ class Pager:
         self._trio: trio.lowlevel.TrioToken | None = None
         self._ahead: PendingRequest[Any] | None = None
         self._requested = 0
+        self._page_size = page_size
+        # The number of pages in a row that had no events, although they were not the last.
+        self._empty_pages = 0
         self._server = 0
 
     def __del__(self) -> None:
@@ -66,10 +69,10 @@ class Pager:
             try:
                 page = await self._fetch(start, deadline, limit)
             except FrameTooLarge:
-                if not self._sizer.shrink(self._requested):
+                if not self._shrink():
                     raise
             except Interrupted as lost:
-                if not self._sizer.shrink(self._requested):
+                if not self._shrink():
                     losses += lost.died
                     if losses >= self.max_losses:
                         msg = (
@@ -85,16 +88,27 @@ class Pager:
                 self._learn(page)
                 return page
 
+    def _shrink(self) -> bool:
+        """Make the next page smaller than the one that did not arrive. Return False if it cannot be."""
+        self._empty_pages = 0
+        return self._sizer.shrink(self._requested)
+
     def _learn(self, page: Any) -> None:
         """Adjust the size of the next page to this one."""
-        self._sizer.learn(len(page.events), page.size)
+        count = len(page.events)
+        self._empty_pages = 0 if count or page.is_end else self._empty_pages + 1
+        self._sizer.learn(count, page.size)
 
     def _operation(self, start: int | Position, count: int) -> ReadPage[Any]:
         return self._request(start, count)
 
     def _examines(self, limit: int) -> int:
         """Return how many events the next page examines if the reader wants this many more."""
-        return min(limit, self._sizer.count)
+        count = min(limit, self._sizer.count)
+        if self._empty_pages > count:
+            # These are numbers of scavenged events. Pages grow slowly, because the next events may be large.
+            return min(self._empty_pages, self._page_size)
+        return count
 
     def _next_operation(self, start: int | Position, limit: int) -> ReadPage[Any]:
         self._trio = self._trio or trio.lowlevel.current_trio_token()

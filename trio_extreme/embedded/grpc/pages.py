@@ -24,8 +24,13 @@ class StreamNotFound(Exception):
     """There is no such stream, or it was soft-deleted."""
 
 
-def stream_pages(store: Store, stream: str, number: int, count: int, *, backward: bool) -> Iterator[Sequence[Record]]:
-    """Read at most `count` events from `number` on; -1 is the last. Raises `StreamNotFound` and `CallFailed`."""
+def stream_pages(
+    store: Store, stream: str, number: int, count: int, *, backward: bool
+) -> Iterator[Sequence[Record] | int]:
+    """Read at most `count` events from `number` on; -1 is the last. Raises `StreamNotFound` and `CallFailed`.
+
+    For a forward page without events that is not the last, this yields the number at which the next one begins.
+    """
     if number >= WIDE_TOMBSTONE and not backward:
         reason = "fromEventNumber should be non negative. (Parameter 'fromEventNumber')"
         raise _read_failed(store, "ReadStreamResult", "Error", reason)
@@ -40,7 +45,7 @@ def stream_pages(store: Store, stream: str, number: int, count: int, *, backward
             raise StreamNotFound
         count -= len(page.records)
         number, is_end = page.next, page.is_end
-        yield page.records
+        yield page.records if page.records or is_end or backward else number
 
 
 def log_pages(

@@ -104,6 +104,10 @@ class _Reader:
         sent, last = 0, self._store.last_number(self._stream)
         try:
             for records in self._pages():
+                if isinstance(records, int):
+                    if options.control_option.compatibility and not sent:
+                        await self._send(first_stream_position=records)
+                    continue
                 if not self._backward:
                     # As of this page: a client would take events that are written later for deleted ones.
                     last = self._store.last_number(self._stream)
@@ -117,7 +121,7 @@ class _Reader:
                 await self._send(first_stream_position=last + 1)
             await self._send(last_stream_position=last)
 
-    def _pages(self) -> Iterator[Sequence[Record]]:
+    def _pages(self) -> Iterator[Sequence[Record] | int]:
         options, backward = self._options, self._backward
         if not self._is_log:
             number = MAX_UINT64 if options.stream.HasField("end") else options.stream.revision
