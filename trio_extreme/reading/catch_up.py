@@ -42,6 +42,7 @@ from trio_extreme.model.notices import (
     SubscriptionStatistics,
 )
 from trio_extreme.model.values import ALL, Credentials
+from trio_extreme.net.reminders import Reminder
 from trio_extreme.operations.subscribing import Subscribe, is_unsubscribed
 from trio_extreme.reading.catch_up_position import CatchUpPosition, LogCatchUpPosition
 from trio_extreme.reading.paging import MAX_SUBSCRIPTION_LOSSES, LogPager, Pager
@@ -151,13 +152,23 @@ class CatchUpSubscription(SingleSubscription[E]):
             if self._live and not self._errand.pending:
                 await self._listen()
             else:
-                await self._errand.run(self._catch_up)
+                await self._await_step()
                 if self._caught_up_reported and self._at_end and self._mailbox is None and self._error is None:
                     # The consumer is told that it has caught up, so the subscription must not wait for it.
                     self._errand.start(self._catch_up)
         except TrioExtremeError as error:
             # Events that came before it are handed out first.
             self._stop(error)
+
+    async def _await_step(self) -> None:
+        """Wait for a step towards being live. It has no deadline, so it is logged if it lasts."""
+        reminder = Reminder()
+        while True:
+            with trio.move_on_at(reminder.due):
+                await self._errand.run(self._catch_up)
+                return
+            if reminder.take():
+                logger.warning("the subscription to %s has waited %.0f s for the server", self._name, reminder.waited)
 
     async def _catch_up(self) -> None:
         """Take one step towards being live: read a page, or subscribe."""
