@@ -33,5 +33,5 @@ async def test_a_restart_is_reported_once(server, graceful, kind, autojump_clock
             with trio.move_on_after(30):
                 async for item in events.with_notices():
                     if isinstance(item, Reconnected | CaughtUp):
-                        notices.append((type(item), trio.current_time() - began >= DOWN))
+                        notices.append((type(item), trio.current_time() - began >= DOWN))  # noqa: PERF401 - it is cancelled
             assert notices == [(Reconnected, True), (CaughtUp, True)]

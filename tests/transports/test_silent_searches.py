@@ -48,7 +48,7 @@ async def test_a_search_that_is_always_cut_names_the_proxy(cut_after, ends_after
 
 
 async def test_a_search_whose_call_has_brought_only_the_last_event_again_is_no_progress(autojump_clock, monkeypatch):
-    async with searching([0], cut_after=5) as (node, conn):
+    async with searching([0], cut_after=5) as (_, conn):
         monkeypatch.setattr("trio_extreme.embedded.grpc.reading._Reader.read_once", read_and_hang)
         with pytest.raises(OperationTimedOut, match="proxy"):
             await numbers(conn.read_all(filter=NEEDLE))

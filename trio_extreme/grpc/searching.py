@@ -17,7 +17,7 @@ from trio_extreme.net.reminders import Reminder
 logger = logging.getLogger("trio_extreme.connection")
 
 MAX_CUTS = 2
-"""A reader gives up at this cut of one search, or at the first after `operation_timeout`. One cut may be an accident."""
+"""Cuts of one search after which a reader gives up, once `operation_timeout` has passed. One may be an accident."""
 
 _REMEDY = (
     "A server sends nothing until an event matches, and a proxy probably cuts such silent calls: raise its timeout "
