@@ -50,12 +50,14 @@ async def test_the_state_is_there_right_after_a_restart(node, protocol):
     ("method", "status"),
     [("projection_state", "Starting/StateLoaded"), ("projection_state", "Running"), ("projection_result", "Preparing")],
 )
+@pytest.mark.slow
 async def test_it_waits_until_the_projection_is_loaded(node, protocol, method, status, monkeypatch):
     load_for(3, node, monkeypatch, status)
     async with admin_of(node, protocol) as admin:
         assert await getattr(admin, method)("p") == {"n": 1}
 
 
+@pytest.mark.slow
 async def test_the_wait_ends_with_an_error_that_names_the_status(node, protocol, monkeypatch):
     load_for(1000, node, monkeypatch)
     async with admin_of(node, protocol, operation_timeout=2) as admin:
@@ -63,6 +65,7 @@ async def test_the_wait_ends_with_an_error_that_names_the_status(node, protocol,
             await admin.projection_state("p")
 
 
+@pytest.mark.slow
 async def test_no_state_is_none_at_once_if_the_projection_runs(node, protocol):
     async with admin_of(node, protocol) as admin:
         began = trio.current_time()

@@ -53,7 +53,7 @@ async def give_up_joining(conn, after=0.5):
 
 
 @both
-@pytest.mark.parametrize(("seconds", "count"), [(1.5, 1), (3, 100), (12, 2)])
+@pytest.mark.parametrize(("seconds", "count"), [(1.5, 1), (3, 100), pytest.param(12, 2, marks=pytest.mark.slow)])
 async def test_after_late_answers_the_group_has_one_consumer_which_gets_all_events(protocol, seconds, count):
     async with open_group() as node, connect(node, protocol) as conn:
         node.faults.answer_late(seconds, JOIN, count=count)
@@ -67,6 +67,7 @@ async def test_after_late_answers_the_group_has_one_consumer_which_gets_all_even
         assert (await consumers(node), open_joins(node)) == (0, 0)
 
 
+@pytest.mark.slow
 async def test_the_first_join_is_used_if_its_answer_comes_first():
     async with open_group("26.1") as node, connect(node) as conn:
         node.faults.answer_late(20, JOIN, count=100)
@@ -76,6 +77,7 @@ async def test_the_first_join_is_used_if_its_answer_comes_first():
 
 
 @both
+@pytest.mark.slow
 async def test_a_cancelled_join_is_left_after_its_answer(protocol):
     async with open_group() as node, connect(node, protocol) as conn:
         node.faults.answer_late(100, JOIN)
@@ -98,6 +100,7 @@ async def test_a_join_that_times_out_is_left_after_its_answer(protocol):
         assert await consumers(node) == 0
 
 
+@pytest.mark.slow
 async def test_a_join_is_left_after_its_answer_if_the_read_beside_it_fails():
     async with open_group() as node, connect(node) as conn:
         node.faults.answer_late(10, JOIN)
@@ -116,6 +119,7 @@ async def test_our_own_late_join_does_not_count_as_another_consumer(protocol, st
 
 
 @both
+@pytest.mark.slow
 async def test_a_full_group_is_reported_although_a_join_was_dropped(protocol):
     async with (
         open_group(subscriber_max_count=1) as node,
@@ -148,6 +152,7 @@ async def test_the_join_that_replaces_a_full_call_may_be_late_or_dropped(is_drop
 
 
 @pytest.mark.parametrize(("version", "seconds"), [("23.10", 9), ("26.1", 0)])
+@pytest.mark.slow
 async def test_a_starting_server_is_joined_once_its_groups_run(version, seconds):
     async with open_group(version) as node, connect(node) as conn:
         node.faults.starting(silent=0, refusing=0)
@@ -171,6 +176,28 @@ async def test_joins_are_bounded_however_long_a_server_drops_them():
         await conn.append("s", new_events(1))
         with trio.fail_after(60):
             assert (await anext(events)).number == 0
+
+
+@pytest.mark.slow
+async def test_joins_do_not_pile_up_before_a_frozen_server_and_move_with_its_proxy():
+    async with open_group() as node, open_group() as other:
+        proxy = node.faults.proxy()
+        settings = node.settings.replace(grpc=True, port=node.http_port, operation_timeout=100)
+        async with open_connection(settings, connect=proxy.connect) as conn, trio.open_nursery() as nursery:
+
+            async def freeze_and_switch():
+                await trio.sleep(0.5)
+                node.faults.pause()
+                sent = conn.statistics().frames_sent
+                await trio.sleep(70)
+                assert conn.statistics().frames_sent - sent == 2
+                proxy.switch(other)
+
+            node.faults.drop_reply(JOIN)
+            nursery.start_soon(freeze_and_switch)
+            with trio.fail_after(80):
+                async with conn.subscribe_persistent("s", "g"):
+                    assert await consumers(other) == 1
 
 
 # --- closing

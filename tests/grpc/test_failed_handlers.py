@@ -87,6 +87,7 @@ async def test_the_third_failure_is_raised(served, method, use):
 
 
 @each_call
+@pytest.mark.slow
 async def test_another_failure_is_raised_at_once(served, method, use):
     node, conn, admin = served
     calls = fail(node, method, 100, lambda: CallFailed(Status.UNKNOWN, "Something else."))

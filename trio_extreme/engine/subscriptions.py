@@ -70,7 +70,7 @@ class SubscriptionManager:
         return confirmation, partial(self._close, request)
 
     async def _first_confirmation(self, request: PendingSubscription) -> Confirmation:
-        """Wait for the confirmation. Try a full group for a while if an earlier attempt may be what has filled it."""
+        """Wait for the confirmation. Try a full group for a while if an earlier attempt may have filled it."""
         patience = request.deadline - RETRY_DELAY
         while True:
             try:

@@ -6,7 +6,7 @@ from typing import Any
 
 from trio_extreme.errors import InvalidArgument
 from trio_extreme.grpc.calls import CallFailed, Status
-from trio_extreme.grpc.cursor import LOG_END, SEARCH_WINDOW, encode_filter, encode_position, real_position
+from trio_extreme.grpc.cursor import SEARCH_WINDOW, encode_filter, encode_position, real_position
 from trio_extreme.grpc.events import name_stream, stream_at
 from trio_extreme.grpc.exchange import Exchange
 from trio_extreme.grpc.refusals import has_handler_failed, hides_its_cause, reason_of
@@ -15,6 +15,7 @@ from trio_extreme.model.values import ALL, END, START, Position
 from trio_extreme.operations.base import GROUPS_ON_ALL
 from trio_extreme.operations.group_settings import CompareInfo
 from trio_extreme.operations.persistent import ChangeGroup, ConfigureGroup, CreateGroup, UpdateGroup
+from trio_extreme.operations.reading import LOG_END
 
 _CONFLICTS = ("persistent-subscription-exists", "persistent-subscription-does-not-exist")
 

@@ -111,7 +111,7 @@ class Joins:
             raise error
         self._full, self._full_since = error, min(self._full_since, trio.current_time())
         if self._open:
-            # One of them may be what has filled the group.
+            # One of these may have filled the group.
             return
         if not is_full or trio.current_time() > self._full_since + DISCONNECT_LAG:
             raise error
