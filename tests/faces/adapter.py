@@ -46,14 +46,10 @@ current_job = ContextVar("current_job")
 async def run_through(face, test):
     """Run a test, with its fixtures, through the face of this name."""
     adapter = {"aio": AsyncioAdapter, "blocking": BlockingAdapter}[face](import_module(f"trio_extreme.{face}"))
-    run, clock = trio.run, trio.lowlevel.current_clock()
+    clock = trio.lowlevel.current_clock()
     trio.lowlevel.add_instrument(Lockstep())
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(
-            trio, "run", lambda *args, **options: run(*args, clock=ForeignClock(adapter.token, clock), **options)
-        )
-        # A thousand threads that each wake once a second would hardly ever all be seen asleep.
-        patch.setattr("trio_extreme.faces.on_threads._LONGEST_WAIT", 3600)
+        patch.setattr("trio_extreme.faces.thread.RealClock", partial(ForeignClock, adapter.token, clock))
         for module in [module for name, module in sys.modules.items() if name.startswith("tests.")]:
             for name in REPLACED:
                 if vars(module).get(name) is getattr(trio_extreme, name):

@@ -282,8 +282,8 @@ async def test_a_handler_cannot_wait_for_its_own_end(face, settings):
 @in_face
 async def test_a_decision_cannot_wait_for_its_own_stream(face, settings):
     async def decide(account):
-        await face.do(accounts.load("b"))
-        await face.do(accounts.load("a"))
+        await face.do(accounts.decide("b", deposit(1)))
+        await face.do(accounts.decide("a", deposit(1)))
 
     async with opened(face, settings) as conn, face.fail_after(PATIENCE):
         accounts = face.module.Aggregates(conn, TYPES, initial=Account, evolve=evolve)

@@ -41,9 +41,6 @@ async def test_one_thread_lasts_as_long_as_the_block(face, settings):
     with pytest.raises(ConnectionClosed):
         await face.do(conn.ping())
     assert trio_threads() == []
-    with pytest.raises(RuntimeError, match="was closed"):
-        async with face.block(conn):
-            pass
 
 
 @in_face

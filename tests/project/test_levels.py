@@ -26,8 +26,9 @@ LEVELS = [
     ["client"],
     ["admin", "aggregates", "checkpoints"],
     ["listeners"],
-    ["browsing", "copying", "faces", "telemetry"],
+    ["browsing", "copying", "faces"],
     ["aio", "blocking"],
+    ["telemetry"],
     # The public names.
     [""],
     ["testing"],

@@ -15,9 +15,9 @@ from trio_extreme.model.values import ALL, MAX_NUMBER, Place, Position, check_ex
 
 def check_connection(conn: object, name: str) -> None:
     """Refuse a connection of `aio` or `blocking`, which was given to the class for Trio with this name."""
-    module = type(conn).__module__
-    if module in ("trio_extreme.aio", "trio_extreme.blocking"):
-        raise InvalidArgument(f"conn comes from {module}, and this {name} is for Trio: use {module}.{name}")
+    for module in ("trio_extreme.aio", "trio_extreme.blocking"):
+        if any(kind.__module__ == module for kind in type(conn).__mro__):
+            raise InvalidArgument(f"conn comes from {module}, and this {name} is for Trio: use {module}.{name}")
 
 
 def check_stream(stream: str) -> str:

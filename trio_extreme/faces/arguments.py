@@ -1,4 +1,4 @@
-"""Prepares a user's arguments for Trio's thread, by the annotations of their parameters."""
+"""Prepares a user's arguments for Trio's thread, as `marks.py` says."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ from types import SimpleNamespace
 from typing import Any, NamedTuple
 
 from trio_extreme.faces.calls import current_call
+from trio_extreme.faces.marks import PARAMETERS, Parameter
 from trio_extreme.faces.relays import Relay, RelayedHandlers, relay_store
 from trio_extreme.listeners.handlers import Handlers
 from trio_extreme.model.events import NewEvent
@@ -23,41 +24,46 @@ class Context(NamedTuple):
     name: str
     #: Turns a value of the library into what the user gets.
     convert: Callable[[Any], Any]
-    #: True if the user has asked for several calls of the handler at a time.
-    is_concurrent: bool
+    #: The keyword arguments of the call.
+    options: Mapping[str, Any]
 
 
 def prepare(
-    function: Callable[..., Any], args: Sequence[Any], options: Mapping[str, Any], convert: Callable[[Any], Any]
+    kind: type, method: str, args: Sequence[Any], options: Mapping[str, Any], convert: Callable[[Any], Any]
 ) -> tuple[list[Any], dict[str, Any]]:
     """Return the arguments for a method, without `self`. The method itself refuses wrong ones."""
     positional, named = list(args), dict(options)
-    for index, name, preparation in _preparations(function):
+    for index, name, preparation in _preparations(kind, method):
         values: Any = named if index is None or index >= len(args) else positional
         key = name if values is named else index
         if (values is positional or name in named) and type(values[key]) not in _READY:
-            is_concurrent = name == "handle" and options.get("concurrency", 1) != 1
-            values[key] = preparation(values[key], Context(name, convert, is_concurrent))
+            values[key] = preparation(values[key], Context(name, convert, options))
     return positional, named
 
 
 @cache
-def _preparations(function: Callable[..., Any]) -> list[tuple[int | None, str, Callable[[Any, Context], Any]]]:
-    found = []
-    for index, parameter in enumerate(list(inspect.signature(function).parameters.values())[1:]):
-        preparation = next((each for word, each in _BY_WORD.items() if word in str(parameter.annotation)), None)
-        if preparation is not None:
-            found.append((None if parameter.kind is parameter.KEYWORD_ONLY else index, parameter.name, preparation))
-    return found
+def _preparations(kind: type, method: str) -> list[tuple[int | None, str, Callable[[Any, Context], Any]]]:
+    marks = PARAMETERS.get(f"{kind.__name__}.{method}", {})
+    parameters = list(inspect.signature(getattr(kind, method)).parameters.values())[1:]
+    return [
+        (None if parameter.kind is parameter.KEYWORD_ONLY else index, parameter.name, _BY_MARK[marks[parameter.name]])
+        for index, parameter in enumerate(parameters)
+        if parameter.name in marks
+    ]
 
 
-def _function(function: Any, context: Context, *, may_be_plain: bool = False) -> Any:
+def _handler(handler: Any, context: Context) -> Any:
+    return _function(handler, context, is_concurrent=context.options.get("concurrency", 1) != 1)
+
+
+def _function(function: Any, context: Context, *, may_be_plain: bool = False, is_concurrent: bool = False) -> Any:
     relay = partial(
         Relay,
         argument=context.name,
         convert=context.convert,
         may_be_plain=may_be_plain,
-        is_concurrent=context.is_concurrent,
+        is_concurrent=is_concurrent,
+        is_isolated=True,
     )
     if isinstance(function, Handlers):
         return RelayedHandlers(function, relay)
@@ -76,12 +82,12 @@ def _task_status(status: Any, _: Context) -> Any:
     return SimpleNamespace(started=lambda: current_call.get().tell(started))
 
 
-_BY_WORD: dict[str, Callable[[Any, Context], Any]] = {
-    "| Awaitable": partial(_function, may_be_plain=True),
-    "Awaitable": _function,
-    "Handler": _function,
-    "Checkpoints": lambda store, _: relay_store(store),
-    "TaskStatus": _task_status,
-    "Iterable": _items,
+_BY_MARK: dict[Parameter, Callable[[Any, Context], Any]] = {
+    Parameter.HANDLER: _handler,
+    Parameter.FUNCTION: _function,
+    Parameter.DECISION: partial(_function, may_be_plain=True),
+    Parameter.STORE: lambda store, _: relay_store(store),
+    Parameter.TASK_STATUS: _task_status,
+    Parameter.ITEMS: _items,
+    Parameter.STAYS_IN_TRIO: lambda value, _: value,
 }
-"""The first word that an annotation has decides."""

@@ -3,6 +3,7 @@
 Rule 1: a caller that is interrupted cancels its task, and serves its callbacks until that task has ended. So nothing of
 a call outlives it.
 Rule 2: a task that is cancelled waits for its callback, which counts as finished only if it was not interrupted.
+Rule 3: the methods of a store share their context variables. Each call of another function gets a copy of them.
 """
 
 from __future__ import annotations
@@ -15,21 +16,26 @@ from typing import Any, ClassVar
 import trio
 from trio.lowlevel import Abort, RaiseCancelT, Task
 
+from trio_extreme.faces.contexts import run_in
 from trio_extreme.faces.home import Home
 from trio_extreme.faces.takers import Caller
+from trio_extreme.faces.thread import Job
 from trio_extreme.net.runs import on_behalf_of
 
 current_call: ContextVar[Call] = ContextVar("current_call")
 """The call that a Trio task works for."""
 
+_UNSET = object()
 
-class Call(ABC):
+
+class Call(Job):
     """Runs a coroutine function as a task of Trio's thread. A subclass has all that is special to a face."""
 
     #: The public module of the face.
     module: ClassVar[str]
     #: The tasks or threads that take events.
     caller: ClassVar[type[Caller]]
+    callback: ClassVar[type[Callback]]
 
     def __init__(self, home: Home, function: Callable[[], Awaitable[Any]], *, needs_block: bool = True) -> None:
         self.home = home
@@ -38,10 +44,9 @@ class Call(ABC):
         self.interruption: BaseException | None = None
         self._function = function
         self._needs_block = needs_block
-        self._context = copy_context()
+        self.context = copy_context()
         self._parent: Task | None = None
         self._scope = trio.CancelScope()
-        self._is_spawned = False
         self._value: Any = None
         self._error: BaseException | None = None
 
@@ -53,7 +58,7 @@ class Call(ABC):
 
     def start(self) -> None:
         """Have the task started. More than once does no harm."""
-        self.home.thread.post(self._spawn)
+        self.home.thread.post(self)
 
     def interrupt(self, error: BaseException) -> None:
         cancellation = type(self.cancellation())
@@ -127,46 +132,43 @@ class Call(ABC):
         """Have a callback run where the caller is."""
 
     @abstractmethod
-    def withdraw(self, callback: Callback) -> None:
-        """Interrupt a callback that is running, if that is possible."""
-
-    @abstractmethod
     def tell(self, function: Callable[[], object]) -> None:
         """Have a plain function called where the caller is, without waiting for it."""
 
-    @abstractmethod
-    def _ended(self) -> None:
-        """Wake the caller."""
-
-    def _spawn(self) -> None:
-        if not self._is_spawned:
-            self._is_spawned = True
-            self.home.thread.spawn(self._run, self._context, self._ended)
+    def fail(self, error: Exception) -> None:
+        self._error = error
+        self.end()
 
     def _cancel(self) -> None:
         self._scope.cancel()
 
-    async def _run(self) -> None:
+    async def run(self) -> None:
         home, ended = self.home, trio.Event()
         current_call.set(self)
         on_behalf_of.set(self._parent)
+        if self.interruption is not None:
+            self._scope.cancel()
         try:
             with self._scope:
                 if self._needs_block:
-                    if not home.is_open or home.thread.refusal is not None:
-                        await home.open()
-                    home.calls[self._scope] = ended
+                    await home.open(self.context)
+                    home.calls[self._cancel] = ended
                 self._value = await self._function()
                 self.has_returned = True
             if not self.has_returned and self.interruption is None:
                 self._error = home.error()
         except BaseException as error:  # noqa: BLE001, ASYNC103 - the caller raises it
             self._error = error
-        home.calls.pop(self._scope, None)
+        # Tasks that this one has started keep the call, and the user's objects must not live as long as those.
+        del self._function
+        home.calls.pop(self._cancel, None)
         ended.set()
+        if self._error is not None:
+            # If a crash of Trio has cancelled the call, its caller gets the cause instead.
+            await trio.lowlevel.checkpoint_if_cancelled()
 
 
-class Callback:
+class Callback(ABC):
     """A user's function that a Trio task waits for. Create it in that task."""
 
     def __init__(
@@ -175,6 +177,7 @@ class Callback:
         function: Callable[[], Awaitable[Any]],
         *,
         is_cleanup: bool = False,
+        is_isolated: bool = False,
         is_concurrent: bool = False,
     ) -> None:
         self.call = call
@@ -186,6 +189,8 @@ class Callback:
         self.value: Any = None
         self._function = function
         self._is_cleanup = is_cleanup
+        # For a function that gets a context of its own: the variables of the Trio task.
+        self._variables = copy_context() if is_isolated else None
         self._is_started = self._is_finished = False
         self._error: BaseException | None = None
         self._raise_cancel: RaiseCancelT | None = None
@@ -211,15 +216,19 @@ class Callback:
 
     def _abort(self, raise_cancel: RaiseCancelT) -> Abort:
         self._raise_cancel = raise_cancel
-        self.call.withdraw(self)
+        self._withdraw()
         return Abort.FAILED
+
+    @abstractmethod
+    def _withdraw(self) -> None:
+        """Interrupt the function if it is running, and if that is possible. This is called in Trio's thread."""
 
     async def run(self) -> None:
         """Call the function in the caller's thread, unless it is too late for that, and wake the task."""
         if not self._is_started and (self._raise_cancel is None or self._is_cleanup):
             try:
                 self._is_started = True
-                self.value = await self._function()
+                self.value = await self._call()
                 self.has_returned = True
             except Exception as error:  # noqa: BLE001 - the task raises it
                 self._error = error
@@ -228,6 +237,19 @@ class Callback:
                 if not self.is_interrupted or not isinstance(error, type(self.call.cancellation())):
                     self.call.interrupt(error)
         self.call.home.thread.post(self._finish)
+
+    async def _call(self) -> Any:
+        if self._variables is None:
+            return await self._function()
+        return await run_in(copy_context(), self._call_isolated)
+
+    async def _call_isolated(self) -> Any:
+        """Call the function with the variables that the library has set around it, such as the current span."""
+        assert self._variables is not None
+        for variable, value in self._variables.items():
+            if variable not in (current_call, on_behalf_of) and self.call.context.get(variable, _UNSET) is not value:
+                variable.set(value)
+        return await self._function()
 
     def fail(self, error: BaseException) -> None:
         """Wake the task, because nobody is left to call the function."""

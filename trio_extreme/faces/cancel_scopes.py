@@ -1,49 +1,33 @@
-"""Cancel scopes for blocking code, with Trio's names."""
+"""Cancel scopes for blocking code, with Trio's names.
+
+The scopes around a call are in a context variable, so requests that take turns in one thread do not share them.
+"""
 
 from __future__ import annotations
 
-import threading
-import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
+from contextvars import ContextVar
 from math import inf, isnan
 from types import TracebackType
 from typing import Self
 
 from trio_extreme.errors import refuse
+from trio_extreme.faces.clock import now
+
+current_scopes: ContextVar[tuple[CancelScope, ...]] = ContextVar("current_scopes", default=())
+"""The scopes that were entered, outermost first. In a copy of a context, some may have been left since."""
 
 
 class Cancelled(BaseException):
     """Raised by a call in a cancelled scope, which catches it."""
 
     def __init__(self, scope: CancelScope | None = None) -> None:
-        super().__init__()
+        super().__init__(
+            "a cancel scope has cancelled this call. If the scope does not catch this, it belongs to a suspended "
+            "generator or another thread: never yield inside move_on_after, fail_after or CancelScope"
+        )
         self.scope = scope
-
-
-class ThreadState:
-    """The scopes that a thread is in, and the calls that it waits for, outermost first."""
-
-    def __init__(self) -> None:
-        self.scopes: list[CancelScope] = []
-        self.wakers: list[Callable[[], None]] = []
-        #: How often its work was cancelled, or interrupted by Ctrl-C.
-        self.interruptions = 0
-
-    def cancelled_scope(self) -> CancelScope | None:
-        """Return the outermost scope that is cancelled."""
-        return next((scope for scope in self.scopes if scope.cancel_called), None)
-
-    def time_left(self) -> float:
-        return min((scope._deadline for scope in self.scopes), default=inf) - time.monotonic()  # noqa: SLF001
-
-
-class _PerThread(threading.local):
-    def __init__(self) -> None:
-        self.state = ThreadState()
-
-
-this_thread = _PerThread()
 
 
 class CancelScope:
@@ -51,17 +35,21 @@ class CancelScope:
 
     After `cancel`, the call of this library that the block waits for is cancelled, and so is each later one. The
     program continues after the block. Other code, also that of a handler, runs on until it makes such a call.
+
+    Never `yield` inside the block: the scope would also cancel the calls of the generator's consumer.
     """
 
     def __init__(self) -> None:
         self._deadline = inf
         self._cancel_called = self._cancelled_caught = False
-        self._state: ThreadState | None = None
+        self._was_entered = self._is_active = False
+        # They wake the calls that wait in the block.
+        self._wakers: set[Callable[[], None]] = set()
 
     @property
     def cancel_called(self) -> bool:
         """True if it was cancelled, or its time is over."""
-        return self._cancel_called or time.monotonic() >= self._deadline
+        return self._cancel_called or now() >= self._deadline
 
     @property
     def cancelled_caught(self) -> bool:
@@ -71,24 +59,55 @@ class CancelScope:
     def cancel(self) -> None:
         """Cancel the block, even before it is entered."""
         self._cancel_called = True
-        if self._state is not None:
-            for wake in self._state.wakers.copy():
-                wake()
+        for wake in self._wakers.copy():
+            wake()
 
     def __enter__(self) -> Self:
-        if self._state is not None:
+        if self._was_entered:
             raise RuntimeError("a CancelScope can be entered once; make another")
-        self._state = this_thread.state
-        self._state.scopes.append(self)
+        self._was_entered = True
+        current_scopes.set((*_active(current_scopes.get()), self))
+        # Last, and after all calls: if a signal handler raises here, the block is never left.
+        self._is_active = True
         return self
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> bool:
-        assert self._state is not None
-        self._state.scopes.remove(self)
+        # Enough for all contexts that have it. This one may be another than that of `__enter__`.
+        self._is_active = False
         self._cancelled_caught = isinstance(error, Cancelled) and error.scope is self
         return self._cancelled_caught
+
+
+def _active(scopes: Sequence[CancelScope]) -> list[CancelScope]:
+    return [scope for scope in scopes if scope._is_active]  # noqa: SLF001 - the other half of CancelScope
+
+
+class Surrounding:
+    """The scopes around a call. Create it where the call is made."""
+
+    def __init__(self) -> None:
+        self._scopes = current_scopes.get()
+
+    def cancelled(self) -> CancelScope | None:
+        """Return the outermost scope that is cancelled."""
+        for scope in self._scopes:
+            if scope._is_active and scope.cancel_called:  # noqa: SLF001 - as above
+                return scope
+        return None
+
+    def time_left(self) -> float:
+        return min([scope._deadline for scope in _active(self._scopes)], default=inf) - now()  # noqa: SLF001
+
+    def watch(self, wake: Callable[[], None]) -> None:
+        """Have a function called when one of them is cancelled."""
+        for scope in self._scopes:
+            scope._wakers.add(wake)  # noqa: SLF001 - as above
+
+    def unwatch(self, wake: Callable[[], None]) -> None:
+        for scope in self._scopes:
+            scope._wakers.discard(wake)  # noqa: SLF001 - as above
 
 
 def move_on_after(seconds: float) -> CancelScope:
@@ -96,7 +115,7 @@ def move_on_after(seconds: float) -> CancelScope:
     if not isinstance(seconds, int | float) or isnan(seconds) or seconds < 0:
         refuse("seconds", "a number, 0 or more", seconds)
     scope = CancelScope()
-    scope._deadline = time.monotonic() + seconds  # noqa: SLF001 - the other half of CancelScope
+    scope._deadline = now() + seconds  # noqa: SLF001 - as above
     return scope
 
 

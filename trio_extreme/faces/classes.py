@@ -5,7 +5,7 @@ from __future__ import annotations
 import sys
 from collections.abc import Callable, Coroutine
 from functools import partial
-from types import TracebackType
+from types import FrameType, TracebackType
 from typing import Any, ParamSpec, TypeVar
 
 from trio_extreme.admin.admin import Admin, closing
@@ -21,8 +21,11 @@ from trio_extreme.faces.calls import Call
 from trio_extreme.faces.deriving import derive
 from trio_extreme.faces.face import Block, Face, Iterating, OnConnection, Root, Subscribing
 from trio_extreme.faces.home import Home
+from trio_extreme.faces.keeper import Keeper
 from trio_extreme.faces.on_threads import ThreadCall
 from trio_extreme.faces.sources import GroupSource
+from trio_extreme.faces.takers import Caller
+from trio_extreme.faces.thread import TrioThread
 from trio_extreme.listeners.fanout import FanoutListener
 from trio_extreme.listeners.group import GroupListener
 from trio_extreme.listeners.listener import Listener
@@ -60,6 +63,14 @@ KINDS: dict[type, tuple[type[Face], ...]] = {
 """The classes of the library that have a face, each with the bases of that."""
 
 
+def _calling_frame() -> FrameType | None:
+    """Return the frame that has called the caller, or None if there is none or this Python does not show it."""
+    try:
+        return sys._getframe(2)  # noqa: SLF001 - documented despite its name
+    except (AttributeError, ValueError):
+        return None
+
+
 class _AsyncBlock(Block):
     async def __aenter__(self) -> Any:
         return await self._enter()
@@ -81,7 +92,7 @@ class _AsyncIterator(Iterating):
         return self._begin_loop()
 
     def __anext__(self) -> Coroutine[Any, Any, Any]:
-        return self._ask(sys._getframe(1))  # noqa: SLF001 - documented despite its name
+        return self._ask(_calling_frame())
 
 
 class _BlockingBlock(Block):
@@ -106,7 +117,7 @@ class _BlockingIterator(Iterating):
 
     def __next__(self) -> Any:
         try:
-            return ThreadCall.complete(self._ask(sys._getframe(1)))  # noqa: SLF001 - documented despite its name
+            return ThreadCall.complete(self._ask(_calling_frame()))
         except StopAsyncIteration:
             raise StopIteration from None
 
@@ -115,15 +126,15 @@ _ASYNC = {Root: _AsyncRoot, Block: _AsyncBlock, Iterating: _AsyncIterator}
 _BLOCKING = {Root: _BlockingRoot, Block: _BlockingBlock, Iterating: _BlockingIterator}
 
 
-class _Connection(Connection):
+class FaceConnection(Connection):
     """A connection whose consumers of groups hand their events to other threads."""
 
-    def __init__(self, engine: Engine, group_source: Callable[..., GroupSource]) -> None:
+    def __init__(self, engine: Engine, thread: TrioThread, caller: type[Caller]) -> None:
         super().__init__(engine)
-        self._group_source = group_source
+        self.group_options: dict[str, Any] = {"thread": thread, "caller": caller}
 
     def _factory(self, kind: Callable[P, V]) -> Any:
-        return self._group_source if kind is PersistentSubscription else kind
+        return partial(GroupSource, **self.group_options) if kind is PersistentSubscription else kind
 
 
 class Classes:
@@ -150,9 +161,9 @@ class Classes:
         def make(home: Home) -> Connection:
             engine = Engine(self._relay_credentials(checked, home), connect or connect_tcp, transport_for(checked))
             home.block = partial(open_engine, engine)
-            return _Connection(engine, partial(GroupSource, thread=home.thread, caller=self._call.caller))
+            return FaceConnection(engine, home.thread, self._call.caller)
 
-        return self._of[Connection](make)
+        return self._of[Connection](Keeper(f"connection to {checked.address}"), make)
 
     def open_admin(self, settings: Settings | str, connect: Connect | None) -> Any:
         checked = check_settings(settings)
@@ -162,7 +173,7 @@ class Classes:
             home.block = partial(closing, admin)
             return admin
 
-        return self._of[Admin](make)
+        return self._of[Admin](Keeper(f"Admin of {checked.address}"), make)
 
     def _relay_credentials(self, settings: Settings, home: Home) -> Settings:
         if settings.get_credentials is None:

@@ -2,26 +2,25 @@
 
 from __future__ import annotations
 
-import os
 import sys
-import threading
-import time
 from collections.abc import Callable, Coroutine, Mapping, Sequence
 from functools import partial
 from types import FrameType
-from typing import Any, ClassVar, Self
+from typing import Any, ClassVar, Protocol, Self
 
+from trio_extreme.client.connection import Connection
 from trio_extreme.errors import InvalidArgument
 from trio_extreme.faces.arguments import prepare
 from trio_extreme.faces.calls import Call
-from trio_extreme.faces.home import Home
+from trio_extreme.faces.clock import now
+from trio_extreme.faces.home import Home, Stage
+from trio_extreme.faces.keeper import Keeper, renewing
+from trio_extreme.faces.marks import FACTORIES, POSTED
 from trio_extreme.faces.on_threads import ThreadCall
 from trio_extreme.faces.sources import GroupSource, Source, Wanted
 from trio_extreme.model.groups import NakAction, check_nak
 from trio_extreme.reading.readers import Batches
 from trio_extreme.reading.subscription import WithNotices
-
-_renewing = threading.RLock()
 
 
 class Face:
@@ -32,7 +31,8 @@ class Face:
     #: The face for each class of the library.
     _faces: ClassVar[dict[type, type[Face]]]
 
-    def __init__(self, home: Home, target: Any) -> None:
+    def __init__(self, keeper: Keeper, home: Home, target: Any) -> None:
+        self._keeper = keeper
         self._bound = home, target
 
     def __repr__(self) -> str:
@@ -50,23 +50,20 @@ class Face:
         """Return a value of the library as the user gets it."""
         for kind in type(value).__mro__:
             if kind in self._faces:
-                return self._faces[kind](home, value)
+                return self._faces[kind](self._keeper, home, value)
         return value
 
     async def _call_async(self, name: str, args: Sequence[Any], options: Mapping[str, Any]) -> Any:
         home, target = self._bind()
-        args, options = prepare(getattr(self._original, name), args, options, partial(self._face_of, home))
+        args, options = prepare(self._original, name, args, options, partial(self._face_of, home))
         return await self._call(home, partial(getattr(target, name), *args, **options)).wait()
 
     def _call_plain(self, name: str, args: Sequence[Any], options: Mapping[str, Any]) -> Any:
         home, target = self._bind()
         method = partial(getattr(target, name), *args, **options)
-        returns = getattr(self._original, name).__annotations__["return"].partition("[")[0]
-        if returns == "None" and not args and not options:
-            # Without waiting, so that a signal handler can call it.
+        if name in POSTED and not args and not options:
             return home.thread.post(method)
-        if any(kind.__name__ == returns for kind in self._faces):
-            # It only checks its arguments and makes an object.
+        if name in FACTORIES:
             return self._face_of(home, method())
 
         async def in_trio() -> Any:
@@ -80,18 +77,17 @@ class Face:
 
 
 class Lasting(Face):
-    """Stands for an object that is made again whenever its connection is: after a fork, or a failed opening."""
+    """Stands for an object that is made again whenever its connection is: after a fork, a failure, or its block."""
 
-    def __init__(self, make: Callable[[Home], Any], find_home: Callable[[], Home]) -> None:
+    def __init__(self, keeper: Keeper, make: Callable[[Home], Any]) -> None:
         self._make = make
-        self._find_home = find_home
-        home = find_home()
-        super().__init__(home, make(home))
+        home = keeper.home()
+        super().__init__(keeper, home, make(home))
 
     def _bind(self) -> tuple[Home, Any]:
-        if self._find_home() is not self._bound[0]:
-            with _renewing:
-                if (home := self._find_home()) is not self._bound[0]:
+        if self._keeper.home() is not self._bound[0]:
+            with renewing():
+                if (home := self._keeper.home()) is not self._bound[0]:
                     self._bound = home, self._make(home)
         return self._bound
 
@@ -100,16 +96,16 @@ class OnConnection(Lasting):
     """Stands for an object that users make from a connection."""
 
     def __init__(self, conn: Any, *args: Any, **options: Any) -> None:
-        if type(conn).__name__ != "Connection" or type(conn).__module__ != self._call.module:
+        if not isinstance(conn, self._faces[Connection]):
             kind = f"{type(conn).__module__}.{type(conn).__name__}"
             raise InvalidArgument(f"conn must come from {self._call.module}.open_connection, not be a {kind}")
 
         def make(home: Home) -> Any:
-            constructor = self._original.__init__  # type: ignore[misc]
-            positional, named = prepare(constructor, [conn._bind()[1], *args], options, partial(self._face_of, home))  # noqa: SLF001
+            arguments = [conn._bind()[1], *args]  # noqa: SLF001 - another of the same class
+            positional, named = prepare(self._original, "__init__", arguments, options, partial(self._face_of, home))
             return self._original(*positional, **named)
 
-        super().__init__(make, conn._find_home)  # noqa: SLF001 - another of the same class
+        super().__init__(conn._keeper, make)  # noqa: SLF001 - as above
 
 
 class Block(Face):
@@ -142,43 +138,46 @@ class Block(Face):
 class Root(Lasting, Block):
     """Stands for a connection or an `Admin`. It opens at the start of its block, or at its first call."""
 
-    def __init__(self, make: Callable[[Home], Any]) -> None:
-        self._home = Home()
-        self._is_closed = False
-        super().__init__(make, self._current_home)
-
-    def _current_home(self) -> Home:
-        home = self._home
-        if home.thread.is_inherited or (home.failure is not None and not self._is_closed):
-            with _renewing:
-                if self._home is home:
-                    self._home = Home()
-                    self._home.is_closed = self._is_closed
-        return self._home
-
     async def _enter(self) -> Self:
-        if self._is_closed:
-            raise RuntimeError(f"this {type(self).__name__} was closed; open another")
+        self._keeper.reopen()
         home, _ = self._bind()
         try:
-            await self._call(home, home.open, needs_block=False).wait()
+            await self._call(home, _nothing).wait()
         except BaseException as error:
-            if home.failure is None:
+            if not home.has_failed:
                 await self._leave(error)  # noqa: ASYNC102 - no Trio
             raise
         return self
 
     async def _leave(self, error: BaseException | None) -> None:
-        self._is_closed = True
-        home = self._home
+        home = self._keeper.close()
         if home.thread.is_inherited or sys.is_finalizing():
             return
         call = self._call(home, partial(home.close, hurry=error is not None), needs_block=False)
         if home.calls and self._call.is_nested():
             # It would wait for the call that waits for this one.
             call.start()
-        else:
+            return
+        try:
             await call.wait()
+        except RuntimeError:
+            # Without a thread, nothing was opened, and so nothing is left to close.
+            if not home.has_failed or home.stage is Stage.ENTERED:
+                raise
+
+
+async def _nothing() -> None:
+    """Be a call that only needs the block."""
+
+
+class Observer(Protocol):
+    """Sees the loops over a subscription where they run. `trio_extreme.telemetry` has one."""
+
+    def around(self, receive: Callable[[], Coroutine[Any, Any, Any]]) -> Coroutine[Any, Any, Any]:
+        """Note that the next item is requested, and return a coroutine that receives it with this function."""
+
+    def close(self, error: BaseException | None) -> None:
+        """Note the end of the block."""
 
 
 class Iterating(Face):
@@ -187,30 +186,34 @@ class Iterating(Face):
     #: Seconds between two checkpoints while events are ready.
     _turn: ClassVar[float]
 
-    def __init__(self, home: Home, target: Any, source: Any = None, wanted: Wanted = Wanted.EVENTS) -> None:
-        super().__init__(home, target)
-        self._source = source or (target if isinstance(target, GroupSource) else Source(target))
-        self._wanted = wanted
+    def __init__(self, keeper: Keeper, home: Home, target: Any) -> None:
+        super().__init__(keeper, home, target)
+        self._source: Any = target if isinstance(target, GroupSource) else Source(target)
+        self._wanted = Wanted.EVENTS
+        self._observer: Observer | None = None
         self._turn_ends = 0.0
 
     def _face_of(self, home: Home, value: Any) -> Any:
-        wanted = {Batches: Wanted.LISTS, WithNotices: Wanted.NOTICES_TOO}[type(value)]
-        return self._faces[type(value)](home, value, self._source, wanted)  # type: ignore[call-arg]
+        face = super()._face_of(home, value)
+        face._source, face._observer = self._source, self._observer  # noqa: SLF001 - another of the same class
+        face._wanted = {Batches: Wanted.LISTS, WithNotices: Wanted.NOTICES_TOO}[type(value)]  # noqa: SLF001
+        return face
 
     def _begin_loop(self) -> Self:
         self._source.begin_loop()
         return self
 
-    def _ask(self, frame: FrameType) -> Coroutine[Any, Any, Any]:
+    def _ask(self, frame: FrameType | None) -> Coroutine[Any, Any, Any]:
         """Say who asks before anything is awaited: `asyncio.wait_for` may await it in a task of its own."""
         self._bound[0].check_process()
-        return self._next(self._source.ask(frame))
+        asker = self._source.ask(frame)
+        return self._next(asker) if self._observer is None else self._observer.around(partial(self._next, asker))
 
     async def _next(self, asker: Any) -> Any:
         source = self._source
-        if time.monotonic() >= self._turn_ends:
+        if now() >= self._turn_ends:
             await self._call.checkpoint()
-            self._turn_ends = time.monotonic() + self._turn
+            self._turn_ends = now() + self._turn
         while (item := source.take(self._wanted, asker)) is None:
             if source.is_complete:
                 raise StopAsyncIteration
@@ -225,13 +228,10 @@ class Iterating(Face):
 class Subscribing(Iterating, Block):
     """Stands for a subscription."""
 
-    async def _enter(self) -> Self:
-        await super()._enter()
-        self._source.begin()
-        return self
-
     async def _leave(self, error: BaseException | None) -> None:
         self._source.end()
+        if self._observer is not None:
+            self._observer.close(error)
         await super()._leave(error)
 
     def _own_cancel(self) -> None:
@@ -243,12 +243,3 @@ class Subscribing(Iterating, Block):
 
     async def _own_nak(self, *events: Any, action: NakAction = NakAction.RETRY, message: str = "") -> None:
         self._bind()[1].settle(events, check_nak(action, message))
-
-
-def _after_fork() -> None:
-    global _renewing  # noqa: PLW0603 - a thread of the parent may have held it
-    _renewing = threading.RLock()
-
-
-if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=_after_fork)

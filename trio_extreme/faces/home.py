@@ -4,39 +4,52 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager
-from contextvars import copy_context
+from contextvars import Context
+from enum import Enum, auto
 from typing import Any
 
 import trio
 
 from trio_extreme.engine.failures import copy_error
 from trio_extreme.errors import ConnectionClosed, TrioExtremeError
-from trio_extreme.faces.thread import TrioThread
+from trio_extreme.faces.thread import Job, State, TrioThread
 
 _TIME_TO_FAIL = 0.1
 """Seconds that calls get to end by themselves after the block."""
 
 
-class Home:
+class Stage(Enum):
+    """How far a block has come. It stays at its stage when it fails or is closed."""
+
+    UNUSED = auto()
+    OPENING = auto()
+    ENTERED = auto()
+
+
+class Home(Job):
     """One attempt to open, in one process. The first call that needs the block enters it.
 
-    Except for `check_process`, its methods are for Trio's thread.
+    Its coroutines and `begin_closing` are for Trio's thread.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, *, is_closed: bool = False) -> None:
         self.thread = TrioThread()
         self.block: Callable[[], AbstractAsyncContextManager[Any]]
-        #: The error that ended the block before it was closed.
-        self.failure: Exception | None = None
-        self.is_open = False
-        self.is_closed = False
+        self.stage = Stage.UNUSED
         #: For `aio`, the loop of the latest caller.
         self.caller: Any = None
-        #: The scopes of the calls that the end of the block cancels, each with an event for the end of the call.
-        self.calls: dict[trio.CancelScope, trio.Event] = {}
-        self._is_started = False
+        #: For each call that the end of the block cancels: the function that does so, and an event for its end.
+        self.calls: dict[Callable[[], None], trio.Event] = {}
+        self._is_closed = is_closed
+        # The error that ended the block before it was closed.
+        self._failure: Exception | None = None
         self._scope = trio.CancelScope()
+        self._queue = trio.StrictFIFOLock()
         self._answered, self._closing, self._left = trio.Event(), trio.Event(), trio.Event()
+
+    @property
+    def has_failed(self) -> bool:
+        return self._failure is not None or self.thread.state is State.FAILED
 
     def check_process(self) -> None:
         if self.thread.is_inherited:
@@ -47,48 +60,73 @@ class Home:
 
     def error(self) -> Exception:
         """Return the error of a call that the end of the block has cut short."""
-        if self.failure is None:
+        if self._failure is None:
             return ConnectionClosed("the connection's block was left")
-        return copy_error(self.failure) if isinstance(self.failure, TrioExtremeError) else self.failure
+        return copy_error(self._failure) if isinstance(self._failure, TrioExtremeError) else self._failure
 
-    async def open(self) -> None:
-        """Enter the block, unless that has happened, and wait for it. Raises if it cannot be entered."""
+    async def open(self, context: Context) -> None:
+        """Enter the block in this context, unless that has happened, and wait for it. Raises if it cannot be entered.
+
+        Calls return in the order in which they came.
+        """
         if self.thread.refusal is not None:
-            if self._is_started or self.is_closed:
+            if self.stage is not Stage.UNUSED or self._is_closed:
                 raise self.error()
             raise RuntimeError(
                 f"opening needs a thread, and Python starts none ({self.thread.refusal}): open it before the program "
                 "exits, or allow the process more threads"
             )
-        if not self._is_started and not self.is_closed:
-            self._is_started = True
-            self.thread.spawn(self._hold, copy_context(), self._left.set)
-        if self._is_started:
-            await self._answered.wait()
-        if not self.is_open:
+        if self.stage is Stage.UNUSED and not self._is_closed:
+            self.stage, self.context = Stage.OPENING, context
+            self.thread.post(self)
+        if self.stage is Stage.OPENING or self._queue.locked():
+            await self._wait_in_order()
+        if self.stage is not Stage.ENTERED:
             raise self.error()
+
+    async def _wait_in_order(self) -> None:
+        # An event alone would wake the calls in a random order.
+        try:
+            self._queue.acquire_nowait()
+        except trio.WouldBlock:
+            await self._queue.acquire()
+        try:
+            await self._answered.wait()
+        finally:
+            self._queue.release()
+
+    def begin_closing(self, *, hurry: bool = False) -> None:
+        self._is_closed = True
+        self._closing.set()
+        if hurry or self.stage is not Stage.ENTERED:
+            self._scope.cancel()
 
     async def close(self, *, hurry: bool) -> None:
         """Leave the block, and wait until the calls that it had have ended, even if this is cancelled."""
-        is_first, self.is_closed = not self.is_closed, True
-        self._closing.set()
-        if hurry or not self.is_open:
-            self._scope.cancel()
-        if self._is_started:
+        is_first = not self._is_closed
+        self.begin_closing(hurry=hurry)
+        if self.stage is not Stage.UNUSED:
             with trio.CancelScope(shield=True):
                 await self._left.wait()
-        if is_first and self.is_open and self.failure is not None:
-            raise self.failure
+        if is_first and self.stage is Stage.ENTERED and self._failure is not None:
+            raise self._failure
+
+    async def run(self) -> None:
+        try:
+            await self._hold()
+        finally:
+            self._answered.set()
+            self._left.set()
 
     async def _hold(self) -> None:
         try:
             with self._scope:
                 async with self.block():
-                    self.is_open = True
+                    self.stage = Stage.ENTERED
                     self._answered.set()
                     await self._closing.wait()
         except Exception as error:  # noqa: BLE001 - the calls raise it
-            self.failure = error
+            self._failure = error
         self._answered.set()
         # Calls that waited for the server are about to raise errors that say whether they may have changed something.
         with trio.move_on_after(_TIME_TO_FAIL):  # noqa: ASYNC912 - mostly there is no call
@@ -96,7 +134,13 @@ class Home:
                 await ended.wait()
         # Others, such as a paused listener, would stay.
         calls = self.calls.copy()
-        for scope in calls:
-            scope.cancel()
+        for cancel in calls:
+            cancel()
         for ended in calls.values():
             await ended.wait()
+
+    def end(self) -> None:
+        """Do nothing: only calls wait for the block."""
+
+    def fail(self, error: Exception) -> None:
+        """Do nothing: the calls fail too."""

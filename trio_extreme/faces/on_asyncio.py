@@ -1,80 +1,46 @@
-"""Calls from asyncio: how they wait, where their callbacks run, and how Trio's thread gets its turn."""
+"""Calls from asyncio: how they wait, and where their callbacks run."""
 
 from __future__ import annotations
 
 import asyncio
-import time
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from contextvars import Context
 from functools import partial
-from types import FrameType
 from typing import Any
-from weakref import WeakKeyDictionary, WeakSet, ref
 
 from trio.lowlevel import Task
 
 from trio_extreme.faces.calls import Call, Callback
 from trio_extreme.faces.home import Home
-from trio_extreme.faces.takers import Caller
+from trio_extreme.faces.pacing import pace
+from trio_extreme.faces.task_callers import TaskCaller
 from trio_extreme.listeners.handlers import check_awaitable
 from trio_extreme.reading.persistent_takers import frame_of
-from trio_extreme.reading.readers import TURN
-
-_SHORTEST_REST, _LONGEST_REST = 0.001, 0.1
-"""Seconds between two turns that Trio's thread is given, while the loop is busy and while it is not."""
-
-_BUSY = 0.25
-"""The share of the time that a loop computes from which it counts as busy."""
 
 _serving: dict[asyncio.Task[Any] | None, Task] = {}
 """The tasks that run a callback, each with the Trio task that waits for it."""
 
-_paced: WeakKeyDictionary[Home, WeakSet[asyncio.AbstractEventLoop]] = WeakKeyDictionary()
-"""The loops that give way to the thread of each connection."""
 
+class AsyncioCallback(Callback):
+    """A function that an asyncio task runs."""
 
-class _Cancellations:
-    """Replaces the `cancel` of one task, and counts. An expired `asyncio.timeout` leaves no other trace."""
+    call: AsyncioCall
 
-    def __init__(self, task: asyncio.Task[Any]) -> None:
-        self.count = 0
-        self._task = ref(task)
+    async def _call(self) -> Any:
+        try:
+            return await super()._call()
+        except asyncio.CancelledError as error:
+            if self.is_interrupted or self.call.is_being_cancelled:
+                raise
+            # Passed on, it would end the caller's task as if that had been cancelled, which nobody reports.
+            raise RuntimeError(  # noqa: ASYNC104 - no Trio
+                "your function raised CancelledError, although the call that runs it was not cancelled: something "
+                "else has cancelled a task or future that it awaited"
+            ) from error
 
-    def __call__(self, msg: Any = None) -> bool:
-        self.count += 1
-        task = self._task()
-        return task is not None and type(task).cancel(task, msg)
-
-
-class TaskCaller(Caller):
-    """An asyncio task."""
-
-    key: asyncio.Task[Any]
-
-    def __init__(self, frame: FrameType) -> None:
-        super().__init__(frame)
-        self.frame = getattr(self.key.get_coro(), "cr_frame", frame)
-
-    current = staticmethod(asyncio.current_task)
-
-    def interruptions(self) -> object:
-        cancel: object = self.key.cancel
-        if not isinstance(cancel, _Cancellations):
-            cancel = _Cancellations(self.key)
-            try:
-                self.key.cancel = cancel  # type: ignore[method-assign]
-            except AttributeError:
-                return object()
-        return cancel.count
-
-    @property
-    def has_ended(self) -> bool:
-        return self.key.done()
-
-    @property
-    def has_returned(self) -> bool:
-        return self.key.done() and not self.key.cancelled() and self.key.exception() is None
+    def _withdraw(self) -> None:
+        self.call.withdraw(self)
 
 
 class _Mirror:
@@ -114,12 +80,19 @@ class _Mirror:
             callback.is_interrupted = True
             self._task.cancel()
 
+    def end(self) -> None:
+        if self._running is not None:
+            # Trio's thread has crashed.
+            self.interrupt(self._running)
+        self.callbacks.put_nowait(None)
+
 
 class AsyncioCall(Call):
     """A call that an asyncio task awaits."""
 
     module = "trio_extreme.aio"
     caller = TaskCaller
+    callback = AsyncioCallback
 
     _loop: asyncio.AbstractEventLoop
 
@@ -130,6 +103,16 @@ class AsyncioCall(Call):
         self._messages: tuple[Callable[[], object], ...] = ()
         self._is_over = False
         self._woken: asyncio.Future[None] | None = None
+        # The task that waits, and its requests to cancel from before this call.
+        self._waiter: asyncio.Task[Any] | None = None
+        self._cancelling = 0
+
+    @property
+    def is_being_cancelled(self) -> bool:
+        """True if the caller was cancelled, even if it has not run since, as at the end of `asyncio.run`."""
+        return self.interruption is not None or (
+            self._waiter is not None and self._waiter.cancelling() > self._cancelling
+        )
 
     async def wait(self) -> Any:
         try:
@@ -137,12 +120,11 @@ class AsyncioCall(Call):
         except RuntimeError:
             msg = "trio_extreme.aio needs asyncio: use trio_extreme itself on Trio, or else trio_extreme.blocking"
             raise RuntimeError(msg) from None
-        self._parent = _serving.get(asyncio.current_task())
+        self._waiter = task = asyncio.current_task()
+        self._parent, self._cancelling = _serving.get(task), task.cancelling() if task else 0
         self.home.caller = loop
         self.start()
-        if loop not in _paced.get(self.home, ()):
-            _paced.setdefault(self.home, WeakSet()).add(loop)
-            _pace(self.home, loop)
+        pace(self.home.thread, loop)
         while not self._is_over or self._mirrors:
             self._woken = loop.create_future()
             try:
@@ -151,6 +133,7 @@ class AsyncioCall(Call):
                 self.interrupt(cancellation)
             if self._messages:
                 self._call_messages()
+        self._waiter = None
         return self._outcome()
 
     def _call_messages(self) -> None:
@@ -201,14 +184,14 @@ class AsyncioCall(Call):
         call = cls(home, ask)
         call._loop = home.caller
         try:
-            return await Callback(call, ask).wait()
+            return await AsyncioCallback(call, ask).wait()
         except BaseException as error:
             if error is not call.interruption:
                 raise
             # No caller is there to raise it, and it would end Trio's thread.
             raise RuntimeError(f"get_credentials was interrupted by {type(error).__name__}") from error  # noqa: ASYNC104
         finally:
-            call._ended()
+            call.end()
 
     def send(self, callback: Callback) -> None:
         try:
@@ -217,12 +200,13 @@ class AsyncioCall(Call):
             callback.fail(error)
 
     def withdraw(self, callback: Callback) -> None:
+        """Interrupt a callback if it is running."""
         self._soon(partial(self._interrupt_callback, callback))
 
     def tell(self, function: Callable[[], object]) -> None:
         self._soon(partial(self._receive_message, function))
 
-    def _ended(self) -> None:
+    def end(self) -> None:
         self._soon(self._end_mirrors)
 
     def _soon(self, function: Callable[[], object]) -> None:
@@ -233,8 +217,8 @@ class AsyncioCall(Call):
     def _receive(self, callback: Callback) -> None:
         if callback.task not in self._by_task:
             for ended in [task for task in self._by_task if frame_of(task) is None]:
-                self._by_task.pop(ended).callbacks.put_nowait(None)
-            self._by_task[callback.task] = mirror = _Mirror(self._context, self._forget)
+                self._by_task.pop(ended).end()
+            self._by_task[callback.task] = mirror = _Mirror(self.context, self._forget)
             self._mirrors.add(mirror)
         self._by_task[callback.task].callbacks.put_nowait(callback)
 
@@ -249,7 +233,7 @@ class AsyncioCall(Call):
     def _end_mirrors(self) -> None:
         self._is_over = True
         while self._by_task:
-            self._by_task.popitem()[1].callbacks.put_nowait(None)
+            self._by_task.popitem()[1].end()
         self._wake()
 
     def _forget(self, mirror: _Mirror) -> None:
@@ -259,25 +243,3 @@ class AsyncioCall(Call):
     def _wake(self) -> None:
         if self._woken is not None and not self._woken.done():
             self._woken.set_result(None)
-
-
-def _pace(home: Home, loop: asyncio.AbstractEventLoop) -> None:
-    """Block the loop now and then until Trio has done its work, as long as its thread runs.
-
-    A busy loop drops Python's lock for microseconds at each `select`, and has it back before another thread wakes. That
-    restarts the other thread's timer, so it would never run, and the server would miss its heartbeats.
-    """
-
-    def give_way(rest: float, began: float, computed: float) -> None:
-        is_busy = time.thread_time() - computed > _BUSY * (time.monotonic() - began)
-        if is_busy or rest == _LONGEST_REST:
-            home.thread.give_way(TURN)
-        if not home.thread.is_running:
-            _paced[home].discard(loop)
-        else:
-            plan(_SHORTEST_REST if is_busy else min(2 * rest, _LONGEST_REST))
-
-    def plan(rest: float) -> None:
-        loop.call_later(rest, give_way, rest, time.monotonic(), time.thread_time(), context=Context())
-
-    plan(_SHORTEST_REST)

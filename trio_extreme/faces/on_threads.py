@@ -2,82 +2,45 @@
 
 from __future__ import annotations
 
-import signal
 import sys
 import threading
 from collections import deque
-from collections.abc import Callable, Coroutine, Iterator
-from contextlib import contextmanager, suppress
+from collections.abc import Callable, Coroutine
 from inspect import isawaitable, iscoroutine
 from math import inf
 from queue import Empty, SimpleQueue
-from types import FrameType
 from typing import Any
 
 import trio
-from trio.lowlevel import Task
 
 from trio_extreme.errors import ConnectionClosed
 from trio_extreme.faces.calls import Call, Callback
-from trio_extreme.faces.cancel_scopes import Cancelled, this_thread
+from trio_extreme.faces.cancel_scopes import Cancelled, CancelScope, Surrounding, current_scopes
 from trio_extreme.faces.home import Home
-from trio_extreme.faces.takers import Caller
+from trio_extreme.faces.thread_callers import ThreadCaller, this_thread
 from trio_extreme.listeners import handlers
 from trio_extreme.listeners.handlers import STOP, UnusableHandler
 from trio_extreme.model.events import Event
 
 _LONGEST_WAIT = 1.0
-"""Seconds. A signal that comes just before a wait, or in another thread, is handled only after that wait."""
-
-_serving: dict[int, Task | None] = {}
-"""The threads that run a callback, each with the Trio task that waits for it."""
+"""Seconds for the main thread. A signal that comes just before a wait, or in another thread, is handled after it."""
 
 
-class ThreadCaller(Caller):
-    """A thread."""
+class ThreadCallback(Callback):
+    """A function that a thread runs. Only a scope can interrupt it, in a call of the library."""
 
-    key: threading.Thread
+    def __init__(self, *args: Any, **options: Any) -> None:
+        super().__init__(*args, **options)
+        self._scope = CancelScope()
 
-    def __init__(self, frame: FrameType) -> None:
-        super().__init__(frame)
-        self._state = this_thread.state
+    async def _call_isolated(self) -> Any:
+        with self._scope:
+            return await super()._call_isolated()
+        self.is_interrupted = True
+        return None
 
-    current = staticmethod(threading.current_thread)
-
-    @staticmethod
-    @contextmanager
-    def noticing_interruptions() -> Iterator[None]:
-        """Count Ctrl-C: a program that catches it outside its loop looks just like one that has used `break`."""
-        state, before = this_thread.state, signal.getsignal(signal.SIGINT)
-        if threading.current_thread() is not threading.main_thread() or not callable(before):
-            yield
-            return
-
-        def count(number: int, frame: FrameType | None) -> None:
-            state.interruptions += 1
-            before(number, frame)
-            # The program's own handler has let the work continue.
-            state.interruptions -= 1
-
-        signal.signal(signal.SIGINT, count)
-        try:
-            yield
-        finally:
-            # Another thread may leave the block, and cannot change handlers.
-            with suppress(ValueError):
-                if signal.getsignal(signal.SIGINT) is count:
-                    signal.signal(signal.SIGINT, before)
-
-    def interruptions(self) -> object:
-        return self._state.interruptions
-
-    @property
-    def has_ended(self) -> bool:
-        return not self.key.is_alive()
-
-    @property
-    def has_returned(self) -> bool:
-        return False
+    def _withdraw(self) -> None:
+        self._scope.cancel()
 
 
 class ThreadCall(Call):
@@ -85,14 +48,16 @@ class ThreadCall(Call):
 
     module = "trio_extreme.blocking"
     caller = ThreadCaller
+    callback = ThreadCallback
 
     def __init__(self, *args: Any, **options: Any) -> None:
         super().__init__(*args, **options)
+        self._surrounding = Surrounding()
         # The queue only wakes the caller. Its work is kept apart, so that Ctrl-C cannot lose it.
         self._wakeups: SimpleQueue[None] = SimpleQueue()
         self._callbacks: deque[Callback] = deque()
         self._messages: deque[Callable[[], object]] = deque()
-        self._is_over = self._is_cancelled = False
+        self._is_over = self._is_cancelled = self._has_left = False
 
     async def wait(self) -> Any:
         if self.home.thread.is_current:
@@ -103,17 +68,17 @@ class ThreadCall(Call):
         if sys.is_finalizing():
             raise ConnectionClosed("the program is ending, and Python has stopped the connection's thread")
         state = this_thread.state
-        self._parent = _serving.get(threading.get_ident())
-        state.wakers.append(self._wake)
+        self._parent, was_waiting = state.serving, state.is_waiting
         try:
-            while True:
-                try:
-                    self._serve()
-                    break
-                except BaseException as error:  # noqa: BLE001, ASYNC103 - a signal handler's; `_outcome` raises it
-                    self.interrupt(error)
+            state.is_waiting = True
+            self._surrounding.watch(self._wake)
+            self._serve_through_interruptions()
         finally:
-            state.wakers.pop()
+            state.is_waiting, self._has_left = was_waiting, True
+            if not self._is_over:
+                # A signal handler has raised while an earlier exception was being dealt with.
+                self.interrupt(self.cancellation())
+            self._surrounding.unwatch(self._wake)
         if isinstance(self.interruption, Cancelled):
             if self.has_returned or self._error is not None:
                 # As on Trio, an outcome that came in time counts, and the next call is cancelled.
@@ -122,8 +87,14 @@ class ThreadCall(Call):
                 state.interruptions += 1
         return self._outcome()
 
+    def _serve_through_interruptions(self) -> None:
+        while True:
+            try:
+                return self._serve()
+            except BaseException as error:  # noqa: BLE001, ASYNC103 - a signal handler's; `_outcome` raises it
+                self.interrupt(error)
+
     def _serve(self) -> None:
-        state = this_thread.state
         self._notice_cancellation()
         self.start()
         while not self._is_over or self._messages:
@@ -134,26 +105,32 @@ class ThreadCall(Call):
                 self._run_callback(self._callbacks[0])
                 self._callbacks.popleft()
             else:
-                limit = state.time_left() if state.scopes and self.interruption is None else inf
-                with suppress(Empty):
-                    self._wakeups.get(timeout=min(max(0, limit), _LONGEST_WAIT))
+                self._sleep()
             self._notice_cancellation()
 
+    def _sleep(self) -> None:
+        limit = self._surrounding.time_left() if self.interruption is None else inf
+        longest = _LONGEST_WAIT if threading.current_thread() is threading.main_thread() else threading.TIMEOUT_MAX
+        try:  # noqa: SIM105 - `suppress` would delay the caller by three calls
+            self._wakeups.get(timeout=min(max(0, limit), longest))
+        except Empty:
+            pass
+
     def _notice_cancellation(self) -> None:
-        state = this_thread.state
-        if state.scopes and self.interruption is None and (scope := state.cancelled_scope()):
+        if self.interruption is None and (scope := self._surrounding.cancelled()):
             self.interrupt(Cancelled(scope))
 
     def _run_callback(self, callback: Callback) -> None:
-        state = this_thread.state
-        scopes = state.scopes
+        if self.interruption is None:
+            _serve(callback)
+            return
+        scopes = current_scopes.get()
         try:
-            if self.interruption is not None:
-                # The remaining callbacks are cleanup, which may need the connection.
-                state.scopes = []
+            # The remaining callbacks are cleanup, which may need the connection.
+            current_scopes.set(())
             _serve(callback)
         finally:
-            state.scopes = scopes
+            current_scopes.set(scopes)
 
     @staticmethod
     def complete(coroutine: Coroutine[Any, Any, Any]) -> Any:
@@ -165,14 +142,13 @@ class ThreadCall(Call):
 
     @staticmethod
     async def checkpoint() -> None:
-        state = this_thread.state
-        if scope := state.cancelled_scope():
-            state.interruptions += 1
+        if scope := Surrounding().cancelled():
+            this_thread.state.interruptions += 1
             raise Cancelled(scope)
 
     @staticmethod
     def is_nested() -> bool:
-        return bool(this_thread.state.wakers) or threading.get_ident() in _serving
+        return this_thread.state.is_waiting or this_thread.state.serving is not None
 
     @staticmethod
     def cancellation() -> BaseException:
@@ -205,14 +181,11 @@ class ThreadCall(Call):
 
     def send(self, callback: Callback) -> None:
         if callback.is_concurrent:
-            context = self._context.copy()
+            context = self.context.copy()
             trio.lowlevel.start_thread_soon(lambda: context.run(_serve, callback), lambda _: None)
         else:
             self._callbacks.append(callback)
-            self._wake()
-
-    def withdraw(self, callback: Callback) -> None:
-        pass
+            self._offer_callbacks()
 
     def tell(self, function: Callable[[], object]) -> None:
         self._messages.append(function)
@@ -221,9 +194,14 @@ class ThreadCall(Call):
     def _cancel(self) -> None:
         super()._cancel()
         self._is_cancelled = True
+        self._offer_callbacks()
+
+    def _offer_callbacks(self) -> None:
+        while self._has_left and self._callbacks:
+            self._callbacks.popleft().fail(self.cancellation())
         self._wake()
 
-    def _ended(self) -> None:
+    def end(self) -> None:
         self._is_over = True
         self._wake()
 
@@ -233,16 +211,13 @@ class ThreadCall(Call):
 
 def _serve(callback: Callback) -> None:
     """Run a callback in this thread."""
-    thread = threading.get_ident()
-    outer = _serving.get(thread)
+    state = this_thread.state
+    outer = state.serving
     try:
-        _serving[thread] = callback.task
+        state.serving = callback.task
         ThreadCall.complete(callback.run())
     finally:
-        if outer is None:
-            _serving.pop(thread, None)
-        else:
-            _serving[thread] = outer
+        state.serving = outer
 
 
 class Handlers(handlers.Handlers):

@@ -14,7 +14,7 @@ import trio
 from trio_extreme.checkpoints.base import Checkpoints
 from trio_extreme.checkpoints.sql import CLEANUP_TIME
 from trio_extreme.checkpoints.transactional import TransactionalCheckpoints
-from trio_extreme.faces.calls import Callback, current_call
+from trio_extreme.faces.calls import Call, current_call
 from trio_extreme.listeners.handlers import Handlers, check_parameters, ignore
 from trio_extreme.model.events import Event
 
@@ -32,6 +32,8 @@ class Relay:
     may_be_plain: bool = False
     #: True if several calls are meant to run at a time.
     is_concurrent: bool = False
+    #: True if each call gets its own copy of the context variables. The methods of a store share theirs.
+    is_isolated: bool = False
 
     def __repr__(self) -> str:
         return repr(self.function)
@@ -45,7 +47,8 @@ class Relay:
 
     def __call__(self, *args: Any) -> Awaitable[Any]:
         call = current_call.get()
-        return Callback(call, partial(self._call, call.result_of, args), is_concurrent=self.is_concurrent).wait()
+        function = partial(self._call, call.result_of, args)
+        return call.callback(call, function, is_isolated=self.is_isolated, is_concurrent=self.is_concurrent).wait()
 
     async def _call(self, result_of: Callable[..., Awaitable[Any]], args: tuple[Any, ...]) -> Any:
         try:
@@ -97,9 +100,9 @@ async def relay_block(method: Callable[..., Any], *args: Any) -> AsyncIterator[A
         return await call.enter(manager)
 
     def leave(error: BaseException | None) -> Awaitable[Any]:
-        return Callback(call, partial(call.leave, manager, error), is_cleanup=True).wait()
+        return call.callback(call, partial(_leave, call, manager, error), is_cleanup=True).wait()
 
-    entering = Callback(call, enter)
+    entering = call.callback(call, enter)
     try:
         yield await entering.wait()
         # After a cancellation, a transaction is rolled back rather than half committed.
@@ -114,6 +117,16 @@ async def relay_block(method: Callable[..., Any], *args: Any) -> AsyncIterator[A
         raise
     else:
         await leave(None)
+
+
+async def _leave(call: Call, manager: Any, error: BaseException | None) -> Any:
+    """Leave a user's context manager. If that raises the error of its block again, it has only let it pass."""
+    try:
+        return await call.leave(manager, error)
+    except BaseException as raised:
+        if raised is not error:
+            raise
+        return False  # noqa: ASYNC104 - Trio's thread raises it
 
 
 class RelayedStore(Checkpoints):

@@ -10,9 +10,9 @@ from __future__ import annotations
 import threading
 from collections import deque
 from collections.abc import Iterator, Sequence
-from contextlib import ExitStack, suppress
+from contextlib import suppress
 from enum import Enum, auto
-from types import FrameType
+from types import FrameType, TracebackType
 from typing import Any
 
 import trio
@@ -20,17 +20,14 @@ import trio
 from trio_extreme.engine.changes import ChangeIterator
 from trio_extreme.engine.failures import copy_error
 from trio_extreme.errors import TrioExtremeError
-from trio_extreme.faces.takers import Caller, Callers, is_for_loop
-from trio_extreme.faces.thread import TrioThread, release_if_held
-from trio_extreme.model.events import PersistentEvent
-from trio_extreme.model.groups import NakAction
+from trio_extreme.faces.auto_ack import AutoAck
+from trio_extreme.faces.takers import Caller, Callers
+from trio_extreme.faces.thread import TrioThread
 from trio_extreme.model.notices import Notice
 from trio_extreme.operations.persistent import Nak
 from trio_extreme.reading.persistent import PersistentSubscription
 from trio_extreme.reading.readers import Reader
 from trio_extreme.reading.subscription import logger
-
-_ONE_AT_A_TIME = "another task has an event of this subscription, which would be acked; with auto_ack one at a time"
 
 
 class Wanted(Enum):
@@ -53,16 +50,13 @@ class Source:
         self._items: Iterator[Any] = iter(())
         self._notices: Iterator[Notice] = iter(())
 
-    def begin(self) -> None:
-        """React to the start of the block."""
-
     def end(self) -> None:
         """React to the end of the block."""
 
     def begin_loop(self) -> None:
         """React to the start of a loop."""
 
-    def ask(self, frame: FrameType) -> Any:
+    def ask(self, frame: FrameType | None) -> Any:
         """React to a request for the next item from this frame. Return who asks, for `take`."""
 
     def take(self, wanted: Wanted, asker: Any) -> Any:  # noqa: ARG002 - for a group
@@ -106,76 +100,47 @@ class GroupSource(PersistentSubscription):
     is_complete = False
     _takers: Callers
 
-    def __init__(self, *args: Any, thread: TrioThread, caller: type[Caller], **options: Any) -> None:
-        super().__init__(*args, **options)
-        self._acks_itself, self._auto_ack = self._auto_ack, False
+    def __init__(self, *args: Any, thread: TrioThread, caller: type[Caller], auto_ack: bool, **options: Any) -> None:
+        # Trio's `auto_ack` goes by Trio's tasks, and the takers are none.
+        super().__init__(*args, auto_ack=False, **options)
         self.is_cancelled = False
         self._thread = thread
         self._caller = caller
-        self._block = ExitStack()
+        self._acks = AutoAck(self._name, self._post) if auto_ack else None
         # Keeps two threads from taking halves of the same event.
         self._taking = threading.RLock()
         self._settled: deque[tuple[Sequence[Any], Nak | None]] = deque()
         self._is_posted = False
-        # With `auto_ack`: the events that the consumer has, who that is, and its interruptions at that moment.
-        self._in_work: tuple[Sequence[PersistentEvent], Caller, object] | None = None
-        self._is_same_loop = False
-        # At the end of the block: who leaves it, and whether the work on the last events is finished.
+        # The task or thread that leaves the block.
         self._closer: object = None
-        self._is_done = False
 
     def __repr__(self) -> str:
         return super().__repr__().replace(type(self).__name__, PersistentSubscription.__name__, 1)
 
     # --- in the user's threads
 
-    def begin(self) -> None:
-        if self._acks_itself:
-            self._block.enter_context(self._caller.noticing_interruptions())
-
     def end(self) -> None:
         self._closer = self._caller.current()
-        self._is_done = self._in_work is not None and self._is_finished(*self._in_work[1:])
-        self._block.close()
+        if self._acks is not None:
+            self._acks.end()
 
     def begin_loop(self) -> None:
-        self._is_same_loop = False
+        if self._acks is not None:
+            self._acks.begin_loop()
 
-    def ask(self, frame: FrameType) -> Caller | None:
+    def ask(self, frame: FrameType | None) -> Caller | None:
         if not self._inside:
             return None
         connection = self._buffer.connection
         try:
             with self._taking:
                 caller = self._takers.find(frame, () if connection is None else connection.held)
-                if self._in_work is not None:
-                    self._settle_work(caller, frame, *self._in_work)
+                if self._acks is not None:
+                    self._acks.ask(caller, frame)
         except BaseException:
-            release_if_held(self._taking)
+            _release_if_held(self._taking)
             raise
         return caller
-
-    def _settle_work(
-        self, caller: Caller, frame: FrameType, events: Sequence[PersistentEvent], worker: Caller, before: object
-    ) -> None:
-        """Ack the events that the consumer had, unless its work on them may have been interrupted."""
-        if worker.key is not caller.key and not worker.has_ended:
-            raise trio.BusyResourceError(_ONE_AT_A_TIME)
-        self._in_work = None
-        if self._is_finished(worker, before) or (
-            worker.key is caller.key and self._is_same_loop and is_for_loop(frame)
-        ):
-            self._post(events, None)
-        else:
-            logger.warning(
-                "%s: the work on an event may have been interrupted, so auto_ack lets the group retry it; to avoid "
-                "that, take events with a for loop, or ack them yourself",
-                self._name,
-            )
-            self._post(events, (NakAction.RETRY, "its consumer was cancelled"))
-
-    def _is_finished(self, worker: Caller, before: object) -> bool:
-        return worker.interruptions() == before and (worker.key is self._caller.current() or worker.has_returned)
 
     def take(self, wanted: Wanted, asker: Caller | None) -> Any:
         buffer = self._buffer
@@ -183,8 +148,8 @@ class GroupSource(PersistentSubscription):
             return None
         try:
             with self._taking:
-                if self._in_work is not None:
-                    raise trio.BusyResourceError(_ONE_AT_A_TIME)  # noqa: TRY301 - `except` only cleans up
+                if self._acks is not None:
+                    self._acks.refuse_second_taker()
                 if wanted is Wanted.NOTICES_TOO and buffer.notices:
                     with suppress(IndexError):
                         return buffer.notices.popleft()
@@ -192,11 +157,10 @@ class GroupSource(PersistentSubscription):
                 if not taken:
                     return None
                 asker.taken = taken
-                if self._acks_itself:
-                    # A copy, because the user may change the list.
-                    self._in_work, self._is_same_loop = (list(asker.events), asker, asker.interruptions()), True
+                if self._acks is not None:
+                    self._acks.begin_work(asker)
         except BaseException:
-            release_if_held(self._taking)
+            _release_if_held(self._taking)
             raise
         return taken
 
@@ -222,6 +186,23 @@ class GroupSource(PersistentSubscription):
         await super()._start()
         self._takers = Callers(self._caller, self._buffer.max_events)  # pyright: ignore[reportIncompatibleVariableOverride]
 
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
+    ) -> None:
+        await super().__aexit__(kind, error, traceback)  # noqa: ASYNC102 - it shields itself
+        # On Trio, the connection's block follows and does this. Here the process may end without it.
+        if (session := self._engine.current.alive) is not None:
+            seconds = self._engine.settings.close_timeout
+            with trio.move_on_after(seconds, shield=True) as waiting:
+                await session.flushed()
+            if waiting.cancelled_caught:
+                logger.warning(
+                    "%s: the last acks may not have been sent within %g s (close_timeout); if the program ends "
+                    "before they are, their events come again",
+                    self._name,
+                    seconds,
+                )
+
     async def fill(self, wanted: Wanted) -> None:
         self._send_settled()
         notice = await self._fill(trio.lowlevel.checkpoint_if_cancelled, notices=wanted is Wanted.NOTICES_TOO)
@@ -240,10 +221,16 @@ class GroupSource(PersistentSubscription):
 
     def _body_ended(self, error: BaseException | None) -> None:
         with self._taking:
-            if error is None and self._in_work is not None and self._is_done:
-                self._settled.append((self._in_work[0], None))
-            self._in_work, self.is_cancelled = None, True
+            if self._acks is not None:
+                self._acks.body_ended(error)
+            self.is_cancelled = True
             self._send_settled()
             self._takers.left_by(self._closer)
             self._closer = None
             super()._body_ended(error)
+
+
+def _release_if_held(lock: threading.RLock) -> None:
+    """Release a lock after an exception in its `with`. Python 3.14 keeps it if Ctrl-C comes as the block begins."""
+    with suppress(RuntimeError):
+        lock.release()

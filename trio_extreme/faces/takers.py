@@ -2,32 +2,18 @@
 
 from __future__ import annotations
 
-import dis
 from abc import ABC, abstractmethod
 from collections.abc import Container, Hashable
-from contextlib import AbstractContextManager, nullcontext
-from inspect import CO_ASYNC_GENERATOR, CO_GENERATOR
 from types import FrameType
 from typing import Any
 
 from trio_extreme.reading.persistent_takers import Taker, Takers, frames_of
 
-_LOOP_STEPS = {dis.opmap["FOR_ITER"], dis.opmap["GET_ANEXT"]}
-
-
-def is_for_loop(frame: FrameType) -> bool:
-    """Return whether a `for` statement asks for the next item, which shows that its body has run to its end.
-
-    In a generator it shows nothing, because the work is done by whoever gets what that yields.
-    """
-    code = frame.f_code
-    return code.co_code[frame.f_lasti] in _LOOP_STEPS and not code.co_flags & (CO_GENERATOR | CO_ASYNC_GENERATOR)
-
 
 class Caller(Taker, ABC):
     """A task or a thread that iterates over a subscription. Create it there, with the frame that asks."""
 
-    def __init__(self, frame: FrameType) -> None:
+    def __init__(self, frame: FrameType | None) -> None:
         self.key = self.current()
         self.frame = frame
         self.taken = ()
@@ -39,14 +25,13 @@ class Caller(Taker, ABC):
     def current() -> Hashable:
         """Return the task or the thread that is running."""
 
-    @staticmethod
-    def noticing_interruptions() -> AbstractContextManager[object]:
-        """Return a context manager in which `interruptions` counts."""
-        return nullcontext()
-
     @abstractmethod
     def interruptions(self) -> object:
-        """Return a value that changes whenever its work may have been interrupted."""
+        """Return a value that changes whenever its work may have been interrupted. The first call begins to watch."""
+
+    @abstractmethod
+    def stop_watching(self) -> None:
+        """Undo what `interruptions` has done to the task or the process."""
 
     @property
     @abstractmethod
@@ -69,7 +54,7 @@ class Callers(Takers):
         self._by_task: dict[Any, Any] = {}
         self.several = False
 
-    def find(self, frame: FrameType, held: Container[bytes]) -> Caller:
+    def find(self, frame: FrameType | None, held: Container[bytes]) -> Caller:
         """Return the entry of the one that is running. Above the limit, forget those without `held` events."""
         key = self._kind.current()
         if key not in self._by_task:

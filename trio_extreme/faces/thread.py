@@ -1,8 +1,11 @@
 """The thread in which Trio runs for one connection.
 
-Rule 1: it runs exactly while it has tasks. An open connection is one of them. A call that comes later starts the thread
+Rule 1: it runs exactly while it has jobs. An open connection is one of them. A call that comes later starts the thread
 again, and so gets the answer that it would get on Trio after the block.
-Rule 2: functions are called in the order in which they were posted.
+Rule 2: functions are called, and jobs take their first step, in the order in which they were posted.
+Rule 3: every job ends or fails, whatever happens to the thread.
+Rule 4: posting takes no lock, because a signal handler may post, or raise in the middle of it. A poster first appends
+and then reads the state, and the thread first changes the state and then reads the queue. So one sees the other.
 """
 
 from __future__ import annotations
@@ -10,19 +13,23 @@ from __future__ import annotations
 import atexit
 import logging
 import os
-import socket
 import threading
+from abc import ABC, abstractmethod
 from collections import deque
-from collections.abc import Callable, Coroutine
-from contextlib import suppress
+from collections.abc import Callable
+from contextlib import closing, suppress
 from contextvars import Context
+from enum import Enum, auto
 from functools import partial
-from typing import Any
+from queue import Empty, SimpleQueue
 from weakref import WeakSet
 
 import trio
 
-from trio_extreme.faces.spare import Spare, Work
+from trio_extreme.faces.clock import RealClock
+from trio_extreme.faces.contexts import run_in
+from trio_extreme.faces.doorbell import Doorbell
+from trio_extreme.faces.process import Sockets, discard_inherited_workers, find_obstacle
 
 logger = logging.getLogger("trio_extreme.connection")
 
@@ -32,25 +39,62 @@ _LAST_TURN = 0.1
 _all: WeakSet[TrioThread] = WeakSet()
 
 
+class State(Enum):
+    """The life of the thread. It goes round through the first four, and never leaves the last two."""
+
+    #: There is no thread. The next post starts one.
+    ABSENT = auto()
+    #: The thread is starting Trio, and will then read the queue.
+    STARTING = auto()
+    #: A post rings the doorbell.
+    RUNNING = auto()
+    #: The last job has ended. If more is posted, the thread starts a successor.
+    ENDING = auto()
+    #: Trio could not start, or has crashed. Every job fails.
+    FAILED = auto()
+    #: This is the child of a fork, which has the thread's objects but not the thread.
+    INHERITED = auto()
+
+
+class Job(ABC):
+    """A task for Trio's thread. It runs once, however often it is posted."""
+
+    context: Context
+    is_taken = False
+
+    @abstractmethod
+    async def run(self) -> None:
+        """Do the work, in `context`."""
+
+    @abstractmethod
+    def end(self) -> None:
+        """React to the return of `run`. By then, `join_if_ending` knows whether this job was the last."""
+
+    @abstractmethod
+    def fail(self, error: Exception) -> None:
+        """React to the failure of the thread, in any thread. `end` will not be called."""
+
+
 class TrioThread:
-    """Runs functions and tasks for other threads."""
+    """Runs functions and jobs for other threads."""
 
     def __init__(self) -> None:
-        #: True after a fork, in the child, which has the thread's objects but not the thread.
-        self.is_inherited = False
-        #: Why Python started no thread, while the caller's own stands in for it. Tasks must then end without waiting.
+        self.state = State.ABSENT
+        #: Why Python started no thread, while the caller's own stands in for it. Jobs must then end without waiting.
         self.refusal: str | None = None
-        # Reentrant, because a signal handler may post.
-        self._lock = threading.RLock()
-        self._posted: deque[Callable[[], object]] = deque()
-        self._is_starting = False
-        self._token: trio.lowlevel.TrioToken | None = None
-        self._nursery: trio.Nursery
-        self._spare: Spare
+        self._process = os.getpid()
+        self._posted: deque[Job | Callable[[], object]] = deque()
+        # The jobs that were taken and have not returned, and how many of them still run.
+        self._jobs: set[Job] = set()
+        self._running = 0
+        # Two posters may each start a thread. The one that gets this serves both.
+        self._serving = threading.Lock()
         self._thread: threading.Thread | None = None
         self._ending: threading.Thread | None = None
-        self._tasks = 0
-        self._sockets = _Sockets()
+        self._doorbell: Doorbell | None = None
+        self._answering: trio.CancelScope
+        self._failure: tuple[str, BaseException | None]
+        self._sockets = Sockets()
         self._idle = _Idle()
         _all.add(self)
 
@@ -61,166 +105,196 @@ class TrioThread:
         return threading.current_thread() is self._thread
 
     @property
-    def is_running(self) -> bool:
-        return self._is_starting or self._token is not None
+    def has_work(self) -> bool:
+        """True if it runs, or is about to."""
+        return self.state in (State.STARTING, State.RUNNING) or (
+            self.state in (State.ABSENT, State.ENDING) and bool(self._posted)
+        )
 
-    def post(self, function: Callable[[], object]) -> None:
-        """Have the thread call a function soon."""
-        try:
-            with self._lock:
-                self._posted.append(function)
-                if self._token is not None and self._spare.is_waiting:
-                    self._spare.ring()
-                elif self._token is not None:
-                    self._token.run_sync_soon(self._call_posted, self._token)
-                elif not self._is_starting:
-                    self._start()
-        except BaseException:
-            with suppress(AttributeError):
-                release_if_held(self._token._reentry_queue.lock)  # type: ignore[union-attr]  # noqa: SLF001
-            release_if_held(self._lock)
-            raise
+    @property
+    def is_inherited(self) -> bool:
+        # uWSGI forks without running the hooks of `os.register_at_fork`.
+        if self.state is not State.INHERITED and self._process != os.getpid():
+            _disown_inherited()
+        return self.state is State.INHERITED
+
+    def post(self, item: Job | Callable[[], object]) -> None:
+        """Have the thread call a function, or start a job, soon."""
+        self._posted.append(item)
+        if (doorbell := self._doorbell) is not None:
+            doorbell.ring()
+        elif self.state is State.ABSENT:
+            self._start()
+        elif self.state is State.FAILED:
+            self._fail_jobs()
+
+    def give_way(self, seconds: float) -> None:
+        """Block until Trio has nothing to do, for this long at most."""
+        if not self.is_inherited and self.state is State.RUNNING:
+            self._idle.reports = SimpleQueue()
+            self.post(partial(trio.lowlevel.add_instrument, self._idle))
+            with suppress(Empty):
+                self._idle.reports.get(timeout=seconds)
+
+    def join_if_ending(self) -> None:
+        """Wait for the thread if its last job has ended."""
+        if self._ending is not None:
+            self._ending.join()
+
+    def disown_if_inherited(self) -> None:
+        if self._process != os.getpid():
+            self._sockets.close()
+            self.state, self._doorbell, self._thread, self._ending = State.INHERITED, None, None, None
 
     def _start(self) -> None:
+        if obstacle := find_obstacle():
+            self._fail(obstacle, None)
+            return
         try:
             # A daemon, so that a connection that is never closed does not hold up the exit.
-            threading.Thread(target=trio.run, args=[self._serve], name="trio_extreme", daemon=True).start()
+            threading.Thread(target=self._main, name="trio_extreme", daemon=True).start()
         except RuntimeError as error:
             refusal = str(error)
             # Ctrl-C can make `start` raise an error about a lock, although the thread runs.
             if "new thread" not in refusal:
                 raise
         else:
-            self._is_starting = True
             return
         # Python 3.12 starts no thread in an `atexit` function, where programs close their connections.
-        try:
-            self.refusal, self._is_starting = refusal, True
-            trio.run(self._serve)
-        finally:
-            self.refusal, self._is_starting = None, False
-            self._token = self._thread = self._ending = None
+        self._main(refusal)
 
-    def give_way(self, seconds: float) -> None:
-        """Block until Trio has nothing to do, for this long at most."""
-        if (token := self._token) is not None:
-            self._idle.event.clear()
-            with suppress(trio.RunFinishedError):
-                token.run_sync_soon(trio.lowlevel.add_instrument, self._idle)
-                self._idle.event.wait(seconds)
+    def _fail(self, message: str, cause: BaseException | None) -> None:
+        self._failure = message, cause
+        self.state, self._doorbell = State.FAILED, None
+        self._fail_jobs()
 
-    def join_if_ending(self) -> None:
-        """Wait for the thread if its last task has ended."""
-        if self._ending is not None:
-            self._ending.join()
+    def _fail_jobs(self) -> None:
+        # Copies, and nothing is removed before it has failed: a signal handler may raise in this loop.
+        for item in (*self._jobs.copy(), *self._posted.copy()):
+            if isinstance(item, Job):
+                message, cause = self._failure
+                error = RuntimeError(message)
+                error.__cause__ = cause
+                item.fail(error)
+                self._jobs.discard(item)
+            with suppress(ValueError):
+                self._posted.remove(item)
 
     # --- for the thread itself
 
-    def spawn(
-        self, function: Callable[[], Coroutine[Any, Any, None]], context: Context, then: Callable[[], object]
-    ) -> None:
-        """Run a task. When `then` is called after it, `join_if_ending` knows whether it was the last."""
-        self._tasks += 1
-        work = Work(function, context.copy(), then)
-        if not self._spare.take(work):
-            Context().run(self._nursery.start_soon, self._work, work, self._spare)
-
-    async def _work(self, work: Work, spare: Spare) -> None:
-        while True:
-            await work.run()
-            self._tasks -= 1
-            will_stay = self._tasks > 0 and not spare.is_waiting
-            self._end_if_idle()
-            if will_stay:
-                # Set before the caller wakes, because its next call may follow at once.
-                spare.is_waiting = True
-            work.then()
-            if not will_stay:
-                return
-            # The spare task keeps nothing of the user's alive.
-            del work
-            work = await spare.wait_for_work()
-
-    async def _serve(self) -> None:
-        trio.socket.set_custom_socket_factory(self._sockets)
-        token = trio.lowlevel.current_trio_token()
-        with Spare(partial(self._call_posted, token)) as spare:
-            self._sockets.opened.update(spare.sockets)
-            async with trio.open_nursery() as nursery:
-                with self._lock:
-                    # Ctrl-C in `post` can make it start two threads.
-                    if self._token is not None:
-                        return  # noqa: ASYNC121 - the nursery is empty
-                    self._token, self._nursery, self._spare = token, nursery, spare
-                    self._thread, self._is_starting = threading.current_thread(), False
-                self._call_posted(token)
-                await trio.sleep_forever()
-
-    def _call_posted(self, token: trio.lowlevel.TrioToken) -> None:
-        # A run that is ending must leave the functions to the next one.
-        if token is not self._token:
+    def _main(self, refusal: str | None = None) -> None:
+        # After a failure it is never released.
+        if not self._serving.acquire(blocking=False):
             return
-        while self._posted:
+        self.state, self.refusal, self._thread = State.STARTING, refusal, threading.current_thread()
+        try:
+            if refusal is None:
+                discard_inherited_workers()
+            with closing(Doorbell()) as doorbell:
+                self._sockets.opened.update(doorbell.sockets)
+                trio.run(self._serve, doorbell, clock=RealClock())
+        except BaseException as error:  # noqa: BLE001 - the callers raise it
+            self._sockets.close()
+            self._note_ending()
+            self._crash(error)
+            return
+        finally:
+            self.refusal = self._thread = None
+        self.state = State.ABSENT
+        self._serving.release()
+        if self._posted:
+            self._start()
+
+    def _crash(self, error: BaseException) -> None:
+        if self.state is State.FAILED:
+            return
+        if self.state is State.STARTING:
+            self._fail(f"the connection's thread could not start: {error!r}; the next call tries again", error)
+            return
+        logger.error("the connection's thread has crashed", exc_info=error)
+        self._fail(
+            f"the connection's thread has crashed with {error!r}, and the server may or may not have carried out this "
+            "call; the connection opens again at its next call",
+            error,
+        )
+
+    async def _serve(self, doorbell: Doorbell) -> None:
+        trio.socket.set_custom_socket_factory(self._sockets)
+        async with trio.open_nursery() as nursery:
+            # If a crash cancels the jobs, they need what is posted in order to end.
+            with trio.CancelScope(shield=True) as self._answering:
+                self.state, self._doorbell = State.RUNNING, doorbell
+                try:
+                    await self._answer(doorbell, nursery)
+                except Exception as error:
+                    # The jobs may never end without this task.
+                    self._crash(error)
+                    raise
+
+    async def _answer(self, doorbell: Doorbell, nursery: trio.Nursery) -> None:
+        while True:
+            self._call_functions()
+            # Trio starts tasks in a random order, so each takes its job only then. Some may find none left.
+            for _ in range(len(self._posted)):
+                nursery.start_soon(self._run_next_job)
+            await doorbell.wait()
+
+    def _call_functions(self) -> None:
+        """Call the functions that were posted before the next job."""
+        while self.state is State.RUNNING and self._posted and not isinstance(self._posted[0], Job):
             try:
-                self._posted.popleft()()
+                self._posted.popleft()()  # type: ignore[operator]
             except Exception:
                 logger.exception("a call from another thread failed")
         self._end_if_idle()
 
-    def _end_if_idle(self) -> None:
-        if self._tasks:
+    async def _run_next_job(self) -> None:
+        self._call_functions()
+        if self.state is not State.RUNNING or not self._posted or not isinstance(job := self._posted[0], Job):
             return
-        with self._lock:
-            if not self._posted:
-                self._nursery.cancel_scope.cancel()
-                self._token, self._ending = None, self._thread
+        self._posted.popleft()
+        if job.is_taken:
+            self._end_if_idle()
+            return
+        job.is_taken = True
+        self._jobs.add(job)
+        self._running += 1
+        try:
+            await run_in(job.context.copy(), job.run)
+            # After a crash it stays, and fails once `trio.run` has raised the cause.
+            self._jobs.discard(job)
+        finally:
+            self._running -= 1
+            self._end_if_idle()
+        job.end()
 
-    def disown(self) -> None:
-        """In the child of a fork, close the copies of the sockets. That sends nothing while the parent has them."""
-        self.is_inherited = True
-        self._token, self._ending, self._is_starting = None, None, False
-        for each in list(self._sockets.opened):
-            each.close()
+    def _end_if_idle(self) -> None:
+        if self.state is State.RUNNING and not self._running and not self._posted:
+            self.state, self._doorbell = State.ENDING, None
+            self._note_ending()
+            self._answering.cancel()
 
-
-def release_if_held(lock: threading.RLock) -> None:
-    """Release a lock after an exception in its `with`. Python 3.14 keeps it if Ctrl-C comes as the block begins."""
-    with suppress(RuntimeError):
-        lock.release()
-
-
-class _Sockets(trio.abc.SocketFactory):
-    """Makes the sockets of a run, and remembers them."""
-
-    def __init__(self) -> None:
-        self.opened: WeakSet[socket.socket] = WeakSet()
-
-    def socket(
-        self, family: int = socket.AF_INET, type: int = socket.SOCK_STREAM, proto: int = 0
-    ) -> trio.socket.SocketType:
-        plain = socket.socket(family, type, proto)
-        self.opened.add(plain)
-        return trio.socket.from_stdlib_socket(plain)
+    def _note_ending(self) -> None:
+        if self.refusal is None:
+            self._ending = self._thread
 
 
 class _Idle(trio.abc.Instrument):
     """Reports once that no task is ready to run."""
 
     def __init__(self) -> None:
-        self.event = threading.Event()
+        # Unlike `threading.Event`, it has no lock that Ctrl-C could leave held.
+        self.reports: SimpleQueue[None] = SimpleQueue()
 
     def before_io_wait(self, timeout: float) -> None:
         if timeout > 0:
             trio.lowlevel.remove_instrument(self)
-            self.event.set()
+            self.reports.put(None)
 
 
-def _after_fork() -> None:
+def _disown_inherited() -> None:
     for thread in list(_all):
-        thread.disown()
-    # Older releases of Trio would hand the next lookup of a name to a worker thread that only the parent has.
-    with suppress(AttributeError):
-        trio._core._thread_cache.THREAD_CACHE._idle_workers.clear()  # noqa: SLF001
+        thread.disown_if_inherited()
 
 
 @atexit.register
@@ -230,4 +304,4 @@ def _send_last_acks() -> None:
 
 
 if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=_after_fork)
+    os.register_at_fork(after_in_child=_disown_inherited)

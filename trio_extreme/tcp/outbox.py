@@ -117,6 +117,8 @@ class Outbox:
 
     async def flushed(self) -> None:
         """Wait until all that is queued at this moment was given to the socket."""
-        self._idle = trio.Event()
+        # An event that is not set may have other tasks waiting for it.
+        if self._idle.is_set():
+            self._idle = trio.Event()
         self._put.send_nowait(None)
         await self._idle.wait()

@@ -6,7 +6,8 @@ except ImportError as error:
     msg = "trio_extreme.telemetry needs the package opentelemetry-api: pip install opentelemetry-api"
     raise ImportError(msg) from error
 
-from trio_extreme.telemetry.connection import TracedConnection, instrument
+from trio_extreme.telemetry.connection import TracedConnection
+from trio_extreme.telemetry.instrumenting import instrument
 from trio_extreme.telemetry.metrics import observe
 
 __all__ = ["TracedConnection", "instrument", "observe"]

@@ -1,4 +1,4 @@
-"""`instrument`, and the connection it returns, whose calls are OpenTelemetry spans."""
+"""A connection on Trio whose calls are OpenTelemetry spans."""
 
 from __future__ import annotations
 
@@ -12,7 +12,6 @@ from opentelemetry.trace import SpanContext, SpanKind, TracerProvider
 
 from trio_extreme.client.connection import Connection
 from trio_extreme.client.validation import check_appends, check_events
-from trio_extreme.errors import refuse
 from trio_extreme.listeners.handlers import check_awaitable
 from trio_extreme.model.appends import NewAppend
 from trio_extreme.model.events import Event, NewEvent
@@ -50,6 +49,20 @@ def _appends_with_context(appends: Iterable[NewAppend], context: SpanContext) ->
     ]
 
 
+def traced_async(handle: F, find_spans: Callable[[], Spans]) -> F:
+    """Return an async handler with a span around each call."""
+    subscription_id = str(uuid4())
+
+    @wraps(handle)
+    async def traced(given: Event | Sequence[Event], *args: Any, **options: Any) -> Any:
+        with within(find_spans().start_handling(given, subscription_id)):
+            result = handle(given, *args, **options)
+            check_awaitable(result, handle)
+            return await result
+
+    return cast("F", traced)
+
+
 class TracedConnection(Connection):
     """A `Connection` whose calls and subscriptions are spans. `instrument` makes it."""
 
@@ -59,16 +72,7 @@ class TracedConnection(Connection):
 
     def traced(self, handle: F) -> F:
         """Return the handler of a listener, for events or lists of them, with a span around each call."""
-        subscription_id = str(uuid4())
-
-        @wraps(handle)
-        async def traced(given: Event | Sequence[Event], *args: Any, **options: Any) -> Any:
-            with within(self.spans.start_handling(given, subscription_id)):
-                result = handle(given, *args, **options)
-                check_awaitable(result, handle)
-                return await result
-
-        return cast("F", traced)
+        return traced_async(handle, lambda: self.spans)
 
     async def append(
         self,
@@ -133,14 +137,3 @@ class TracedConnection(Connection):
 
     def _factory(self, kind: Callable[P, V]) -> Callable[P, V]:
         return partial(_TRACED[kind], spans=self.spans)
-
-
-def instrument(conn: Connection, *, tracer_provider: TracerProvider | None = None) -> TracedConnection:
-    """Return the same connection with an OpenTelemetry span for each call and each event that you handle.
-
-    Calls through `conn` itself stay untraced and as fast as before. `tracer_provider` is the global one by default.
-    There is nothing to close.
-    """
-    if not hasattr(conn, "_engine"):
-        refuse("conn", "a connection on Trio", conn, "those of aio and blocking cannot be traced")
-    return TracedConnection(conn, tracer_provider)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Hashable, Sequence
 from contextvars import Token
 from functools import partial
 from types import SimpleNamespace, TracebackType
@@ -28,46 +28,40 @@ E = TypeVar("E", bound=Event)
 T = TypeVar("T", bound=Event | Sequence[Event] | Notice)
 
 
-class _Traced(Subscription[E]):
-    """Adds the spans to a kind of subscription.
+class HandlingSpans:
+    """The spans of one subscription's events.
 
-    Each task that iterates has at most one open span. It is the task's current one, so the user's are its children.
+    Each task or thread that iterates has at most one open span. It is its current one, so the user's are its children.
     """
 
-    def __init__(self, *args: Any, spans: Spans, **options: Any) -> None:
-        super().__init__(*args, **options)
+    def __init__(self, spans: Spans, subscription_id: str, current_taker: Callable[[], Hashable]) -> None:
         self._spans = spans
-        self._id = f"{self._stream}::{self._group}" if isinstance(self, PersistentSubscription) else str(uuid4())
-        self._open_spans: dict[trio.lowlevel.Task, tuple[Span, Token[Context]]] = {}
+        self._id = subscription_id
+        self._current_taker = current_taker
+        self._open: dict[Hashable, tuple[Span, Token[Context]]] = {}
 
-    async def __anext__(self) -> E:
-        # This is a mixin: `super()` is a concrete subscription, not the abstract base that mypy sees.
-        return await self._receive_in_span(super().__anext__)  # type: ignore[safe-super]
+    def around(self, receive: Callable[[], Awaitable[T]]) -> Coroutine[Any, Any, T]:
+        """End the taker's span, and return a coroutine that receives the next item and opens a span for it."""
+        # At once, because `asyncio.wait_for` may await the coroutine in a task of its own.
+        taker = self._current_taker()
+        self._end(taker)
+        return self._receive(taker, receive)
 
-    def batches(self) -> Batches[E]:
-        source: Any = SimpleNamespace(next_list=partial(self._receive_in_span, self.next_list))
-        return Batches(source)
+    def close(self, error: BaseException | None) -> None:
+        """End all spans, that of the current taker with the error of the block."""
+        self._end(self._current_taker(), error)
+        while self._open:
+            self._open.popitem()[1][0].end()
 
-    async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
-    ) -> None:
-        self._end_span(error)
-        for span, _ in self._open_spans.values():
-            span.end()
-        self._open_spans.clear()
-        await super().__aexit__(kind, error, traceback)  # noqa: ASYNC102 - it waits for nothing
-
-    async def _receive_in_span(self, receive: Callable[[], Awaitable[T]]) -> T:
-        """End this task's span, receive the next item, and open a span for it unless it is a notice."""
-        self._end_span()
+    async def _receive(self, taker: Hashable, receive: Callable[[], Awaitable[T]]) -> T:
         item = await receive()
         if not isinstance(item, Notice):
             span = self._spans.start_handling(item, self._id)
-            self._open_spans[trio.lowlevel.current_task()] = span, context.attach(trace.set_span_in_context(span))
+            self._open[taker] = span, context.attach(trace.set_span_in_context(span))
         return item
 
-    def _end_span(self, error: BaseException | None = None) -> None:
-        if opened := self._open_spans.pop(trio.lowlevel.current_task(), None):
+    def _end(self, taker: Hashable, error: BaseException | None = None) -> None:
+        if opened := self._open.pop(taker, None):
             span, token = opened
             # If the event was received inside a span of the user's that has ended since, this is not the current span.
             if trace.get_current_span() is span:
@@ -77,23 +71,50 @@ class _Traced(Subscription[E]):
             span.end()
 
 
-class TracedCatchUp(_Traced[E], CatchUpSubscription[E]):
+class TracedSubscription(Subscription[E]):
+    """Adds the spans to a kind of subscription."""
+
+    def __init__(self, *args: Any, spans: Spans, **options: Any) -> None:
+        super().__init__(*args, **options)
+        self._spans = spans
+        self._id = f"{self._stream}::{self._group}" if isinstance(self, PersistentSubscription) else str(uuid4())
+        self._handling = self._handling_for(trio.lowlevel.current_task)
+
+    def _handling_for(self, current_taker: Callable[[], Hashable]) -> HandlingSpans:
+        return HandlingSpans(self._spans, self._id, current_taker)
+
+    async def __anext__(self) -> E:
+        # This is a mixin: `super()` is a concrete subscription, not the abstract base that mypy sees.
+        return await self._handling.around(super().__anext__)  # type: ignore[safe-super]
+
+    def batches(self) -> Batches[E]:
+        source: Any = SimpleNamespace(next_list=partial(self._handling.around, self.next_list))
+        return Batches(source)
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
+    ) -> None:
+        self._handling.close(error)
+        await super().__aexit__(kind, error, traceback)  # noqa: ASYNC102 - it shields itself
+
+
+class TracedCatchUp(TracedSubscription[E], CatchUpSubscription[E]):
     """A catch-up subscription with spans."""
 
 
-class TracedFiltered(_Traced[Any], FilteredSubscription):
+class TracedFiltered(TracedSubscription[Any], FilteredSubscription):
     """A filtered subscription with spans."""
 
 
-class TracedLive(_Traced[Any], LiveSubscription[Any]):
+class TracedLive(TracedSubscription[Any], LiveSubscription[Any]):
     """A live subscription with spans."""
 
 
-class TracedPersistent(_Traced[Any], PersistentSubscription):
+class TracedPersistent(TracedSubscription[Any], PersistentSubscription):
     """A persistent subscription with spans."""
 
     async def next_with_notices(self) -> Any:
-        return await self._receive_in_span(super().next_with_notices)
+        return await self._handling.around(super().next_with_notices)
 
 
 TRACED_SUBSCRIPTIONS: dict[Any, Any] = {

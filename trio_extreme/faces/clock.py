@@ -1,0 +1,28 @@
+"""The clock of the faces. It runs on while a test has frozen the date, or else timeouts and retries would stop."""
+
+from __future__ import annotations
+
+import sys
+import time
+from functools import partial
+
+import trio
+
+# freezegun replaces `time.monotonic` and `time.perf_counter` in all modules, but not inside a `partial`.
+if sys.platform == "win32":
+    now = partial(time.perf_counter)
+else:
+    now = partial(time.clock_gettime, time.CLOCK_MONOTONIC)
+
+
+class RealClock(trio.abc.Clock):
+    """`now` as a clock for Trio."""
+
+    def start_clock(self) -> None:
+        pass
+
+    def current_time(self) -> float:
+        return now()
+
+    def deadline_to_sleep_time(self, deadline: float) -> float:
+        return deadline - now()

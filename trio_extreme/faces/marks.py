@@ -1,0 +1,69 @@
+"""Where the members of the library's classes run, and where the user's code in their arguments does.
+
+Each parameter that can carry such code needs a mark. `tests/faces/test_marks.py` fails for one that has none.
+"""
+
+from __future__ import annotations
+
+from enum import Enum, auto
+
+
+class Parameter(Enum):
+    """What a parameter takes."""
+
+    #: A function for events. It runs where the caller is, or in worker threads for a blocking `concurrency` above 1.
+    HANDLER = auto()
+    #: A function that runs where the caller is.
+    FUNCTION = auto()
+    #: The same, but it may be plain under asyncio too, or a generator.
+    DECISION = auto()
+    #: A store. The methods that the user has written run where the caller is.
+    STORE = auto()
+    #: An object whose `started` is called where the caller is.
+    TASK_STATUS = auto()
+    #: An iterable. The caller reads it first, because it may be a generator or a lazy query.
+    ITEMS = auto()
+    #: A plain function that is called as on Trio: in Trio's thread, or in that of a store.
+    STAYS_IN_TRIO = auto()
+
+
+PARAMETERS: dict[str, dict[str, Parameter]] = {
+    "Connection.append": {"events": Parameter.ITEMS},
+    "Connection.append_many": {"appends": Parameter.ITEMS},
+    "Connection.append_atomically": {"appends": Parameter.ITEMS},
+    "Transaction.write": {"events": Parameter.ITEMS},
+    "Admin.create_user": {"groups": Parameter.ITEMS},
+    "Admin.update_user": {"groups": Parameter.ITEMS},
+    "Aggregates.__init__": {"initial": Parameter.STAYS_IN_TRIO, "evolve": Parameter.STAYS_IN_TRIO},
+    "Aggregates.decide": {"function": Parameter.DECISION},
+    "Listener.__init__": {
+        "handle": Parameter.HANDLER,
+        "checkpoints": Parameter.STORE,
+        "key": Parameter.STAYS_IN_TRIO,
+        "caught_up": Parameter.FUNCTION,
+    },
+    "Listener.run": {"task_status": Parameter.TASK_STATUS},
+    "Listener.patch": {"handle": Parameter.FUNCTION},
+    "Listener.rebuild": {"clear": Parameter.FUNCTION},
+    "GroupListener.__init__": {"handle": Parameter.HANDLER},
+    "GroupListener.run": {"task_status": Parameter.TASK_STATUS},
+    "FanoutListener.__init__": {"handle": Parameter.HANDLER, "gap": Parameter.FUNCTION},
+    "FanoutListener.run": {"task_status": Parameter.TASK_STATUS},
+    "SqliteTransaction.executemany": {"rows": Parameter.ITEMS},
+    "SqliteTransaction.run": {"function": Parameter.STAYS_IN_TRIO},
+    "PostgresTransaction.executemany": {"rows": Parameter.ITEMS},
+    "PostgresTransaction.run": {"function": Parameter.STAYS_IN_TRIO},
+}
+
+POSTED = {"cancel", "resume", "stop"}
+"""Plain methods that are sent to Trio's thread without waiting, so that a signal handler can call them."""
+
+FACTORIES = {
+    *("changes", "transaction", "continue_transaction", "read_stream", "read_all"),
+    *("subscribe", "subscribe_all", "subscribe_live", "subscribe_all_live", "subscribe_persistent"),
+    *("pages", "batches", "with_notices"),
+}
+"""Plain methods that only check their arguments and make an object. They run in the caller's thread.
+
+For all other plain methods, the caller waits until Trio's thread has run them.
+"""

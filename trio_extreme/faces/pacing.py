@@ -1,0 +1,58 @@
+"""Gives Trio's thread its turns beside a busy asyncio loop.
+
+A busy loop drops Python's lock for microseconds at each `select`, and has it back before another thread wakes. That
+restarts the other thread's timer, so it would never run, and the server would miss its heartbeats. So a timer blocks
+such a loop now and then, until Trio has done its work. An idle loop leaves the thread asleep.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from contextvars import Context
+from weakref import WeakValueDictionary
+
+from trio_extreme.faces.clock import now
+from trio_extreme.faces.thread import TrioThread
+from trio_extreme.reading.readers import TURN
+
+_SHORTEST_REST, _REST_AT_A_CALL, _LONGEST_REST = 0.001, 0.1, 0.5
+"""Seconds between two looks at the loop. The longest is below the second that servers allow for a heartbeat."""
+
+_BUSY, _AWAKE = 0.25, 0.02
+"""The shares of the time that a loop computes from which it is busy, and may be busy on an overloaded machine."""
+
+_pacers: WeakValueDictionary[tuple[TrioThread, int], _Pacer] = WeakValueDictionary()
+"""By thread and id of the loop. Only the loop's timer keeps a pacer alive."""
+
+
+def pace(thread: TrioThread, loop: asyncio.AbstractEventLoop) -> None:
+    """Watch a loop as long as the thread runs. Call it on that loop, at each call."""
+    pacer = _pacers.get((thread, id(loop)))
+    if pacer is None:
+        _pacers[thread, id(loop)] = _Pacer(thread, loop)
+    elif pacer.rest > _REST_AT_A_CALL:
+        pacer.timer.cancel()
+        pacer.plan(_REST_AT_A_CALL)
+
+
+class _Pacer:
+    def __init__(self, thread: TrioThread, loop: asyncio.AbstractEventLoop) -> None:
+        self._thread = thread
+        self._loop = loop
+        self.plan(_SHORTEST_REST)
+
+    def plan(self, rest: float) -> None:
+        self.rest = rest
+        self.timer = self._loop.call_later(rest, self._look, now(), time.thread_time(), context=Context())
+
+    def _look(self, began: float, computed: float) -> None:
+        if not self._thread.has_work:
+            del _pacers[self._thread, id(self._loop)]
+            return
+        elapsed, computed = now() - began, time.thread_time() - computed
+        is_busy = computed > _BUSY * elapsed
+        if is_busy or (self.rest >= _REST_AT_A_CALL and computed > _AWAKE * elapsed):
+            self._thread.give_way(TURN)
+        limit = _REST_AT_A_CALL if computed > _AWAKE * elapsed else _LONGEST_REST
+        self.plan(_SHORTEST_REST if is_busy else min(2 * self.rest, limit))

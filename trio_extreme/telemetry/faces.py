@@ -1,0 +1,86 @@
+"""Traced connections of `aio` and `blocking`.
+
+A call takes its caller's context to Trio's thread, where a `TracedConnection` opens the span. The span of an event has
+to be the current one in the user's code, so it is opened there.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Coroutine, Sequence
+from functools import partial, wraps
+from typing import Any, ParamSpec, TypeVar, cast
+from uuid import uuid4
+
+from opentelemetry.trace import TracerProvider
+
+from trio_extreme import aio, blocking
+from trio_extreme.faces.classes import FaceConnection
+from trio_extreme.faces.face import Lasting
+from trio_extreme.faces.home import Home
+from trio_extreme.faces.sources import GroupSource
+from trio_extreme.model.events import Event
+from trio_extreme.reading.persistent import PersistentSubscription
+from trio_extreme.telemetry.connection import TracedConnection, traced_async
+from trio_extreme.telemetry.consuming import TracedPersistent, TracedSubscription
+from trio_extreme.telemetry.spans import Spans, within
+
+P = ParamSpec("P")
+V = TypeVar("V")
+F = TypeVar("F", bound=Callable[..., Any])
+A = TypeVar("A", bound=Callable[..., Coroutine[Any, Any, Any]])
+
+
+class _TracedGroupSource(TracedPersistent, GroupSource):
+    """A consumer of a group with spans, for other threads."""
+
+
+class _Target(TracedConnection):
+    """What a traced face stands for."""
+
+    def __init__(self, conn: FaceConnection, tracer_provider: TracerProvider | None) -> None:
+        super().__init__(conn, tracer_provider)
+        self.group_options = conn.group_options
+
+    def _factory(self, kind: Callable[P, V]) -> Any:
+        if kind is PersistentSubscription:
+            return partial(_TracedGroupSource, spans=self.spans, **self.group_options)
+        return super()._factory(kind)
+
+
+class _TracedFace(Lasting):
+    """The same connection as another face: both open and close it."""
+
+    def __init__(self, conn: Any, tracer_provider: TracerProvider | None) -> None:
+        super().__init__(conn._keeper, lambda _: _Target(conn._bind()[1], tracer_provider))  # noqa: SLF001 - another of the same class
+
+    def _face_of(self, home: Home, value: Any) -> Any:
+        face = super()._face_of(home, value)
+        if isinstance(value, TracedSubscription):
+            face._observer = value._handling_for(self._call.caller.current)  # noqa: SLF001 - no part of the interface
+        return face
+
+    def _spans(self) -> Spans:
+        return cast("Spans", self._bind()[1].spans)
+
+
+class AioTracedConnection(_TracedFace, aio.Connection):
+    """An `aio.Connection` whose calls and subscriptions are spans. `instrument` makes it."""
+
+    def traced(self, handle: A) -> A:
+        """Return the handler of a listener, for events or lists of them, with a span around each call."""
+        return traced_async(handle, self._spans)
+
+
+class BlockingTracedConnection(_TracedFace, blocking.Connection):
+    """A `blocking.Connection` whose calls and subscriptions are spans. `instrument` makes it."""
+
+    def traced(self, handle: F) -> F:
+        """Return the handler of a listener, for events or lists of them, with a span around each call."""
+        subscription_id = str(uuid4())
+
+        @wraps(handle)
+        def traced(given: Event | Sequence[Event], *args: Any, **options: Any) -> Any:
+            with within(self._spans().start_handling(given, subscription_id)):
+                return handle(given, *args, **options)
+
+        return cast("F", traced)
