@@ -57,3 +57,7 @@ async def changes_in(conn, stream="a"):
     """Return the amounts that are stored, without the code under test."""
     signs = {"Deposited": 1, "Withdrawn": -1}
     return [signs[event.type] * event.json()["amount"] async for event in conn.read_stream(stream, missing_ok=True)]
+
+
+def warnings_in(caplog):
+    return [record.getMessage() for record in caplog.records if record.name == "trio_extreme.commands"]

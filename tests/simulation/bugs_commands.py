@@ -4,7 +4,7 @@ from contextlib import contextmanager
 from unittest.mock import patch
 from uuid import uuid4
 
-from trio_extreme import ANY, Aggregates, Connection, WriteResult
+from trio_extreme import ANY, Connection, WriteResult
 from trio_extreme.aggregates import commands
 from trio_extreme.aggregates.history import History
 
@@ -39,12 +39,12 @@ def stale_cache():
 @contextmanager
 def refusal_not_confirmed():
     """A refusal rests on the read alone."""
-    append = Aggregates._append
+    append_at = commands.append_at
 
-    async def only_events(self, history, events):
-        return await append(self, history, events) if events else WriteResult(history.number + 1, history.number, None)
+    async def only_events(conn, stream, number, events):
+        return await append_at(conn, stream, number, events) if events else WriteResult(number + 1, number, None)
 
-    with patch.object(Aggregates, "_append", only_events):
+    with patch.object(commands, "append_at", only_events):
         yield
 
 

@@ -91,7 +91,7 @@ class _CommandDay(DayOfElections):
     async def play(self) -> None:
         self.trace.note("plan", f"{self._version} as {self._user}, {self._routes}")
         async with AsyncExitStack() as stack:
-            stack.enter_context(patch("trio_extreme.aggregates.commands.uniform", self.random_source("pauses").uniform))
+            stack.enter_context(patch("trio_extreme.aggregates.conflicts.uniform", self.random_source("pauses").uniform))
             stack.enter_context(patch("trio_extreme.aggregates.ids.randbits", self.random_source("ids").getrandbits))
             self._cluster = await stack.enter_async_context(
                 open_cluster(

@@ -5,39 +5,33 @@ answer to it proves that the state was current.
 Rule 2: an append without an answer is sent again as it is. The function runs again only after the leader has refused.
 Rule 3: every attempt first looks for the events of its command. One that is still on its way expects a number, so at
 most one of the two is written.
+Rule 4: a wait for the server ends after `operation_timeout`. Any other wait is reported after a minute.
 """
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 from inspect import isawaitable, iscoroutinefunction
-from random import uniform
 from typing import Generic, TypeVar
 from uuid import UUID, uuid4
 
-import trio
-
+from trio_extreme.aggregates.appending import Conflict, append_at
 from trio_extreme.aggregates.cache import Cache
+from trio_extreme.aggregates.conflicts import Conflicts
 from trio_extreme.aggregates.event_types import EventTypes
 from trio_extreme.aggregates.history import History
 from trio_extreme.aggregates.ids import command_key, with_ids
 from trio_extreme.aggregates.loading import catch_up
-from trio_extreme.aggregates.turns import Turns
+from trio_extreme.aggregates.outages import note_outage, wait_out
+from trio_extreme.aggregates.stalls import StallWatch
+from trio_extreme.aggregates.turns import Step, Turn, Turns, enclosing_turn
 from trio_extreme.client import validation
 from trio_extreme.client.connection import Connection
-from trio_extreme.errors import (
-    InvalidArgument,
-    OutcomeUnknown,
-    TooManyConflicts,
-    TrioExtremeError,
-    WrongExpectedVersion,
-    refuse,
-)
+from trio_extreme.errors import InvalidArgument, WrongExpectedVersion, refuse
 from trio_extreme.model.bodies import from_json
 from trio_extreme.model.body_checks import is_body
-from trio_extreme.model.events import NewEvent
 from trio_extreme.model.values import (
     ANY,
     NO_STREAM,
@@ -47,16 +41,10 @@ from trio_extreme.model.values import (
     check_integer,
     utf8_size,
 )
+from trio_extreme.operations.base import NO_ANSWER
 
 S = TypeVar("S")
 E = TypeVar("E")
-
-ATTEMPTS = 20
-FIRST_PAUSE, LONGEST_PAUSE = 0.01, 0.5
-"""The limit of the random pause after a conflict, in seconds. It doubles with each."""
-
-RESENDS = 2
-"""How often an append is sent again after the connection has given up on its answer."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -109,17 +97,20 @@ class Aggregates(Generic[S, E]):
         self._whole_history = whole_history
         self._cache: Cache[S, E] = Cache(check_integer("cache_size", cache_size, 0))
         self._turns = Turns()
+        self._watch = StallWatch(self._turns)
 
     async def load(self, stream: str) -> tuple[S, int]:
         """Return the state of a stream and the number of its last event, which is NO_STREAM for a new stream.
 
-        It waits for earlier commands of this object for the stream, and stores nothing. So, like any read, it may lag
-        on a follower or during an election. Raises `HistoryIncomplete`, `StreamDeleted`, and the errors of
-        `EventTypes.decode` and of a read.
+        It waits for earlier commands of this object for the stream, except in the function of a command and in tasks
+        that such a function has started. It stores nothing. So, like any read, it may lag on a follower or during an
+        election. Raises `HistoryIncomplete`, `StreamDeleted`, and the errors of `EventTypes.decode` and of a read.
         """
-        async with self._history_of(validation.check_stream(stream)) as history:
-            await catch_up(self._conn, history)
-            return history.state_after(), history.number
+        if validation.check_stream(stream) in self._turns.queues and enclosing_turn() is not None:
+            # The command that has the turn may be waiting for this one. It also has the cached history.
+            return await self._read(self._new_history(stream))
+        async with self._turn(stream, only_reads=True) as (_, history):
+            return await self._read(history)
 
     async def decide(
         self,
@@ -141,43 +132,64 @@ class Aggregates(Generic[S, E]):
           `WrongExpectedVersion`, unless the command is a repeat
         - `metadata`: a JSON value that each event gets
 
-        Raises `TooManyConflicts` after twenty attempts, and the errors of `load`, `EventTypes.encode` and
-        `Connection.append`. After `OutcomeUnknown`, and if you cancel it, the events may have been written or may still
-        be: call it again with the same `id`.
+        Raises `TooManyConflicts` after twenty attempts, `OperationTimedOut` if the node lags behind the leader for
+        `operation_timeout`, and the errors of `load`, `EventTypes.encode` and `Connection.append`. In the function of
+        another command, it raises `RuntimeError` if the two would wait for each other. After `OutcomeUnknown`, and if
+        you cancel it, the events may have been written or may still be: call it again with the same `id`.
         """
         key = command_key(validation.check_stream(stream), _check_id(id))
         check_expected(expected)
         if not callable(function):
             refuse("function", "a function that takes the state and returns events", type(function))
-        async with self._history_of(stream) as history:
-            for attempt in range(ATTEMPTS):
-                if attempt:
-                    await trio.sleep(uniform(0, min(LONGEST_PAUSE, FIRST_PAUSE * 2 ** (attempt - 1))))  # noqa: S311 - no secret
-                await catch_up(self._conn, history)
-                if key in history.commands:
-                    return await self._recall(history, *history.commands[key])
+        async with self._turn(stream, only_reads=False) as (turn, history):
+            conflicts = Conflicts(self._conn, turn, history)
+            await catch_up(self._conn, history)
+            while key not in history.commands:
                 try:
                     _check_version(history, expected)
-                    bodies = await _call(function, history.state_after())
+                    with turn.deciding():
+                        bodies = await _call(function, history.state_after())
+                except NO_ANSWER:
+                    # This is no refusal, and a confirmation would wait for the absent server once more.
+                    raise
                 except Exception:
-                    if await self._append(history, ()):  # noqa: ASYNC120 - an unconfirmed refusal must not count
+                    turn.begin(Step.APPEND)
+                    confirmation = await append_at(self._conn, stream, history.number, ())  # noqa: ASYNC120 - an unconfirmed refusal must not count
+                    if not isinstance(confirmation, Conflict):
                         raise
+                    conflict = confirmation
                 else:
-                    if decision := await self._store(history, bodies, key, metadata):
-                        return decision
-        raise TooManyConflicts(stream, ATTEMPTS)
+                    turn.begin(Step.APPEND)
+                    outcome = await self._store(history, bodies, key, metadata)
+                    if not isinstance(outcome, Conflict):
+                        return outcome
+                    conflict = outcome
+                await conflicts.resolve(conflict)
+            turn.begin(Step.READ)
+            return await self._recall(history, *history.commands[key])
 
     @asynccontextmanager
-    async def _history_of(self, stream: str) -> AsyncIterator[History[S, E]]:
-        """Wait for the stream's turn, and yield its cached history or an empty one."""
-        async with self._turns.take(stream):
-            history = self._cache.take(stream) or History(
-                stream, self._types, self._initial, self._evolve, whole=self._whole_history
-            )
+    async def _turn(self, stream: str, *, only_reads: bool) -> AsyncIterator[tuple[Turn, History[S, E]]]:
+        """Wait for the stream's turn, and yield it with the cached history or an empty one."""
+        self._watch.start(self._conn)
+        async with self._turns.take(stream) as turn:
+            if (outage := turn.queue.outage) and not (only_reads and outage.spares_reads):
+                await wait_out(self._conn, turn, outage)
+            history = self._cache.take(stream) or self._new_history(stream)
             try:
-                yield history
+                yield turn, history
+            except NO_ANSWER as error:
+                note_outage(self._conn, turn, error)
+                raise
             finally:
                 self._cache.put(history)
+
+    def _new_history(self, stream: str) -> History[S, E]:
+        return History(stream, self._types, self._initial, self._evolve, whole=self._whole_history)
+
+    async def _read(self, history: History[S, E]) -> tuple[S, int]:
+        await catch_up(self._conn, history)
+        return history.state_after(), history.number
 
     async def _recall(self, history: History[S, E], first: int, last: int) -> Decision[S, E]:
         """Return the result of a command that has written these events."""
@@ -190,34 +202,16 @@ class Aggregates(Generic[S, E]):
 
     async def _store(
         self, history: History[S, E], bodies: tuple[E, ...], key: bytes, metadata: object
-    ) -> Decision[S, E] | None:
-        """Append the events of a decision, and return its result. None if the stream has changed."""
+    ) -> Decision[S, E] | Conflict:
+        """Append the events of a decision. Return its result, or the conflict if the stream has changed."""
         events = [self._types.encode(body, metadata) for body in bodies]
         # Before the append: an event that `evolve` fails at would stop every later command.
         state = history.state_after(from_json(type(body), new.data) for body, new in zip(bodies, events, strict=True))
-        written = await self._append(history, with_ids(events, key))
-        if written is None:
-            return None
+        written = await append_at(self._conn, history.stream, history.number, with_ids(events, key))
+        if isinstance(written, Conflict):
+            return written
         # No listener ever gets to the position of an empty append.
         return Decision(written.first, written.last, written.position if events else None, state, written.last, bodies)
-
-    async def _append(self, history: History[S, E], events: Sequence[NewEvent]) -> WriteResult | None:
-        """Append at the number of a history. Return None if the leader refuses because the stream has another."""
-        doubts: list[OutcomeUnknown] = []
-        while True:
-            try:
-                return await self._conn.append(history.stream, events, expected=history.number)
-            except WrongExpectedVersion:
-                return None  # noqa: ASYNC910 - the append was a checkpoint
-            except OutcomeUnknown as doubt:
-                doubts.append(doubt)
-                if len(doubts) > RESENDS:
-                    raise
-            except TrioExtremeError as error:
-                if doubts:
-                    # This error would say that nothing was written.
-                    raise doubts[0] from error
-                raise
 
 
 def _check_id(id: object) -> str:

@@ -1,0 +1,65 @@
+"""The time that a call has left when an earlier one for its stream has got no answer.
+
+A call's `operation_timeout` begins only with its turn, because a queue behind a healthy server may take any time. But
+the time that it has waited for an absent server counts, or else the timeouts of a queue would add up.
+"""
+
+from __future__ import annotations
+
+import trio
+
+from trio_extreme.aggregates.turns import Outage, Step, Turn
+from trio_extreme.client.connection import Connection
+from trio_extreme.client.probing import ask_last_number
+from trio_extreme.engine.pending import RETRY_DELAY
+from trio_extreme.errors import OperationTimedOut, TrioExtremeError
+from trio_extreme.model.settings import Settings, spelling_of
+from trio_extreme.operations.base import NO_ANSWER
+
+
+def note_outage(conn: Connection, turn: Turn, error: TrioExtremeError) -> None:
+    """Leave word for the next calls in the queue that this one has ended without an answer."""
+    now = trio.current_time()
+    if turn.step is Step.FUNCTION and conn.is_connected:
+        # The function may have used another connection, so the next call has to ask before it gives up.
+        since = now
+    else:
+        since = max(turn.step_began, now - settings_of(conn).operation_timeout)
+    turn.queue.outage = Outage(since, str(error), spares_reads=conn.is_connected and turn.step is not Step.READ)
+
+
+async def wait_out(conn: Connection, turn: Turn, outage: Outage) -> None:
+    """Return when the server answers again. Raises `OperationTimedOut` once the call has had its time."""
+    turn.begin(Step.SERVER)
+    with trio.move_on_at(max(turn.called, outage.since) + settings_of(conn).operation_timeout) as scope:
+        # No question is sent for a call whose time is up.
+        await trio.lowlevel.checkpoint()
+        while not await _answers(conn, turn.stream, outage):  # noqa: ASYNC110 - only asking shows it
+            await trio.sleep(RETRY_DELAY)
+    if scope.cancelled_caught:
+        raise OperationTimedOut(
+            f"no answer within {describe_timeout(conn)}, and nothing was written; "
+            f"an earlier call for stream {turn.stream!r} has failed: {outage.reason}"
+        )
+    turn.queue.outage = None
+    turn.begin(Step.READ)
+
+
+async def _answers(conn: Connection, stream: str, outage: Outage) -> bool:
+    """Ask a harmless question, which can be given up at any moment. The call's own append would be left in doubt."""
+    try:
+        await (ask_last_number(conn, stream) if outage.spares_reads else conn.last_number(stream))
+    except TrioExtremeError as error:
+        # Any other error is an answer. The call itself will meet it, if it matters.
+        return not isinstance(error, NO_ANSWER)
+    return True
+
+
+def settings_of(conn: Connection) -> Settings:
+    return conn._engine.settings  # noqa: SLF001 - programs give `Aggregates` nothing but a connection
+
+
+def describe_timeout(conn: Connection) -> str:
+    """Return the value of `operation_timeout`, and its name as the user has spelled it."""
+    settings = settings_of(conn)
+    return f"{settings.operation_timeout:g} s ({spelling_of(settings).name('operation_timeout')})"

@@ -1,0 +1,69 @@
+"""The warning about a call that keeps its stream's turn for long.
+
+A function may take as long as it likes, so there is no deadline. A queue that moves is never reported.
+"""
+
+from __future__ import annotations
+
+import logging
+from contextvars import Context
+
+import trio
+
+from trio_extreme.aggregates.turns import Step, Turn, Turns
+from trio_extreme.client.connection import Connection
+from trio_extreme.net.reminders import PATIENCE
+from trio_extreme.net.runs import check_run
+
+logger = logging.getLogger("trio_extreme.commands")
+
+_SHORTEST_SLEEP = 0.1
+"""Seconds. Each look goes through all turns, and thousands of them may hang."""
+
+
+class StallWatch:
+    """Watches all turns of one `Aggregates` with one task, which ends when it wakes up and finds none."""
+
+    def __init__(self, turns: Turns) -> None:
+        self._turns = turns
+        self._is_running = False
+
+    def start(self, conn: Connection) -> None:
+        """Start the task among those of the connection, unless it runs or the connection has ended."""
+        requests = conn._engine.requests  # noqa: SLF001 - programs give `Aggregates` no nursery
+        check_run(requests.owner)
+        if not self._is_running and requests.nursery is not None and requests.ended is None:
+            # It serves all callers, so its log records must not get the context of this one.
+            Context().run(requests.nursery.start_soon, self._watch)
+            self._is_running = True
+
+    async def _watch(self) -> None:
+        try:
+            await trio.sleep(PATIENCE)
+            while self._turns.queues:  # noqa: ASYNC110 - an event would cost each command a wake-up
+                await trio.sleep(max(self._report(), _SHORTEST_SLEEP))
+        finally:
+            self._is_running = False
+
+    def _report(self) -> float:
+        """Log the warnings that are due, and return the seconds until the next one can be."""
+        seconds = PATIENCE
+        for queue in self._turns.queues.values():
+            if (turn := queue.current) is not None:
+                if turn.reminder.take():
+                    _warn(turn)
+                seconds = min(seconds, turn.reminder.due - trio.current_time())
+        return seconds
+
+
+def _warn(turn: Turn) -> None:
+    cause = turn.step.value
+    if streams := sorted({repr(each.stream) for each in turn.nested if each.step is Step.QUEUE}):
+        cause += f", whose own commands wait for the turn of {', '.join(streams)}"
+    logger.warning(
+        "a call has had the turn of stream %r for %.0f s, and waits for %s; calls that wait behind it: %d",
+        turn.stream,
+        turn.reminder.waited,
+        cause,
+        turn.queue.size - 1,
+    )
