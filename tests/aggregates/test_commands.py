@@ -24,6 +24,7 @@ from tests.aggregates.accounts import (
 from tests.support.listening import running
 from trio_extreme import (
     ALL,
+    ANY,
     NO_STREAM,
     STREAM_EXISTS,
     Aggregates,
@@ -33,6 +34,8 @@ from trio_extreme import (
     NewEvent,
     OperationTimedOut,
     OutcomeUnknown,
+    StreamDeleted,
+    StreamMetadata,
     TooManyConflicts,
     UnknownEventType,
     WrongExpectedVersion,
@@ -192,8 +195,9 @@ async def test_a_command_that_is_cancelled_at_any_moment_counts_once_when_repeat
 
 
 @pytest.mark.parametrize("function", [withdraw(5), lambda _: []], ids=["refusal", "nothing"])
+@pytest.mark.parametrize("before", [(1,), (), "metadata"], ids=["events", "new", "only metadata"])
 @pytest.mark.slow
-async def test_no_decision_rests_on_a_read_during_an_election(version, options, function, autojump_clock):
+async def test_no_decision_rests_on_a_read_during_an_election(version, options, function, before, autojump_clock):
     seen = []
 
     def watched(account):
@@ -206,12 +210,46 @@ async def test_no_decision_rests_on_a_read_during_an_election(version, options, 
         open_connection(cluster.master.settings, connect=cluster.connect) as theirs,
     ):
         accounts = accounts_on(ours, **options)
-        await accounts.decide("a", deposit(1))
+        if before == "metadata":
+            await ours.set_metadata("a", StreamMetadata(max_count=100))
+            before = ()
+        first = await accounts.decide("a", deposit(*before))
         cluster.resign(keep=True, late=0.9)
         with trio.move_on_after(0.05):
-            await theirs.append("a", TYPES.encode(Deposited(9)), expected=0)
+            await theirs.append("a", TYPES.encode(Deposited(9)), expected=first.number)
         await accounts.decide("a", watched)
-    assert (seen[0], seen[-1]) == (1, 10)
+    assert (seen[0], seen[-1]) == (sum(before), sum(before) + 9)
+
+
+@pytest.mark.parametrize("function", [withdraw(5), lambda _: []], ids=["refusal", "nothing"])
+@pytest.mark.parametrize("state", ["new", "only metadata", "events"])
+@pytest.mark.parametrize("version", ["26.1"])
+async def test_no_command_breaks_scavenges_whenever_its_stream_is_hard_deleted(node, conn, function, state):
+    accounts, outcomes = accounts_on(conn), set()
+
+    async def delete(stream, seconds):
+        await trio.sleep(seconds)
+        await other.delete_stream(stream, expected=ANY, hard=True)
+
+    node.faults.delay(0.01)
+    # Each round trip of the command gets a delete before it. Its own connection would keep the two in order.
+    async with open_connection(node.settings, connect=node.connect) as other:
+        for step in range(7):
+            stream = f"a-{step}"
+            if state == "only metadata":
+                await conn.set_metadata(stream, StreamMetadata(max_count=100))
+            elif state == "events":
+                await accounts.decide(stream, deposit(1))
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(delete, stream, 0.005 + step * 0.01)
+                try:
+                    with suppress(Overdrawn):
+                        await accounts.decide(stream, function)
+                    outcomes.add("confirmed")
+                except StreamDeleted:
+                    outcomes.add("deleted")
+    assert outcomes == {"deleted", "confirmed"}
+    assert not node.store.appends_past_tombstones()
 
 
 async def test_the_number_that_the_user_saw_must_be_the_last(conn, accounts):

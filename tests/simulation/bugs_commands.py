@@ -4,9 +4,14 @@ from contextlib import contextmanager
 from unittest.mock import patch
 from uuid import uuid4
 
+import trio
+
 from trio_extreme import ANY, Connection, WriteResult
-from trio_extreme.aggregates import commands
+from trio_extreme.aggregates import commands, ids, stalls
 from trio_extreme.aggregates.history import History
+from trio_extreme.aggregates.turns import Turn
+from trio_extreme.net import reminders
+from trio_extreme.operations.writing import Append
 
 
 @contextmanager
@@ -52,4 +57,78 @@ def refusal_not_confirmed():
 def id_ignored():
     """Each call is a new command."""
     with patch.object(commands, "_check_id", lambda _: str(uuid4())):
+        yield
+
+
+@contextmanager
+def same_event_ids():
+    """Each decision of a command has the same event ids."""
+    with_ids = ids.with_ids
+
+    def derived(events, key):
+        with patch.object(ids, "randbits", lambda _: 0):
+            return with_ids(events, key)
+
+    with patch.object(commands, "with_ids", derived):
+        yield
+
+
+@contextmanager
+def nested_load_waits():
+    """A load in a function waits for its turn."""
+    with patch.object(commands, "enclosing_turn", lambda: None):
+        yield
+
+
+@contextmanager
+def cycle_not_refused():
+    """Only a cycle within one task is refused."""
+    refuse_cycle = Turn.refuse_cycle
+
+    def within_one_task(turn):
+        if turn.queue.lock.statistics().owner is trio.lowlevel.current_task():
+            refuse_cycle(turn)
+
+    with patch.object(Turn, "refuse_cycle", within_one_task):
+        yield
+
+
+@contextmanager
+def any_wait_is_a_cycle():
+    """A command in a function never waits for its turn."""
+    with patch.object(Turn, "find_blocker", lambda turn: turn if turn.queue.size > 1 else None):
+        yield
+
+
+@contextmanager
+def hang_not_logged():
+    """A function may hang without a warning."""
+    with patch.object(stalls, "_warn", lambda _: None):
+        yield
+
+
+@contextmanager
+def warns_too_early():
+    """A function that takes half a minute is logged."""
+    with patch.object(reminders, "PATIENCE", 30), patch.object(stalls, "PATIENCE", 30):
+        yield
+
+
+@contextmanager
+def timeouts_add_up():
+    """Each call has the whole timeout once it has the turn."""
+    with patch.object(commands, "note_outage", lambda *_: None):
+        yield
+
+
+@contextmanager
+def empty_append_sent_as_it_is():
+    """A refusal for a new stream is confirmed by an empty append with NO_STREAM."""
+    initialise = Append.__init__
+
+    def unchanged(self, stream, events, expected, **options):
+        initialise(self, stream, events, expected, **options)
+        self.expected, self.replaced, self.has_steps = expected, None, False
+
+    with patch.object(Append, "__init__", unchanged):
         yield

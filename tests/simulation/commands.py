@@ -2,16 +2,19 @@
 
 A customer gives up on a command after a random time, and sends it again to any replica. Some commands go to two
 replicas at once, and some are repeated long after their answer. Each event names its command, so the checks need
-neither the event ids nor any code under test.
+neither the event ids nor any code under test. Some functions load an account or send a command themselves, and new
+accounts are hard-deleted while a command refuses. `KINDS` lists what else a day has.
 """
 
 from __future__ import annotations
 
 import json
 from collections import Counter
-from contextlib import AsyncExitStack
+from collections.abc import Awaitable, Callable
+from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass, field
-from itertools import accumulate, count
+from functools import partial
+from itertools import accumulate, count, pairwise
 from math import inf
 from random import Random
 from unittest.mock import patch
@@ -20,17 +23,34 @@ import trio
 
 from tests.simulation.day import Day, wall_clock
 from tests.simulation.elections import ELECTIONS, ROUTES, DayOfElections
+from tests.simulation.stalled_commands import STALLED, StallCheck
 from tests.support.helpers import assert_nothing_left
-from trio_extreme import Aggregates, Decision, EventTypes, TooManyConflicts
+from trio_extreme import ANY, Aggregates, Connection, Decision, EventTypes, StreamDeleted, TooManyConflicts
 from trio_extreme.embedded import User, open_cluster
+from trio_extreme.net.nursery import open_plain_nursery
 from trio_extreme.operations.base import NO_ANSWER
 
 _ACCOUNTS = ("account-0", "account-1", "account-2")
+_TIMEOUT = 10
+"""The `operation_timeout` of the replicas."""
+
+KINDS = ("rough", "hanging", "healthy", "outage")
+"""Each two seeds have the next kind of day.
+
+- rough: cuts and elections
+- hanging: the same, and a function takes minutes. Others may wait for each other through tasks that they start
+- healthy: nothing fails, and a queue of slow functions takes minutes. Nothing may be logged
+- outage: after a rough day, all nodes die while commands keep coming
+"""
 
 
 def simulate_commands(seed: int) -> Day:
     """Run the day of this seed: an even one over TCP, an odd one over gRPC."""
     return _CommandDay(seed).run()
+
+
+def kind_of(seed: int) -> str:
+    return KINDS[seed // 2 % len(KINDS)]
 
 
 @dataclass
@@ -54,12 +74,16 @@ class _Command:
     stream: str
     amount: int
     has_id: bool
+    #: Awaited in its function, with the name of the replica.
+    first: Callable[[str], Awaitable[None]] | None = None
     results: list[Decision] = field(default_factory=list)
     #: The states that it was refused at.
     refusals: list[list[int]] = field(default_factory=list)
     is_in_doubt: bool = False
 
-    def decide(self, amounts: list[int]) -> list[Booked]:
+    async def decide(self, replica: str, amounts: list[int]) -> list[Booked]:
+        if self.first is not None:
+            await self.first(replica)
         if sum(amounts) + self.amount < 0:
             raise Overdrawn(amounts)
         # The number of events depends on the state, so a repeat may decide otherwise.
@@ -68,7 +92,14 @@ class _Command:
         return events
 
 
+async def _in_child_task(function: Callable[[], Awaitable[None]]) -> None:
+    async with open_plain_nursery() as nursery:
+        nursery.start_soon(function)
+
+
 class _CommandDay(DayOfElections):
+    timeout = 900.0
+
     def __init__(self, seed: int) -> None:
         super().__init__(seed, "decide")
         random = self.random_source("plan")
@@ -81,7 +112,12 @@ class _CommandDay(DayOfElections):
         self._routes = dict(zip("ABC", random.choices(ROUTES, (4, 1, 1), k=3), strict=True))
         self._lag = random.choice((0, 0.05, 0.1))
         self._cache_sizes = {"A": 1000, "B": random.choice((20, 1000)), "C": 0}
-        self._replicas: list[Aggregates] = []
+        self._kind = kind_of(seed)
+        # If functions send commands only for later accounts, there can be no cycle.
+        self._has_cycles = random.random() < 0.6
+        self._replicas: dict[str, Aggregates] = {}
+        self._loaded: list[tuple[str, list[int]]] = []
+        self._stalls = StallCheck(self.trace)
         self._commands: list[_Command] = []
         self._serials = count()
         # By stream, the last event number that any caller was told.
@@ -89,9 +125,12 @@ class _CommandDay(DayOfElections):
         self._is_over = False
 
     async def play(self) -> None:
-        self.trace.note("plan", f"{self._version} as {self._user}, {self._routes}")
+        self.trace.note("plan", f"{self._kind}: {self._version} as {self._user}, {self._routes}")
+        self.counts[self._kind] += 1
         async with AsyncExitStack() as stack:
-            stack.enter_context(patch("trio_extreme.aggregates.conflicts.uniform", self.random_source("pauses").uniform))
+            stack.enter_context(
+                patch("trio_extreme.aggregates.conflicts.uniform", self.random_source("pauses").uniform)
+            )
             stack.enter_context(patch("trio_extreme.aggregates.ids.randbits", self.random_source("ids").getrandbits))
             self._cluster = await stack.enter_async_context(
                 open_cluster(
@@ -103,34 +142,64 @@ class _CommandDay(DayOfElections):
                     now=wall_clock,
                 )
             )
-            conns = [await stack.enter_async_context(self._connected(*each)) for each in self._routes.items()]
-            self._replicas = [
-                Aggregates(conn, EventTypes(Booked), initial=list, evolve=_evolve, cache_size=size)
-                for conn, size in zip(conns, self._cache_sizes.values(), strict=True)
-            ]
+            conns = {
+                name: await stack.enter_async_context(self._connected(name, route, operation_timeout=_TIMEOUT))
+                for name, route in self._routes.items()
+            }
+            self._replicas = {
+                name: Aggregates(conns[name], EventTypes(Booked), initial=list, evolve=_evolve, cache_size=size)
+                for name, size in self._cache_sizes.items()
+            }
             for node in self._cluster.nodes:
                 node.faults.delay(0.005)
                 self._cluster.lag(node, self._lag)
-            await self._work()
-            for conn in conns:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(self._stalls.run)
+                await self._work(conns["A"])
+                if self._kind == "healthy":
+                    await self._queue_slow_functions(self.random_source("queue"))
+                elif self._kind == "outage":
+                    await self._lose_all_nodes(self.random_source("outage"))
+                nursery.cancel_scope.cancel()
+            self.counts["stall reported"] += self._stalls.reported
+            if self._kind == "healthy" and self.trace.warnings:
+                self.trace.problem(f"a healthy day has logged: {self.trace.warnings[0]}")
+            for conn in conns.values():
                 assert_nothing_left(conn)
             master = await self._cluster.wait_for_master()
             # Writes that are committed late must show.
             await trio.sleep(1)
             for stream in _ACCOUNTS:
-                self._check(stream, [Booked(**json.loads(each.event.data)) for each in master.store.records(stream)])
+                events = [Booked(**json.loads(each.event.data)) for each in master.store.records(stream)]
+                self._check(stream, events)
+                amounts = [event.amount for event in events]
+                if any(state != amounts[: len(state)] for loaded, state in self._loaded if loaded == stream):
+                    self.trace.problem(f"a function has loaded a wrong state of {stream}")
+            for node in self._cluster.nodes:
+                for stream in node.store.appends_past_tombstones().values():
+                    self.trace.problem(f"an empty append to {stream} would break every scavenge")
 
-    async def _work(self) -> None:
+    async def _work(self, conn: Connection) -> None:
         async with trio.open_nursery() as nursery:
             for number in range(5):
                 nursery.start_soon(self._act_as_customer, self.random_source("customer", of=str(number)))
-            nursery.start_soon(self._cut, self.random_source("cuts"))
-            random = self.random_source("elections")
-            for kind in self._elections:
-                await trio.sleep(random.uniform(0.2, 0.6))
-                await self._elect(kind, random)
+            nursery.start_soon(self._erase_new_accounts, conn, self.random_source("deletes"))
+            if self._has_cycles:
+                nursery.start_soon(self._pay_in_a_circle, self.random_source("circle"))
+            if self._kind == "hanging":
+                nursery.start_soon(self._hang, self.random_source("hang"))
+            if self._kind == "healthy":
+                await trio.sleep(1)
+            else:
+                nursery.start_soon(self._cut, self.random_source("cuts"))
+                random = self.random_source("elections")
+                for kind in self._elections:
+                    await trio.sleep(random.uniform(0.2, 0.6))
+                    await self._elect(kind, random)
             await trio.sleep(0.5)
             self._is_over = True
+
+    # --- faults
 
     async def _cut(self, random: Random) -> None:
         while not self._is_over:
@@ -142,15 +211,138 @@ class _CommandDay(DayOfElections):
             else:
                 faults.drop_reply(kill=True)
 
+    async def _hang(self, random: Random) -> None:
+        """Send a command whose function waits for something that comes only after minutes."""
+        await trio.sleep(random.uniform(0.5, 2))
+        until = trio.current_time() + STALLED + random.uniform(15, 40)
+        command = self._new_command(random.choice(_ACCOUNTS), 1, first=lambda _: trio.sleep_until(until))
+        await self._insist(command, random)
+
+    async def _queue_slow_functions(self, random: Random) -> None:
+        async def work(seconds: list[float], _: str) -> None:
+            # Only once, because a second attempt on a follower would keep the turn for over a minute.
+            await trio.sleep(seconds.pop() if seconds else 0)
+
+        async with trio.open_nursery() as nursery:
+            for _ in range(3):
+                command = self._new_command(_ACCOUNTS[0], 1, first=partial(work, [random.uniform(42, 55)]))
+                nursery.start_soon(self._send, command, "A")
+
+    async def _lose_all_nodes(self, random: Random) -> None:
+        """Check that each command gets its error in time, however many wait before it."""
+
+        async def send(command: _Command) -> None:
+            await trio.sleep(random.uniform(0, _TIMEOUT))
+            began = trio.current_time()
+            with suppress(*NO_ANSWER):
+                await self._send(command, "A")
+            if (seconds := trio.current_time() - began) > _TIMEOUT + 1:
+                self.trace.problem(f"{command.name} has waited {seconds:.0f} s for an absent server")
+
+        for node in self._cluster.nodes:
+            node.faults.kill()
+        async with trio.open_nursery() as nursery:
+            for _ in range(8):
+                nursery.start_soon(send, self._new_command(random.choice(_ACCOUNTS[:2]), 1))
+        for node in self._cluster.nodes:
+            node.faults.start()
+
+    async def _erase_new_accounts(self, conn: Connection, random: Random) -> None:
+        """Hard-delete accounts without events, each at some moment of a command that stores nothing."""
+
+        async def delete(stream: str) -> None:
+            await trio.sleep(random.uniform(0, 0.15))
+            with suppress(*NO_ANSWER, StreamDeleted):
+                await conn.delete_stream(stream, expected=ANY, hard=True)
+                deleted.add(stream)
+
+        async def decide(stream: str, amounts: list[int]) -> list[Booked]:
+            await trio.sleep(random.uniform(0, 0.1))
+            if stream in deleted:
+                stale.add(stream)
+            if random.random() < 0.5:
+                raise Overdrawn(amounts)
+            return []
+
+        deleted: set[str] = set()
+        stale: set[str] = set()
+        while not self._is_over:
+            stream = f"erased-{next(self._serials)}"
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(delete, stream)
+                try:
+                    with suppress(Overdrawn):
+                        await self._replicas[random.choice("ABC")].decide(stream, partial(decide, stream))
+                except (*NO_ANSWER, StreamDeleted) as error:
+                    self.counts[type(error).__name__] += 1
+                else:
+                    if stream in stale:
+                        self.trace.problem(f"a decision for {stream} was confirmed after its hard delete")
+
+    # --- commands
+
+    def _new_command(
+        self, stream: str, amount: int, *, has_id: bool = True, first: Callable[[str], Awaitable[None]] | None = None
+    ) -> _Command:
+        self._commands.append(_Command(f"command-{next(self._serials)}", stream, amount, has_id, first))
+        return self._commands[-1]
+
+    def _draw_nested_call(self, stream: str, random: Random) -> Callable[[str], Awaitable[None]] | None:
+        """Return what the function of a command does before it decides, if anything."""
+        choice, is_in_child = random.random(), random.random() < 0.5
+        targets = _ACCOUNTS if self._has_cycles else _ACCOUNTS[_ACCOUNTS.index(stream) + 1 :]
+        if choice < 0.15:
+            return partial(self._load_nested, random.choice(_ACCOUNTS), is_in_child)
+        if choice < 0.3 and targets:
+            # A cycle through another task is only logged, so it belongs to the days that may hang.
+            is_in_child &= self._kind == "hanging" or not self._has_cycles
+            command = self._new_command(random.choice(targets), 1)
+            return partial(self._send_nested, command, random.choice((None, None, *"ABC")), is_in_child)
+        return None
+
+    async def _load_nested(self, stream: str, is_in_child: bool, replica: str) -> None:
+        async def load() -> None:
+            state, _ = await self._replicas[replica].load(stream)
+            self._loaded.append((stream, state))
+            self.counts["nested load"] += 1
+
+        await (_in_child_task(load) if is_in_child else load())
+
+    async def _send_nested(self, command: _Command, other: str | None, is_in_child: bool, replica: str) -> None:
+        self.counts["nested command"] += 1
+        send = partial(self._decide, command, other or replica)
+        if is_in_child:
+            with trio.move_on_after(STALLED + 10):
+                await _in_child_task(send)
+        else:
+            await send()
+
+    async def _pay_in_a_circle(self, random: Random) -> None:
+        """Let each of some accounts pay the next at the same time, which chance seldom brings about."""
+
+        async def pay(payment: _Command, other: str, replica: str) -> None:
+            await trio.sleep(0.2)
+            await self._send_nested(payment, other, is_in_child=False, replica=replica)
+
+        async def send(command: _Command, replica: str) -> None:
+            with suppress(*NO_ANSWER, TooManyConflicts):
+                await self._send(command, replica)
+
+        places = [(stream, random.choice("ABC")) for stream in random.sample(_ACCOUNTS, random.choice((2, 3)))]
+        async with trio.open_nursery() as nursery:
+            for (source, replica), (target, other) in pairwise([*places, places[0]]):
+                first = partial(pay, self._new_command(target, 1), other)
+                nursery.start_soon(send, self._new_command(source, -1, first=first), replica)
+
     async def _act_as_customer(self, random: Random) -> None:
         while not self._is_over:
             earlier = [command for command in self._commands if command.has_id]
             if earlier and random.random() < 0.2:
                 command = random.choice(earlier)
             else:
-                name, amount = f"command-{next(self._serials)}", random.choice((3, 5, -4, -6))
-                command = _Command(name, random.choice(_ACCOUNTS), amount, has_id=random.random() < 0.8)
-                self._commands.append(command)
+                stream, amount = random.choice(_ACCOUNTS), random.choice((3, 5, -4, -6))
+                first = self._draw_nested_call(stream, random)
+                command = self._new_command(stream, amount, has_id=random.random() < 0.8, first=first)
             async with trio.open_nursery() as nursery:
                 for _ in range(random.choice((1, 1, 2)) if command.has_id else 1):
                     nursery.start_soon(self._insist, command, Random(random.random()))
@@ -161,19 +353,32 @@ class _CommandDay(DayOfElections):
         while True:
             with trio.move_on_after(random.choice((inf, inf, random.uniform(0, 0.15)))) as scope:  # noqa: ASYNC912 - it sends
                 try:
-                    return await self._send(command, random.choice(self._replicas))
+                    return await self._send(command, random.choice("ABC"))
                 except (*NO_ANSWER, TooManyConflicts) as error:
                     self.counts[type(error).__name__] += 1
             self.counts["cancelled"] += scope.cancelled_caught
-            command.is_in_doubt = True
             if not command.has_id:
                 return None
 
-    async def _send(self, command: _Command, replica: Aggregates) -> None:
-        stream, was_done = command.stream, bool(command.results)
-        known = self._acknowledged[stream]
+    async def _send(self, command: _Command, replica: str) -> None:
         try:
-            result = await replica.decide(stream, command.decide, id=command.name if command.has_id else None)
+            with self._stalls.pending(replica, command.stream):
+                await self._decide(command, replica)
+        except RuntimeError as error:
+            if "cannot wait for itself" not in str(error):
+                raise
+            self.counts["cycle"] += 1
+            if not self._has_cycles:
+                self.trace.problem(f"{command.name} was refused for a cycle that does not exist")
+
+    async def _decide(self, command: _Command, replica: str) -> None:
+        stream, was_done = command.stream, bool(command.results)
+        known, function = self._acknowledged[stream], partial(command.decide, replica)
+        try:
+            result = await self._replicas[replica].decide(stream, function, id=command.name if command.has_id else None)
+        except (*NO_ANSWER, trio.Cancelled):
+            command.is_in_doubt = True
+            raise
         except Overdrawn as refusal:
             self.counts["refused"] += 1
             self.trace.note("refused", command.name)

@@ -1,11 +1,11 @@
-"""Days of commands: no account is overdrawn, no id counts twice, and every acknowledged command is there."""
+"""Days of commands: no account is overdrawn, no id counts twice, no result is lost, and no wait is silent."""
 
 from collections import Counter
 
 import pytest
 
 from tests.simulation import bugs_commands
-from tests.simulation.commands import simulate_commands
+from tests.simulation.commands import KINDS, kind_of, simulate_commands
 from tests.simulation.elections import ELECTIONS
 
 pytestmark = pytest.mark.slow
@@ -23,9 +23,20 @@ def run_days(seeds):
 
 
 def test_a_few_days():
-    counts = run_days(range(6))
+    counts = run_days(range(2 * len(KINDS)))
     # It did not pass because nothing happened.
-    assert min(counts[name] for name in ("acknowledged", "repeated", "refused", "cancelled", "cut")) > 10
+    often = (
+        "acknowledged",
+        "repeated",
+        "refused",
+        "cancelled",
+        "cut",
+        "nested load",
+        "nested command",
+        "StreamDeleted",
+    )
+    assert min(counts[name] for name in often) > 10
+    assert min(counts[name] for name in ("cycle", "stall reported", *KINDS)) > 0
 
 
 @pytest.mark.long
@@ -35,17 +46,40 @@ def test_a_hundred_days():
     assert counts["TooManyConflicts"] < counts["acknowledged"] / 100
 
 
-@pytest.mark.parametrize("seeds", [range(0, 40, 2), range(1, 40, 2)], ids=["tcp", "grpc"])
+TCP, GRPC = 0, 1
+"""The first seed of each protocol."""
+
+
+def planted(bug, kind, symptom, protocols=(TCP, GRPC), *, quick=()):
+    """Return the cases of a bug. Those whose protocol is not among the `quick` ones are left to the long run."""
+    return [
+        pytest.param(
+            bug, kind, symptom, each, marks=() if each in quick else pytest.mark.long, id=f"{bug.__name__}-{each}"
+        )
+        for each in protocols
+    ]
+
+
 @pytest.mark.parametrize(
-    ("bug", "symptom"),
+    ("bug", "kind", "symptom", "first"),
     [
-        (bugs_commands.no_expected_number, "is overdrawn"),
-        (bugs_commands.stale_cache, "is overdrawn"),
-        (bugs_commands.id_ignored, "is stored 2 times"),
-        pytest.param(bugs_commands.refusal_not_confirmed, "refused on a stale state", marks=pytest.mark.long),
+        *planted(bugs_commands.no_expected_number, "rough", "is overdrawn", quick=(TCP, GRPC)),
+        *planted(bugs_commands.stale_cache, "rough", "is overdrawn", quick=(TCP, GRPC)),
+        *planted(bugs_commands.id_ignored, "rough", "is stored 2 times", quick=(TCP, GRPC)),
+        *planted(bugs_commands.refusal_not_confirmed, "rough", "refused on a stale state"),
+        *planted(bugs_commands.nested_load_waits, "healthy", "it hangs"),
+        *planted(bugs_commands.cycle_not_refused, "healthy", "it hangs"),
+        *planted(bugs_commands.any_wait_is_a_cycle, "rough", "a cycle that does not exist"),
+        *planted(bugs_commands.hang_not_logged, "hanging", "without a word", quick=(TCP,)),
+        *planted(bugs_commands.warns_too_early, "healthy", "a healthy day has logged", quick=(TCP,)),
+        *planted(bugs_commands.timeouts_add_up, "outage", "for an absent server", quick=(TCP,)),
+        # These two need the answers of 26.1.
+        *planted(bugs_commands.empty_append_sent_as_it_is, "rough", "break every scavenge", (GRPC,), quick=(GRPC,)),
+        *planted(bugs_commands.same_event_ids, "rough", "has got a position twice", (GRPC,)),
     ],
 )
-def test_a_planted_bug_is_found_within_twenty_seeds(bug, symptom, seeds):
+def test_a_planted_bug_is_found_within_twenty_seeds(bug, kind, symptom, first):
+    seeds = [seed for seed in range(first, 40 * len(KINDS), 2) if kind_of(seed) == kind]
     with bug():
         assert any(symptom in problem for seed in seeds for problem in simulate_commands(seed).problems)
 
