@@ -7,6 +7,8 @@ from tests.support.scavenged import typed
 from trio_extreme import CaughtUp, Filter, Reconnected, open_connection
 from trio_extreme.embedded import open_node
 
+pytestmark = pytest.mark.slow
+
 DOWN = 3
 SUBSCRIPTIONS = {
     "stream": lambda conn: conn.subscribe("s"),

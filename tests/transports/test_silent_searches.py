@@ -10,6 +10,8 @@ from tests.support.scavenged import before_reads, typed
 from trio_extreme import Filter, OperationTimedOut, open_connection
 from trio_extreme.embedded import open_node
 
+pytestmark = pytest.mark.slow
+
 NEEDLE = Filter.by_type("n")
 
 

@@ -86,7 +86,7 @@ class Feed:
         self._log_end: Position | None = None
         self._is_searching = self.filter is not None and self._after is not None
         self._call: ClientCall
-        # What the call has brought and was not passed on, because it waits for `_verify`.
+        # The call's events and notices that are held back until `_verify` has passed.
         self._items: deque[list[bytes] | bytes] = deque()
         self._is_held = False
         # The notice of this call at which events may be missing.
@@ -132,7 +132,7 @@ class Feed:
             self._log_end = await find_end(exchange)
 
     async def _follow_call(self, stay_until: float) -> bool:
-        """Wait until the call ends, or it is time to leave its connection. Return False if it was found unfit."""
+        """Wait until the call ends, or it is time to leave its connection. Return False to replace it at once."""
         while not self._error:
             if self._is_held:
                 if not await self._verify():
@@ -271,6 +271,7 @@ class IndexFeed(Feed):
         return encode_filter(self._gap_filter or self.filter, interval=self._interval)
 
     async def _verify(self) -> bool:
+        """Return whether the index has really caught up. If not, or at the end of a gap, switch the filter."""
         if self._gap_filter is not None:
             self._gap_filter = None
             return False
