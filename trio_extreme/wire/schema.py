@@ -11,21 +11,12 @@ from enum import IntEnum
 
 from google.protobuf.descriptor import Descriptor, EnumDescriptor
 from google.protobuf.descriptor_pool import DescriptorPool
-from google.protobuf.internal import api_implementation
 from google.protobuf.message import Message
 from google.protobuf.message_factory import GetMessageClass
 
 from trio_extreme.wire.descriptor import DESCRIPTOR, REQUIRED
 
 _PACKAGE = "trio_extreme.wire"
-
-if api_implementation.Type() == "python":
-    warnings.warn(
-        "protobuf runs in pure Python, which makes trio_extreme ten times slower: install a release with a compiled "
-        "wheel for this platform, and unset PROTOCOL_BUFFERS_PYTHON_IMPLEMENTATION",
-        RuntimeWarning,
-        stacklevel=2,
-    )
 
 
 def _make_enum(descriptor: EnumDescriptor) -> type[IntEnum]:
@@ -63,6 +54,14 @@ def fill_required(message: Message) -> None:
 
 
 _pool = DescriptorPool()
+# A compiled protobuf returns a pool of its own class.
+if type(_pool) is DescriptorPool:
+    warnings.warn(
+        "protobuf runs in pure Python, which makes trio_extreme ten times slower: install a release with a compiled "
+        "wheel for this platform, and unset PROTOCOL_BUFFERS_PYTHON_IMPLEMENTATION",
+        RuntimeWarning,
+        stacklevel=2,
+    )
 _file = _pool.AddSerializedFile(DESCRIPTOR) or _pool.FindFileByName("messages.proto")
 globals().update({name: _make_enum(enum) for name, enum in _file.enum_types_by_name.items()})
 globals().update({name: _make_message(message) for name, message in _file.message_types_by_name.items()})
