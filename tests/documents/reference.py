@@ -59,12 +59,6 @@ FACES = {
 }
 """The modules that repeat the library's classes, each with its introduction and the names that only it has."""
 
-UNEXPORTED = {
-    "embedded": [("embedded.faults", "Faults")],
-    "testing": [("testing.threaded", "EventStoreServer")],
-}
-"""Classes that programs use without importing them."""
-
 INTERNAL = {
     *HIDDEN,
     *("id_bytes", "next_list", "next_list_with_notices", "next_with_notices", "Acl.members", "Filter.chooser"),
@@ -170,7 +164,6 @@ def describe_face(module, introduction, own_names, described):
 
 def describe_module(module, described):
     definitions = exports_of(f"{PACKAGE}.{module}")
-    definitions += [find(f"{PACKAGE}.{home}", name) for home, name in UNEXPORTED.get(module, [])]
     if repeated := [f"`{each.name}`" for each in definitions if (each.module, each.name) in described]:
         yield f"It also exports {', '.join(repeated)}, as described above."
     definitions = [each for each in definitions if (each.module, each.name) not in described]

@@ -26,6 +26,21 @@ def test_every_public_name_has_a_heading(text, module):
     assert set(import_module(module).__all__) - headings <= {"__version__"}
 
 
+def test_every_name_can_be_imported_from_where_it_is_listed(text):
+    listed = []
+    for section in text.split("\n## ")[1:]:
+        title, _, rest = section.partition("\n")
+        module = title if title.startswith("trio_extreme.") else "trio_extreme"
+        names = re.findall(r"^### `(?:\w+\.)?(\w+)`$", rest, re.MULTILINE)
+        for sentence in re.findall(
+            r"It (?:has|also exports) (`[^.]+?), (?:with the methods|as described)", " ".join(rest.split())
+        ):
+            names += re.findall(r"`(\w+)`", sentence)
+        listed += [(module, name) for name in names]
+    assert {("trio_extreme.testing", "serve_event_store"), ("trio_extreme.aio", "Listener")} <= set(listed)
+    assert [(module, name) for module, name in listed if not hasattr(import_module(module), name)] == []
+
+
 def test_every_message_is_named(text):
     section = text.partition("\n## trio_extreme.messages\n")[2]
     assert [name for name in import_module("trio_extreme.messages").__all__ if f"`{name}`" not in section] == []

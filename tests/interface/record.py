@@ -54,7 +54,7 @@ NOT_CALLED = {
     *("Admin", "Batches", "CatchUpSubscription", "ChangeIterator", "Cluster", "Connection", "Event", "Events"),
     *("Faults", "LiveSubscription", "LogEvent", "LogReader", "Node", "PersistentEvent", "PersistentSubscription"),
     *("PushedEvent", "RecordedEvent", "SqliteTransaction", "StreamReader", "Subscription", "TracedConnection"),
-    *("Transaction", "WithNotices"),
+    *("Transaction", "WithNotices", "EventStoreServer"),
 }
 """Classes whose objects the library hands out: their constructors are its own affair."""
 OF_NODES = {

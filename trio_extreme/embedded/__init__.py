@@ -8,6 +8,7 @@ included.
 """
 
 from trio_extreme.embedded.cluster.cluster import Cluster, open_cluster
+from trio_extreme.embedded.faults import Faults
 from trio_extreme.embedded.node import Node, open_node
 from trio_extreme.embedded.requests.acl import User
 from trio_extreme.embedded.storage.committer import RunSync, run_inline
@@ -17,6 +18,7 @@ from trio_extreme.embedded.versions import VERSIONS
 __all__ = [
     "VERSIONS",
     "Cluster",
+    "Faults",
     "Node",
     "RunSync",
     "StorageError",

@@ -7,5 +7,14 @@ from trio_extreme.testing.browse import browse
 from trio_extreme.testing.checkpoint_kit import check_checkpoints
 from trio_extreme.testing.opening import connect_to_event_store, open_event_store
 from trio_extreme.testing.recording import recorded
+from trio_extreme.testing.threaded import EventStoreServer, serve_event_store
 
-__all__ = ["browse", "check_checkpoints", "connect_to_event_store", "open_event_store", "recorded"]
+__all__ = [
+    "EventStoreServer",
+    "browse",
+    "check_checkpoints",
+    "connect_to_event_store",
+    "open_event_store",
+    "recorded",
+    "serve_event_store",
+]
