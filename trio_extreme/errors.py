@@ -190,6 +190,23 @@ class UnknownEventType(TrioExtremeError):
         self.type = type
 
 
+class UnreadableEvent(TrioExtremeError, ValueError):
+    """The data of event `number` of `stream` does not fit the class for its `type`; `reason` says why.
+
+    If pydantic has refused the data, this is also a `pydantic.ValidationError`.
+    """
+
+    def __init__(self, stream: str, number: int, type: str, reason: str) -> None:
+        super().__init__(
+            f"cannot decode event {number} of stream {stream!r}, of type {type!r}: {reason}; let the class accept what "
+            "is stored, or upgrade the type with older="
+        )
+        self.stream = stream
+        self.number = number
+        self.type = type
+        self.reason = reason
+
+
 class HistoryIncomplete(TrioExtremeError):
     """Events of `stream` are truncated, expired or soft-deleted, so its state cannot be known. Nothing was written."""
 

@@ -26,7 +26,6 @@ from pydantic import (
     SerializeAsAny,
     ValidationError,
     create_model,
-    model_validator,
 )
 from pydantic.alias_generators import to_pascal
 from typing_extensions import TypedDict
@@ -239,18 +238,6 @@ def test_json_as_dotnet_writes_it():
     text = f'\ufeff{{"$type":"Shop.Paid, Shop","PaidAt":"2024-01-02T03:04:05.1234567+01:00","Amount":{LONG}}}'
     paid = recorded("Paid", text.encode()).parse(Paid)
     assert (paid.paid_at, paid.amount) == (datetime(2024, 1, 2, 2, 4, 5, 123456, UTC), Decimal(LONG))
-
-
-def test_a_number_keeps_its_digits_if_a_validator_moves_it():
-    class Paid(BaseModel):
-        amount: Decimal
-
-        @model_validator(mode="before")
-        @classmethod
-        def rename(cls, data):
-            return {"amount": data["sum"]}
-
-    assert recorded("Paid", f'{{"sum": {LONG}}}'.encode()).parse(Paid).amount == Decimal(LONG)
 
 
 @pytest.mark.parametrize("text", ["01.10", "1.10.1", '1.10, "x', "[1.10]"])

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
-from typing import Any, Generic, TypeVar, cast
+from typing import Any, Generic, TypeVar
 from uuid import UUID
 
 from trio_extreme.errors import InvalidArgument, UnknownEventType, refuse
-from trio_extreme.model.bodies import converter, from_json, why_unreadable
+from trio_extreme.model.bodies import converter, from_json, json_in, why_unreadable
 from trio_extreme.model.decimals import change_json
 from trio_extreme.model.events import NewEvent, RecordedEvent
+from trio_extreme.model.unreadable import raise_unreadable
 
 E = TypeVar("E")
 
@@ -77,7 +78,7 @@ class EventTypes(Generic[E]):
         """Return an event to append, as `NewEvent.of` does, with the stored name of the body's class.
 
         Raises `InvalidArgument` also for a class that was not added, and for a body that `decode` would refuse or
-        return with other values.
+        return with other values. To find that out it reads the JSON back, which runs the validators of the class.
         """
         if isinstance(body, type):
             raise InvalidArgument(f"body must be an instance, not the class {body.__name__}")
@@ -89,14 +90,19 @@ class EventTypes(Generic[E]):
     def decode(self, event: RecordedEvent) -> E | None:
         """Return the body of an event, upgraded if it has an older name. None if its type is ignored.
 
-        Raises `UnknownEventType`, `ValueError` if the data does not fit the class, and what an upgrade raises.
+        An event without data is read as `{}`. Raises `UnknownEventType`, and `UnreadableEvent` if the data does not fit
+        the class or an upgrade raises `ValueError`. Other errors of an upgrade get a note that names the event.
         """
         if event.type in self._ignored:
             return None
         if event.type not in self._by_name:
             raise UnknownEventType(event.stream, event.number, event.type)
         cls, upgrade = self._by_name[event.type]
-        return cast("E", from_json(cls, event.data if upgrade is None else change_json(event.data, upgrade)))
+        try:
+            body: E = from_json(cls, event.data if upgrade is None else change_json(json_in(event.data), upgrade))
+        except Exception as error:  # noqa: BLE001 - it is raised again
+            raise_unreadable(error, event.stream, event.number, event.type)
+        return body
 
 
 def _check_name(argument: str, name: object) -> str:

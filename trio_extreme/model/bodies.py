@@ -11,25 +11,64 @@ from functools import lru_cache
 from typing import TYPE_CHECKING, Any
 
 from trio_extreme.errors import InvalidArgument
-from trio_extreme.model.body_checks import BodyCheck, find_difference
-from trio_extreme.model.decimals import quote_decimals
+from trio_extreme.model.body_checks import BodyCheck
+from trio_extreme.model.body_differences import Comparison
+from trio_extreme.model.decimals import Decimals
+from trio_extreme.model.shapes import UNTYPED, Shape, shape_of
+from trio_extreme.model.unread_fields import Spellings, warn_of_fields_without_init
+from trio_extreme.model.unreadable import first_refusal
 
 if TYPE_CHECKING:
     from pydantic import TypeAdapter
 
 
-def converter(argument: str, cls: object) -> TypeAdapter[Any]:
-    """Return pydantic's converter for a dataclass or model. Raises `InvalidArgument` for anything else."""
+class Converter:
+    """pydantic's adapter for one class, and what is known of its fields."""
+
+    def __init__(self, adapter: TypeAdapter[Any]) -> None:
+        self.adapter = adapter
+        self.shape = shape_of(adapter.core_schema)
+        self._validate = adapter.validator.validate_json
+        self._decimals = Decimals(self.shape) or None
+        self._spellings = Spellings(self.shape) or None
+        warn_of_fields_without_init(self.shape)
+
+    def read(self, data: bytes) -> Any:
+        """Return JSON as an instance of the class. Raises pydantic's `ValidationError` if it does not fit."""
+        data = json_in(data)
+        quoted = None if self._decimals is None else self._decimals.quote(data)
+        body = None if quoted is None else self._read_if_valid(quoted)
+        if body is None:
+            body = self._validate(data)
+        if self._spellings is not None:
+            self._spellings.check(data)
+        return body
+
+    def _read_if_valid(self, data: bytes) -> Any:
+        try:
+            return self._validate(data)
+        except ValueError:
+            # A class with two decimal places refuses 19.899999999999999, but takes the float that it stands for.
+            return None
+
+
+def json_in(data: bytes) -> bytes:
+    """Return the JSON in the data of an event: without a byte order mark, and `{}` if there is no data."""
+    return data.removeprefix(BOM_UTF8) or b"{}"
+
+
+def converter(argument: str, cls: object) -> Converter:
+    """Return the converter for a dataclass or model. Raises `InvalidArgument` for anything else."""
     if not isinstance(cls, type):
         raise InvalidArgument(f"{argument} must be a class, not an instance of {type(cls).__name__}")
-    return _adapter(argument, cls)
+    return _converter(argument, cls)
 
 
 def to_json_value(body: object) -> object:
     """Return a body as dictionaries, lists, strings and numbers."""
     if isinstance(body, type):
         raise InvalidArgument(f"body must be an instance, not the class {body.__name__}")
-    adapter = converter("body", type(body))
+    adapter = converter("body", type(body)).adapter
     try:
         # Dataclasses do not check their fields. A wrong value would be stored for ever, and fail in every reader.
         return adapter.dump_python(body, mode="json", by_alias=True, round_trip=True, warnings="error")
@@ -37,20 +76,20 @@ def to_json_value(body: object) -> object:
         raise InvalidArgument(f"body cannot be written as a {type(body).__name__}: {error}") from error
 
 
-def from_json(cls: Any, data: bytes) -> Any:
+def from_json(cls: object, data: bytes) -> Any:
     """Return JSON as an instance of a class. Raises pydantic's `ValidationError` if it does not fit."""
-    validate = converter("cls", cls).validate_json
-    data = data.removeprefix(BOM_UTF8)
-    return validate(quote_decimals(data, validate) if _has_decimals(cls) else data)
+    return converter("cls", cls).read(data)
 
 
 def check_written(body: object, data: bytes) -> None:
     """Raise `InvalidArgument` if a value of a body has the wrong type, or is missing in the JSON that it became."""
-    cls: type = type(body)
-    # Reading it back is faster than the check, and validators may take more than the annotations say.
-    check = _check_of(cls) if why_unreadable(body, data) else None
-    if check and (problem := check.find_problem(body, data)):
-        raise InvalidArgument(f"body cannot be written as a {cls.__name__}: {problem}")
+    try:
+        problem = BodyCheck(data, _shape_of).find_problem(body)
+    except RecursionError:
+        # pydantic writes deeper bodies than Python's stack lets us follow.
+        return
+    if problem:
+        raise InvalidArgument(f"body cannot be written as a {type(body).__name__}: {problem}")
 
 
 def why_unreadable(body: object, data: bytes) -> str | None:
@@ -61,41 +100,24 @@ def why_unreadable(body: object, data: bytes) -> str | None:
     try:
         read = from_json(type(body), data)
     except ValidationError as error:
-        # Its text would quote the data.
-        first = error.errors()[0]
-        return f"{'.'.join(map(str, (name, *first['loc'][:1])))} is refused ({first['type']})"
+        return first_refusal(error)
     except Exception as error:  # noqa: BLE001 - it comes from a validator of the class
         return f"{name} raises {type(error).__name__}"
-    path = find_difference(body, read, name)
-    return path and f"{path} comes back as another value"
+    path = Comparison(_shape_of, lambda: to_json_value(read) == to_json_value(body)).find_difference(body, read)
+    return None if path is None else f"{name}{path} comes back as another value"
 
 
 @lru_cache(maxsize=4096)
-def _check_of(cls: type) -> BodyCheck | None:
+def _shape_of(cls: type) -> Shape:
     try:
-        return BodyCheck(converter("body", cls).core_schema, _check_of)
+        return converter("body", cls).shape
     except InvalidArgument:
         # In a field without a type, pydantic also writes dataclasses whose annotations it does not understand.
-        return None
+        return UNTYPED
 
 
 @lru_cache(maxsize=4096)
-def _has_decimals(cls: type) -> bool:
-    parts: list[object] = [converter("cls", cls).core_schema]
-    while parts:
-        part = parts.pop()
-        if isinstance(part, dict):
-            if part.get("type") == "decimal":
-                return True
-            # A default is a value of the user, and no part of the schema.
-            parts += [part["schema"]] if part.get("type") == "default" else part.values()
-        elif isinstance(part, list | tuple):
-            parts += part
-    return False
-
-
-@lru_cache(maxsize=4096)
-def _adapter(argument: str, cls: type) -> TypeAdapter[Any]:
+def _converter(argument: str, cls: type) -> Converter:
     try:
         import pydantic  # noqa: PLC0415 - see the module's docstring
     except ImportError as error:
@@ -109,4 +131,4 @@ def _adapter(argument: str, cls: type) -> TypeAdapter[Any]:
         adapter.rebuild(raise_errors=True)
     except (pydantic.PydanticUserError, NameError) as error:
         raise InvalidArgument(f"{argument}: pydantic cannot convert {cls.__name__}: {error}") from error
-    return adapter
+    return Converter(adapter)

@@ -1,32 +1,26 @@
 """Finding the values of a body that pydantic would write wrongly without a warning.
 
 It writes None and any `Literal` whatever the declared type, checks no constraint, leaves out the fields that a subclass
-adds, and writes stars for a secret. Reading the JSON back shows all that, but also fails for a class that is made for
-writing only. Comparing the body with the schema of its class tells the two apart. No text here shows a value.
+adds, and writes stars for a secret. The check compares the body with the shape of its class, and runs no validator.
+What the class itself masks or leaves out is no problem. No text here shows a value.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections import deque
+from collections.abc import Callable, Iterable, Mapping, Sized
 from dataclasses import fields, is_dataclass
-from datetime import UTC, datetime
+from functools import lru_cache
 from itertools import chain, repeat
 from math import isfinite
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple
 
-Schema: TypeAlias = Mapping[str, Any]
-"""A part of pydantic's core schema."""
+from trio_extreme.model.shapes import UNTYPED, Choice, Entries, Hook, Items, Record, Scalar, Shape, members
 
-_ANY: Schema = {"type": "any"}
-_EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
-_MASK = b"**********"
-_INNER = {
-    **dict.fromkeys(("custom-error", "default", "json", "nullable"), "schema"),
-    **dict.fromkeys(("function-after", "function-before", "function-wrap"), "schema"),
-    "json-or-python": "python_schema",
-    "lax-or-strict": "strict_schema",
-}
-"""The kinds of schema that wrap another, with its key."""
+_MASK = b'"**********"'
+_ALWAYS_RIGHT = frozenset({str, int, bool, type(None)})
+_COLLECTIONS = (list, tuple, set, frozenset, deque)
+_MISMATCH = "the type of {} does not allow "
 
 
 def is_body(value: object) -> bool:
@@ -34,195 +28,175 @@ def is_body(value: object) -> bool:
     return is_dataclass(type(value)) or hasattr(type(value), "__pydantic_validator__")
 
 
-def _fields_of(body: Any) -> dict[str, Any]:
-    if is_dataclass(body):
-        return {field.name: getattr(body, field.name, None) for field in fields(body)}
-    return {name: getattr(body, name, None) for name in type(body).model_fields} | (body.model_extra or {})
+def values_of(record: Any) -> Mapping[str, Any]:
+    """Return the values of a body or a named tuple, by the names of its fields."""
+    cls: type = type(record)
+    names, is_model = _names_in(cls)
+    if is_model:
+        # `getattr` would warn of a deprecated field.
+        return {name: vars(record).get(name) for name in names} | (record.model_extra or {})
+    return {name: getattr(record, name, None) for name in names}
 
 
-def _is_collection(value: object) -> bool:
-    return isinstance(value, Collection) and not isinstance(value, str | bytes | bytearray)
+@lru_cache(maxsize=4096)
+def _names_in(cls: Any) -> tuple[tuple[str, ...], bool]:
+    """Return the names of the fields of a class, and whether it is a pydantic model."""
+    if issubclass(cls, tuple):
+        return cls._fields, False
+    return (tuple(field.name for field in fields(cls)), False) if is_dataclass(cls) else (tuple(cls.model_fields), True)
 
 
-def _first(problems: Iterable[str | None]) -> str | None:
-    return next(filter(None, problems), None)
+class _Problem(NamedTuple):
+    #: A sentence, with `{}` for the path.
+    text: str
+    #: Where it is, from the value that was checked.
+    path: str = ""
+
+    def at(self, step: str) -> _Problem:
+        return _Problem(self.text, step + self.path)
+
+    @property
+    def is_mismatch(self) -> bool:
+        """True if the value itself does not have the shape."""
+        return not self.path and self.text.startswith(_MISMATCH)
 
 
-def find_difference(written: Any, read: Any, path: str) -> str | None:
-    """Return the path of a value that was read back as another one, or None.
-
-    `==` would not do: a class need not define it, and in the hour that repeats no time equals one of another zone.
-    """
-    if is_body(written) and type(read) is type(written):
-        ours, theirs = _fields_of(written), _fields_of(read)
-        return _first(find_difference(value, theirs.get(name), f"{path}.{name}") for name, value in ours.items())
-    if isinstance(written, Mapping) and isinstance(read, Mapping) and written.keys() == read.keys():
-        return _first(find_difference(value, read[key], f"{path}[…]") for key, value in written.items())
-    if isinstance(written, list | tuple) and isinstance(read, list | tuple) and len(written) == len(read):
-        return _first(map(find_difference, written, read, repeat(f"{path}[…]")))
-    if isinstance(written, datetime) and isinstance(read, datetime) and written.tzinfo and read.tzinfo:
-        written, read = written - _EPOCH, read - _EPOCH
-    return None if written == read else path
-
-
-class _Place(NamedTuple):
-    """Where a value is in the body."""
-
-    path: str
-    #: The JSON of the whole body.
-    data: bytes
-    #: The configuration of the class around it.
-    config: Any = None
-    #: True if a serializer of the user decides what is written here.
-    is_custom: bool = False
-
-    def at(self, step: str) -> _Place:
-        return _Place(self.path + step, self.data, self.config, self.is_custom)
-
-    def wrong_type(self, value: object) -> str:
-        what = "None" if value is None else f"this {type(value).__name__}"
-        return f"the type of {self.path} does not allow {what}"
+def _mismatch(value: object) -> _Problem:
+    return _Problem(_MISMATCH + ("None" if value is None else f"this {type(value).__name__}"))
 
 
 class BodyCheck:
-    """Checks the bodies of one class. `check_of` returns the check of another class, or None if there is none."""
+    """The check of one body, which was written as `data`. `shape_of` returns the shape of a class.
 
-    def __init__(self, schema: Schema, check_of: Callable[[type], BodyCheck | None]) -> None:
-        self._definitions = {each["ref"]: each for each in schema.get("definitions", ())}
-        self._schema = schema["schema"] if schema["type"] == "definitions" else schema
-        self._check_of = check_of
-        # By the `id` of their schemas.
-        self._validators: dict[int, Any] = {}
+    Each method gets the hooks of all shapes around its value.
+    """
 
-    def find_problem(self, body: object, data: bytes) -> str | None:
-        """Return what is wrong with a body that was written as `data`, or None."""
-        return self._check(self._schema, body, _Place(type(body).__name__, data))
+    def __init__(self, data: bytes, shape_of: Callable[[type], Shape]) -> None:
+        self._data = data
+        self._shape_of = shape_of
 
-    def _check(self, schema: Schema, value: Any, place: _Place) -> str | None:  # noqa: C901, PLR0911 - one for each kind
-        kind, serializer = schema["type"], schema.get("serialization")
-        if serializer and not getattr(serializer.get("function"), "__module__", "").startswith("pydantic._internal"):
-            place = place._replace(is_custom=True)
-        if hasattr(type(value), "get_secret_value") and _MASK in place.data:
-            return f"{place.path} is a secret, of which only stars would be stored; use str, or a serializer"
-        if kind == "nullable" and value is None:
+    def find_problem(self, body: object) -> str | None:
+        """Return what is wrong with the body, or None."""
+        problem = self._check(self._shape_of(type(body)), body, frozenset())
+        return problem and problem.text.replace("{}", type(body).__name__ + problem.path, 1)
+
+    def _check(self, shape: Shape, value: object, hooks: frozenset[Hook]) -> _Problem | None:
+        """Check the value of a field or an item."""
+        problem = self._check_member(shape, value, hooks)
+        return problem and self._unless_converted(problem, value, hooks)
+
+    def _unless_converted(self, problem: _Problem, value: object, hooks: frozenset[Hook]) -> _Problem | None:
+        """Allow another type where one function can have made the value, and another can turn it back."""
+        if problem.is_mismatch and Hook.AFTER in hooks:
+            is_users = Hook.BEFORE in hooks or Hook.USERS_SERIALIZER in hooks
+            if is_users or (Hook.SERIALIZER in hooks and value is not None):
+                return self._check_untyped(value, hooks)
+        return problem
+
+    def _check_member(self, shape: Shape, value: Any, hooks: frozenset[Hook]) -> _Problem | None:  # noqa: PLR0911 - one for each kind
+        if shape.accepts is not None and shape.accepts(value):
             return None
-        if kind in ("function-after", "function-wrap") and (serializer or place.is_custom) and value is not None:
-            # The inner schema describes what the function gets, and the value is what it has returned.
-            return self._check_any(value, place)
-        if kind in _INNER:
-            return self._check(schema.get(_INNER[kind], _ANY), value, place)
-        match kind:
-            case "definition-ref":
-                return self._check(self._definitions[schema["schema_ref"]], value, place)
-            case "chain":
-                return _first(self._check(step, value, place) for step in schema["steps"])
-            case "union" | "tagged-union":
-                return self._check_union(schema["choices"], value, place)
-            case "model" | "dataclass":
-                return self._check_object(schema, value, place)
-            case "typed-dict" | "dict" | "ordered-dict" | "frozendict" | "counter":
-                return self._check_mapping(schema, value, place)
-            case "list" | "set" | "frozenset" | "deque" | "tuple" | "named-tuple" | "call":
-                return self._check_items(schema, value, place)
-            case "any" | "function-plain":
-                return self._check_any(value, place)
-        return self._check_single(schema, value, place)
+        # The most frequent come first, because `match` is slow.
+        if shape is UNTYPED:
+            return self._check_untyped(value, hooks)
+        if type(shape) is Record:
+            return self._check_record(shape, value, hooks)
+        if type(shape) is Choice:
+            return self._check_choice(shape, value, hooks | shape.hooks)
+        match shape:
+            case Items() if isinstance(value, Iterable) and not isinstance(value, str | bytes) and _fits(shape, value):
+                return self._check_items(chain(shape.parts, repeat(shape.parts[-1])), value, hooks)
+            case Entries(parts=[keys, values]) if isinstance(value, Mapping) and _fits(shape, value):
+                problem = self._check_items(repeat(keys), value, hooks)
+                return problem or self._check_items(repeat(values), value.values(), hooks)
+            case Items() | Entries() | Scalar():
+                return _mismatch(value)
+        return self._check_untyped(value, hooks)
 
-    def _check_union(self, choices: Any, value: object, place: _Place) -> str | None:
-        choices = choices.values() if isinstance(choices, dict) else choices
-        # A choice may come with a label.
-        schemas = [each[0] if isinstance(each, tuple) else each for each in choices]
-        problems = [self._check(each, value, place) for each in schemas]
-        if not all(problems):
-            return None
-        # That of the member which the value was meant for says the most.
-        return _first(each for each in problems if each != place.wrong_type(value)) or place.wrong_type(value)
+    def _check_choice(self, shape: Choice, value: object, hooks: frozenset[Hook]) -> _Problem | None:
+        best = None
+        for part in shape.parts:
+            problem = self._check_member(part, value, hooks)
+            if problem is None:
+                return None
+            # That of the part which the value was meant for says the most.
+            if best is None or best.is_mismatch:
+                best = problem
+        return self._unless_converted(best, value, hooks) if best and shape.hooks else best
 
-    def _check_object(self, schema: Schema, value: Any, place: _Place) -> str | None:
-        cls, inner = schema.get("generic_origin", schema["cls"]), schema["schema"]
-        if not isinstance(value, cls):
-            return place.wrong_type(value)
-        place = place._replace(config=schema.get("config"))
-        if schema.get("root_model"):
-            return self._check(inner, value.root, place)
-        while "fields" not in inner:
-            inner = inner["schema"]
-        declared = inner["fields"]
-        if isinstance(declared, list):
-            declared = {field["name"]: field for field in declared}
-        values = _fields_of(value)
-        if type(value) is not cls:
-            if place.is_custom or (place.config or {}).get("polymorphic_serialization"):
-                return self._check_any(value, place)
-            added = values.keys() - declared.keys()
-            if (place.config or {}).get("extra_fields_behavior") == "allow":
-                added -= (getattr(value, "model_extra", None) or {}).keys()
-            if added:
-                return (
-                    f"{place.path} is a {type(value).__name__}, of which only the fields of {cls.__name__} would be "
-                    "stored; declare a union of the classes"
-                )
-        return self._check_fields(declared, values, place)
-
-    def _check_fields(self, declared: Mapping[str, Schema], values: Mapping[str, Any], place: _Place) -> str | None:
-        for name, value in values.items():
-            field = declared.get(name, {"schema": _ANY})
-            if field.get("serialization_exclude") or field.get("serialization_exclude_if", lambda _: False)(value):
-                continue
-            if problem := self._check(field["schema"], value, place.at(f".{name}")):
-                return problem
+    def _check_items(self, shapes: Iterable[Shape], items: Iterable[Any], hooks: frozenset[Hook]) -> _Problem | None:
+        for shape, item in zip(shapes, items, strict=False):
+            is_right = shape.accepts(item) if shape.accepts else shape is UNTYPED and type(item) in _ALWAYS_RIGHT
+            if not is_right and (problem := self._check(shape, item, hooks)):
+                return problem.at("[…]")
         return None
 
-    def _check_mapping(self, schema: Schema, value: object, place: _Place) -> str | None:
-        if not isinstance(value, Mapping) or not _has_allowed_length(schema, value):
-            return place.wrong_type(value)
-        if declared := schema.get("fields"):
-            missing = [name for name, field in declared.items() if field.get("required") and name not in value]
-            return f"{place.path} lacks {missing[0]!r}" if missing else self._check_fields(declared, value, place)
-        keys, values, inside = schema.get("keys_schema", _ANY), schema.get("values_schema", _ANY), place.at("[…]")
-        return _first(
-            self._check(keys, key, inside) or self._check(values, item, inside) for key, item in value.items()
+    def _check_record(self, shape: Record, value: Any, hooks: frozenset[Hook]) -> _Problem | None:
+        if type(value) is shape.cls:
+            return self._check_fields(shape, values_of(value), hooks)
+        if shape.cls is None and isinstance(value, Mapping):
+            missing = [name for name, field in shape.fields.items() if field.is_required and name not in value]
+            return _Problem(f"{{}} lacks {missing[0]!r}") if missing else self._check_fields(shape, value, hooks)
+        if shape.cls is not None and issubclass(shape.cls, tuple) and isinstance(value, tuple):
+            return self._check_fields(shape, dict(zip(shape.fields, value, strict=False)), hooks)
+        if shape.cls is None or not isinstance(value, shape.cls):
+            return _mismatch(value)
+        if Hook.AS_ANY in hooks or Hook.USERS_SERIALIZER in hooks:
+            return self._check_untyped(value, hooks)
+        return self._check_subclass(shape, shape.cls, value, hooks)
+
+    def _check_subclass(self, shape: Record, cls: type, value: Any, hooks: frozenset[Hook]) -> _Problem | None:
+        values = values_of(value)
+        kept = (getattr(value, "model_extra", None) or {}) if shape.extra else {}
+        own = next(members([self._shape_of(type(value))]))
+        for name in values.keys() - shape.fields.keys() - kept.keys():
+            if not (isinstance(own, Record) and _is_left_out(own, name, values)):
+                return _Problem(
+                    f"{{}} is a {type(value).__name__}, of which only the fields of {cls.__name__} would be stored; "
+                    "declare a union of the classes, or give the other fields exclude=True"
+                )
+        return self._check_fields(
+            shape, {name: values[name] for name in [*shape.fields, *kept] if name in values}, hooks
         )
 
-    def _check_items(self, schema: Schema, value: Any, place: _Place) -> str | None:
-        if not _is_collection(value) or not _has_allowed_length(schema, value):
-            return place.wrong_type(value)
-        # pydantic has two ways to describe a named tuple.
-        named = schema.get("fields") or schema.get("arguments_schema", {}).get("arguments_schema")
-        items = [field["schema"] for field in named] if named else schema.get("items_schema", _ANY)
-        schemas = chain(items, repeat(items[-1] if items else _ANY)) if isinstance(items, list) else repeat(items)
-        return _first(map(self._check, schemas, value, repeat(place.at("[…]"))))
-
-    def _check_any(self, value: object, place: _Place) -> str | None:
-        """Check a value without a declared type, which is written by its own."""
-        if place.is_custom and _MASK not in place.data:
-            return None
-        if is_body(value):
-            check = None if place.is_custom else self._check_of(type(value))
-            if check is None:
-                return self._check_fields({}, _fields_of(value), place)
-            return check._check(check._schema, value, place)  # noqa: SLF001 - another of this class
-        if isinstance(value, Mapping):
-            return self._check_mapping(_ANY, value, place)
-        if _is_collection(value):
-            return self._check_items(_ANY, value, place)
-        is_lost = isinstance(value, float) and not isfinite(value) and not place.is_custom
-        return f"{place.path} is not a finite number, and JSON has no others" if is_lost else None
-
-    def _check_single(self, schema: Schema, value: object, place: _Place) -> str | None:
-        """Let pydantic validate a value that has no parts."""
-        from pydantic_core import SchemaValidator, ValidationError, core_schema  # noqa: PLC0415 - it is an extra
-
-        if id(schema) not in self._validators:
-            unnamed: Any = {key: each for key, each in schema.items() if key != "ref"}
-            whole = core_schema.definitions_schema(unnamed, list(self._definitions.values()))
-            self._validators[id(schema)] = SchemaValidator(whole, place.config)
-        try:
-            self._validators[id(schema)].validate_python(value, strict=False)
-        except ValidationError:
-            return place.wrong_type(value)
+    def _check_fields(self, shape: Record, values: Mapping[str, Any], hooks: frozenset[Hook]) -> _Problem | None:
+        for name, value in values.items():
+            field = shape.fields.get(name)
+            declared = shape.extra if field is None else field.shape
+            if declared is None or (declared.accepts is not None and declared.accepts(value)):
+                continue
+            if not _is_left_out(shape, name, values) and (problem := self._check(declared, value, hooks)):
+                return problem if shape.is_root else problem.at(f".{name}")
         return None
 
+    def _check_untyped(self, value: object, hooks: frozenset[Hook]) -> _Problem | None:  # noqa: PLR0911 - one for each kind
+        """Check a value without a declared type, which is written by its own."""
+        if isinstance(value, float) and isfinite(value):
+            return None
+        if Hook.USERS_SERIALIZER in hooks:
+            return None
+        if isinstance(value, float):
+            return _Problem("{} is not a finite number, and JSON has no others")
+        if isinstance(value, _COLLECTIONS):
+            return self._check_items(repeat(UNTYPED), value, hooks)
+        if isinstance(value, dict):
+            return self._check_items(repeat(UNTYPED), chain(value, value.values()), hooks)
+        if hasattr(type(value), "get_secret_value") and _MASK in self._data:
+            return _Problem("{} is a secret, of which only stars would be stored; use str, or a serializer")
+        if not is_body(value):
+            return None
+        shape = self._shape_of(type(value))
+        if shape is UNTYPED:
+            return self._check_items(repeat(UNTYPED), values_of(value).values(), hooks)
+        return self._check_member(shape, value, frozenset())
 
-def _has_allowed_length(schema: Schema, value: Collection[object]) -> bool:
-    return bool(schema.get("min_length", 0) <= len(value) <= schema.get("max_length", len(value)))
+
+def _fits(shape: Items | Entries, value: object) -> bool:
+    return not isinstance(value, Sized) or len(value) in shape.sizes
+
+
+def _is_left_out(shape: Record, name: str, values: Mapping[str, Any]) -> bool:
+    """Return whether a class does not write this value, on purpose."""
+    if field := shape.fields.get(name):
+        return field.excludes is not None and field.excludes(values[name])
+    return shape.extra is None

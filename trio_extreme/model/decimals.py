@@ -1,67 +1,63 @@
 """Keeping the digits of JSON numbers that a float cannot hold, such as the decimals of .NET.
 
-pydantic reads a bare number as a float before it makes a `Decimal` of it, but takes a quoted one as it is. So those
-numbers are quoted that go into a `Decimal`. Only pydantic knows which these are, given aliases, unions and validators:
-it gets a marker instead of each number, and its errors say which type it wanted there.
+pydantic reads a bare number as a float before it makes a `Decimal` of it, but takes a quoted one as it is. So a number
+is quoted if nothing but a `Decimal` can get it. No function of the user sees the difference: a number that one of them
+gets first is left alone.
 """
 
 from __future__ import annotations
 
 import json
 import re
-from collections import defaultdict
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
+from decimal import Decimal
 from typing import Any, Self
 
-_MAY_HAVE_FRACTION = re.compile(rb"(?:^|[:,\[])\s*-?\d+[.eE]")
-_STRING_OR_NUMBER = re.compile(rb'"[^"\\]*(?:\\.[^"\\]*)*"?|(-?(?:0|[1-9]\d*)(?:\.\d+)?(?:[eE][-+]?\d+)?)')
-_MARKER = "trio_extreme.number"
-_RIVALS = {"float_type", "string_type"}
-"""The errors of the members of a union that would get the number, or its quoted form, instead of the `Decimal`."""
+from trio_extreme.model.shapes import Scalar, Shape
+from trio_extreme.model.stored_json import follow, parse, ways_to, write
+
+_MAY_HAVE_FRACTION = re.compile(rb'[:,\[](?<![^"\s]:)\s*-?\d+[.eE]')
+"""A colon counts only after a key, so that the seconds of a time do not match."""
+
+_HAS_FRACTION = re.compile(rb"[.eE]")
 
 
-def quote_decimals(data: bytes, validate: Callable[[bytes], object]) -> bytes:
-    """Return JSON in which the numbers are quoted that `validate` would round on their way into a `Decimal`."""
-    if not _MAY_HAVE_FRACTION.search(data):
-        return data
-    numbers = [match for match in _STRING_OR_NUMBER.finditer(data) if match[1] and _is_changed_by_float(match[1])]
-    return _replace(data, [(match, b'"%s"' % match[1]) for match in _find_decimals(data, numbers, validate)])
+class Decimals:
+    """The decimals of one class. It is false if the class has none that could lose digits."""
+
+    def __init__(self, shape: Shape) -> None:
+        self._shape = shape
+        self._ways = ways_to(shape, _is_decimal)
+
+    def __bool__(self) -> bool:
+        return bool(self._ways)
+
+    def quote(self, data: bytes) -> bytes | None:
+        """Return JSON in which their numbers are quoted. None if there are none, or if it is no JSON."""
+        if data[:1] == b"{" and not _MAY_HAVE_FRACTION.search(data):
+            return None
+        try:
+            whole, is_changed = [parse(data)], False
+            for parent, key, readers in follow(whole, 0, [self._shape], self._ways):
+                value = parent[key]
+                if isinstance(value, bytes) and _HAS_FRACTION.search(value) and _is_for_decimals(value, readers):
+                    parent[key], is_changed = value.decode(), True
+            return write(whole[0]) if is_changed else None
+        except (ValueError, RecursionError):
+            # pydantic says what is wrong with it.
+            return None
 
 
-def _is_changed_by_float(number: bytes) -> bool:
-    if number.lstrip(b"-").isdigit():
-        return False
-    return b"e" in number or number.endswith(b".0") or repr(float(number)).encode() != number
+def _is_decimal(shape: Shape) -> bool:
+    return shape.cls is Decimal
 
 
-def _find_decimals(
-    data: bytes, numbers: Sequence[re.Match[bytes]], validate: Callable[[bytes], object]
-) -> list[re.Match[bytes]]:
-    """Return those of the numbers that go into a `Decimal`."""
-    from pydantic import ValidationError  # noqa: PLC0415 - it is an extra
-
-    wanted: defaultdict[object, set[str]] = defaultdict(set)
-    try:
-        if numbers:
-            validate(_replace(data, [(match, json.dumps({_MARKER: match.start()}).encode()) for match in numbers]))
-    except ValidationError as error:
-        for each in error.errors(include_url=False):
-            if isinstance(each["input"], dict):
-                wanted[each["input"].get(_MARKER)].add(each["type"])
-    except Exception:  # noqa: BLE001 - a validator of the class has failed at a marker; it gets that number as a float
-        half = len(numbers) // 2
-        parts = (numbers[:half], numbers[half:]) if half else ()
-        return [match for part in parts for match in _find_decimals(data, part, validate)]
-    return [match for match in numbers if wanted[match.start()] & {"decimal_type", *_RIVALS} == {"decimal_type"}]
-
-
-def _replace(data: bytes, replacements: Iterable[tuple[re.Match[bytes], bytes]]) -> bytes:
-    parts: list[bytes] = []
-    end = 0
-    for match, text in replacements:
-        parts += data[end : match.start()], text
-        end = match.end()
-    return b"".join([*parts, data[end:]])
+def _is_for_decimals(number: bytes, readers: Sequence[Shape]) -> bool:
+    """Return whether a decimal reads this number, and no other member of a union does, quoted or not."""
+    rivals = [each for each in readers if isinstance(each, Scalar) and not _is_decimal(each)]
+    return any(map(_is_decimal, readers)) and not any(
+        each.reads(number) or each.reads(b'"%s"' % number) for each in rivals
+    )
 
 
 class _Number(float):
@@ -79,9 +75,17 @@ class _Number(float):
 def change_json(data: bytes, change: Callable[[Any], object]) -> bytes:
     """Return the JSON of what `change` makes of parsed JSON. Numbers that it only moves keep their digits."""
     try:
-        return _write(change(json.loads(data, parse_float=_Number.parse)))
+        return _write(change(_parse(data)))
     except RecursionError:
         raise ValueError("the data is nested too deeply") from None
+
+
+def _parse(data: bytes) -> Any:
+    try:
+        return json.loads(data, parse_float=_Number.parse)
+    except ValueError as error:
+        # A subclass would be taken for an error of the user's function.
+        raise ValueError(f"the data is not JSON: {error}") from None
 
 
 def _write(value: object) -> bytes:

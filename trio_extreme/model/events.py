@@ -12,11 +12,12 @@ import os
 from collections.abc import Callable, Iterator, Sequence
 from datetime import UTC, datetime, timedelta
 from operator import eq
-from typing import Any, Final, Protocol, Self, TypeVar, cast, overload
+from typing import Any, Final, Protocol, Self, TypeVar, overload
 from uuid import UUID
 
 from trio_extreme.errors import InvalidArgument, ProtocolError, refuse
-from trio_extreme.model.bodies import check_written, from_json, to_json_value
+from trio_extreme.model.bodies import check_written, converter, to_json_value
+from trio_extreme.model.unreadable import raise_unreadable
 from trio_extreme.model.values import Position, utf8_size
 
 T = TypeVar("T")
@@ -107,8 +108,9 @@ class NewEvent:
         """Return an event whose data is a dataclass or pydantic model as JSON. It needs the extra `pydantic`.
 
         The event's type is the name of the class unless you give `type`. Raises `InvalidArgument` for any other object,
-        for a field whose value does not have the declared type, and for values that would be lost: a `SecretStr`, and
-        the fields that a subclass adds to the declared class of a field.
+        for a field whose value does not have the declared type, and for values that would be lost by mistake: a
+        `SecretStr` without a serializer, and the fields that a subclass adds to the declared class of a field. It runs
+        the serializers of the class, and none of its validators.
         """
         event = cls.json(body.__class__.__name__ if type is None else type, to_json_value(body), metadata, id=id)
         check_written(body, event.data)
@@ -243,10 +245,16 @@ class RecordedEvent:
     def parse(self, cls: Callable[..., T]) -> T:
         """Return the data as an instance of a dataclass or pydantic model. It needs the extra `pydantic`.
 
-        Raises `ValueError` (pydantic's `ValidationError`) if the data does not fit. The event's type is not checked.
-        A `Decimal` gets every digit of a JSON number.
+        Raises `UnreadableEvent`, a `ValueError`, if the data does not fit. The event's type is not checked. An event
+        without data is read as `{}`. A `Decimal` gets every digit of a JSON number, unless a validator of yours gets
+        the number first.
         """
-        return cast("T", from_json(cls, self.data))
+        read = converter("cls", cls).read
+        try:
+            body: T = read(self.data)
+        except Exception as error:  # noqa: BLE001 - it is raised again
+            raise_unreadable(error, self.stream, self.number, self.type)
+        return body
 
     def __eq__(self, other: object) -> bool:
         if not isinstance(other, RecordedEvent):

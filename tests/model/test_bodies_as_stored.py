@@ -1,0 +1,453 @@
+"""The functions of a class see only what is stored, and what the class would lose is named."""
+
+import enum
+import itertools
+import json
+import pickle
+import threading
+from collections import defaultdict, deque
+from collections.abc import Sequence
+from dataclasses import dataclass, field, make_dataclass
+from datetime import date
+from decimal import Decimal
+from typing import Annotated, Any, Literal, NamedTuple
+
+import pytest
+from pydantic import (
+    AfterValidator,
+    AliasChoices,
+    AliasPath,
+    BaseModel,
+    BeforeValidator,
+    ConfigDict,
+    Discriminator,
+    Field,
+    PlainSerializer,
+    PlainValidator,
+    RootModel,
+    SecretStr,
+    Tag,
+    ValidationError,
+    WrapValidator,
+    create_model,
+    field_serializer,
+    model_validator,
+)
+from pydantic.alias_generators import to_camel
+from pydantic_core import PydanticCustomError
+
+from trio_extreme import (
+    Aggregates,
+    EventTypes,
+    Handlers,
+    InvalidArgument,
+    NewEvent,
+    TrioExtremeError,
+    UnreadableEvent,
+)
+from trio_extreme.testing import recorded
+
+LONG = "1.123456789012345678901234567"
+
+
+@pytest.fixture(params=["22.10", "26.1"])
+def version(request):
+    return request.param
+
+
+def parse(cls, text):
+    return recorded("Body", text.encode()).parse(cls)
+
+
+def parse_value(kind, text):
+    return parse(make_dataclass("Body", [("value", kind)]), f'{{"value": {text}}}').value
+
+
+def encode(kind, value):
+    body = make_dataclass("Body", [("value", kind)])(value)
+    return EventTypes(type(body)).encode(body)
+
+
+def warnings_in(caplog):
+    return [record.getMessage() for record in caplog.records if record.name == "trio_extreme.events"]
+
+
+# --- numbers
+
+
+@pytest.mark.parametrize("mode", [BeforeValidator, PlainValidator, WrapValidator])
+@pytest.mark.parametrize("text", ["19.90", "19.99", "20.0", "1999", LONG, '"1.019,90"'])
+def test_a_validator_that_comes_first_gets_the_stored_value_once(mode, text):
+    def note(value):
+        seen.append(value)
+        return Decimal(1)
+
+    seen = []
+    watched = Annotated[Decimal, mode((lambda value, handler: note(value)) if mode is WrapValidator else note)]
+    assert parse_value(tuple[watched, Decimal], f"[{text}, {LONG}]") == (1, Decimal(LONG))
+    assert repr(seen) == repr([json.loads(text)])
+
+
+def test_functions_that_get_a_whole_object_first_get_it_as_stored():
+    seen = []
+
+    class Before(BaseModel):
+        amount: Decimal
+
+        @model_validator(mode="before")
+        @classmethod
+        def note(cls, data):
+            seen.append(data)
+            return data
+
+    class Constructed(BaseModel):
+        amount: Decimal
+
+        def __init__(self, **data):
+            seen.append(data)
+            super().__init__(**data)
+
+    class Plain(BaseModel):
+        amount: Decimal
+
+    chosen = Annotated[
+        Annotated[Plain, Tag("a")] | Annotated[int, Tag("b")], Discriminator(lambda data: seen.append(data) or "a")
+    ]
+    for kind in Before, Constructed, chosen, Before | Plain:
+        seen.clear()
+        assert parse_value(kind, '{"amount": 19.90}').amount == Decimal("19.9")
+        assert seen == [{"amount": 19.9}]
+
+
+def test_an_after_validator_gets_all_digits_once():
+    seen = []
+    parse_value(Annotated[Decimal, AfterValidator(seen.append)], LONG)
+    assert seen == [Decimal(LONG)]
+
+
+def test_digits_that_a_class_refuses_are_rounded_as_pydantic_does():
+    cents = Annotated[Decimal, Field(decimal_places=2)]
+    assert repr(parse_value(cents, "19.899999999999999")) == "Decimal('19.9')"
+    with pytest.raises(UnreadableEvent, match="decimal_max_places"):
+        parse_value(cents, "19.899")
+
+
+class Price(NamedTuple):
+    amount: Decimal
+    weight: float
+
+
+class First(BaseModel):
+    version: Literal[1]
+    amount: float
+
+
+class Second(BaseModel):
+    version: Literal[2]
+    amount: Decimal
+
+
+@pytest.mark.parametrize(
+    ("kind", "text", "find"),
+    [
+        (Decimal | Literal["free"], "%s", lambda value: value),
+        (Sequence[Decimal], "[%s]", lambda value: value[0]),
+        (deque[Decimal], "[1,\n%s]", lambda value: value[1]),
+        (defaultdict[str, list[Decimal]], '{"a": [%s]}', lambda value: value["a"][0]),
+        (Price, "[%s, 1.10]", lambda value: value.amount),
+        (Price, '{"amount" : %s, "weight": 1.10}', lambda value: value.amount),
+        (RootModel[Decimal], "%s", lambda value: value.root),
+        (
+            Annotated[First | Second, Field(discriminator="version")],
+            '{"amount": %s, "version": 2}',
+            lambda value: value.amount,
+        ),
+        (create_model("M", a=(Decimal, Field(alias="цена"))), r'{"\u0446ена": %s}', lambda value: value.a),
+        (
+            create_model("M", a=(Decimal, Field(validation_alias=AliasPath("b", -1, "c")))),
+            '{"b": [0, {"c": %s}]}',
+            lambda value: value.a,
+        ),
+        (
+            create_model("M", a=(Decimal, Field(validation_alias=AliasChoices("b", "c")))),
+            '{"c": %s}',
+            lambda value: value.a,
+        ),
+    ],
+)
+def test_a_decimal_keeps_its_digits_wherever_it_is(kind, text, find):
+    assert repr(find(parse_value(kind, text % LONG))) == repr(Decimal(LONG))
+
+
+def test_a_class_may_be_a_single_decimal():
+    assert parse(RootModel[Decimal], LONG).root == Decimal(LONG)
+
+
+def test_a_number_that_another_field_gets_too_stays_a_number():
+    class Twice(BaseModel, extra="allow"):
+        exact: Decimal = Field(validation_alias=AliasChoices("amount", "sum"))
+        text: Any = Field(None, validation_alias="amount")
+
+    body = parse(Twice, '{"amount": 1.50, "sum": 2.50}')
+    assert (body.text, body.model_extra) == (1.5, {"sum": 2.5})
+
+
+# --- writing
+
+
+class Right(enum.Flag):
+    READ = 1
+    WRITE = 2
+
+
+class Array:
+    """Compares element by element, like an array of numpy."""
+
+    __hash__ = None
+
+    def __init__(self, items):
+        self.items = list(items)
+
+    def __eq__(self, other):
+        return Array(ours == theirs for ours, theirs in zip(self.items, other.items, strict=True))
+
+    def __bool__(self):
+        raise ValueError("an array is neither true nor false")
+
+
+def array_read_by(validator):
+    return Annotated[Array, PlainValidator(validator), PlainSerializer(lambda array: array.items)]
+
+
+def test_a_flag_without_a_declared_type_is_written():
+    body = make_dataclass("Body", [("changes", dict[str, Any])])({"rights": Right.READ | Right.WRITE})
+    assert NewEvent.of(body).data == b'{"changes":{"rights":3}}'
+
+
+def test_a_value_that_cannot_be_compared_is_judged_by_its_json():
+    assert encode(array_read_by(Array), Array([0.5, 1.5])).data == b'{"value":[0.5,1.5]}'
+    with pytest.raises(InvalidArgument, match=r"Body\.value comes back as another value"):
+        encode(array_read_by(lambda items: Array(reversed(items))), Array([0.5, 1.5]))
+
+
+class User(BaseModel):
+    name: str
+
+
+class StoredUser(User):
+    password_hash: str = Field(exclude=True)
+
+
+def test_what_a_class_leaves_out_on_purpose_is_left_out():
+    class CardAdded(BaseModel):
+        number: SecretStr
+        pin: Annotated[SecretStr, PlainSerializer(str)]
+        user: User
+
+        @field_serializer("number")
+        def last_four(self, number):
+            return "*" * 12 + number.get_secret_value()[-4:]
+
+    body = CardAdded(number="0000000000001234", pin="1234", user=StoredUser(name="ana", password_hash="hash"))
+    assert NewEvent.of(body).data == b'{"number":"************1234","pin":"**********","user":{"name":"ana"}}'
+
+
+def test_writing_runs_nothing_of_a_class_but_its_serializers():
+    numbers = itertools.count(1)
+
+    @dataclass
+    class Issued:
+        customer: Annotated[str, *[mode(pytest.fail) for mode in (BeforeValidator, AfterValidator)]]
+        notes: list[Annotated[str, AfterValidator(pytest.fail)] | None] = field(default_factory=lambda: ["a", None])
+        number: int = 0
+
+        def __post_init__(self):
+            self.number = next(numbers)
+
+    assert [json.loads(NewEvent.of(Issued("ana")).data)["number"] for _ in range(3)] == [1, 2, 3]
+
+
+class Small(enum.IntEnum):
+    ONE = 1
+
+
+class Large(enum.IntEnum):
+    ONE = 1
+
+
+class Point(NamedTuple):
+    x: int
+
+
+class Size(NamedTuple):
+    x: int
+
+
+class Colour(enum.StrEnum):
+    RED = "red"
+
+
+@pytest.mark.parametrize(
+    ("kind", "value"),
+    [
+        (Small | Large, Large.ONE),
+        (Point | Size, Size(1)),
+        (int | Large, Large.ONE),
+        (Annotated[Small | Decimal, Field(union_mode="left_to_right")], Decimal(1)),
+        (list[Small | Large | None], [None, Large.ONE]),
+        (set[Small | Large], {Large.ONE}),
+        (dict[str, tuple[int, Point | Size]], {"a": (1, Size(1))}),
+    ],
+    ids=str,
+)
+def test_a_member_of_a_union_that_comes_back_as_another_is_refused(kind, value):
+    with pytest.raises(InvalidArgument, match="comes back as another value"):
+        encode(kind, value)
+
+
+@pytest.mark.parametrize(
+    ("kind", "value"),
+    [
+        (Small | Large, Small.ONE),
+        (Point | Size, Point(1)),
+        (float | None, 1),
+        (Sequence[int] | str, (1, 2)),
+        (Sequence[int], (1, 2)),
+        (dict[str, Any], {"colour": Colour.RED}),
+    ],
+    ids=str,
+)
+def test_a_value_may_come_back_as_the_type_that_its_field_declares(kind, value):
+    assert encode(kind, value).is_json
+
+
+# --- what is lost silently
+
+
+def test_a_field_without_init_is_named_once_and_not_stored(caplog):
+    @dataclass
+    class Fee:
+        amount: int
+        fee: int = field(init=False)
+        lock: Any = field(init=False, compare=False)
+
+        def __post_init__(self):
+            self.fee, self.lock = self.amount // 100, threading.Lock()
+
+    @dataclass
+    class Booked:
+        fees: list[Fee]
+        on: date = field(init=False, default_factory=lambda: date(2026, 1, 5))
+
+    types = EventTypes(Booked)
+    for _ in range(2):
+        new = types.encode(Booked([Fee(1000)]))
+        recorded("Booked", new.data).parse(Booked)
+        assert NewEvent.of(Fee(1000)).data == b'{"amount":1000}'
+    assert sorted(text.partition(". ")[0] for text in warnings_in(caplog)) == [
+        "Booked has fields with init=False: on",
+        "Fee has fields with init=False: fee, lock",
+    ]
+    assert all("make it an ordinary field" in text for text in warnings_in(caplog))
+
+
+def test_a_key_in_another_spelling_is_named_once_for_each_class_and_key(caplog):
+    @dataclass
+    class Line:
+        discount_cents: int = 0
+
+    @dataclass
+    class Placed:
+        lines: list[Line]
+        discount_cents: int = 0
+
+    for _ in range(2):
+        for text in '[], "discountCents": 5', '[], "DiscountCents" : 5', '[{}, {"discountCents": 5}]':
+            assert parse(Placed, f'{{"lines": {text}}}').discount_cents == 0
+    assert [text.partition(". ")[0] for text in warnings_in(caplog)] == [
+        f"{name} ignores the stored key {key!r}, so its field discount_cents gets the default"
+        for name, key in [("Placed", "discountCents"), ("Placed", "DiscountCents"), ("Line", "discountCents")]
+    ]
+
+
+def test_a_class_for_camel_case_names_a_key_in_snake_case(caplog):
+    @dataclass
+    class Placed:
+        __pydantic_config__ = ConfigDict(alias_generator=to_camel)
+        discount_cents: int = 0
+
+    assert (parse(Placed, '{"discountCents": 5}'), warnings_in(caplog)) == (Placed(5), [])
+    parse(Placed, '{"discount_cents": 5}')
+    assert len(warnings_in(caplog)) == 1
+
+
+@pytest.mark.parametrize(
+    "text",
+    ["{}", '{"discount": 5}', '{"discount_cents": 5, "discountCents": 5}', '{"notes": {"discountCents": 5}}'],
+)
+def test_other_keys_are_no_reason_to_warn(caplog, text):
+    parse(create_model("Placed", discount_cents=(int, 0), notes=(dict[str, int], {})), text)
+    assert warnings_in(caplog) == []
+
+
+# --- what stops a stream
+
+
+@dataclass
+class Closed:
+    reason: str = "none"
+
+
+@dataclass
+class Paid:
+    amount: int
+
+
+def aggregates_of(conn, types):
+    return Aggregates(conn, types, initial=list, evolve=lambda seen, event: [*seen, event])
+
+
+async def test_an_event_without_data_is_an_empty_object(conn):
+    types = EventTypes(Closed)
+    types.add(Paid, older={"Waived": lambda old: {"amount": len(old)}})
+    await conn.append("account", [NewEvent("Closed"), NewEvent("Waived")])
+    assert await aggregates_of(conn, types).load("account") == ([Closed(), Paid(0)], 1)
+    assert (await conn.read_event("account", 0)).parse(Closed) == Closed()
+
+
+async def test_an_event_that_does_not_fit_is_named(conn):
+    types, handlers = EventTypes(Closed, Paid), Handlers()
+    handlers.on(Paid)(conn.ping)
+    await conn.append("account", [NewEvent("Closed"), NewEvent.json("Paid", {"amount": "hunter2"})])
+    event = await conn.read_event("account", 1)
+    for call in lambda: aggregates_of(conn, types).decide("account", list), lambda: handlers(event):
+        with pytest.raises(UnreadableEvent, match="event 1 of stream 'account', of type 'Paid'") as caught:
+            await call()
+        for error in caught.value, pickle.loads(pickle.dumps(caught.value)):  # noqa: S301 - our own bytes
+            assert (error.stream, error.number, error.type, str(error)) == ("account", 1, "Paid", str(caught.value))
+            assert "hunter2" not in f"{error} {error!r}"
+    assert issubclass(UnreadableEvent, ValueError)
+    assert issubclass(UnreadableEvent, TrioExtremeError)
+
+
+def refuse_oddly(value):
+    raise PydanticCustomError("odd", "it is {what}", {"what": "odd"})
+
+
+@pytest.mark.parametrize(
+    "kind", [int, Annotated[str, AfterValidator(int)], Annotated[str, AfterValidator(refuse_oddly)]]
+)
+def test_the_error_is_still_that_of_pydantic(kind):
+    with pytest.raises(ValidationError) as caught:
+        parse_value(kind, '"x"')
+    assert caught.value.json() == caught.value.__cause__.json()
+    assert (caught.value.title, caught.value.error_count()) == ("Body", 1)
+
+
+def test_an_error_of_an_upgrade_names_the_event():
+    types = EventTypes()
+    types.add(Paid, older={"Old": lambda old: {"amount": int(old["sum"])}})
+    with pytest.raises(UnreadableEvent, match=r"event 3 of stream 'account'.*invalid literal"):
+        types.decode(recorded("Old", {"sum": "x"}, stream="account", number=3))
+    with pytest.raises(KeyError, match="in event 3 of stream 'account', of type 'Old'"):
+        types.decode(recorded("Old", {}, stream="account", number=3))

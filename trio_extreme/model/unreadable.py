@@ -1,0 +1,60 @@
+"""The error for an event that its class cannot read.
+
+Programs catch pydantic's `ValidationError` around `parse`. So where pydantic has refused, the error is that too.
+"""
+
+from __future__ import annotations
+
+from functools import cache
+from typing import TYPE_CHECKING, Any, NoReturn
+
+from trio_extreme.errors import UnreadableEvent
+
+if TYPE_CHECKING:
+    from pydantic import ValidationError
+
+
+def raise_unreadable(error: Exception, stream: str, number: int, event_type: str) -> NoReturn:
+    """Raise the error for an event whose decoding has raised `error`.
+
+    Only a plain `ValueError` and pydantic's are replaced. Any other keeps its class, and gets a note.
+    """
+    from pydantic import ValidationError  # noqa: PLC0415 - it is an extra
+
+    if isinstance(error, ValidationError):
+        invalid = _invalid_event().from_exception_data(error.title, list(map(_as_argument, error.errors())), "json")
+        count = f"{error.error_count()} validation error{'s' * (error.error_count() > 1)} for {error.title}"
+        UnreadableEvent.__init__(invalid, stream, number, event_type, f"{count}: {first_refusal(error)}")
+        raise invalid from error
+    if type(error) is ValueError:
+        raise UnreadableEvent(stream, number, event_type, str(error)) from error
+    error.add_note(f"in event {number} of stream {stream!r}, of type {event_type!r}")
+    raise error
+
+
+def first_refusal(error: ValidationError) -> str:
+    """Return which field pydantic has refused first, and why. Its own text would quote the data."""
+    first = error.errors()[0]
+    return f"{'.'.join(map(str, (error.title, *first['loc'][:1])))} is refused ({first['type']})"
+
+
+@cache
+def _invalid_event() -> Any:
+    from pydantic import ValidationError  # noqa: PLC0415 - it is an extra
+
+    def reduce(error: UnreadableEvent) -> tuple[object, ...]:
+        # pickle cannot find this class.
+        return UnreadableEvent, (error.stream, error.number, error.type, error.reason)
+
+    members = {"__str__": Exception.__str__, "__repr__": Exception.__repr__, "__reduce__": reduce}
+    return type("UnreadableEvent", (UnreadableEvent, ValidationError), {"__module__": "trio_extreme.errors", **members})
+
+
+def _as_argument(detail: Any) -> Any:
+    """Return one of pydantic's `errors()` in the form in which `from_exception_data` takes it."""
+    from pydantic_core import PydanticCustomError  # noqa: PLC0415 - it is an extra
+
+    # Only pydantic's own kinds of error have a page.
+    if "url" in detail:
+        return detail
+    return detail | {"type": PydanticCustomError(detail["type"], detail["msg"], detail.get("ctx"))}
