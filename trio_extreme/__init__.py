@@ -3,6 +3,7 @@
 import importlib as _importlib
 import typing as _typing
 
+from trio_extreme import former_pickles as _former_pickles
 from trio_extreme.admin.admin import Admin, open_admin
 from trio_extreme.admin.details import ProjectionDetails, UserDetails
 from trio_extreme.aggregates.commands import Aggregates, Decision
@@ -54,6 +55,7 @@ from trio_extreme.errors import (
     TooManyConsumers,
     TrioExtremeError,
     UnknownEventType,
+    UnreadableEvent,
     Unsupported,
     UserExists,
     UserNotFound,
@@ -134,6 +136,8 @@ else:
     def __dir__() -> list[str]:
         return sorted({*globals(), *_OF_COPYING})
 
+
+_former_pickles.install()
 
 __version__ = "0.3.0"
 
@@ -264,6 +268,7 @@ __all__ = [
     "TrioExtremeError",
     "TypedEvent",
     "UnknownEventType",
+    "UnreadableEvent",
     "Unsupported",
     "UserDetails",
     "UserExists",

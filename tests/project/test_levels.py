@@ -27,7 +27,7 @@ LEVELS = [
     ["admin", "aggregates", "checkpoints"],
     ["listeners"],
     ["browsing", "copying", "faces"],
-    ["aio", "blocking"],
+    ["aio", "blocking", "former_pickles"],
     ["telemetry"],
     # The public names.
     [""],

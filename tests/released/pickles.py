@@ -1,0 +1,215 @@
+"""Has a release pickle an object of each public class, for test_pickles.py: `python -m tests.released.pickles COMMIT`.
+
+This program runs with each release, so it asks what the package has. It fails if it has no object of a class.
+"""
+
+import base64
+import gzip
+import importlib
+import inspect
+import json
+import os
+import pickle
+import subprocess
+import sys
+from contextlib import suppress
+from dataclasses import dataclass
+from datetime import datetime, timedelta
+from enum import Enum
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from uuid import UUID
+
+import trio
+
+import trio_extreme as te
+from tests.released.programs import ROOT, extract
+from trio_extreme import embedded
+
+PICKLES = Path(__file__).with_name("pickles")
+MODULES = ["", ".embedded", ".errors", ".checkpoints", ".copying", ".telemetry", ".testing"]
+ALIVE = {
+    *("Aggregates", "Batches", "CatchUpSubscription", "ChangeIterator", "Cluster", "Connection", "Copier"),
+    *(
+        "EventStoreServer",
+        "Faults",
+        "FanoutListener",
+        "GroupListener",
+        "Listener",
+        "LiveSubscription",
+        "LogReader",
+        "Node",
+    ),
+    *("PersistentSubscription", "PostgresTransaction", "SqliteTransaction", "StreamReader", "Subscription"),
+    *("TracedConnection", "Transaction", "WithNotices"),
+}
+"""Their objects hold a connection, and so the tasks of a running Trio."""
+ABSTRACT = {"Checkpoints", "RunSync", "TransactionalCheckpoints"}
+
+
+@dataclass
+class Lent:
+    member: str
+
+
+async def handle(event):
+    return event
+
+
+def upgrade(old):
+    return old
+
+
+def public_classes():
+    found = {}
+    for name in MODULES:
+        with suppress(ImportError):
+            module = importlib.import_module(f"trio_extreme{name}")
+            for each in getattr(module, "__all__", None) or vars(module):
+                value = getattr(module, each)
+                if inspect.isclass(value) and value.__module__.startswith("trio_extreme") and each[0] != "_":
+                    found.setdefault(each, value)
+    return found
+
+
+def arguments():
+    """Return a value for each name that a required parameter has. All differ, so that a mix-up shows."""
+    texts = "address dsn feature full_name group host login message mode name password path problem since status stream"
+    texts += " text type username where"
+    numbers = "actual attempt attempts available bytes_received bytes_sent buffered_bytes buffered_events commit"
+    numbers += " consumers events expected first frames_received frames_sent handled in_flight lag_events last"
+    numbers += " last_known limit number ours parked port processed queued_bytes reconnects retrying servers_last size"
+    numbers += " stray_frames version waiting checkpoint place end state"
+    return {
+        **{name: f"a {name}" for name in [*texts.split(), "reason"]},
+        **{name: 1000 + index for index, name in enumerate(numbers.split())},
+        "behind": 0.25,
+        "delay": 0.5,
+        "disabled": True,
+        "endpoint": ("a host", 1113),
+        "error": te.OperationTimedOut("late"),
+        "gap_possible": True,
+        "groups": ("staff",),
+        "in_doubt": [2],
+        "lag_seconds": 0.75,
+        "last_error": te.ReadOnly("no"),
+        "not_written": [1],
+        "per_second": 1.5,
+        "position": te.Position(9, 8),
+        "prepare": 7,
+        "progress": 2.5,
+        "written": {0: None},
+        "conflicts": [te.WrongExpectedVersion("a stream", 1, 2)],
+    }
+
+
+def build(kind, **given):
+    """Call a class with its required parameters, and those of `given` that it has."""
+    if issubclass(kind, Enum):
+        return list(kind)[-1]
+    if issubclass(kind, Exception) and not inspect.isfunction(kind.__init__):
+        return kind("a message")
+    values, parameters = arguments() | given, inspect.signature(kind).parameters.values()
+    return kind(
+        **{each.name: values[each.name] for each in parameters if each.default is each.empty or each.name in given}
+    )
+
+
+def options():
+    """Return the arguments for the classes that have more than plain values."""
+    lost, acl = {"reason": te.ConnectionLost("cut")}, te.Acl(read=["ana"], write=["ben"])
+    summary, group = build(te.GroupSummary), te.PersistentSettings(start_from=te.START, max_retry_count=3)
+    return {
+        **dict.fromkeys(["Closed", "Lost", "Reconnecting"], lost),
+        "Acl": {"read": ["ana"], "write": ["ben"]},
+        "Credentials": {"login": "ana", "password": "secret"},
+        "DefaultAcl": {"user": acl},
+        "Decision": {"events": (Lent("ana"),)},
+        "GroupDetails": {"summary": summary, "settings": group, "connections": (build(te.GroupConsumer),)},
+        "ListenerStatus": {"state": te.ListenerState.LIVE},
+        "NewAppend": {"events": [], "expected": te.NO_STREAM},
+        "NewEvent": {"data": b"data", "metadata": b"more", "id": UUID(int=1)},
+        "Park": {"stream": "parked"},
+        "PersistentSettings": {"start_from": te.START, "max_retry_count": 3},
+        "PostgresCheckpoints": {"dsn": "dbname=shop"},
+        "Retry": {"times": 7, "then": te.Skip()},
+        "ScavengeResult": {"status": build(te.ScavengeStatus)},
+        "Settings": {"nodes": ["one:2113", "two:2113"], "credentials": te.Credentials("ana", "secret")},
+        "Statistics": {"subscriptions": (build(te.SubscriptionStatistics),)},
+        "StreamMetadata": {"max_count": 5, "max_age": timedelta(hours=1), "acl": acl, "custom": {"a": 1}},
+        "SubscriptionDropped": {"reason": te.DropReason.OVERFLOW},
+    }
+
+
+async def handed_out():
+    """Return objects that only the library makes."""
+    async with embedded.open_node(version="22.10") as node, te.open_connection(node.settings) as conn:
+        await conn.create_persistent("loans", "group")
+        async with conn.subscribe_persistent("loans", "group") as group, conn.subscribe_live("loans") as live:
+            await conn.append("loans", te.NewEvent.json("Lent", {"member": "ana"}))
+            found = {"PersistentEvent": await anext(group), "PushedEvent": await anext(live)}
+        found["Event"] = event = await conn.read_event("loans", 0)
+        await conn.append("links", te.NewEvent.link(event))
+        found["RecordedEvent"] = (await conn.read_event("links", 0)).link
+        found["LogEvent"] = await anext(conn.read_all(backwards=True, count=1))
+        found["Events"] = await anext(conn.read_stream("loans").pages())
+        async with te.open_admin(node.settings) as admin:
+            found["Admin"] = admin
+    found |= {"Filter": te.Filter.by_stream("order-"), "Handlers": te.Handlers(), "STOP": te.STOP, "END": te.END}
+    if hasattr(te, "TypedEvent"):
+        found["Handlers"].on(Lent)(handle)
+        found["TypedEvent"] = await found["Handlers"](event)
+    else:
+        found["Handlers"].on("Lent")(handle)
+    if hasattr(te, "EventTypes"):
+        found["EventTypes"] = te.EventTypes(ignore=["Noted"])
+        found["EventTypes"].add(Lent, name="Lent.v2", older={"Lent": upgrade})
+    return found
+
+
+def content(value):
+    """Return the public attributes of an object, as JSON."""
+    if isinstance(value, Enum):
+        return value.name
+    if isinstance(value, bytes | datetime | timedelta | UUID | Path):
+        return repr(value)
+    if not type(value).__module__.startswith("trio_extreme"):
+        if hasattr(value, "items"):
+            return {str(key): content(item) for key, item in value.items()}
+        return list(map(content, value)) if isinstance(value, list | tuple) else plain(value)
+    names = [name for name in dir(value) if name[0] != "_" and name != "body" and not name.isupper()]
+    found = {name: getattr(value, name) for name in names if hasattr(value, name)}
+    return {name: content(item) for name, item in found.items() if not callable(item)}
+
+
+def plain(value):
+    return value if isinstance(value, str | int | float | None) else type(value).__name__
+
+
+def write(commit):
+    objects, given = trio.run(handed_out), options()
+    for name, kind in public_classes().items():
+        if name not in {*objects, *ALIVE, *ABSTRACT}:
+            objects[name] = build(kind, **given.get(name, {}))
+    pickles = {}
+    for name, value in sorted(objects.items()):
+        try:
+            data = pickle.dumps(value)
+            pickles[name] = {"pickle": base64.b64encode(data).decode(), "content": content(pickle.loads(data))}  # noqa: S301 - our own bytes
+        except (pickle.PicklingError, TypeError, AttributeError) as error:
+            print(f"{commit} cannot pickle {name}: {error}")
+    PICKLES.mkdir(exist_ok=True)
+    with (PICKLES / f"{commit}.json.gz").open("xb") as file:
+        file.write(gzip.compress(json.dumps(pickles, indent=0).encode(), mtime=0))
+
+
+def main(commit):
+    with TemporaryDirectory() as package:
+        extract(commit, ["trio_extreme"], package)
+        # Python looks in the current folder first, so the child finds that package and today's tests.
+        command = [sys.executable, "-c", f"from tests.released.pickles import write; write({commit!r})"]
+        subprocess.run(command, cwd=package, env=os.environ | {"PYTHONPATH": str(ROOT)}, check=True)
+
+
+if __name__ == "__main__":
+    main(sys.argv[1])

@@ -1,0 +1,91 @@
+"""What a release has pickled loads, and is whole. pickles.py had each release write its file."""
+
+import base64
+import gzip
+import json
+import pickle
+import subprocess
+import sys
+from dataclasses import fields, is_dataclass
+from functools import cache
+
+import pytest
+import trio
+
+from tests.released.pickles import PICKLES, build, content, options, public_classes
+from tests.released.programs import COMMITS
+from trio_extreme import END, STOP, Admin, Event, Handlers
+from trio_extreme.testing import recorded
+
+each_release = pytest.mark.parametrize("commit", COMMITS)
+
+
+@cache
+def stored_by(commit):
+    return json.loads(gzip.decompress((PICKLES / f"{commit}.json.gz").read_bytes()))
+
+
+def load(commit, name):
+    return pickle.loads(base64.b64decode(stored_by(commit)[name]["pickle"]))  # noqa: S301 - our own bytes
+
+
+def without_additions(today, then):
+    """Return today's content without the attributes that a class has gained since."""
+    if isinstance(today, dict) and isinstance(then, dict):
+        return {key: without_additions(value, then[key]) for key, value in today.items() if key in then}
+    if isinstance(today, list) and isinstance(then, list) and len(today) == len(then):
+        return list(map(without_additions, today, then))
+    return today
+
+
+@each_release
+def test_every_object_has_its_class_and_its_attributes(commit):
+    classes = public_classes() | {"STOP": type(STOP), "END": type(END)}
+    assert len(stored_by(commit)) > 80
+    for name, entry in stored_by(commit).items():
+        value, then = load(commit, name), entry["content"]
+        assert isinstance(value, classes[name]), name
+        if name == "PersistentEvent":
+            # It is the library's own, and has changed.
+            then = {key: each for key, each in then.items() if key != "lease"}
+        assert without_additions(content(value), then) == then, name
+        assert repr(value)
+        assert type(pickle.loads(pickle.dumps(value))) is type(value)  # noqa: S301 - our own bytes
+
+
+def missing_attributes(loaded, made):
+    """Return the attributes that `made` has and `loaded` lacks, also in the library's objects inside them."""
+    if not type(made).__module__.startswith("trio_extreme") or type(loaded) is not type(made):
+        return []
+    names = [field.name for field in fields(made)] if is_dataclass(made) else getattr(made, "__dict__", ())
+    missing = [f"{type(made).__name__}.{name}" for name in names if not hasattr(loaded, name)]
+    inside = [] if hasattr(made, "_name_") else [name for name in names if hasattr(loaded, name)]
+    return missing + [
+        each for name in inside for each in missing_attributes(getattr(loaded, name), getattr(made, name))
+    ]
+
+
+@each_release
+def test_every_object_has_what_todays_methods_need(commit):
+    classes, given = public_classes(), options()
+    made = {"Handlers": Handlers(), "Admin": Admin(load(commit, "Settings"), print)}
+    for name in stored_by(commit).keys() & classes.keys() - {"EventTypes", "Events", "Filter"}:
+        if not issubclass(classes[name], Event) and name != "RecordedEvent":
+            fresh = made[name] if name in made else build(classes[name], **given.get(name, {}))
+            assert missing_attributes(load(commit, name), fresh) == []
+
+
+@each_release
+def test_handlers_still_handle(commit):
+    handlers = load(commit, "Handlers")
+    assert trio.run(handlers, recorded("Lent", {"member": "ana"})).type == "Lent"
+    assert trio.run(handlers, recorded("Other")) is None
+
+
+def test_a_program_that_has_imported_nothing_loads_them():
+    program = "import pickle, sys; print(type(pickle.loads(sys.stdin.buffer.read())).__name__)"
+    data = base64.b64decode(stored_by("fffb429")["Position"]["pickle"])
+    assert (
+        subprocess.run([sys.executable, "-c", program], input=data, capture_output=True, check=True).stdout.strip()
+        == b"Position"
+    )

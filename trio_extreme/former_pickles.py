@@ -1,0 +1,172 @@
+"""Lets the pickles of earlier releases load. Everything that exists only for them is here.
+
+A pickle names each class by the module that it had then, and sets the attributes that it had then. So the former
+modules are entered in `sys.modules`, and objects whose private attributes have changed are made again.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable
+from dataclasses import fields
+from functools import partial
+from importlib import import_module
+from types import ModuleType
+from typing import Any
+
+from trio_extreme.admin.admin import Admin
+from trio_extreme.checkpoints.file import FileCheckpoints
+from trio_extreme.checkpoints.postgres import PostgresCheckpoints
+from trio_extreme.checkpoints.sqlite import SqliteCheckpoints
+from trio_extreme.errors import Unsupported
+from trio_extreme.listeners.handlers import Handlers, ignore
+from trio_extreme.listeners.status import ListenerStatus
+from trio_extreme.model.values import Position
+from trio_extreme.reading.persistent_buffer import GroupConnection
+
+_MOVED = {
+    # 0.1.0, before the package had folders.
+    "admin": ["admin.admin"],
+    "details": ["model.groups", "admin.details"],
+    "embedded.acl": ["embedded.requests.acl"],
+    "events": ["model.events"],
+    "file_checkpoints": ["checkpoints.file"],
+    "filters": ["model.filters"],
+    "groups": ["model.groups"],
+    "handling": ["listeners.handlers", "listeners.on_error"],
+    "metadata": ["model.metadata"],
+    "nodes": ["model.nodes"],
+    "notices": ["model.notices"],
+    "progress": ["listeners.status"],
+    "rights": ["model.metadata"],
+    "settings": ["model.settings"],
+    "sqlite_checkpoints": ["checkpoints.sqlite"],
+    "statistics": ["model.notices"],
+    "transport": ["net.transport"],
+    "values": ["model.values"],
+    "window": [],
+    # Up to 0.2.0.
+    "client.admin": ["admin.admin"],
+    "client.administration.nodes": [],
+    "client.administration.routes": [],
+    "client.administration.sending": [],
+    "listeners.checkpoints": ["checkpoints", "checkpoints.base", "checkpoints.file", "checkpoints.threads"],
+    "listeners.file_lock": [],
+    "listeners.handlers": ["listeners.on_error"],
+    "listeners.postgres_checkpoints": ["checkpoints.postgres"],
+    "listeners.postgres_connection": [],
+    "listeners.progress": ["listeners.status"],
+    "listeners.sqlite_checkpoints": ["checkpoints.sqlite"],
+    "model.admin": ["admin.details"],
+    "operations.persistent": [],
+}
+"""Each former module, with those that have its names today."""
+
+
+class _Remains:
+    """The attributes of an object of an internal class that is gone."""
+
+    # An event of a group asks these of the connection that it came through.
+    is_of_log = False
+    subscription = None
+
+    def __init__(self, *_: object) -> None:
+        """Take the items of a named tuple."""
+
+    def __setstate__(self, state: Any) -> None:
+        self.state = state
+
+
+_GONE: dict[str, object] = {
+    **dict.fromkeys(("Database", "FileLock", "Lease", "Node", "Nodes", "Routes", "Sender"), _Remains),
+    **dict.fromkeys(("Settlements", "UnsentAcks"), _Remains),
+    "_ignore": ignore,
+    "_pass_over": ignore,
+}
+"""What stands for the internal names in these pickles."""
+
+_GROWN: list[Any] = [ListenerStatus, Position]
+"""Dataclasses with slots that have gained fields, which must come last and have a default."""
+
+
+def install() -> None:
+    """Enter the former modules, and teach the classes their former attributes."""
+    for former, homes in _MOVED.items():
+        name = f"trio_extreme.{former}"
+        module = sys.modules.setdefault(name, ModuleType(name))
+        vars(module)["__getattr__"] = partial(_find, name, homes)
+    for cls, upgrade in _UPGRADES.items():
+        cls.__setstate__ = _setter(upgrade)
+    for cls in _GROWN:
+        cls.__setstate__ = _set_fields
+    Unsupported.needs_grpc = False
+    GroupConnection.is_of_log = False
+
+
+def _find(former: str, homes: list[str], name: str) -> object:
+    # Tools ask every module for `__file__` and the like, which must import nothing.
+    if not name.startswith("__"):
+        for home in homes:
+            if name in (names := vars(import_module(f"trio_extreme.{home}"))):
+                return names[name]
+        if name in _GONE:
+            return _GONE[name]
+    raise AttributeError(f"module {former!r} has no attribute {name!r}")
+
+
+def _setter(upgrade: Callable[[Any, dict[str, Any]], None]) -> Callable[[Any, dict[str, Any]], None]:
+    def set_state(self: Any, state: dict[str, Any]) -> None:
+        vars(self).update(state)
+        upgrade(self, state)
+
+    return set_state
+
+
+def _set_fields(self: Any, values: list[object]) -> None:
+    for index, field in enumerate(fields(self)):
+        object.__setattr__(self, field.name, values[index] if index < len(values) else field.default)
+
+
+def _upgrade_admin(admin: Admin, state: dict[str, Any]) -> None:
+    if isinstance(state.get("_sender"), _Remains):
+        state = state["_sender"].state
+    if "_settings" in state:
+        Admin.__init__(admin, state["_settings"], state["_connect"])
+
+
+def _upgrade_file(store: FileCheckpoints, state: dict[str, Any]) -> None:
+    if isinstance(state.get("_file_lock"), _Remains | None):
+        FileCheckpoints.__init__(store, state["_path"], run_sync=state["_run_sync"])
+
+
+def _upgrade_sqlite(store: SqliteCheckpoints, state: dict[str, Any]) -> None:
+    if "_holders" not in state:
+        SqliteCheckpoints.__init__(store, state["_path"], setup=state["_setup"], run_sync=state["_run_sync"])
+
+
+def _upgrade_postgres(store: PostgresCheckpoints, state: dict[str, Any]) -> None:
+    if isinstance(state["_database"], _Remains):
+        from psycopg.conninfo import make_conninfo  # noqa: PLC0415 - psycopg is optional
+
+        database = state["_database"].state
+        dsn = make_conninfo(**database["_parameters"])
+        PostgresCheckpoints.__init__(store, dsn, setup=state["_setup"], timeout=database["timeout"])
+
+
+def _upgrade_handlers(handlers: Handlers, state: dict[str, Any]) -> None:
+    def with_class(entry: object) -> object:
+        return entry if isinstance(entry, tuple) else (entry, None)
+
+    if "_types" not in state:
+        by_type = {name: with_class(entry) for name, entry in state["_by_type"].items()}
+        Handlers.__init__(handlers)
+        vars(handlers).update(_by_type=by_type, _otherwise=with_class(state["_otherwise"]))
+
+
+_UPGRADES: dict[Any, Callable[[Any, dict[str, Any]], None]] = {
+    Admin: _upgrade_admin,
+    FileCheckpoints: _upgrade_file,
+    Handlers: _upgrade_handlers,
+    PostgresCheckpoints: _upgrade_postgres,
+    SqliteCheckpoints: _upgrade_sqlite,
+}
