@@ -230,7 +230,6 @@ class ServerVersion(FormerNames):
 
     #: A scavenge is answered when it finishes, instead of when it starts.
     reports_end_of_scavenge: Annotated[bool, "not_ready_scavenge"] = True
-    answers_scavenges: Annotated[bool, "not_ready_scavenge"] = True
     #: A scavenge removes only what was hidden before a scavenge point, and keeps the events of explicit transactions
     #: unless their stream is hard-deleted. `/admin/scavenge/current` shows the one that is running.
     has_scavenge_points: Annotated[bool, SEEN] = False
@@ -436,7 +435,6 @@ _V23 = replace(
     web=replace(_V22.web, login_coding="utf-8", messages=_messages(259, 123, 67, 318, 324, labels=_LABELS)),
     summary="no rights for anonymous users",
     skips_in_transactions=False,
-    answers_scavenges=False,
     has_memory_streams=True,
     allows_anonymous=False,
     gossips_version=True,
