@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from typing import Any
 
 import click
@@ -21,6 +21,7 @@ from trio_extreme.model.events import Event
 from trio_extreme.model.notices import CaughtUp, FellBehind, Notice, Reconnected, StreamMissing
 from trio_extreme.model.values import ALL, END
 from trio_extreme.net.nursery import open_plain_nursery
+from trio_extreme.net.waits import waiting_for
 
 BUFFER_SIZE = 64
 """Events that are received while earlier ones are printed. The subscription keeps more, or reads them again later."""
@@ -98,9 +99,12 @@ async def _print(subscription: Any, printer: EventPrinter, *, exit_at_end: bool)
     async with open_plain_nursery() as nursery:
         sender, items = trio.open_memory_channel["Event | Notice | TrioExtremeError"](BUFFER_SIZE)
         nursery.start_soon(_receive, subscription, sender)
+        is_live = False
         while not printer.is_done:
             events: list[Event] = []
-            item = await items.receive()
+            # With a filter, a server may send stored events unasked, so that no request waits for them.
+            with nullcontext() if is_live else waiting_for("the next stored events"):
+                item = await items.receive()
             with suppress(trio.WouldBlock):
                 while isinstance(item, Event):
                     events.append(item)
@@ -108,6 +112,7 @@ async def _print(subscription: Any, printer: EventPrinter, *, exit_at_end: bool)
             await printer.print(events)
             if isinstance(item, TrioExtremeError) and not printer.is_done:
                 raise item
+            is_live = isinstance(item, CaughtUp | StreamMissing) or (is_live and not isinstance(item, FellBehind))
             if words := _NOTICES.get(type(item)):
                 notice(words)
             if exit_at_end and isinstance(item, CaughtUp):

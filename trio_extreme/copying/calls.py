@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import AsyncIterable, Awaitable, Callable, Collection, Iterator
+from contextlib import contextmanager
 from typing import ParamSpec, TypeVar
 
 import trio
@@ -13,6 +14,7 @@ from trio_extreme.client.probing import ask_last_number
 from trio_extreme.errors import StreamNotFound
 from trio_extreme.model.values import NO_STREAM
 from trio_extreme.net.nursery import open_plain_nursery
+from trio_extreme.net.waits import Wait, describing_waits
 from trio_extreme.operations.base import NO_ANSWER
 
 T = TypeVar("T")
@@ -34,15 +36,30 @@ def delays() -> Iterator[float]:
         delay = min(delay * 2, _LONGEST_DELAY)
 
 
+@contextmanager
+def reporting_failures() -> Iterator[Callable[[Exception], None]]:
+    """Yield a function for the errors of a loop that retries. From the first one on, the block counts as a wait."""
+    subject, wait = object(), None
+
+    def note(error: Exception) -> None:
+        nonlocal wait
+        wait = Wait(subject, f"a server: {error}")
+
+    with describing_waits(lambda: wait):
+        yield note
+
+
 async def retry(call: Callable[P, Awaitable[T]], *args: P.args, **options: P.kwargs) -> T:
     """Repeat a call until a server answers it. It must be safe to repeat: a read, or a write that expects a number."""
     waits = delays()
-    while True:
-        try:
-            return await call(*args, **options)
-        except NO_ANSWER as error:
-            logger.info("%s; trying again", error)
-        await trio.sleep(next(waits))
+    with reporting_failures() as note_failure:
+        while True:
+            try:
+                return await call(*args, **options)
+            except NO_ANSWER as error:
+                logger.info("%s; trying again", error)
+                note_failure(error)
+            await trio.sleep(next(waits))
 
 
 async def read_events(read: Callable[P, AsyncIterable[T]], *args: P.args, **options: P.kwargs) -> list[T]:

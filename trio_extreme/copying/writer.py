@@ -18,7 +18,7 @@ import trio
 
 from trio_extreme.copying.appending import Appender, TooLarge
 from trio_extreme.copying.assigning import Assigner
-from trio_extreme.copying.calls import delays, logger, run_concurrently
+from trio_extreme.copying.calls import delays, logger, reporting_failures, run_concurrently
 from trio_extreme.copying.links import Links
 from trio_extreme.copying.lists import RENUMBERED, NamedStreams
 from trio_extreme.copying.metadata import MetadataWriter
@@ -82,17 +82,20 @@ class Writer:
         self._assigner.begin_part()
         verifies_order = keep_order and self.entry.ordered
         self._appender = Appender(self.pair.source, self.pair.target, verifies_order, self._appender.batch_bytes)
-        for delay in delays():
-            try:
-                await self._attempt(streams, keep_order=keep_order)
-                break
-            except TooLarge as error:
-                await self._make_smaller(error)
-            except (*NO_ANSWER, WrongExpectedVersion, StreamDeleted) as error:
-                logger.info("%s; continuing after what the target has", error)
-                await trio.sleep(delay)
-            self._assigner.forget()
-            await self.pair.numbers.refresh()
+        with reporting_failures() as note_failure:
+            for delay in delays():
+                try:
+                    await self._attempt(streams, keep_order=keep_order)
+                    break
+                except TooLarge as error:
+                    await self._make_smaller(error)
+                except (*NO_ANSWER, WrongExpectedVersion, StreamDeleted) as error:
+                    logger.info("%s; continuing after what the target has", error)
+                    if isinstance(error, NO_ANSWER):
+                        note_failure(error)
+                    await trio.sleep(delay)
+                self._assigner.forget()
+                await self.pair.numbers.refresh()
         self._finished, self._counted = self._finished + len(self._counted), set()
 
     async def finish_left_out(self) -> None:

@@ -1,4 +1,4 @@
-"""What the tasks of a program are waiting for, so that the command line can say it.
+"""A register of the waits of a program, which the command line reports.
 
 Parts that wait register a function that describes their wait. Nothing calls it, and nothing is kept, unless a
 surrounding task has entered `collect_waits`.

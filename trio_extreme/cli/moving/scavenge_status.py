@@ -1,4 +1,4 @@
-"""What one node shows of its scavenges: reports and scavenge points in its log, and pages of its web interface."""
+"""Reads the state of a node's scavenges: reports and scavenge points in its log, and pages of its web interface."""
 
 from __future__ import annotations
 

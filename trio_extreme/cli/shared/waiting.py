@@ -18,6 +18,7 @@ from trio_extreme.net.waits import Describe
 _TICK = 0.25
 _PATIENCE = 8
 """Ticks after which a wait is reported: two seconds, which leaves one for Python to start."""
+_MOST_SHOWN = 3
 _BETWEEN_REASONS = 10.0
 """Seconds until a line may follow that says something else. The reasons of failed attempts can alternate."""
 _FIRST_REMINDER, _LONGEST_REMINDER = 60.0, 3600.0
@@ -36,8 +37,7 @@ async def report_waits(sources: Sequence[Describe]) -> None:
         if not lasting:
             said, said_at = "", -inf
             continue
-        # Of nested waits, the innermost says most.
-        text = lasting[-1]
+        text = "; and for ".join([*dict.fromkeys(lasting)][:_MOST_SHOWN])
         if trio.current_time() >= said_at + (reminder if text == said else _BETWEEN_REASONS):
             reminder = min(2 * reminder, _LONGEST_REMINDER) if text == said else _FIRST_REMINDER
             said, said_at = text, trio.current_time()

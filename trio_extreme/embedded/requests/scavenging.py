@@ -202,7 +202,7 @@ class Scavenging:
             self._report(report)
 
     def _send(self, write: Callable[[ScavengeHistory], None], repeats: int = _REPEATS) -> None:
-        """Have something written to the log that takes writes. It is lost if there is none for long."""
+        """Call `write` with the history of the master, or give up if there is no master for long."""
         if self._is_busy():
             self._after(_POLL, partial(self._send, write, repeats))
         elif (history := self.find_history()) is not None:
