@@ -95,7 +95,8 @@ async def test_a_master_without_a_majority_removes_nothing(autojump_clock):
         master = cluster.master
         master.store.append("s", ANY, new_events(3))
         await trio.sleep(1)
-        cluster.isolate(master)
+        for replica in cluster.replicas:
+            cluster.kill(replica)
         master.store.delete("s", ANY, hard=False)
         await scavenge(master, 10)
         assert left(master) == [0, 1, 2]
