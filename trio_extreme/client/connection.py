@@ -675,6 +675,9 @@ class Connection:
         ones send all events, which are filtered here; this is logged once. Iterating raises `BadRequest` for a regular
         expression that the server cannot read, and `InvalidArgument` for one that Python cannot read if the events are
         filtered here. `Filter.by_index` reads a secondary index instead of searching the log.
+
+        Over gRPC it raises `OperationTimedOut` if a proxy keeps cutting the search, and `ServerError` if scavenged
+        events cut an index that no filter can stand in for.
         """
         reader: Callable[..., LogReader] = self._factory(LogReader)
         if filter is not None:
