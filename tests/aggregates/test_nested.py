@@ -9,10 +9,14 @@ from tests.aggregates.accounts import Account, Deposited, Withdrawn, accounts_on
 
 
 @pytest.fixture(autouse=True)
-async def deadline(conn):
-    """Makes a test fail that would hang."""
-    with trio.fail_after(7200):
-        yield
+async def deadline(autojump_clock, nursery):
+    """Fail a test that would hang."""
+
+    async def fail():
+        await trio.sleep(300)
+        raise TimeoutError("the test hangs")
+
+    nursery.start_soon(fail)
 
 
 async def in_child_task(function, *args):

@@ -51,7 +51,7 @@ TCP, GRPC = 0, 1
 
 
 def planted(bug, kind, symptom, protocols=(TCP, GRPC), *, quick=()):
-    """Return the cases of a bug. Those whose protocol is not among the `quick` ones are left to the long run."""
+    """Return the cases of a bug. Only the `quick` protocols run outside the long tests."""
     return [
         pytest.param(
             bug, kind, symptom, each, marks=() if each in quick else pytest.mark.long, id=f"{bug.__name__}-{each}"

@@ -1,4 +1,4 @@
-"""What a command does between a conflict and its next decision: pause, read, and wait for a node that lags.
+"""The steps between a conflict and the next decision: pause, read, and wait for a node that lags.
 
 A decision on a state that lacks the leader's events would only be refused again. That would look like one more
 conflict, although nobody else writes.

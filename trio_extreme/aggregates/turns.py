@@ -23,7 +23,7 @@ _deciding: ContextVar[Turn | None] = ContextVar("deciding", default=None)
 
 
 class Step(Enum):
-    """What a call waits for. The values are the words for the log."""
+    """The thing that a call waits for. The values are the words for the log."""
 
     QUEUE = "its turn"
     SERVER = "the server to come back"
@@ -49,7 +49,7 @@ class Queue:
     """The calls for one stream."""
 
     lock: trio.Lock = field(default_factory=trio.Lock)
-    #: How many there are, with the one that has the turn.
+    #: Their number, including the one that has the turn.
     size: int = 0
     current: Turn | None = None
     #: Set when a call has got no answer, until a later one gets one.
