@@ -9,6 +9,10 @@ from psycopg.adapt import Dumper
 from psycopg.rows import dict_row
 
 from tests.listeners.models import PostgresModel
+from tests.support.helpers import new_events
+from tests.support.listening import listen, running
+from trio_extreme import Skip, open_connection
+from trio_extreme.embedded import open_node
 
 pytestmark = pytest.mark.postgres
 
@@ -66,3 +70,54 @@ async def test_the_transaction_goes_on_after_an_error_or_a_cancellation_in_a_sav
         await db.execute("SELECT pg_sleep(100)")
     await db.execute("ROLLBACK TO before")
     assert await db.execute("INSERT INTO seen VALUES (1), (2)") == 2
+
+
+def with_keywords_only(steps):
+    return lambda cursor, query, *, params=None: steps(cursor, query, params)
+
+
+def with_another_first_parameter(steps):
+    return lambda cursor, connection, query, params=None: steps(cursor, query, params)
+
+
+def without_sending(_):
+    return lambda cursor, query, params=None: (yield from ())
+
+
+def with_other_steps(steps):
+    def changed(cursor, query, params=None):
+        for wanted in steps(cursor, query, params):
+            yield {"wait": wanted}
+
+    return changed
+
+
+@pytest.mark.parametrize(
+    "change", [None, with_keywords_only, with_another_first_parameter, without_sending, with_other_steps]
+)
+async def test_no_event_is_lost_if_psycopg_removes_or_changes_its_generator(dsn, monkeypatch, caplog, change):
+    steps = psycopg.Cursor._execute_gen
+    owner = next(each for each in psycopg.Cursor.__mro__ if "_execute_gen" in vars(each))
+
+    def execute(cursor, query, params=None, **options):
+        with cursor.connection.lock:
+            cursor.connection.wait(steps(cursor, query, params, **options))
+        return cursor
+
+    async def handle(event, db):
+        await db.execute("SELECT 1")
+        await db.execute("INSERT INTO seen VALUES (%s)", [event.number])
+
+    monkeypatch.setattr(psycopg.Cursor, "execute", execute)
+    if change is None:
+        monkeypatch.delattr(owner, "_execute_gen")
+    else:
+        monkeypatch.setattr(owner, "_execute_gen", change(steps))
+    model = PostgresModel(dsn)
+    async with open_node(port=None) as node, open_connection(node.settings, connect=node.connect) as conn:
+        listener = listen(conn, handle, checkpoints=model.store(), on_error=Skip())
+        for _ in range(2):
+            async with running(listener):
+                await listener.reached(await conn.append("people", new_events(2)))
+    assert (model.rows(), listener.status.errors) == ([0, 1, 2, 3], 0)
+    assert caplog.text.count("each statement of a handler needs a thread") == 1

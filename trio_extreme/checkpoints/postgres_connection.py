@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import re
 import socket
 from collections.abc import Callable, Generator
@@ -9,21 +10,25 @@ from contextlib import suppress
 from contextvars import copy_context
 from functools import partial
 from math import ceil
+from selectors import EVENT_READ
 from typing import Any, Generic, TypeAlias, TypeVar, TypeVarTuple
 
 import psycopg
 import trio
 from psycopg.conninfo import conninfo_to_dict
 from psycopg.pq import TransactionStatus
-from psycopg.waiting import Ready, Wait
+from psycopg.rows import tuple_row
 
 from trio_extreme.checkpoints.base import DatabaseUnavailable
 from trio_extreme.checkpoints.postgres_errors import first_line
 from trio_extreme.errors import CheckpointError, InvalidArgument
 
+logger = logging.getLogger("trio_extreme.listeners")
+
 T = TypeVar("T")
 Ts = TypeVarTuple("Ts")
-_Steps: TypeAlias = Generator[Wait, Ready | int, None]
+_Steps: TypeAlias = Generator[int, int, None]
+"""The steps of a statement. They yield the events of `selectors` to wait for, and get those that happened."""
 
 _CANCEL_TIME = 1.0
 """Seconds for the server to cancel a statement. After that the connection is cut."""
@@ -47,6 +52,9 @@ _PROBE_TIME = 1.0
 
 class Database:
     """The address of a database, with a password that it never shows."""
+
+    #: Whether statements can run without a thread. None until a connection has tried it.
+    has_shortcut: bool | None = None
 
     def __init__(self, dsn: str, timeout: float) -> None:
         self.timeout = timeout
@@ -145,18 +153,50 @@ class Connection:
     async def try_execute(self, cursor: psycopg.Cursor[Any], sql: Any, parameters: Any) -> TransactionStatus | None:
         """Run a statement without a thread, and return the state of the transaction. Cancelling cancels it.
 
-        Changing threads twice costs more than a short statement. Returns None, and does nothing, during a beat.
+        Changing threads twice costs more than a short statement. Returns None, and does nothing, during a beat, or
+        unless `try_shortcut` has succeeded.
         """
         await trio.lowlevel.checkpoint_if_cancelled()
-        # Both of psycopg's own cursors drive this generator. It is private, so a later version may lack it.
-        start = getattr(cursor, "_execute_gen", None)
-        if start is None or not self.driver.lock.acquire(blocking=False):
+        if not self.database.has_shortcut or not self.driver.lock.acquire(blocking=False):
             return None  # noqa: ASYNC910 - the caller waits for a thread instead
         try:
-            await self._drive(start(sql, parameters))
+            await self._drive(_steps_of(cursor, sql, parameters))
             return TransactionStatus(self.driver.pgconn.transaction_status)
         finally:
             self.driver.lock.release()
+
+    async def try_shortcut(self) -> None:
+        """Find out, once for each store, whether `try_execute` works with this version of psycopg.
+
+        In a handler's statement, a failure of the shortcut could not be told from one of the handler. Raises psycopg's
+        error if the connection is lost.
+        """
+        await trio.lowlevel.checkpoint_if_cancelled()
+        if self.database.has_shortcut is not None or not self.driver.lock.acquire(blocking=False):
+            return  # noqa: ASYNC910 - the caller has just waited for the server
+        works = False
+        try:
+            # Longer than `keep_alive` needs to cut the connection to a silent server.
+            with trio.move_on_after(2 * self.database.timeout):
+                works = await self._shortcut_works()
+        except Exception:
+            if self.driver.closed:
+                raise
+        finally:
+            self.driver.lock.release()
+        self.database.has_shortcut = works
+        if not works:
+            msg = "with psycopg %s, each statement of a handler needs a thread, which is slower: upgrade trio_extreme"
+            logger.warning(msg, psycopg.__version__)
+
+    async def _shortcut_works(self) -> bool:
+        """Run a statement in both ways that `_drive` has."""
+        cursor = self.driver.cursor(row_factory=tuple_row)
+        await self._drive(_steps_of(cursor, "SELECT %s::int", [1]))
+        first = cursor.fetchall()
+        steps = _steps_of(cursor, "SELECT %s::int", [2])
+        await self._wait_for(self._finish_in_thread(steps, next(steps)))
+        return (first, cursor.fetchall()) == ([(1,)], [(2,)])
 
     def identify(self) -> None:
         """Ask for the server's process id. The one from the handshake is made up if there is a pool in between."""
@@ -219,20 +259,24 @@ class Connection:
     async def _drive(self, steps: _Steps) -> None:
         """Take psycopg's steps for a statement, and wait for the server's answers in between."""
         wanted = next(steps, None)
-        while wanted == Wait.R:
+        while wanted == EVENT_READ:
             try:
                 await trio.lowlevel.wait_readable(self._socket)
             except BaseException:
                 with trio.CancelScope(shield=True):
-                    await self._interrupt(_Job(partial(self.driver.wait, _resumed(steps, wanted))).done)
+                    await self._interrupt(self._finish_in_thread(steps, wanted).done)
                 raise
             try:
-                wanted = steps.send(Ready.R)
+                wanted = steps.send(EVENT_READ)
             except StopIteration:
                 return
         if wanted is not None:
             # The statement is too large for the socket's buffer.
-            await self._wait_for(_Job(partial(self.driver.wait, _resumed(steps, wanted))))
+            await self._wait_for(self._finish_in_thread(steps, wanted))
+
+    def _finish_in_thread(self, steps: _Steps, wanted: int) -> _Job[None]:
+        rest: Any = _resumed(steps, wanted)
+        return _Job(partial(self.driver.wait, rest))
 
     async def _wait_for(self, job: _Job[T]) -> T:
         try:
@@ -285,7 +329,13 @@ class Connection:
             self._socket.shutdown(socket.SHUT_RDWR)
 
 
-def _resumed(steps: _Steps, wanted: Wait) -> _Steps:
+def _steps_of(cursor: Any, sql: Any, parameters: Any) -> _Steps:
+    """Return the generator that both of psycopg's own cursors drive. It is private, so `try_shortcut` tests it."""
+    steps: _Steps = cursor._execute_gen(sql, parameters)  # noqa: SLF001 - as above
+    return steps
+
+
+def _resumed(steps: _Steps, wanted: int) -> _Steps:
     """Return the rest of a statement's steps, beginning with the wait that it has asked for."""
     with suppress(StopIteration):
         while True:

@@ -119,6 +119,10 @@ class _PostgresSession(Session):
         await self._run_own(self._connection.identify)
         # Before anything is set or locked, which other clients of the pool would inherit.
         await self._refuse_shared_session()
+        try:
+            await self._connection.try_shortcut()
+        except psycopg.Error as error:
+            raise self._explain(error) from error
         await self._run_own(self._set_timeouts)
         table = await self._run_own(prepare_tables, self._driver, self.name, schema, setup)
         self.table = table_in(table.schema).as_string(self._driver).replace("%", "%%")
