@@ -10,12 +10,13 @@ from functools import partial
 import psycopg
 import pytest
 import trio
+from psycopg.conninfo import make_conninfo
 
 from benchmarks.postgres import ALONE, MANY, SHARED, compare
 from tests.listeners.models import ROOT, AlchemyModel, PostgresModel, until
 from tests.sessions.steps import TCP
 from tests.support.helpers import new_events
-from tests.support.listening import listen, running
+from tests.support.listening import Seen, listen, running
 from tests.support.postgres import PASSWORD, query
 from trio_extreme import CheckpointError, InvalidArgument, ListenerState, Park, PostgresCheckpoints, Skip
 from trio_extreme.checkpoints import DatabaseUnavailable
@@ -248,6 +249,20 @@ async def test_an_idle_listener_notices_the_loss_and_a_new_one_waits_too(conn, p
         for listener in (old, new):
             await listener.reached(written)
     assert any_model.rows() == [0, 0, 1, 1]
+
+
+@needs_server
+async def test_a_password_that_is_refused_after_the_loss_is_logged_too(conn, model, caplog):
+    model.query("CREATE ROLE rotated LOGIN SUPERUSER PASSWORD 'first-password'")
+    store = PostgresCheckpoints(make_conninfo(model.dsn, user="rotated", password="first-password"))
+    listener = listen(conn, Seen(), checkpoints=store)
+    async with running(listener):
+        model.query("ALTER ROLE rotated PASSWORD 'second-password'")
+        model.query("SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = 'rotated'")
+        await conn.append("people", new_events(1))
+        await until(lambda: "password authentication failed" in caplog.text)
+    assert "'people' waits for its database" in caplog.messages[0]
+    assert "first-password" not in caplog.text
 
 
 @needs_server

@@ -25,6 +25,7 @@ from tests.simulation.listening import simulate_listeners
 from tests.simulation.pinning import pin
 from tests.simulation.proxied import simulate_proxy
 from tests.simulation.simulation import simulate
+from tests.simulation.stalled_listening import simulate_stalls
 
 OTHER_DAYS = {
     "cluster": simulate_cluster,
@@ -32,6 +33,7 @@ OTHER_DAYS = {
     "elect": simulate_elections,
     "listen": simulate_listeners,
     "proxy": simulate_proxy,
+    "stall": simulate_stalls,
 }
 
 
@@ -111,6 +113,7 @@ def _parser() -> argparse.ArgumentParser:
         ("elect", "short days of elections, over both protocols"),
         ("listen", "days of listeners"),
         ("proxy", "days behind a proxy, whose server restarts, freezes, is upgraded or is restored"),
+        ("stall", "days on which the handlers and stores of listeners hang or fail for minutes"),
     ):
         kinds.add_argument(f"--{kind}", dest="kind", action="store_const", const=kind, default="", help=words)
     parser.add_argument("--jobs", type=int, default=1, help="processes (1)")

@@ -2,8 +2,9 @@
 
 import pytest
 
-from tests.simulation.bugs_listening import LISTENING_BUGS
+from tests.simulation.bugs_listening import LISTENING_BUGS, STALLING_BUGS
 from tests.simulation.listening import simulate_listeners
+from tests.simulation.stalled_listening import TROUBLES, simulate_stalls
 
 pytestmark = pytest.mark.slow
 
@@ -31,3 +32,18 @@ def test_a_seed_is_the_same_day_each_time():
 def test_a_planted_bug_is_found(bug):
     with LISTENING_BUGS[bug]():
         assert any(simulate_listeners(seed).problems for seed in FEW)
+
+
+@pytest.mark.parametrize("seeds", [FEW, pytest.param(range(100), marks=pytest.mark.long)], ids=len)
+def test_no_listener_stands_still_without_a_word_and_a_healthy_day_logs_none(seeds):
+    days = [simulate_stalls(seed) for seed in seeds]
+    assert {day.seed: day.problems for day in days if day.problems} == {}
+    assert {kind for day in days for kind in day.counts} == {*TROUBLES, "healthy"}
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("bug", STALLING_BUGS)
+def test_a_planted_stall_is_found(bug):
+    with STALLING_BUGS[bug]():
+        problems = next(filter(None, (simulate_stalls(seed).problems for seed in range(30))))
+    assert problems[0].endswith(("without a word", "two minutes", "other keys")) or "healthy" in problems[0]

@@ -20,6 +20,8 @@ class Control:
         self.is_working = False
         #: "patched" or "rebuilt" while another task does that and the listener waits.
         self.intervention: str | None = None
+        #: The task that does it.
+        self.intervener: trio.lowlevel.Task | None = None
         self._name = name
         # Set while nothing is being handled and the checkpoint is stored.
         self._idle = trio.Event()
@@ -46,12 +48,12 @@ class Control:
         """Let the listener finish its event, and handle no other during the block."""
         if self.intervention is not None:
             raise trio.BusyResourceError(f"listener {self._name!r} is being {self.intervention}; one at a time")
-        self.intervention = intervention
+        self.intervention, self.intervener = intervention, trio.lowlevel.current_task()
         self.brake.pull()
         try:
             yield
         finally:
-            self.intervention = None
+            self.intervention = self.intervener = None
             self._changed.set()
 
     @contextmanager

@@ -1,10 +1,9 @@
-"""Calling handlers for events: one by one, in batches, or several at a time."""
+"""Calling handlers for events: one by one, or in batches."""
 
 from __future__ import annotations
 
 import logging
-from collections import deque
-from collections.abc import AsyncIterator, Awaitable, Callable, Hashable, Iterator, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from contextlib import asynccontextmanager, contextmanager
 from dataclasses import dataclass
 from math import inf
@@ -13,16 +12,17 @@ from typing import Any
 import trio
 
 from trio_extreme.checkpoints.base import DatabaseUnavailable
-from trio_extreme.errors import CheckpointError, InvalidArgument, NotMaster
+from trio_extreme.errors import CheckpointError, NotMaster
+from trio_extreme.listeners.failures import Outage, Retries
 from trio_extreme.listeners.handlers import STOP, InTurn, UnusableHandler, check_awaitable
 from trio_extreme.listeners.on_error import OnError, Park, Retry, Stop, decide
 from trio_extreme.listeners.parking import parked_link
 from trio_extreme.listeners.progress import Progress
 from trio_extreme.listeners.setbacks import Setbacks
+from trio_extreme.listeners.stalls import describe
 from trio_extreme.model.events import Event, NewEvent
 from trio_extreme.model.groups import NakAction
 from trio_extreme.model.values import ALL, Position, check_integer
-from trio_extreme.net.nursery import open_first_error_nursery
 from trio_extreme.operations.base import NO_ANSWER
 from trio_extreme.reading.readers import ITEMS_PER_TURN, TURN
 
@@ -32,9 +32,6 @@ RETRY_DELAY = 1.0
 """Seconds until a server that did not answer is asked again."""
 
 MAX_CONCURRENCY = 10_000
-
-QUEUED_PER_WORKER = 4
-"""How many events may wait for each task that handles events."""
 
 _NOT_CALLED = object()
 
@@ -86,44 +83,50 @@ class HandlerRunner:
 
     def __post_init__(self) -> None:
         self.setbacks = Setbacks(self.progress.name)
+        self._retries = Retries(self.progress.waits)
 
     async def handle(self, given: Any) -> bool:  # noqa: ASYNC910 - the delivery lets other tasks run
         """Call the handler. Return False if the event counts as not handled: then no later one may be handled."""
+        # Not `waits.of` or `call_handler`, which would be more calls for each event.
+        waits, wait = self.progress.waits, object()
+        waits.open[wait] = self.progress.handling, given
+        if waits.is_asleep:
+            waits.wake()
         retries = 0
-        while True:
-            result: Any = _NOT_CALLED
-            try:
-                # Not `call_handler`, which would be one more call for each event.
-                result = self.call(given)
-                outcome = await result
-            except DatabaseUnavailable as error:
-                self.setbacks.note(given, error)
-                raise
-            except (CheckpointError, UnusableHandler):
-                # The event is not at fault.
-                raise
-            except Exception as error:  # noqa: BLE001 - it is raised again unless `on_error` says otherwise
-                if result is not _NOT_CALLED:
-                    check_awaitable(result, self.call)
-                self.last_error = error
-                self.errors += 1
-                event = given[0] if isinstance(given, list) else given
-                policy = decide(self.on_error, retries, event, is_of_log=self.progress.stream == ALL)
-                if not isinstance(policy, Retry):
-                    return await self._give_up(policy, given, error)
-            else:
-                if outcome is STOP:
-                    self.brake.stop()
-                return outcome is not STOP  # noqa: ASYNC910 - as above
-            await self._wait(policy.delay(retries))
-            if self.brake.pulled:
-                return False
-            retries += 1
+        try:
+            while True:
+                result: Any = _NOT_CALLED
+                try:
+                    result = self.call(given)
+                    outcome = await result
+                except DatabaseUnavailable as error:
+                    self.setbacks.note(given, error)
+                    raise
+                except (CheckpointError, UnusableHandler):
+                    # The event is not at fault.
+                    raise
+                except Exception as error:  # noqa: BLE001 - it is raised again unless `on_error` says otherwise
+                    failure, policy = error, self._note_failure(given, result, error, retries)
+                    if not isinstance(policy, Retry):
+                        break
+                    self._retries.note(wait, error, retries)
+                else:
+                    if outcome is STOP:
+                        self.brake.stop()
+                    return outcome is not STOP  # noqa: ASYNC910 - as above
+                await self._wait(policy.delay(retries))
+                if self.brake.pulled:
+                    return False
+                retries += 1
+        finally:
+            del waits.open[wait]
+        return await self._give_up(policy, given, failure)
 
     async def try_once(self, batch: list[Event]) -> bool:
         """Call the handler without applying `on_error` or STOP. Return whether the batch was handled."""
         try:
-            return await self.call(batch) is not STOP
+            with self.progress.waits.of(self.progress.handling, batch):
+                return await self.call(batch) is not STOP
         except DatabaseUnavailable as error:
             self.setbacks.note(batch, error)
             raise
@@ -137,6 +140,15 @@ class HandlerRunner:
     def log_further_error(self, error: Exception) -> None:
         """Log an error that came while another one was ending the listener."""
         logger.error("listener %r also failed with %s", self.progress.name, type(error).__name__)
+
+    def _note_failure(self, given: Any, result: object, error: Exception, retries: int) -> OnError | NakAction:
+        """Count a failure of the handler, and return the policy for it. `result` is what the call returned."""
+        if result is not _NOT_CALLED:
+            check_awaitable(result, self.call)
+        self.last_error = error
+        self.errors += 1
+        event = given[0] if isinstance(given, list) else given
+        return decide(self.on_error, retries, event, is_of_log=self.progress.stream == ALL)
 
     async def _wait(self, seconds: float) -> None:
         """Wait, unless the brake is pulled, and store the checkpoint if its deadline passes meanwhile."""
@@ -178,13 +190,15 @@ class HandlerRunner:
         # A link cannot be rolled back, and the handler may have failed because another replica has taken over.
         await self.progress.confirm()
         link = parked_link(self.progress.name, event, error)
+        outage = Outage(self.progress.waits.who, f"the server to park {event!r}")
         while True:
             try:
                 await self.append(stream, link)
             except NotMaster:
                 # A connection that stays with a replica would wait for ever.
                 raise
-            except NO_ANSWER:
+            except NO_ANSWER as cause:
+                outage.note(cause)
                 await self._wait(RETRY_DELAY)
             else:
                 self._log(f"parked in {stream!r}", event, error)
@@ -194,7 +208,7 @@ class HandlerRunner:
 
     def _log(self, action: str, given: Any, error: Exception) -> None:
         # The error's text may quote the event's data, so it is not logged. It is in the listener's `status`.
-        events = f"{given[0]!r} and {len(given) - 1} more" if isinstance(given, list) else repr(given)
+        events = describe(given)
         name = type(error).__name__
         logger.error("listener %r %s %s, whose handler raised %s", self.progress.name, action, events, name)
 
@@ -205,6 +219,8 @@ class Delivery:
     def __init__(self, runner: HandlerRunner) -> None:
         #: The nursery of the tasks that call the handler, unless the listener's own task does.
         self.workers: trio.Nursery | None = None
+        #: The first event that is not handled, if events of earlier lists can be left. Any thread may read it.
+        self.oldest: Event | None = None
         self._runner = runner
         self._brake = runner.brake
         self._progress = runner.progress
@@ -228,8 +244,20 @@ class Delivery:
             await self._let_others_run()
 
     async def finish(self) -> None:
-        """Wait until everything that was delivered is handled."""
+        """Wait for the handlers, after the brake was pulled."""
         await trio.lowlevel.checkpoint()
+
+    def mark(self) -> None:
+        """Remember the events delivered so far. Once they are handled, `Progress.waiting` is cancelled."""
+
+    @property
+    def is_past_mark(self) -> bool:
+        """Whether the events before the last `mark` are handled."""
+        return True
+
+    def handles_later_event(self, task: trio.lowlevel.Task, checkpoint: int | Position) -> bool:  # noqa: ARG002
+        """Return whether this task's event is after a checkpoint, which other tasks can then reach meanwhile."""
+        return False
 
     async def skip_to(self, position: Position) -> None:
         """Advance the checkpoint to a position: there is nothing to handle before it."""
@@ -307,132 +335,6 @@ class SharedCheckpointDelivery(BatchDelivery):
         if is_due:
             await self._progress.store()
         return True  # noqa: ASYNC910 - the batch is not empty
-
-
-@dataclass(slots=True, eq=False)
-class _InFlight:
-    """An event that the checkpoint has not passed yet, or, without `event`, a position between events."""
-
-    checkpoint: int | Position
-    event: Event | None
-    done: bool = False
-
-
-class ConcurrentDelivery(Delivery):
-    """Handles several events at a time in as many tasks. Events with the same key are handled in order.
-
-    The stored checkpoint is the last one before which everything is handled, so a crash can repeat later events that
-    were handled too.
-    """
-
-    def __init__(self, runner: HandlerRunner, concurrency: int, key: Callable[[Any], Hashable] | None) -> None:
-        super().__init__(runner)
-        self._concurrency = concurrency
-        self._key = key
-        self._key_ready = trio.lowlevel.ParkingLot()
-        self._event_done = trio.lowlevel.ParkingLot()
-
-    @asynccontextmanager
-    async def opened(self) -> AsyncIterator[None]:
-        self._in_flight: deque[_InFlight] = deque()
-        # For each key its events, the first of which is next or is being handled. A key is ready until a task takes it.
-        self._queues: dict[Hashable, deque[_InFlight]] = {}
-        self._ready: deque[Hashable] = deque()
-        self._busy = 0
-        async with open_first_error_nursery(self._runner.log_further_error) as self.workers:
-            self.workers.start_soon(self._progress.store_on_time)
-            for _ in range(self._concurrency):
-                self.workers.start_soon(self._work)
-            yield
-            self.workers.cancel_scope.cancel()
-
-    async def deliver(self, events: Sequence[Event]) -> None:
-        """Queue these events for the tasks, waiting while the queue is full."""
-        await self._let_others_run()
-        for event in events:
-            while len(self._in_flight) >= self._concurrency * QUEUED_PER_WORKER and not self._brake.pulled:
-                await self._event_done.park()
-            if self._brake.pulled:
-                return
-            entry = _InFlight(event.checkpoint, event)
-            self._in_flight.append(entry)
-            # Without a key function each event has a key of its own.
-            key = entry if self._key is None else self._key(event)
-            queue = self._queues.setdefault(key, deque())
-            queue.append(entry)
-            if len(queue) == 1:
-                self._set_ready(key)
-
-    def _set_ready(self, key: Hashable) -> None:
-        self._ready.append(key)
-        self._key_ready.unpark()
-
-    async def finish(self) -> None:
-        await trio.lowlevel.checkpoint()
-        while self._busy or (self._ready and not self._brake.stopped):
-            await self._event_done.park()
-
-    async def skip_to(self, position: Position) -> None:
-        """Advance the checkpoint to a position, once the events before it are handled."""
-        if self._in_flight:
-            # Positions would pile up behind a handler that hangs, and only the last one counts.
-            if self._in_flight[-1].event is None:
-                self._in_flight.pop()
-            self._in_flight.append(_InFlight(position, None, done=True))
-            await trio.lowlevel.checkpoint_if_cancelled()
-        else:
-            await super().skip_to(position)
-
-    async def _work(self) -> None:
-        while True:
-            while not self._ready or self._brake.stopped:
-                await self._key_ready.park()
-            key = self._ready.popleft()
-            queue = self._queues[key]
-            self._busy += 1
-            await self._let_others_run()
-            # If the event counts as not handled, its key never becomes ready again.
-            if await self._runner.handle(queue[0].event):
-                queue.popleft().done = True
-                if queue:
-                    self._set_ready(key)
-                else:
-                    del self._queues[key]
-                if self._advance_checkpoint():
-                    await self._progress.store()
-            self._busy -= 1
-            self._event_done.unpark_all()
-
-    def _advance_checkpoint(self) -> bool:
-        """Move the checkpoint up to the first unfinished event. Return whether it has to be stored."""
-        last, events, has_skipped = None, 0, False
-        while self._in_flight and self._in_flight[0].done:
-            last = self._in_flight.popleft()
-            if last.event is None:
-                has_skipped = True
-            else:
-                events += 1
-        return last is not None and (self._progress.advance(last.checkpoint, events) or has_skipped)
-
-
-def make_delivery(
-    runner: HandlerRunner,
-    batch: int | None,
-    concurrency: int,
-    key: Callable[[Any], Hashable] | None,
-    batches: Callable[[HandlerRunner, int], Delivery],
-) -> Delivery:
-    """Return the delivery for these options. Raises `InvalidArgument` if they are wrong or exclude each other."""
-    if check_event_count("concurrency", concurrency) == 1:
-        if key is not None:
-            raise InvalidArgument("key= needs concurrency=: one event at a time is always handled in order")
-        return Delivery(runner) if batch is None else batches(runner, check_event_count("batch", batch))
-    if concurrency > MAX_CONCURRENCY:
-        raise InvalidArgument(f"concurrency must be at most {MAX_CONCURRENCY:,}, not {concurrency:,}")
-    if batch is not None:
-        msg = f"batch={batch} handles events in order, and concurrency={concurrency} does not: choose one of them"
-        raise InvalidArgument(msg)
-    return ConcurrentDelivery(runner, concurrency, key)
 
 
 def check_event_count(argument: str, value: int) -> int:

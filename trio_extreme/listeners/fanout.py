@@ -13,7 +13,9 @@ from trio_extreme.client import validation
 from trio_extreme.client.connection import Connection
 from trio_extreme.errors import DropReason, SubscriptionDropped
 from trio_extreme.listeners.delivery import RETRY_DELAY, logger
+from trio_extreme.listeners.failures import Outage
 from trio_extreme.listeners.handlers import STOP, check_awaitable, check_handler
+from trio_extreme.listeners.stalls import HANDLER, Waits
 from trio_extreme.model.notices import Notice, Reconnected
 from trio_extreme.model.values import ALL, Credentials
 from trio_extreme.operations.base import UNAVAILABLE
@@ -50,6 +52,7 @@ class FanoutListener:
         self._subscribe = partial(subscribe, resolve_links=resolve_links, credentials=credentials)
         self._running = False
         self._handled = 0
+        self._waits = Waits(f"the listener to {self._stream!r}")
 
     def __repr__(self) -> str:
         state = "running" if self._running else "stopped"
@@ -72,23 +75,29 @@ class FanoutListener:
             raise trio.BusyResourceError(f"the listener to {self._stream!r} runs already; run it once at a time")
         self._running = True
         try:
-            async with self._subscribe() as events:
-                task_status.started()
-                stopped = await self._handle_all(events)
-            while not stopped:
-                logger.warning("the listener to %r was too slow, and was dropped: events may be missing", self._stream)
-                async with AsyncExitStack() as stack:
-                    events = await self._subscribe_again(stack)
-                    await self._report_gap()
-                    stopped = await self._handle_all(events)
+            async with self._waits.watched():
+                await self._follow(task_status)
         finally:
             self._running = False
 
+    async def _follow(self, task_status: trio.TaskStatus[None]) -> None:
+        async with self._subscribe() as events:
+            task_status.started()
+            stopped = await self._handle_all(events)
+        while not stopped:
+            logger.warning("the listener to %r was too slow, and was dropped: events may be missing", self._stream)
+            async with AsyncExitStack() as stack:
+                events = await self._subscribe_again(stack)
+                await self._report_gap()
+                stopped = await self._handle_all(events)
+
     async def _subscribe_again(self, stack: AsyncExitStack) -> LiveSubscription[Any]:
+        outage = Outage(self._waits.who, "the server")
         while True:
             try:
                 return await stack.enter_async_context(self._subscribe())
-            except UNAVAILABLE:
+            except UNAVAILABLE as error:
+                outage.note(error)
                 await trio.sleep(RETRY_DELAY)
 
     async def _handle_all(self, events: LiveSubscription[Any]) -> bool:
@@ -108,8 +117,9 @@ class FanoutListener:
             elif not isinstance(item, Notice):
                 handling = self._handle(item)
                 check_awaitable(handling, self._handle)
-                if await handling is STOP:
-                    return True
+                with self._waits.of(HANDLER, item):
+                    if await handling is STOP:
+                        return True
                 self._handled += 1
 
     async def _report_gap(self) -> None:
@@ -117,4 +127,5 @@ class FanoutListener:
         if self._gap is not None:
             reporting = self._gap()
             check_awaitable(reporting, self._gap, "gap")
-            await reporting
+            with self._waits.of("its function gap"):
+                await reporting

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
-from contextlib import asynccontextmanager
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Any
@@ -22,6 +22,7 @@ from trio_extreme.checkpoints.base import CheckpointMoved, Checkpoints, Database
 from trio_extreme.listeners.calling import call_handler
 from trio_extreme.listeners.control import Control
 from trio_extreme.listeners.delivery import Delivery, HandlerRunner
+from trio_extreme.listeners.failures import Outage
 from trio_extreme.listeners.lag import Lag
 from trio_extreme.listeners.progress import Progress
 from trio_extreme.listeners.source import Source
@@ -30,6 +31,7 @@ from trio_extreme.listeners.transactions import TransactionalProgress
 from trio_extreme.model.notices import CaughtUp, Checkpoint, FellBehind, Notice, Reconnected, StreamMissing
 from trio_extreme.model.values import END
 from trio_extreme.net.nursery import open_first_error_nursery
+from trio_extreme.reading.catch_up import CatchUpSubscription
 
 logger = logging.getLogger("trio_extreme.listeners")
 
@@ -44,6 +46,9 @@ _STANDBY_DELAY, _AWAITED_DELAY = 0.2, 0.05
 
 _RIVAL_DELAY = 1.0
 """Seconds for which a replica leaves the events to another that has committed first."""
+
+_TAKING_NAME = "its store to connect and to reserve the name"
+_LEAVING_NAME = "its store to release the name"
 
 
 @dataclass(eq=False)
@@ -60,18 +65,21 @@ class Follower:
     caught_up: Callable[[], Awaitable[object]] | None
     state: ListenerState = ListenerState.STOPPED
     has_run: bool = False
+    #: The subscription has handed out all stored events. The state is LIVE once they are handled too.
+    has_all_stored: bool = False
     rate: Rate = field(default_factory=Rate)
     _task_status: trio.TaskStatus[None] | None = None
 
     def __post_init__(self) -> None:
-        self.lag = Lag(self.source, self.progress)
+        self.lag = Lag(self.source, self.progress, self.delivery)
+        self.waits = self.progress.waits
 
     async def run(self, task_status: trio.TaskStatus[None]) -> None:
         self._task_status, self.has_run = task_status, True
         self.control.brake.stopped = self.progress.ended = False
         self.control.set_busy()
         try:
-            async with self._in_background(self.lag.watch):
+            async with self.waits.watched(), self._in_background(self.lag.watch):
                 await self._hold_and_work()
         finally:
             self.state = ListenerState.STOPPED
@@ -82,15 +90,20 @@ class Follower:
 
     async def _hold_and_work(self) -> None:
         stands_by = self.standby
+        outage, stored = Outage(self.waits.who, "its database"), self.progress.stored
         while True:
             try:
-                async with self._hold_when_free() if stands_by else self.checkpoints.hold(self.progress.name):
+                async with self._hold_when_free() if stands_by else self._hold():
                     # After a loss, the database may still keep the lock of our own old connection.
                     stands_by = self.standby or isinstance(self.progress, TransactionalProgress)
                     await self._work()
             except DatabaseUnavailable as error:
-                if self.state is not ListenerState.OFFLINE and error is not self.runner.setbacks.repeated:
-                    logger.warning("listener %r waits for its database: %s", self.progress.name, error)
+                # A database that accepts connections and fails at the next event has not come back.
+                is_in_doubt = self.state in (ListenerState.OFFLINE, ListenerState.CATCHING_UP)
+                if not is_in_doubt or self.progress.stored != stored:
+                    outage.end()
+                outage.note(error)
+                stored = self.progress.stored
                 self.state = ListenerState.OFFLINE
                 self.runner.last_error = error
                 self.control.set_idle()
@@ -98,18 +111,34 @@ class Follower:
                 return
             await trio.sleep(_DATABASE_DELAY)
 
+    def _hold(self) -> AbstractAsyncContextManager[None]:
+        return self.waits.around(self.checkpoints.hold(self.progress.name), _TAKING_NAME, _LEAVING_NAME)
+
     @asynccontextmanager
     async def _hold_when_free(self) -> AsyncIterator[None]:
-        async with self.checkpoints.stand_by(self.progress.name) as try_hold:
-            while not await try_hold():
-                await self.progress.load(self.source.before_start)
-                self._wait_for_other_replica()
-                with trio.move_on_after(_STANDBY_DELAY):
-                    await self.progress.until_awaited()
-                await trio.sleep(_AWAITED_DELAY)
+        standing_by = self.checkpoints.stand_by(self.progress.name)
+        async with self.waits.around(standing_by, _TAKING_NAME, _LEAVING_NAME) as try_hold:
+            with self.waits.probing(self._stalled_replica):
+                while not await self._try_hold(try_hold):
+                    await self.progress.load(self.source.before_start)
+                    self._wait_for_other_replica()
+                    with trio.move_on_after(_STANDBY_DELAY):
+                        await self.progress.until_awaited()
+                    await trio.sleep(_AWAITED_DELAY)
             if self.state in (ListenerState.WAITING, ListenerState.OFFLINE):
                 logger.info("listener %r continues from the stored checkpoint", self.progress.name)
             yield
+
+    async def _try_hold(self, try_hold: Callable[[], Awaitable[bool]]) -> bool:
+        with self.waits.of(_TAKING_NAME):
+            return await try_hold()
+
+    def _stalled_replica(self) -> str | None:
+        """Name the replica that works, if it owes a checkpoint. One that is frozen cannot report that itself."""
+        left = self.lag.measure(is_live=False).events or 0
+        if self.state is not ListenerState.WAITING or left < self.progress.max_unstored:
+            return None
+        return f"the replica that has the name to get past checkpoint {self.progress.last_handled}"
 
     def _wait_for_other_replica(self) -> None:
         if self.state is not ListenerState.WAITING:
@@ -151,7 +180,7 @@ class Follower:
         self.progress.warn_of_other_filter()
         if self.progress.checkpoint is None and self.source.start is END:
             # Stored at once: the next process would find another end.
-            self.progress.start_after(await self.source.find_end())
+            self.progress.start_after(await self.source.find_end(Outage(self.waits.who, "the server")))
             await self.progress.store()
 
     async def _store_last_checkpoint(self) -> None:
@@ -182,7 +211,8 @@ class Follower:
                 while control.is_paused or control.intervention is not None:
                     self.state = ListenerState.PAUSED if control.intervention is None else ListenerState.PATCHING
                     self._report_started()
-                    await control.until_changed()
+                    with self.waits.probing(self._stalled_pause):
+                        await control.until_changed()
                 control.set_busy()
                 await self._follow()
             await self.progress.store()
@@ -194,6 +224,11 @@ class Follower:
                 await self._store_last_checkpoint()  # noqa: ASYNC102 - it is shielded
             await control.stop_working()  # noqa: ASYNC102 - it is shielded
 
+    def _stalled_pause(self) -> str | None:
+        if self.control.is_paused and self.lag.measure(is_live=False).events:
+            return "resume(): it is paused, and events are left"
+        return None
+
     async def _follow(self) -> None:
         """Handle events until the brake is pulled."""
         brake, progress, lag = self.control.brake, self.progress, self.lag
@@ -202,41 +237,56 @@ class Follower:
             lag.follow(events)
             try:
                 while not brake.pulled:
+                    if self.has_all_stored and self.state is not ListenerState.LIVE and self.delivery.is_past_mark:
+                        await self._go_live()
+                        continue
                     items: Sequence[Any] = ()
                     lag.is_receiving = True
                     with brake.waiting(progress.deadline) as progress.waiting:
-                        items = await events.next_list_with_notices()
+                        items = await (events.next_list_with_notices() if self.has_all_stored else self._read(events))
                     lag.stop_receiving()
                     if items:
                         # `CaughtUp` follows a missing stream, and must come before what is appended after the start.
                         if not isinstance(items[0], StreamMissing):
                             self._report_started()
                         await self._receive(items)
-                    elif not brake.pulled:
-                        # The checkpoint's deadline has passed.
+                    elif not brake.pulled and trio.current_time() >= progress.deadline:
                         await progress.store()
                 await self.delivery.finish()
             finally:
+                self.has_all_stored = False
                 lag.follow(None)
+
+    async def _read(self, events: CatchUpSubscription[Any]) -> Sequence[Any]:
+        """Return the next stored events or notice. Unlike for new events, the server owes an answer."""
+        with self.waits.of("the server to send the stored events"):
+            return await events.next_list_with_notices()
+
+    async def _go_live(self) -> None:
+        self.state = ListenerState.LIVE
+        if self.caught_up is None:
+            await trio.lowlevel.checkpoint()
+            return
+        with self.waits.of("its function caught_up"):
+            await call_handler(self.caught_up, argument="caught_up")
 
     async def _receive(self, items: Sequence[Any]) -> None:
         """Deliver some events, or act on a notice."""
         notice = items[0]
         if not isinstance(notice, Notice):
-            self.lag.receive(items, is_live=self.state is ListenerState.LIVE)
+            self.lag.receive(items, is_live=self.has_all_stored)
             await self.delivery.deliver(items)
             self.rate.sample(self.progress.handled)
             return
         if isinstance(notice, Checkpoint):
             await self.delivery.skip_to(notice.position)
         elif isinstance(notice, FellBehind | Reconnected):
-            self.state = ListenerState.CATCHING_UP
+            self.state, self.has_all_stored = ListenerState.CATCHING_UP, False
         elif isinstance(notice, CaughtUp):
-            await self.delivery.finish()
-            self.state = ListenerState.LIVE
+            # Waiting here for a slow event would hold up the new events of all other keys.
+            self.has_all_stored = True
+            self.delivery.mark()
             self.lag.catch_up()
-            if self.caught_up is not None and not self.control.brake.pulled:
-                await call_handler(self.caught_up, argument="caught_up")
         await trio.lowlevel.checkpoint_if_cancelled()
 
     def _report_started(self) -> None:

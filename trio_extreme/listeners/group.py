@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack
 from functools import partial
-from itertools import count
 from typing import Any
 
 import trio
@@ -15,9 +14,11 @@ from trio_extreme.client.validation import check_connection
 from trio_extreme.errors import TooManyConsumers, TrioExtremeError, refuse
 from trio_extreme.listeners.calling import call_handler
 from trio_extreme.listeners.delivery import MAX_CONCURRENCY, RETRY_DELAY, Brake, logger
+from trio_extreme.listeners.failures import Outage, Retries
 from trio_extreme.listeners.handlers import STOP, UnusableHandler, check_handler, check_parameters
 from trio_extreme.listeners.on_error import OnError, Park, Retry, Skip, Stop, decide
 from trio_extreme.listeners.parking import MAX_REASON, is_parked_by, parked_link
+from trio_extreme.listeners.stalls import HANDLER, Waits
 from trio_extreme.listeners.status import ListenerState, ListenerStatus, Rate
 from trio_extreme.model.events import PersistentEvent
 from trio_extreme.model.groups import NakAction
@@ -89,6 +90,9 @@ class GroupListener:
         self._last_error: Exception | None = None
         self._handled = self._errors = 0
         self._rate = Rate()
+        self._waits = Waits(f"listener {self._name!r}")
+        self._retries = Retries(self._waits)
+        self._outage = Outage(self._waits.who, "the server")
 
     def __repr__(self) -> str:
         return f"<GroupListener {self._name!r}: {self.status.state.value}, {self._handled} events handled>"
@@ -105,7 +109,18 @@ class GroupListener:
         if state is not ListenerState.STOPPED and not self._conn.is_connected:
             state = ListenerState.OFFLINE
         rate = self._rate.per_second(self._handled)
-        return ListenerStatus(state, None, None, None, None, self._last_error, self._handled, rate, self._errors)
+        return ListenerStatus(
+            state,
+            None,
+            None,
+            None,
+            None,
+            self._last_error,
+            self._handled,
+            rate,
+            self._errors,
+            self._waits.stalled_since,
+        )
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Handle events until it is stopped or cancelled, a handler returns STOP, or an error ends it.
@@ -122,18 +137,10 @@ class GroupListener:
             raise trio.BusyResourceError(f"listener {self._name!r} runs already; run it once at a time")
         self._state, self._brake, self._failure = ListenerState.OFFLINE, Brake(), None
         self._task_status = task_status
+        self._outage.end()
         try:
-            while not self._brake.stopped:
-                try:
-                    await self._consume()
-                except TooManyConsumers as error:
-                    if self._state is not ListenerState.WAITING:
-                        logger.warning("listener %r waits for another consumer to leave: %s", self._name, error)
-                    self._answered(ListenerState.WAITING)
-                    await self._sleep(RETRY_DELAY)
-                except UNAVAILABLE:
-                    self._state = ListenerState.OFFLINE
-                    await self._sleep(RETRY_DELAY)
+            async with self._waits.watched():
+                await self._consume_until_stopped()
         finally:
             self._state = ListenerState.STOPPED
         if self._failure is not None:
@@ -148,12 +155,27 @@ class GroupListener:
 
     def _answered(self, state: ListenerState) -> None:
         self._state = state
+        self._outage.end()
         self._task_status.started()
         self._task_status = trio.TASK_STATUS_IGNORED
 
     async def _sleep(self, seconds: float) -> None:
         with self._brake.waiting():
             await trio.sleep(seconds)
+
+    async def _consume_until_stopped(self) -> None:
+        while not self._brake.stopped:
+            try:
+                await self._consume()
+            except TooManyConsumers as error:
+                if self._state is not ListenerState.WAITING:
+                    logger.warning("listener %r waits for another consumer to leave: %s", self._name, error)
+                self._answered(ListenerState.WAITING)
+                await self._sleep(RETRY_DELAY)
+            except UNAVAILABLE as error:
+                self._outage.note(error)
+                self._state = ListenerState.OFFLINE
+                await self._sleep(RETRY_DELAY)
 
     async def _consume(self) -> None:
         """Join the group, and work until the listener is stopped. Raises only errors of the subscription."""
@@ -185,28 +207,32 @@ class GroupListener:
         if self._is_of_log and is_parked_by(event, self._name):
             await events.ack(event)
             return
-        for retries in count():
-            try:
-                outcome = await call_handler(self._handle, event)
-            except UnusableHandler as error:
-                self._fail(error)
-                return
-            except Exception as error:  # noqa: BLE001 - `on_error` decides
-                self._last_error = error
-                self._errors += 1
-                policy = decide(self._on_error, retries, event, is_of_log=self._is_of_log)
-                if not isinstance(policy, Retry):
-                    await self._give_up(policy, events, event, error)
+        with self._waits.of(HANDLER, event) as wait:
+            retries = 0
+            while True:
+                try:
+                    outcome = await call_handler(self._handle, event)
+                except UnusableHandler as error:
+                    self._fail(error)
                     return
-            else:
-                if outcome is STOP:
-                    self.stop()
+                except Exception as error:  # noqa: BLE001 - `on_error` decides
+                    self._last_error = failure = error
+                    self._errors += 1
+                    policy = decide(self._on_error, retries, event, is_of_log=self._is_of_log)
+                    if not isinstance(policy, Retry):
+                        break
+                    self._retries.note(wait, error, retries)
                 else:
-                    await self._ack(events, event)
-                return
-            await self._sleep(policy.delay(retries))
-            if self._brake.stopped:
-                return
+                    if outcome is STOP:
+                        self.stop()
+                    else:
+                        await self._ack(events, event)
+                    return
+                await self._sleep(policy.delay(retries))
+                if self._brake.stopped:
+                    return
+                retries += 1
+        await self._give_up(policy, events, event, failure)
 
     async def _ack(self, events: PersistentSubscription, event: PersistentEvent) -> None:
         self._rate.sample(self._handled)
@@ -246,10 +272,12 @@ class GroupListener:
     async def _append_link(self, stream: str, event: PersistentEvent, error: Exception) -> bool:
         """Park an event in a stream. Return False if the listener ends before that is done."""
         link = parked_link(self._name, event, error)
+        outage = Outage(self._waits.who, f"the server to park {event!r}")
         while True:
             try:
                 await self._append(stream, link)
-            except NO_ANSWER:
+            except NO_ANSWER as cause:
+                outage.note(cause)
                 await self._sleep(RETRY_DELAY)
             except TrioExtremeError as refusal:
                 self._fail(refusal)

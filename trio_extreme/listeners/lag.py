@@ -11,11 +11,12 @@ from collections.abc import Sequence
 from contextlib import suppress
 from datetime import UTC, datetime
 from operator import attrgetter
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple
 
 import trio
 
 from trio_extreme.errors import ProtocolError, TrioExtremeError
+from trio_extreme.listeners.delivery import Delivery
 from trio_extreme.listeners.progress import Progress
 from trio_extreme.listeners.source import Source
 from trio_extreme.model.events import Event
@@ -26,9 +27,6 @@ _INTERVAL = 1.0
 
 _MAX_COUNTED = 100_000
 """The lag in the log at which counting stops: each event has to be read for it."""
-
-_Lists: TypeAlias = list[tuple[Any, Sequence[Event]]]
-"""The lists of events that were received and may not be handled yet, each with its last checkpoint."""
 
 
 class Measure(NamedTuple):
@@ -53,13 +51,15 @@ class _Backlog(NamedTuple):
 class Lag:
     """Keeps what is known about the events that a listener has not handled. `measure` works in any thread."""
 
-    def __init__(self, source: Source, progress: Progress) -> None:
-        #: The listener has handled all it has received, and waits for its subscription.
+    def __init__(self, source: Source, progress: Progress, delivery: Delivery) -> None:
+        #: The listener has delivered all it has received, and waits for its subscription.
         self.is_receiving = False
         self._source = source
         self._progress = progress
+        self._delivery = delivery
         self._subscription: CatchUpSubscription[Any] | None = None
-        self._lists: _Lists = []
+        # The list of events that was received last.
+        self._events: Sequence[Event] = ()
         # While stored events are read, the last one that was received.
         self._last_read: Event | None = None
         # The number of events that were received, as `Progress.handled` counts.
@@ -73,7 +73,7 @@ class Lag:
         self._received = self._progress.handled
         self._backlog = self._last_read = None
         if subscription is not None:
-            self._lists = []
+            self._events = ()
         self.stop_receiving()
 
     def stop_receiving(self) -> None:
@@ -81,14 +81,13 @@ class Lag:
         self._busy.unpark()
 
     def catch_up(self) -> None:
-        """Note that the listener has handled all stored events."""
+        """Note that the listener has received all stored events."""
         self._last_read = None
 
     def receive(self, events: Sequence[Event], *, is_live: bool) -> None:
         """Note that the listener begins to handle these events."""
         self._last_read = None if is_live else events[-1]
-        handled = self._handled
-        self._lists = [*(entry for entry in self._lists if entry[0] > handled), (events[-1].checkpoint, events)]
+        self._events = events
         self._received += len(events)
 
     async def watch(self) -> None:
@@ -107,13 +106,13 @@ class Lag:
     def measure(self, *, is_live: bool) -> Measure:
         """Return what is left. `is_live` says that the subscription has caught up."""
         # Each attribute is read once, because the listener's thread may replace it.
-        handled, lists, subscription, backlog = self._handled, self._lists, self._subscription, self._backlog
+        handled, received, subscription, backlog = self._handled, self._events, self._subscription, self._backlog
         buffered = None if subscription is None else subscription.statistics().lag
-        oldest = _first_after(handled, lists, backlog)
+        oldest = _first_after(handled, self._delivery.oldest, received, backlog)
         if self._source.stream == ALL:
             end, events = None, self._count_in_log(handled, buffered if is_live else None, backlog)
         else:
-            end = _end_of_stream(lists, buffered, backlog)
+            end = _end_of_stream(received, buffered, backlog)
             first = handled + 1 if oldest is None else oldest.checkpoint
             events = (buffered if is_live else None) if end is None else max(0, end - first + 1)
         if events == 0:
@@ -153,20 +152,21 @@ class Lag:
             self._backlog = _Backlog(first, ahead.end, known.handled_at_end + ahead.events, known.jumps)
 
 
-def _first_after(handled: Any, lists: _Lists, backlog: _Backlog | None) -> Event | None:
+def _first_after(
+    handled: Any, oldest: Event | None, received: Sequence[Event], backlog: _Backlog | None
+) -> Event | None:
     """Return the first event that is not handled, if it was seen."""
-    if backlog is not None and backlog.first is not None and backlog.first.checkpoint > handled:
-        return backlog.first
-    for last, events in lists:
-        if last > handled:
-            return events[bisect_right(events, handled, key=attrgetter("checkpoint"))]
-    return None
+    for event in (None if backlog is None else backlog.first, oldest):
+        if event is not None and event.checkpoint > handled:
+            return event
+    index = bisect_right(received, handled, key=attrgetter("checkpoint"))
+    return received[index] if index < len(received) else None
 
 
-def _end_of_stream(lists: _Lists, buffered: int | None, backlog: _Backlog | None) -> int | None:
+def _end_of_stream(received: Sequence[Event], buffered: int | None, backlog: _Backlog | None) -> int | None:
     ends = [] if backlog is None else [backlog.end]
-    if lists:
-        ends.append(lists[-1][0] + (buffered or 0))
+    if received:
+        ends.append(received[-1].checkpoint + (buffered or 0))
     return max(ends, default=None)
 
 

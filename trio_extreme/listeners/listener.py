@@ -15,6 +15,7 @@ from trio_extreme.client.connection import Connection
 from trio_extreme.client.validation import check_connection
 from trio_extreme.errors import DropReason, InvalidArgument, SubscriptionDropped, refuse
 from trio_extreme.listeners.calling import call_handler
+from trio_extreme.listeners.concurrency import make_delivery
 from trio_extreme.listeners.control import Control
 from trio_extreme.listeners.delivery import (
     BatchDelivery,
@@ -23,17 +24,17 @@ from trio_extreme.listeners.delivery import (
     SharedCheckpointDelivery,
     SharedTransactionDelivery,
     check_event_count,
-    make_delivery,
 )
 from trio_extreme.listeners.follower import Follower
 from trio_extreme.listeners.handlers import Handler, Handlers, InTurn, check_handler, check_parameters
 from trio_extreme.listeners.on_error import OnError, Park, Retry
 from trio_extreme.listeners.parking import without_own_links
 from trio_extreme.listeners.progress import Progress
-from trio_extreme.listeners.reaching import wait_until_reached
+from trio_extreme.listeners.reaching import is_reached, wait_until_reached
 from trio_extreme.listeners.source import Source
 from trio_extreme.listeners.status import ListenerState, ListenerStatus
 from trio_extreme.listeners.transactions import TransactionalProgress
+from trio_extreme.model.events import Event
 from trio_extreme.model.filters import Filter
 from trio_extreme.model.values import ALL, END, START, Credentials, LogPlace, Position, StreamPlace, WriteResult
 from trio_extreme.net.runs import check_run, on_behalf_of
@@ -68,7 +69,8 @@ class Listener:
     - `on_error`: `Retry`, `Skip`, `Park` or `Stop`. None ends `run` with the handler's exception, and the event counts
       as not handled
     - `concurrency`, `key`: handle this many events at a time. Events with the same key stay in order; without `key`
-      there is no order
+      there is no order. Other keys go on past a slow event, for up to 10,000 events or 32 MiB, and that many can come
+      again after a crash
     - `checkpoint_events`, `checkpoint_seconds`: store the checkpoint after this many events, or this many seconds after
       the first event that is not stored. With neither, it is stored after each event. A transactional store refuses
       both, and `concurrency`
@@ -167,7 +169,7 @@ class Listener:
     def status(self) -> ListenerStatus:
         """Its state, its checkpoint, and how much is left. Any thread may ask for it."""
         follower, handled = self._follower, self._progress.handled
-        end, lag_events, lag_seconds = follower.lag.measure(is_live=follower.state is ListenerState.LIVE)
+        end, lag_events, lag_seconds = follower.lag.measure(is_live=follower.has_all_stored)
         return ListenerStatus(
             state=self._state,
             place=self._progress.last_handled,
@@ -178,6 +180,7 @@ class Listener:
             handled=handled,
             per_second=follower.rate.per_second(handled),
             errors=self._runner.errors,
+            stalled_since=self._progress.waits.stalled_since,
         )
 
     @property
@@ -240,11 +243,21 @@ class Listener:
             raise trio.BusyResourceError(f"listener {self._name!r} is waiting; patch the replica that works")
         progress, control = self._progress, self._control
         call = progress.handle_again if isinstance(progress, TransactionalProgress) else call_handler
+        awaited = "the server to send the first events of its patch"
+
+        async def handle_again(event: Event) -> object:
+            nonlocal awaited
+            awaited = f"the handler of its patch, at {event!r}"
+            outcome = await call(handle, event)
+            awaited = f"the server to send the events of its patch after {event!r}"
+            return outcome
+
         with control.patching():
             await control.until_idle()
             if control.is_working:
                 if progress.last_handled is not None:
-                    await self._source.replay(partial(call, handle), first, progress.last_handled)
+                    with progress.waits.probing(lambda: awaited):
+                        await self._source.replay(handle_again, first, progress.last_handled)
                 return progress.last_handled
         # If one scope has cancelled both the listener and this task, that is no error.
         await trio.lowlevel.checkpoint_if_cancelled()
@@ -270,7 +283,10 @@ class Listener:
             )
         with self._control.intervening("rebuilt"):
             await self._control.until_idle()
-            await self._progress.reset(self._source.rebuilt, clear)
+            waits = self._progress.waits
+            async with waits.watched():
+                with waits.of("rebuild(): its function clear, or a lock that its transaction needs"):
+                    await self._progress.reset(self._source.rebuilt, clear)
 
     async def reached(self, written: WriteResult | int | Position) -> None:
         """Wait until this listener has handled what was written, for example before you query its read model.
@@ -284,18 +300,35 @@ class Listener:
         An event that the listener never gets counts as handled when no other one is left before it: because the filter
         leaves it out, because it was deleted, or because there is none at a position in the log, such as
         `Connection.head()` returns. The listener asks the server for that.
+
+        It has no deadline, and logs a WARNING if the checkpoint stands still for a minute. In the listener's own
+        handler it raises `RuntimeError` if it would have to wait for that handler.
         """
         check_run(self._owner)
-        await wait_until_reached(self._follower, await self._source.checkpoint_of(written))
+        checkpoint, task = await self._source.checkpoint_of(written), _caller()
+        holds_up = self._runs_handlers(task) or task is self._control.intervener
+        if not holds_up or self._delivery.handles_later_event(task, checkpoint):
+            await wait_until_reached(self._follower, checkpoint)
+        elif not await is_reached(self._follower, checkpoint):
+            raise RuntimeError(
+                f"reached() would wait for ever: listener {self._name!r} cannot get to {checkpoint} until the handler "
+                "or function that calls it has returned; call it from another task"
+            )
+
+    def _runs_handlers(self, task: trio.lowlevel.Task) -> bool:
+        return task is self._task or task.parent_nursery is self._delivery.workers
 
     def _refuse_handler(self, call: str) -> None:
         check_run(self._owner)
-        task = on_behalf_of.get() or trio.lowlevel.current_task()
-        if task is self._task or task.parent_nursery is self._delivery.workers:
+        if self._runs_handlers(_caller()):
             raise RuntimeError(
                 f"{call} waits until the handler has returned, so the handler cannot call it; return STOP, or call it "
                 "from another task"
             )
+
+
+def _caller() -> trio.lowlevel.Task:
+    return on_behalf_of.get() or trio.lowlevel.current_task()
 
 
 def _check_last_resort(on_error: OnError) -> OnError:

@@ -10,14 +10,20 @@ import trio
 from trio_extreme.checkpoints.base import Checkpoints
 from trio_extreme.checkpoints.texts import BEFORE_FIRST, filter_mark, from_text, split_mark, to_text
 from trio_extreme.errors import DropReason, SubscriptionDropped
+from trio_extreme.listeners.stalls import HANDLER, Waits
 from trio_extreme.model.filters import Filter
 from trio_extreme.model.values import Position
 
 logger = logging.getLogger("trio_extreme.listeners")
 
+STORING = "its store to save checkpoint {}"
+
 
 class Progress:
     """A listener's checkpoint, which is stored every `events` events, or `seconds` after the first unstored one."""
+
+    #: What the listener waits for while an event is handled.
+    handling = HANDLER
 
     def __init__(
         self,
@@ -31,10 +37,14 @@ class Progress:
     ) -> None:
         self.name = name
         self.stream = stream
+        self.filter = filter
+        self.waits = Waits(f"listener {name!r}")
         #: Everything up to here counts as handled. None if nothing was ever stored.
         self.checkpoint: int | Position | None = None
         self.stored: int | Position | None = None
         self.ended = False
+        #: The number of handled events at which the checkpoint is stored at the latest.
+        self.max_unstored = events
         #: The number of events that were handled since the listener was created.
         self.handled = 0
         #: How often the checkpoint has changed without an event being handled here.
@@ -45,11 +55,9 @@ class Progress:
         self.waiting = trio.CancelScope()
         self._timer = trio.CancelScope()
         self._checkpoints = checkpoints
-        self._filter = filter
         self._mark = filter_mark(filter)
         self._stored_text: str | None = None
         self._resets = 0
-        self._max_unstored = events
         self._seconds = seconds
         self._unstored = 0
         # Handlers that run concurrently store one after another.
@@ -68,7 +76,7 @@ class Progress:
         self._unstored = 0
         self._set_deadline(inf)
         resets = self._resets
-        text = await self._checkpoints.load(self.name)
+        text = await self._load_text()
         # After a reset in another task, the text may be out of date.
         if resets == self._resets:
             self._set_stored(text, default)
@@ -81,7 +89,7 @@ class Progress:
                 "through will not be handled. To get them, rebuild the listener or give it a name= of its own",
                 self.name,
                 self._checkpoints,
-                self._filter,
+                self.filter,
             )
 
     def start_after(self, checkpoint: int | Position | None) -> None:
@@ -100,7 +108,7 @@ class Progress:
         self._unstored += events
         if self._waiters:
             self._wake()
-        return self._unstored >= self._max_unstored or (self.deadline < inf and trio.current_time() >= self.deadline)
+        return self._unstored >= self.max_unstored or (self.deadline < inf and trio.current_time() >= self.deadline)
 
     async def store(self) -> None:
         """Store the checkpoint, unless it is stored already."""
@@ -111,7 +119,15 @@ class Progress:
         try:
             checkpoint, unstored, started_at = self.checkpoint, self._unstored, trio.current_time()
             if checkpoint is not None and checkpoint != self.stored:
-                await self._checkpoints.store(self.name, to_text(checkpoint, self.stream) + self._mark)
+                # Not `waits.of`, which would be more calls for each event.
+                waits, wait = self.waits, object()
+                waits.open[wait] = STORING, checkpoint
+                if waits.is_asleep:
+                    waits.wake()
+                try:
+                    await self._checkpoints.store(self.name, to_text(checkpoint, self.stream) + self._mark)
+                finally:
+                    del waits.open[wait]
                 self.stored = checkpoint
             else:
                 await trio.lowlevel.checkpoint()
@@ -168,6 +184,10 @@ class Progress:
         """Wake all waiting tasks, because the listener has ended."""
         self.ended = True
         self._wake()
+
+    async def _load_text(self) -> str | None:
+        with self.waits.of("its store to load the checkpoint"):
+            return await self._checkpoints.load(self.name)
 
     def _to_text(self, checkpoint: int | Position) -> str:
         return to_text(checkpoint, self.stream) + self._mark

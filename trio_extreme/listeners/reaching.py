@@ -6,13 +6,15 @@ was never started knows nothing. In both cases the store is asked.
 
 from __future__ import annotations
 
-from contextlib import AbstractAsyncContextManager, nullcontext, suppress
+from contextlib import AbstractAsyncContextManager, nullcontext
 
 import trio
 
 from trio_extreme.checkpoints.base import DatabaseUnavailable
+from trio_extreme.listeners.failures import Outage
 from trio_extreme.listeners.follower import Follower
 from trio_extreme.listeners.progress import is_before
+from trio_extreme.listeners.stalls import Waits
 from trio_extreme.listeners.status import ListenerState
 from trio_extreme.listeners.transactions import TransactionalProgress
 from trio_extreme.model.values import Position
@@ -23,11 +25,28 @@ _SEARCH_DELAY = 0.25
 
 async def wait_until_reached(follower: Follower, checkpoint: int | Position) -> None:
     """Wait until everything up to a checkpoint is handled. Raises `SubscriptionDropped` if the listener ends before."""
-    while not await _wait_a_while(follower, checkpoint):
-        if not follower.has_run:
-            with suppress(DatabaseUnavailable):
-                if await _watch_store(follower, checkpoint):
+    # Not the listener's own waits: it may not run, and it is the caller that stands still.
+    waits, store = Waits(f"reached({checkpoint})"), _StoreWatch(follower)
+
+    def obstacle() -> str:
+        if follower.has_run:
+            return f"{follower.waits.who}, which is at {follower.progress.last_handled}"
+        return f"a replica of {follower.waits.who}, which does not run here; {store.finding}"
+
+    async with waits.watched():
+        with waits.probing(obstacle):
+            while not await _wait_a_while(follower, checkpoint):
+                if not follower.has_run and await store.until_reached(checkpoint):
                     return
+
+
+async def is_reached(follower: Follower, checkpoint: int | Position) -> bool:
+    """Return whether the listener has nothing left to handle up to a checkpoint, as far as can be known."""
+    handled, source = follower.progress.checkpoint, follower.source
+    await trio.lowlevel.checkpoint()
+    if not is_before(handled, checkpoint):
+        return True
+    return source.conn.is_connected and await source.has_none_between(handled, checkpoint)
 
 
 async def _wait_a_while(follower: Follower, checkpoint: int | Position) -> bool:
@@ -67,19 +86,33 @@ async def _was_rebuilt(follower: Follower, known: int | Position | None, checkpo
     return is_before(stored, known) and is_before(stored, checkpoint)
 
 
-async def _watch_store(follower: Follower, checkpoint: int | Position) -> bool:
-    """Return True once the store shows that a checkpoint is reached, or False if the listener is started before."""
-    progress, source = follower.progress, follower.source
-    connection: AbstractAsyncContextManager[object] = nullcontext()
-    if isinstance(progress, TransactionalProgress):
-        # Otherwise each look would connect, and run `setup`. The name is never asked for.
-        connection = follower.checkpoints.stand_by(progress.name)
-    async with connection:
-        while not follower.has_run:
-            stored = await progress.peek()
-            if not is_before(stored, checkpoint):
-                return True
-            if stored is not None and await source.has_none_between(stored, checkpoint):
-                return True
-            await trio.sleep(_SEARCH_DELAY)
-    return False
+class _StoreWatch:
+    """Follows the stored checkpoint of a listener that was never started."""
+
+    def __init__(self, follower: Follower) -> None:
+        #: The result of the last look, for the log.
+        self.finding = "its store has not answered"
+        self._follower = follower
+        self._outage = Outage(f"reached() of {follower.waits.who}", "its database")
+
+    async def until_reached(self, checkpoint: int | Position) -> bool:
+        """Return True once a checkpoint is reached, or False if the listener is started or the database lost before."""
+        follower = self._follower
+        progress, source = follower.progress, follower.source
+        connection: AbstractAsyncContextManager[object] = nullcontext()
+        if isinstance(progress, TransactionalProgress):
+            # Otherwise each look would connect, and run `setup`. The name is never asked for.
+            connection = follower.checkpoints.stand_by(progress.name)
+        try:
+            async with connection:
+                while not follower.has_run:
+                    stored = await progress.peek()
+                    self.finding = f"the stored checkpoint is {stored}"
+                    if not is_before(stored, checkpoint):
+                        return True
+                    if stored is not None and await source.has_none_between(stored, checkpoint):
+                        return True
+                    await trio.sleep(_SEARCH_DELAY)
+        except DatabaseUnavailable as error:
+            self._outage.note(error)
+        return False

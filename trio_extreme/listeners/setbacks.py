@@ -3,12 +3,10 @@
 from __future__ import annotations
 
 import logging
-from math import inf
 from typing import Any
 
-import trio
-
 from trio_extreme.model.events import Event
+from trio_extreme.net.reminders import Reminder
 
 logger = logging.getLogger("trio_extreme.listeners")
 
@@ -16,19 +14,16 @@ _SPLIT_AFTER = 2
 """After this many attempts a batch is handled one event at a time: it may be too much for one timeout."""
 
 _REPORT_AFTER = 5
-_REPORT_INTERVAL = 60.0
 
 
 class Setbacks:
     """Counts the attempts at one event that ended with `DatabaseUnavailable`, and reports if they do not stop."""
 
     def __init__(self, name: str) -> None:
-        #: The last error, if the attempt before it failed at the same event.
-        self.repeated: Exception | None = None
         self._name = name
         self._checkpoint: Any = None
         self._attempts = 0
-        self._next_report = -inf
+        self._reminder: Reminder | None = None
         # The first and the last checkpoint of a batch that is to be split.
         self._split: tuple[Any, Any] | None = None
 
@@ -36,13 +31,12 @@ class Setbacks:
         """Count a failed attempt at an event or a batch."""
         first, last = (given[0], given[-1]) if isinstance(given, list) else (given, given)
         if first.checkpoint != self._checkpoint:
-            self._checkpoint, self._attempts, self._next_report = first.checkpoint, 0, -inf
+            self._checkpoint, self._attempts, self._reminder = first.checkpoint, 0, None
         self._attempts += 1
-        self.repeated = error if self._attempts > 1 else None
         if self._attempts >= _SPLIT_AFTER and first is not last:
             self._split = first.checkpoint, last.checkpoint
-        if self._attempts >= _REPORT_AFTER and trio.current_time() >= self._next_report:
-            self._next_report = trio.current_time() + _REPORT_INTERVAL
+        if self._attempts >= _REPORT_AFTER and (self._reminder is None or self._reminder.take()):
+            self._reminder = self._reminder or Reminder()
             msg = "listener %r is held up at %r after %d attempts, and keeps trying: %s"
             logger.error(msg, self._name, first, self._attempts, error)
 

@@ -11,6 +11,7 @@ from trio_extreme.checkpoints.texts import BEFORE_FIRST
 from trio_extreme.client.connection import Connection
 from trio_extreme.errors import InvalidArgument, StreamNotFound, refuse
 from trio_extreme.listeners.delivery import RETRY_DELAY
+from trio_extreme.listeners.failures import Outage
 from trio_extreme.listeners.handlers import STOP
 from trio_extreme.model.events import Event
 from trio_extreme.model.filters import Filter
@@ -104,14 +105,15 @@ class Source:
                 if item.checkpoint > last or await handle(item) is STOP or item.checkpoint == last:
                     break
 
-    async def find_end(self) -> int | Position:
+    async def find_end(self, outage: Outage) -> int | Position:
         """Return the checkpoint of the last event. Wait for a server that is offline."""
         while True:
             try:
                 if self.stream == ALL:
                     return await self.conn.head(credentials=self._credentials)
                 last = await self.conn.last_number(self.stream, credentials=self._credentials)
-            except UNAVAILABLE:
+            except UNAVAILABLE as error:
+                outage.note(error)
                 await trio.sleep(RETRY_DELAY)
             else:
                 return BEFORE_FIRST if last is None else last

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass
+from datetime import datetime
 from enum import Enum
 
 import trio
@@ -46,6 +47,8 @@ class ListenerStatus:
     - `last_error`: the last exception that the handler raised, or the last `DatabaseUnavailable`
     - `handled`, `errors`: the events handled, and the calls of the handler that failed, since the listener was created
     - `per_second`: the events handled per second, over the last ten seconds
+    - `stalled_since`: when the oldest wait began that has lasted for a minute, as for a handler that hangs or keeps
+      failing, in UTC; None if there is none. A WARNING says what it waits for
 
     The end and the lag are None if they are not known, as without a server. A listener that is stuck, paused or waiting
     asks the server for them every second.
@@ -60,6 +63,7 @@ class ListenerStatus:
     handled: int
     per_second: float
     errors: int = 0
+    stalled_since: datetime | None = None
 
 
 class Rate:

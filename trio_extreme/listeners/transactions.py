@@ -14,7 +14,7 @@ from trio_extreme.checkpoints.transactional import RollBack, TransactionalCheckp
 from trio_extreme.errors import CheckpointError
 from trio_extreme.listeners.calling import call_handler
 from trio_extreme.listeners.handlers import STOP
-from trio_extreme.listeners.progress import Progress
+from trio_extreme.listeners.progress import STORING, Progress
 from trio_extreme.model.filters import Filter
 from trio_extreme.model.values import Position
 
@@ -25,6 +25,8 @@ _Handle = Callable[..., Awaitable[object]]
 
 class TransactionalProgress(Progress):
     """A checkpoint that moves only from the value that this listener saw last, in the handler's transaction."""
+
+    handling = "its handler of {}, or for a lock that its transaction needs"
 
     def __init__(self, store: TransactionalCheckpoints[Any], name: str, stream: str, filter: Filter | None) -> None:
         super().__init__(store, name, stream, 1, inf, filter=filter)
@@ -46,12 +48,13 @@ class TransactionalProgress(Progress):
 
     async def store(self) -> None:
         if self.checkpoint is not None and self.checkpoint != self.stored:
-            await self._transact(self.checkpoint, _nothing, None)
+            with self.waits.of(STORING, self.checkpoint):
+                await self._transact(self.checkpoint, _nothing, None)
         else:
             await trio.lowlevel.checkpoint_if_cancelled()
 
     async def confirm(self) -> None:
-        if await self._store.load(self.name) != self._stored_text:
+        if await self._load_text() != self._stored_text:
             raise CheckpointMoved.of(self.name, self._store)
 
     async def reset(self, checkpoint: int | Position, clear: _Handle) -> None:
@@ -80,7 +83,7 @@ class TransactionalProgress(Progress):
             await trio.sleep(_WATCH_INTERVAL)
             if self._in_transaction or transactions != self._transactions:
                 continue
-            text = await self._store.load(self.name)
+            text = await self._load_text()
             if (transactions, resets) != (self._transactions, self._resets) or text == self._stored_text:
                 continue
             if standby or not self.is_rivals(self.stored, self._from_text(text)):

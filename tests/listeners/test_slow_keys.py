@@ -1,0 +1,125 @@
+"""With `concurrency`, a slow event holds up only its own key, up to a limit."""
+
+from math import inf
+
+import pytest
+import trio
+
+from tests.sessions.steps import always_both_protocols
+from tests.support.helpers import new_events
+from tests.support.listening import Seen, listen, running
+from trio_extreme import ALL, Filter, ListenerState, NewEvent
+
+
+def first_takes(seconds, others=0):
+    return Seen(seconds=lambda event: seconds if event.number == 0 else others)
+
+
+@always_both_protocols
+@pytest.mark.parametrize("key", [None, lambda event: event.number], ids=["no key", "key"])
+async def test_stored_and_new_events_pass_one_that_hangs(conn, store, key):
+    async def caught_up():
+        calls.append(len(seen.checkpoints))
+
+    await conn.append("people", new_events(101))
+    seen, calls = first_takes(30, 0.05), []
+    listener = listen(conn, seen, checkpoints=store, concurrency=16, key=key, caught_up=caught_up)
+    async with running(listener):
+        await trio.sleep(5)
+        assert sorted(seen.checkpoints) == list(range(1, 101))
+        await conn.append("people", new_events(2))
+        await trio.sleep(5)
+        status = listener.status
+        assert (len(seen.checkpoints), store.stored, calls) == (102, [], [])
+        assert (status.state, status.lag_events) == (ListenerState.CATCHING_UP, 103)
+        await trio.sleep(21)
+        assert (listener.status.state, store.stored, calls) == (ListenerState.LIVE, ["102"], [103])
+
+
+async def test_other_keys_are_found_behind_many_events_of_the_slow_one(conn):
+    await conn.append("people", new_events(102))
+    seen = first_takes(30)
+    async with running(listen(conn, seen, concurrency=2, key=lambda event: event.number < 100)):
+        await trio.sleep(1)
+        assert seen.checkpoints == [100, 101]
+        assert await seen.wait_for(102) == [100, 101, *range(100)]
+
+
+async def test_no_more_events_are_taken_than_the_tasks_need(conn):
+    await conn.append("people", new_events(100))
+    taken = []
+    async with running(listen(conn, first_takes(inf, inf), concurrency=2, key=lambda e: taken.append(e) or e.number)):
+        await trio.sleep(1)
+        assert len(taken) == 8
+
+
+@pytest.mark.parametrize("most", [50, pytest.param(10_000, marks=pytest.mark.slow)])
+async def test_at_the_limit_of_events_a_warning_names_the_one_that_holds_it(conn, caplog, monkeypatch, most):
+    if most < 10_000:
+        monkeypatch.setattr("trio_extreme.listeners.concurrency.MAX_EVENTS", most)
+    for _ in range(11):
+        await conn.append("people", new_events(most // 10))
+    seen = first_takes(100)
+    listener = listen(conn, seen, concurrency=4)
+    async with running(listener):
+        await trio.sleep(62)
+        assert len(seen.checkpoints) == most - 1
+        assert "for <Event people/0 happened>, which holds up all other events" in caplog.text
+        assert f"no more than {most:,} events or 32 MiB" in caplog.text
+        await seen.wait_for(most // 10 * 11)
+        await trio.sleep(2)
+        assert listener.status.stalled_since is None
+
+
+async def test_only_unfinished_events_count_for_the_limit_of_bytes(conn, caplog, monkeypatch):
+    monkeypatch.setattr("trio_extreme.listeners.concurrency.MAX_BYTES", 20_000)
+    await conn.append("people", [NewEvent("happened", b"d" * 500, b"m" * 500) for _ in range(60)])
+    seen = first_takes(inf)
+    async with running(listen(conn, seen, concurrency=2, key=lambda event: event.number % 2)):
+        await trio.sleep(62)
+    assert seen.checkpoints == list(range(1, 38, 2))
+    assert "<Event people/0 happened>, which holds up all other events" in caplog.text
+
+
+async def test_a_slow_key_that_makes_progress_at_the_limit_logs_nothing(conn, caplog, monkeypatch):
+    monkeypatch.setattr("trio_extreme.listeners.concurrency.MAX_EVENTS", 10)
+    await conn.append("people", new_events(20))
+    async with running(listen(conn, first_takes(20, 20), concurrency=2, key=lambda event: "one")):
+        await trio.sleep(150)
+    assert caplog.text == ""
+
+
+async def test_a_pause_neither_works_off_what_was_taken_ahead_nor_repeats_an_event(conn):
+    await conn.append("people", new_events(60))
+    seen = Seen(seconds=lambda event: 1 + event.number % 2)
+    listener = listen(conn, seen, concurrency=3, key=lambda event: event.number % 2)
+    async with running(listener):
+        await trio.sleep(4.5)
+        place = await listener.pause()
+        assert sorted(seen.checkpoints) == list(range(place + 1))
+        assert 8 <= place <= 10
+        listener.resume()
+        await listener.reached(59)
+    assert sorted(seen.checkpoints) == list(range(60))
+
+
+async def test_the_lag_in_the_log_is_that_of_the_event_that_hangs(conn):
+    listener = listen(conn, first_takes(inf), ALL, filter=Filter.by_stream("people"), concurrency=2)
+    async with running(listener):
+        for _ in range(12):
+            await conn.append("people", new_events(1))
+            await trio.sleep(0.1)
+        assert listener.status.lag_events == 12
+        assert listener.status.lag_seconds > 0
+
+
+async def test_filtered_events_that_wait_for_their_key_arrive_whole(conn):
+    async def handle(event):
+        await trio.sleep(5 if event.number == 0 else 0)
+        handled.append((event, event.data, event.position))
+
+    handled, wanted = [], Filter.by_stream("people")
+    await conn.append("people", new_events(12))
+    async with running(listen(conn, handle, ALL, filter=wanted, concurrency=2, key=lambda event: event.stream)):
+        await trio.sleep(6)
+    assert handled == [(event, event.data, event.position) async for event in conn.read_all(filter=wanted)]

@@ -1,0 +1,227 @@
+"""Handling several events at a time, and those with the same key in order.
+
+Rule 1: the checkpoint stays before the oldest unfinished event, so a crash can repeat later events that were handled.
+Rule 2: while a task would be idle, further events are taken, up to `MAX_EVENTS` and `MAX_BYTES`. So a slow event holds
+up only its own key.
+Rule 3: a pause finishes the events up to the last one that has begun, so that none of them is handled twice.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import AsyncIterator, Callable, Hashable, Sequence
+from contextlib import asynccontextmanager
+from copy import deepcopy
+from dataclasses import dataclass
+from typing import Any
+
+import trio
+
+from trio_extreme.errors import InvalidArgument
+from trio_extreme.listeners.delivery import MAX_CONCURRENCY, Delivery, HandlerRunner, check_event_count
+from trio_extreme.listeners.progress import is_before
+from trio_extreme.model.events import Event
+from trio_extreme.model.values import Position
+from trio_extreme.net.nursery import open_first_error_nursery
+
+QUEUED_PER_WORKER = 4
+"""How many events are taken for each task in any case, whatever their size."""
+
+MAX_EVENTS = 10_000
+"""The most events that are taken, counted from the oldest unfinished one."""
+
+MAX_BYTES = 32 * 1024 * 1024
+"""The size of the unfinished events, with their metadata, at which no more are taken."""
+
+
+@dataclass(slots=True, eq=False)
+class _InFlight:
+    """An event that the checkpoint has not passed yet, or a position between events."""
+
+    checkpoint: int | Position
+    #: None once it is handled, and for a position.
+    event: Event | None
+    size: int = 0
+    is_position: bool = False
+    has_begun: bool = False
+
+
+class ConcurrentDelivery(Delivery):
+    """Handles several events at a time in as many tasks."""
+
+    def __init__(self, runner: HandlerRunner, concurrency: int, key: Callable[[Any], Hashable] | None) -> None:
+        super().__init__(runner)
+        self._concurrency = concurrency
+        self._key = key
+        self._key_ready = trio.lowlevel.ParkingLot()
+        # `deliver` and `finish` wait here for the tasks.
+        self._changed = trio.lowlevel.ParkingLot()
+        # The event that each task took last.
+        self._taken: dict[trio.lowlevel.Task, _InFlight] = {}
+
+    @asynccontextmanager
+    async def opened(self) -> AsyncIterator[None]:
+        self._in_flight: deque[_InFlight] = deque()
+        # For each key its events, the first of which is next or is being handled. A key is ready until a task takes it.
+        self._queues: dict[Hashable, deque[_InFlight]] = {}
+        self._ready: deque[Hashable] = deque()
+        self._busy = self._bytes = 0
+        # The last event before the mark, until the checkpoint has passed it.
+        self._marked: _InFlight | None = None
+        self._taken, self.oldest = {}, None
+        async with open_first_error_nursery(self._runner.log_further_error) as self.workers:
+            self.workers.start_soon(self._progress.store_on_time)
+            for _ in range(self._concurrency):
+                self.workers.start_soon(self._work)
+            yield
+            self.workers.cancel_scope.cancel()
+
+    async def deliver(self, events: Sequence[Event]) -> None:
+        """Queue these events for the tasks, waiting while there is no room."""
+        await self._let_others_run()
+        with self._progress.waits.probing(self._holder_of_limit):
+            for event in events:
+                while not self._has_room() and not self._brake.pulled:
+                    await self._changed.park()
+                if self._brake.pulled:
+                    return
+                self._queue(event)
+
+    def _has_room(self) -> bool:
+        if len(self._in_flight) < self._concurrency * QUEUED_PER_WORKER:
+            return True
+        return len(self._ready) < self._concurrency and not self._is_at_limit()
+
+    def _is_at_limit(self) -> bool:
+        events = len(self._in_flight)
+        return events >= self._concurrency * QUEUED_PER_WORKER and (events >= MAX_EVENTS or self._bytes >= MAX_BYTES)
+
+    def _holder_of_limit(self) -> str | None:
+        if not self._is_at_limit():
+            return None
+        return (
+            f"{self.oldest!r}, which holds up all other events: it takes no more than {MAX_EVENTS:,} events or "
+            f"{MAX_BYTES // 2**20} MiB from the oldest unfinished one"
+        )
+
+    def _queue(self, event: Event) -> None:
+        entry = _InFlight(event.checkpoint, event, len(event.data) + len(event.metadata))
+        if not self._in_flight:
+            self.oldest = event
+        self._in_flight.append(entry)
+        self._bytes += entry.size
+        # Without a key function each event has a key of its own.
+        key = entry if self._key is None else self._key(event)
+        queue = self._queues.setdefault(key, deque())
+        queue.append(entry)
+        if len(queue) == 1:
+            self._set_ready(key)
+        elif len(queue) > QUEUED_PER_WORKER and self._progress.filter is not None:
+            # If the server cannot filter, an event keeps its whole page in memory, with all that did not match.
+            entry.event = deepcopy(event)
+
+    def _set_ready(self, key: Hashable) -> None:
+        self._ready.append(key)
+        self._key_ready.unpark()
+
+    async def finish(self) -> None:
+        self._drop_after_last_begun()
+        await trio.lowlevel.checkpoint()
+        while self._busy or (self._ready and not self._brake.stopped):
+            await self._changed.park()
+
+    def _drop_after_last_begun(self) -> None:
+        later: list[_InFlight] = []
+        while self._in_flight and not self._in_flight[-1].has_begun:
+            later.append(self._in_flight.pop())
+        if later and later[-1].is_position:
+            # No event lies before it that would be left out.
+            self._in_flight.append(later.pop())
+        dropped = set(later)
+        for queue in self._queues.values():
+            while queue and queue[-1] in dropped:
+                self._bytes -= queue.pop().size
+        self._ready = deque(key for key in self._ready if self._queues[key])
+
+    def mark(self) -> None:
+        self._marked = next((entry for entry in reversed(self._in_flight) if not entry.is_position), None)
+
+    @property
+    def is_past_mark(self) -> bool:
+        return self._marked is None
+
+    def handles_later_event(self, task: trio.lowlevel.Task, checkpoint: int | Position) -> bool:
+        return task in self._taken and is_before(checkpoint, self._taken[task].checkpoint)
+
+    async def skip_to(self, position: Position) -> None:
+        """Advance the checkpoint to a position, once the events before it are handled."""
+        if self._in_flight:
+            # Positions would pile up behind a handler that hangs, and only the last one counts.
+            if self._in_flight[-1].is_position:
+                self._in_flight.pop()
+            self._in_flight.append(_InFlight(position, None, is_position=True))
+            await trio.lowlevel.checkpoint_if_cancelled()
+        else:
+            await super().skip_to(position)
+
+    async def _work(self) -> None:
+        task = trio.lowlevel.current_task()
+        while True:
+            while not self._ready or self._brake.stopped:
+                await self._key_ready.park()
+            key = self._ready.popleft()
+            queue = self._queues[key]
+            entry = self._taken[task] = queue[0]
+            entry.has_begun = True
+            self._busy += 1
+            if not self._ready:
+                # The next task would be idle, so `deliver` has to look for further keys.
+                self._changed.unpark_all()
+            await self._let_others_run()
+            # If the event counts as not handled, its key never becomes ready again.
+            if await self._runner.handle(entry.event):
+                queue.popleft().event = None
+                self._bytes -= entry.size
+                if queue:
+                    self._set_ready(key)
+                else:
+                    del self._queues[key]
+                if self._advance_checkpoint():
+                    await self._progress.store()
+            self._busy -= 1
+            self._changed.unpark_all()
+
+    def _advance_checkpoint(self) -> bool:
+        """Move the checkpoint up to the first unfinished event. Return whether it has to be stored."""
+        last, events, has_skipped = None, 0, False
+        while self._in_flight and self._in_flight[0].event is None:
+            last = self._in_flight.popleft()
+            if last.is_position:
+                has_skipped = True
+            else:
+                events += 1
+            if last is self._marked:
+                self._marked = None
+                self._progress.waiting.cancel()
+        self.oldest = self._in_flight[0].event if self._in_flight else None
+        return last is not None and (self._progress.advance(last.checkpoint, events) or has_skipped)
+
+
+def make_delivery(
+    runner: HandlerRunner,
+    batch: int | None,
+    concurrency: int,
+    key: Callable[[Any], Hashable] | None,
+    batches: Callable[[HandlerRunner, int], Delivery],
+) -> Delivery:
+    """Return the delivery for these options. Raises `InvalidArgument` if they are wrong or exclude each other."""
+    if check_event_count("concurrency", concurrency) == 1:
+        if key is not None:
+            raise InvalidArgument("key= needs concurrency=: one event at a time is always handled in order")
+        return Delivery(runner) if batch is None else batches(runner, check_event_count("batch", batch))
+    if concurrency > MAX_CONCURRENCY:
+        raise InvalidArgument(f"concurrency must be at most {MAX_CONCURRENCY:,}, not {concurrency:,}")
+    if batch is not None:
+        msg = f"batch={batch} handles events in order, and concurrency={concurrency} does not: choose one of them"
+        raise InvalidArgument(msg)
+    return ConcurrentDelivery(runner, concurrency, key)

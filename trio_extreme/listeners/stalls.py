@@ -1,0 +1,140 @@
+"""What a listener waits for, and the task that logs the waits that last.
+
+Handlers and stores may take as long as they like, so they get no deadline. Instead, each wait is an entry in a table,
+at which one task looks every second. An event costs no timer and no look at the clock, and the task sleeps while the
+table is empty.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import AbstractAsyncContextManager, ExitStack, asynccontextmanager, contextmanager
+from datetime import UTC, datetime, timedelta
+from typing import TypeAlias, TypeVar
+
+import trio
+
+from trio_extreme.net.nursery import open_plain_nursery
+from trio_extreme.net.reminders import Reminder
+
+logger = logging.getLogger("trio_extreme.listeners")
+
+T = TypeVar("T")
+
+_Entry: TypeAlias = tuple[str, object]
+"""The words that follow "waits for", and the subject of their `{}`. They are joined only for the log."""
+
+HANDLER = "its handler of {}"
+
+_INTERVAL = 1.0
+
+_MAX_NAMED = 10
+"""How many waits are logged at a time: thousands of handlers can hang for one reason."""
+
+
+class Waits:
+    """The waits of one listener. `who` is the subject of its messages."""
+
+    def __init__(self, who: str) -> None:
+        self.who = who
+        #: Each wait under a key of its own. Code that runs for each event uses this and `wake`, which is cheaper
+        #: than `of`.
+        self.open: dict[object, _Entry] = {}
+        self.is_asleep = False
+        #: When the oldest wait that was logged began. Any thread may read it.
+        self.stalled_since: datetime | None = None
+        self._probes: list[Callable[[], str | None]] = []
+        self._reminders: dict[object, Reminder] = {}
+        self._logged: dict[object, datetime] = {}
+        self._asleep = trio.lowlevel.ParkingLot()
+
+    def wake(self) -> None:
+        self.is_asleep = False
+        self._asleep.unpark_all()
+
+    @contextmanager
+    def of(self, what: str, subject: object = None) -> Iterator[object]:
+        """Count the block as one wait, and yield its key in `open`."""
+        key = object()
+        self.open[key] = what, subject
+        if self.is_asleep:
+            self.wake()
+        try:
+            yield key
+        finally:
+            del self.open[key]
+
+    @contextmanager
+    def probing(self, probe: Callable[[], str | None]) -> Iterator[None]:
+        """Ask `probe` during the block what is waited for, or None. Another answer is progress, and so a new wait."""
+        self._probes.append(probe)
+        self.wake()
+        try:
+            yield
+        finally:
+            self._probes.remove(probe)
+
+    @asynccontextmanager
+    async def around(self, manager: AbstractAsyncContextManager[T], entering: str, leaving: str) -> AsyncIterator[T]:
+        """Use a context manager, and count entering and leaving it as waits."""
+        with ExitStack() as wait:
+            wait.enter_context(self.of(entering))
+            async with manager as value:
+                wait.close()
+                try:
+                    yield value
+                finally:
+                    wait.enter_context(self.of(leaving))
+
+    @asynccontextmanager
+    async def watched(self) -> AsyncIterator[None]:
+        """Log the waits that last, during the block. Several blocks may overlap."""
+        # A cancelled listener can still wait: for a thread, or for a handler that shields itself.
+        scope = trio.CancelScope(shield=True)
+        async with open_plain_nursery() as nursery:
+            nursery.start_soon(self._watch, scope)
+            try:
+                yield
+            finally:
+                scope.cancel()
+                self._forget_all_but(self._current())
+
+    async def _watch(self, scope: trio.CancelScope) -> None:
+        with scope:
+            while True:
+                if not (self.open or self._probes):
+                    self.is_asleep = True
+                    await self._asleep.park()
+                await trio.sleep(_INTERVAL)
+                self._look()
+
+    def _current(self) -> dict[object, _Entry]:
+        answers = filter(None, [probe() for probe in self._probes])
+        return self.open | {answer: ("{}", answer) for answer in answers}
+
+    def _look(self) -> None:
+        waits, due = self._current(), []
+        for key, wait in waits.items():
+            if key not in self._reminders:
+                # It began after the last look.
+                self._reminders[key] = Reminder(waited=_INTERVAL)
+            if (reminder := self._reminders[key]).take():
+                self._logged.setdefault(key, datetime.now(UTC) - timedelta(seconds=reminder.waited))
+                due.append((reminder.waited, wait))
+        self._forget_all_but(waits)
+        for seconds, (what, subject) in due[:_MAX_NAMED]:
+            logger.warning("%s has waited %.0f s for %s", self.who, seconds, what.format(describe(subject)))
+        if len(due) > _MAX_NAMED:
+            logger.warning("%s has %d more such waits", self.who, len(due) - _MAX_NAMED)
+
+    def _forget_all_but(self, waits: dict[object, _Entry]) -> None:
+        for key in self._reminders.keys() - waits.keys():
+            del self._reminders[key]
+            self._logged.pop(key, None)
+        self.stalled_since = min(self._logged.values(), default=None)
+
+
+def describe(subject: object) -> str:
+    """Return the text for an event, a list of events, or anything else in a message."""
+    return f"{subject[0]} and {len(subject) - 1} more" if isinstance(subject, list) and subject else str(subject)
