@@ -8,15 +8,16 @@ import trio
 from tests.aggregates.accounts import Account, Deposited, Withdrawn, accounts_on, changes_in, deposit, warnings_in
 
 
-@pytest.fixture(autouse=True)
-async def deadline(autojump_clock, nursery):
-    """Fail a test that would hang."""
+@pytest.fixture
+async def accounts(accounts, nursery):
+    """The same, with a deadline for the test."""
 
     async def fail():
         await trio.sleep(300)
         raise TimeoutError("the test hangs")
 
     nursery.start_soon(fail)
+    return accounts
 
 
 async def in_child_task(function, *args):

@@ -27,6 +27,10 @@ class Conflict:
     #: Set if an earlier attempt got no answer. Only a read of the stream shows whether that one was written.
     doubt: OutcomeUnknown | None = None
 
+    def is_ahead_of(self, number: int) -> bool:
+        """Return whether a read that ends at this number lacks events that the leader had."""
+        return number == self.expected if self.actual is None else number < self.actual
+
 
 async def append_at(conn: Connection, stream: str, number: int, events: Sequence[NewEvent]) -> WriteResult | Conflict:
     """Append events after the one with this number."""

@@ -6,19 +6,17 @@ conflict, although nobody else writes.
 
 from __future__ import annotations
 
-from contextlib import suppress
 from random import uniform
 from typing import Any
 
 import trio
 
-from trio_extreme.aggregates.appending import Conflict
+from trio_extreme.aggregates.appending import Conflict, append_at
 from trio_extreme.aggregates.history import History
 from trio_extreme.aggregates.loading import catch_up
 from trio_extreme.aggregates.outages import describe_timeout, settings_of
 from trio_extreme.aggregates.turns import Step, Turn
 from trio_extreme.client.connection import Connection
-from trio_extreme.client.probing import ask_last_number
 from trio_extreme.errors import OperationTimedOut, OutcomeUnknown, TooManyConflicts, TrioExtremeError
 
 ATTEMPTS = 20
@@ -55,21 +53,25 @@ class Conflicts:
             raise conflict.doubt from error
 
     async def _wait_for_node(self, conflict: Conflict) -> None:  # noqa: ASYNC910 - it follows a read
-        history, last, pause = self._history, conflict.actual, FIRST_PAUSE
+        history, pause = self._history, FIRST_PAUSE
         deadline = trio.current_time() + self._patience
-        # 3.9 does not name its last number, so there any other than the refused one will do.
-        while (history.number == conflict.expected) if last is None else (history.number < last):
+        while conflict.is_ahead_of(history.number):
             if trio.current_time() >= deadline:
-                raise self._lag_error(last)
+                raise self._lag_error(conflict.actual)
             await trio.sleep_until(min(trio.current_time() + pause, deadline))
             pause = min(2 * pause, LONGEST_PAUSE)
             await catch_up(self._conn, history)
-            if last is not None and history.number < last:
-                # A refusal also counts events that are not committed yet, and an election can drop those.
-                with suppress(OutcomeUnknown):
-                    if (current := await ask_last_number(self._conn, history.stream)) is not None:
-                        last = min(last, current)
+            # A refusal also counts events that are not committed yet, and an election can drop those.
+            if conflict.is_ahead_of(history.number) and await self._is_current():
+                break
         self._patience = deadline - trio.current_time()
+
+    async def _is_current(self) -> bool:
+        try:
+            outcome = await append_at(self._conn, self._history.stream, self._history.number, ())
+        except OutcomeUnknown:
+            return False
+        return not isinstance(outcome, Conflict)
 
     def _lag_error(self, last: int | None) -> OperationTimedOut:
         history = self._history
