@@ -7,7 +7,7 @@ from datetime import UTC, datetime
 import pytest
 import trio
 
-from tests.sessions.steps import always_both_protocols
+from tests.sessions.steps import TCP, always_both_protocols
 from tests.support.helpers import new_events
 from tests.support.listening import Seen, listen, run_for, running
 from trio_extreme import (
@@ -307,6 +307,18 @@ async def test_a_server_that_does_not_answer_is_named(conn, node, logged, seen):
             nursery.start_soon(run_for, listener, 130)
     for name in ("people", "new", "people::g"):
         assert any(f"listener {name!r} has waited" in each and "for the server" in each for each in logged()), name
+
+
+@pytest.mark.parametrize("version", [TCP])
+@pytest.mark.parametrize("kind", ["plain", "group", "fanout"])
+async def test_a_server_that_is_back_but_never_ready_is_logged(conn, node, caplog, seen, kind):
+    async with running(await make(conn, kind, seen)):
+        await trio.sleep(1)
+        node.faults.not_ready(70)
+        node.faults.kill_connections()
+        await trio.sleep(130)
+    (message,) = [message for message in caplog.messages if "has waited" in message]
+    assert message.startswith("the subscription to stream 'people' has waited 60 s for the server")
 
 
 @pytest.mark.parametrize("kind", ["plain", "group"])

@@ -7,6 +7,7 @@ themselves.
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable
 from functools import partial
 from math import inf
@@ -20,8 +21,11 @@ from trio_extreme.engine.pending import RETRY_DELAY
 from trio_extreme.engine.pending_subscription import PendingSubscription
 from trio_extreme.engine.requests import RequestManager
 from trio_extreme.errors import StreamDeleted, TooManyConsumers, TrioExtremeError
-from trio_extreme.model.values import Credentials
+from trio_extreme.model.values import ALL, Credentials
+from trio_extreme.net.reminders import Reminder
 from trio_extreme.operations.subscribing import Confirmation, Subscribe
+
+logger = logging.getLogger("trio_extreme.subscriptions")
 
 MAX_DELAY = 5.0
 """Seconds before a subscription is opened again if the server keeps ending it."""
@@ -112,7 +116,7 @@ class SubscriptionManager:
         with scope:
             while True:
                 try:
-                    confirmation = await self._requests.answer(request)
+                    confirmation = await self._next_confirmation(request)
                     if confirmation.is_of_deleted:
                         raise StreamDeleted(request.operation.stream)
                 except TrioExtremeError as error:
@@ -130,3 +134,23 @@ class SubscriptionManager:
                 if self._current.session is None:
                     return
                 self._requests.adopt(request)
+
+    async def _next_confirmation(self, request: PendingSubscription) -> Confirmation:
+        """Wait until a lasting subscription is confirmed. That has no deadline, so it is logged if it lasts."""
+        reminding = trio.CancelScope()
+        if request.value is None and self._current.session is not None:
+            self._current.begin(_remind, request.operation.stream or ALL, reminding)
+        try:
+            return await self._requests.answer(request)
+        finally:
+            reminding.cancel()
+
+
+async def _remind(stream: str, scope: trio.CancelScope) -> None:
+    reminder = Reminder()
+    with scope:
+        while True:
+            await trio.sleep_until(reminder.due)
+            if reminder.take():
+                msg = "the subscription to stream %r has waited %.0f s for the server to open it again"
+                logger.warning(msg, stream, reminder.waited)
