@@ -67,7 +67,8 @@ def open_connection(settings: Settings | str, *, connect: Connect | None = None)
     It lives in a thread that runs Trio and ends with the block. `connect` is called there. Handlers, decisions and your
     own stores run on the loop of the task that awaits `run` or `decide`, with a copy of its context variables.
 
-    A cancelled call returns once Trio has cancelled it. Without a block, the first call opens it, and `close` ends it.
+    Calls begin in the order in which they were made. A cancelled call returns once Trio has cancelled it. Without a
+    block, the first call opens it, and `close` ends it. After that, or after a block, it can be entered again.
     """
     return _classes.open_connection(settings, connect)
 

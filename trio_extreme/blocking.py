@@ -71,7 +71,8 @@ def open_connection(settings: Settings | str, *, connect: Connect | None = None)
     there. Handlers, decisions and your own stores run in the thread that calls `run` or `decide`.
 
     Without a block, the first call opens it and raises if that fails; the next call tries again. `close` ends it, but
-    a program can exit without that. After a fork, the child opens a connection of its own at its first call.
+    a program can exit without that. After that, or after a block, it can be entered again. After a fork, the child
+    opens a connection of its own at its first call. Under gevent and eventlet, each call raises `RuntimeError`.
     """
     return _classes.open_connection(settings, connect)
 

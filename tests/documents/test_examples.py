@@ -138,7 +138,8 @@ def test_the_programs_of_a_page_print_the_output_it_shows(page, folder, capsys, 
 
 @pytest.mark.parametrize(
     "page",
-    [page for page in PAGES if "\ndef test_" in page.read_text().replace("async ", "")],
+    # test_web_services.py runs those of asyncio.md, which need PostgreSQL or pytest-asyncio.
+    [page for page in PAGES if "\ndef test_" in page.read_text().replace("async ", "") and page.stem != "asyncio"],
     ids=lambda page: page.stem,
 )
 def test_the_tests_of_a_page_pass(page, folder):

@@ -6,7 +6,7 @@ from contextlib import ExitStack
 import pytest
 
 from tests.documents.test_examples import PAGES, ROOT, examples_of, with_postgres
-from tests.examples.processes import TIMEOUT, serving, url_of
+from tests.examples.processes import TIMEOUT, running, serving, url_of
 from tests.support.postgres import dsn, postgres
 from trio_extreme import NewEvent, blocking
 
@@ -73,3 +73,25 @@ def test_a_command_that_ends_the_listener_is_still_answered(start):
     assert order(client, "1").json() == 1
     assert client.post("/orders/ana", params={"item": "\0", "id": "2"}).json() == 2
     assert replica.process.wait(TIMEOUT) != 0
+
+
+def run_the_manuals_tests(name, folder, variables, *options):
+    (source,) = [source for _, source, saved_as in examples_of(ROOT / "docs" / "asyncio.md") if saved_as == name]
+    (folder / name).write_text(source)
+    with running(folder, variables, "pytest", "-p", "no:cacheprovider", *options, name) as tests:
+        assert tests.process.wait(TIMEOUT) == 0, tests.log
+    assert "2 passed" in tests.log
+
+
+@pytest.mark.postgres
+def test_the_service_for_asyncio_is_started_by_one_test_after_another(tmp_path, dsn, event_store_server):
+    (tmp_path / "sales.py").write_text(with_postgres(ROOT / "docs" / "stores.md")[0])
+    (tmp_path / "web.py").write_text(programs_of(ROOT / "docs" / "asyncio.md")[0])
+    run_the_manuals_tests(
+        "test_web.py", tmp_path, {"TRIO_EXTREME_URL": url_of(event_store_server), "DATABASE_URL": dsn}
+    )
+
+
+@pytest.mark.long
+def test_the_tests_for_pytest_asyncio_pass(tmp_path):
+    run_the_manuals_tests("test_orders.py", tmp_path, {}, "-Werror", "-oasyncio_default_fixture_loop_scope=function")

@@ -42,9 +42,11 @@ class Program:
 
 @contextmanager
 def running(folder, variables, *arguments, **options):
-    """Run `python -m` in a folder. At the end, the process is killed with its workers."""
+    """Run `python -m`, or uWSGI, in a folder. At the end, the process is killed with its workers."""
     environment = os.environ | variables | {"PYTHONPATH": str(ROOT)}
     command = [sys.executable, "-m", *arguments]
+    if arguments[0] == "uwsgi":
+        command = [Path(sys.executable).with_name("uwsgi"), "--virtualenv", sys.prefix, *arguments[1:]]
     with NamedTemporaryFile("a", dir=folder, suffix=".log", delete=False) as log:
         options |= {"cwd": folder, "env": environment, "stdout": log, "stderr": log, "start_new_session": True}
         process = subprocess.Popen(command, **options)

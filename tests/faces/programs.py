@@ -2,6 +2,7 @@
 
 import asyncio
 import atexit
+import ctypes
 import gc
 import json
 import logging
@@ -14,11 +15,14 @@ import warnings
 from contextlib import nullcontext
 from random import Random
 
-from tests.aggregates.accounts import TYPES, Account, deposit, evolve
+import trio
+
+from tests.aggregates.accounts import TYPES, Account, Deposited, deposit, evolve
 from tests.faces.using import BLOCKING, PATIENCE, handled_by, in_thread, store_for, trio_threads, wait_until
 from tests.support.helpers import new_events
 from tests.support.leaks import open_sockets
 from trio_extreme import ANY, STOP, ConnectionClosed, MemoryCheckpoints, aio, blocking
+from trio_extreme.testing.threaded import serve_event_store
 
 
 def in_child(function):
@@ -91,6 +95,38 @@ def fork(url):
     assert "Lost" not in [type(change).__name__ for change in changes]
 
 
+def fork_without_hooks(url):
+    """As uWSGI forks. The lookup of the name has left an idle worker thread in Trio's pool."""
+    conn = blocking.open_connection(url)
+    conn.append("people", new_events(1))
+    with conn.subscribe("people") as events:
+        next(events)
+        # Trio's thread must not be waiting for Python's lock, which only the hooks would repair.
+        time.sleep(0.1)
+        child = ctypes.PyDLL(None).fork()
+        if not child:
+            signal.alarm(PATIENCE)
+            assert refused(next, events)
+            assert not connected_sockets()
+            conn.append("people", new_events(1))
+            os._exit(0)
+        assert os.waitpid(child, 0)[1] == 0
+        print(next(events).number, conn.statistics().reconnects)
+
+
+def ack_in_children(url):
+    """A child of `multiprocessing` ends without `atexit`."""
+
+    def do_one_job():
+        with conn.subscribe_persistent("people", "group", in_flight=1) as events:
+            events.ack(next(events))
+        os._exit(0)
+
+    conn = blocking.open_connection(url)
+    for _ in range(4):
+        in_child(do_one_job)
+
+
 def fork_asyncio(url):
     conn = aio.open_connection(url)
     asyncio.run(conn.append("other", new_events(1)))
@@ -157,6 +193,51 @@ def exit_without_new_threads(url):
         unused.close()
         asyncio.run(unused_aio.close())
         print_error(unused.ping)
+
+
+def crash_of_the_loop(url):
+    """`trio.run` raises at once then, and its tasks never end."""
+
+    def crash():
+        trio.lowlevel.current_clock().deadline_to_sleep_time = lambda _: 1 / 0
+
+    async def handle(event):
+        conn._bound[0].thread.post(crash)
+        await asyncio.sleep(10 * PATIENCE)
+
+    async def main():
+        await conn.append("people", new_events(1))
+        try:
+            await aio.Listener(conn, "people", handle, checkpoints=MemoryCheckpoints()).run()
+        except RuntimeError as error:
+            print(type(error.__cause__).__name__, connected_sockets(), await conn.last_number("people"), flush=True)
+        # Python would complain about each of the abandoned tasks.
+        os._exit(0)
+
+    logging.disable(logging.ERROR)
+    gc.disable()
+    conn = aio.open_connection(url)
+    asyncio.run(main())
+
+
+def frozen_date(url):
+    """The node is in this process, as with the fixture `event_store_server`, so the date is frozen for it too."""
+    from freezegun import freeze_time  # noqa: PLC0415 - the extra `test` leaves it out
+
+    def meet_a_rival(account):
+        if not account.changes:
+            conn.append("a", TYPES.encode(Deposited(1)))
+        return [Deposited(2)]
+
+    with serve_event_store() as server, blocking.open_connection(server.settings) as conn:
+        with freeze_time("2040-01-01"):
+            accounts = blocking.Aggregates(conn, TYPES, initial=Account, evolve=evolve)
+            print(accounts.decide("a", meet_a_rival).state.changes)
+            with blocking.move_on_after(0.01), conn.subscribe("silent") as events:
+                next(events)
+            server.call(lambda node: node.faults.delay(0.01))
+            conn.ping()
+        print(conn.statistics().reconnects)
 
 
 class CtrlC:

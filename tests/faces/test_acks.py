@@ -7,7 +7,7 @@ from contextlib import aclosing, suppress
 import pytest
 import trio
 
-from tests.faces.using import AIO, PATIENCE, cancel, in_face, in_thread, opened, rest_of_group, until, write
+from tests.faces.using import AIO, PATIENCE, cancel, in_face, in_thread, opened, rest_of_group, until, wait_until, write
 from trio_extreme import InvalidArgument, NakAction, aio, blocking
 
 pytestmark = pytest.mark.slow
@@ -120,7 +120,66 @@ async def test_cancel_hands_out_nothing_more_of_a_batch(face, settings):
     assert rest_of_group(settings) == ([1, 2, 3, 4], [])
 
 
+@pytest.mark.parametrize("version", ["4.1.1", "26.1"])
+@in_face
+async def test_the_block_ends_when_its_acks_are_written(face, settings, caplog):
+    class Slow(trio.abc.Stream):
+        def __init__(self, stream):
+            self.receive_some, self.aclose, self._stream = stream.receive_some, stream.aclose, stream
+
+        async def send_all(self, data):
+            await trio.sleep(0.01)
+            await self._stream.send_all(data)
+            written.append(bytes(data))
+
+        receive_some = aclose = wait_send_all_might_not_block = None
+
+    async def connect(host, port):
+        return Slow(await trio.open_tcp_stream(host, port))
+
+    async def consume_one(conn):
+        async with face.block(consume(conn, in_flight=1)) as events:
+            event = await face.next(events)
+            await face.do(events.nak(event, action=NakAction.PARK, message=f"done with {event.number}"))
+        assert f"done with {event.number}".encode() in b"".join(written)
+
+    written = []
+    conn = face.module.open_connection(settings.replace(close_timeout=PATIENCE), connect=connect)
+    async with face.block(conn), face.fail_after(PATIENCE / 2):
+        # Two at a time, because both wait for the same writer.
+        for task in [face.start(consume_one(conn)) for _ in range(2)]:
+            await face.join(task)
+    assert "may not have been sent" not in caplog.text
+
+
+@in_face
+async def test_the_block_does_not_wait_long_for_a_silent_server(face, server, settings, caplog):
+    async with opened(face, settings.replace(close_timeout=0.05)) as conn:
+        async with face.fail_after(PATIENCE), face.block(consume(conn)) as events:
+            event = await face.next(events)
+            server.call(lambda node: node.faults.pause())
+            await face.do(events.ack(event))
+        server.call(lambda node: node.faults.resume())
+    assert ("may not have been sent within 0.05 s (close_timeout)" in caplog.text) == settings.grpc
+
+
 # --- asyncio
+
+
+@in_face
+async def test_aio_passes_on_the_event_that_has_woken_a_cancelled_task(settings):
+    async with aio.open_connection(settings) as conn, consume(conn, in_flight=10) as events:
+        for _ in range(5):
+            await anext(events)
+        first = asyncio.ensure_future(anext(events))
+        await conn.ping()
+        second = asyncio.ensure_future(anext(events))
+        await conn.ping()
+        # This blocks the loop, so the first task is woken and cannot take the event.
+        write(settings, 1)
+        wait_until(lambda: events.statistics().buffered_events)
+        await cancel(first)
+        assert (await asyncio.wait_for(second, PATIENCE / 10)).number == 5
 
 
 @in_face

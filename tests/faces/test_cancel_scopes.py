@@ -3,7 +3,8 @@
 import signal
 import threading
 import time
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
+from contextvars import copy_context
 from math import nan
 
 import pytest
@@ -160,3 +161,95 @@ def test_a_cancelled_scope_does_not_swallow_ctrl_c(conn):
     listener = blocking.Listener(conn, "people", handle, checkpoints=MemoryCheckpoints(), concurrency=2)
     with handling(press), pytest.raises(KeyboardInterrupt), blocking.CancelScope() as scope:
         listener.run()
+
+
+@pytest.mark.parametrize("kind", ["Listener", "GroupListener"])
+@pytest.mark.parametrize("by", ["scope", "ctrl_c"])
+def test_a_concurrent_handler_is_cancelled_in_its_call(conn, settings, kind, by):
+    write(settings, 1, group=True)
+    store, scope, waiting = MemoryCheckpoints(), blocking.CancelScope(), []
+
+    def press():
+        raise KeyboardInterrupt
+
+    def handle(event):
+        with conn.subscribe("payments") as payments:
+            waiting.append(event)
+            next(payments)
+
+    if kind == "Listener":
+        listener = blocking.Listener(conn, "people", handle, checkpoints=store, concurrency=2)
+    else:
+        listener = blocking.GroupListener(conn, "people", "group", handle, concurrency=2)
+    with suppress(KeyboardInterrupt), signalled(scope.cancel if by == "scope" else press, lambda: waiting), scope:
+        listener.run()
+    assert (scope.cancelled_caught, listener.status.handled, store._texts) == (by == "scope", 0, {})
+
+
+def test_the_end_of_the_connection_cancels_a_handler_that_waits_for_another(conn, settings):
+    conn.append("people", new_events(1))
+    own, store, waiting = blocking.open_connection(settings), MemoryCheckpoints(), []
+
+    def handle(event):
+        with conn.subscribe("payments") as payments:
+            waiting.append(event)
+            next(payments)
+
+    listening = in_thread(blocking.Listener(own, "people", handle, checkpoints=store).run)
+    wait_until(lambda: waiting)
+    in_thread(own.close).result(PATIENCE)
+    with pytest.raises(ConnectionClosed):
+        listening.result(PATIENCE)
+    assert store._texts == {}
+
+
+def test_cleanup_after_a_cancellation_can_use_the_connection(conn):
+    conn.append("people", new_events(3))
+    stored = []
+
+    class Store(blocking.Checkpoints):
+        def load(self, name):
+            return None
+
+        def store(self, name, checkpoint):
+            conn.ping()
+            stored.append(handled_by(checkpoint))
+
+    def handle(event):
+        if event.number == 1:
+            scope.cancel()
+
+    with blocking.CancelScope() as scope:
+        blocking.Listener(conn, "people", handle, checkpoints=Store(), checkpoint_events=100).run()
+        pytest.fail("it was not cancelled")
+    assert stored == [2]
+
+
+def feed(conn):
+    with blocking.move_on_after(0):
+        yield conn
+
+
+def test_a_scope_in_a_generator_cancels_no_other_request(conn):
+    """Starlette runs each step of a response in a copy of its request's context, in threads that all requests share."""
+    response = feed(conn)
+    copy_context().run(next, response)
+    assert copy_context().run(conn.append, "people", new_events(1)).last == 0
+    copy_context().run(response.close)
+
+
+def test_within_one_context_the_error_names_the_rule(conn):
+    response = feed(conn)
+    next(response)
+    with pytest.raises(BaseException, match="never yield inside move_on_after"):
+        conn.ping()
+    copy_context().run(response.close)
+    conn.ping()
+
+
+def test_a_copy_of_the_context_is_in_the_scope_only_during_its_block(conn):
+    with blocking.move_on_after(0) as scope:
+        context = copy_context()
+        in_thread(context.run, conn.ping).result(PATIENCE)
+    assert scope.cancelled_caught
+    context.run(conn.ping)

@@ -2,6 +2,7 @@
 
 import asyncio
 import threading
+from contextlib import suppress
 from contextvars import ContextVar
 from types import SimpleNamespace
 
@@ -33,6 +34,8 @@ from trio_extreme import (
     MemoryCheckpoints,
     NewEvent,
     NotAuthenticated,
+    Retry,
+    Skip,
     SqliteCheckpoints,
     aio,
     blocking,
@@ -230,6 +233,8 @@ async def test_handlers_by_type(face, settings, places):
     # As in a user's own test.
     assert [await face.do(handlers(each)) for each in (events[0], events[1], events[2])] == [None, None, STOP]
     assert await face.do(handlers(events)) is STOP
+    places.clear()
+    assert (await face.do(handlers(events[::-1])), list(places)) == (STOP, ["last"])
 
 
 @in_face
@@ -334,6 +339,116 @@ async def test_a_cancelled_handler_has_not_finished(settings, swallows):
         await until(AIO, lambda: 1 in log)
         await cancel(running)
         assert (running.cancelled(), log, handled_by(store._texts["people"])) == (True, [0, 1, "cleaned up"], 1)
+
+
+@in_face
+async def test_a_cancelled_listener_does_not_begin_a_commit(face, settings):
+    write(settings, 1)
+    store, scope, tasks = store_for(face), blocking.CancelScope(), []
+
+    async def handle(event, db):
+        if face is AIO:
+            tasks[0].cancel()
+            with suppress(asyncio.CancelledError):
+                await asyncio.sleep(PATIENCE)
+        scope.cancel()
+
+    async def run():
+        with scope:
+            await face.do(face.module.Listener(conn, "people", face.function(handle), checkpoints=store).run())
+
+    async with opened(face, settings) as conn:
+        tasks.append(face.start(run()))
+        await until(face, tasks[0].done)
+    assert [step for step, _ in store.log] == ["load", "begin", "replace", "rollback"]
+
+
+async def await_what_another_has_cancelled():
+    lookup = asyncio.get_running_loop().create_future()
+    lookup.cancel()
+    await lookup
+
+
+@in_face
+async def test_a_stray_cancellation_is_a_failure_of_the_handler(settings):
+    write(settings, 1)
+    store, calls = MemoryCheckpoints(), []
+
+    async def handle(event):
+        calls.append(event.number)
+        await await_what_another_has_cancelled()
+
+    async with aio.open_connection(settings) as conn:
+        listener = aio.Listener(conn, "people", handle, checkpoints=store, on_error=Retry(1, backoff=0.001))
+        with pytest.raises(RuntimeError, match="raised CancelledError, although") as raised:
+            await listener.run()
+        assert isinstance(raised.value.__cause__, asyncio.CancelledError)
+        assert (calls, listener.status.errors, store._texts) == ([0, 0], 2, {})
+
+
+@in_face
+async def test_a_stray_cancellation_is_a_failure_in_a_task_that_was_cancelled_long_ago(settings):
+    asyncio.current_task().cancel()
+    with suppress(asyncio.CancelledError):
+        await asyncio.sleep(0)
+    async with aio.open_connection(settings) as conn:
+        accounts = aio.Aggregates(conn, TYPES, initial=Account, evolve=evolve)
+        with pytest.raises(RuntimeError, match="raised CancelledError, although"):
+            await accounts.decide("a", lambda _: await_what_another_has_cancelled())
+    asyncio.current_task().uncancel()
+
+
+def test_the_end_of_the_loop_is_no_failure_of_the_handler(settings):
+    """`asyncio.run` cancels the handler's task and the listener's at once, in any order."""
+    write(settings, 1)
+    conn, store, tasks = aio.open_connection(settings), MemoryCheckpoints(), []
+
+    async def handle(event):
+        tasks.append(asyncio.current_task())
+        await asyncio.sleep(PATIENCE)
+
+    async def main():
+        listener = aio.Listener(conn, "people", handle, checkpoints=store, on_error=Skip())
+        async with conn:
+            listening = await start(AIO, listener)
+            await until(AIO, lambda: tasks)
+            tasks[0].cancel()
+            await cancel(listening)
+        assert (listener.status.errors, store._texts) == (0, {})
+
+    AIO.run(main())
+
+
+@pytest.mark.parametrize("batch", [None, 10])
+@in_face
+async def test_each_call_of_a_handler_has_the_variables_of_the_caller_and_of_begin(face, settings, places, batch):
+    write(settings, 3)
+    session, handlers, seen = ContextVar("session"), face.module.Handlers(), []
+
+    class Store(type(store_for(face))):
+        @face.manager
+        async def begin(self, name):  # noqa: ASYNC900 - a context manager
+            async with face.block(super().begin(name)) as db:
+                token = session.set(db)
+                try:
+                    yield db
+                finally:
+                    session.reset(token)
+
+    @handlers.otherwise
+    @face.function
+    async def handle(event, db):
+        await face.sleep(0)
+        seen.append((tenant.get(), session.get() is db))
+        tenant.set("ana")
+        await face.do(conn.ping())
+        assert tenant.get() == "ana"
+        return STOP if event.number == 2 else None
+
+    async with opened(face, settings) as conn:
+        tenant.set("acme")
+        await face.do(face.module.Listener(conn, "people", handlers, checkpoints=Store(), batch=batch).run())
+    assert (set(seen), tenant.get()) == ({("acme", True)}, "acme")
 
 
 @in_face

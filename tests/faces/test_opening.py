@@ -1,19 +1,22 @@
 """The life of a connection and its thread: with a block, without one, and at the end."""
 
 import asyncio
+import gc
 
 import pytest
 import trio
 
 import trio_extreme
 from tests.aggregates.accounts import TYPES, Account, deposit, evolve
-from tests.faces.using import AIO, BLOCKING, in_face, opened, start, trio_threads, until, write
+from tests.faces.using import AIO, BLOCKING, in_face, opened, running, start, trio_threads, until, write
 from tests.support.helpers import assert_nothing_left, new_events
 from trio_extreme import (
+    STOP,
     ConnectFailed,
     ConnectionClosed,
     InvalidArgument,
     MemoryCheckpoints,
+    SqliteCheckpoints,
     aio,
     blocking,
 )
@@ -110,6 +113,78 @@ async def test_first_calls_at_the_same_time_share_one_connection(face, settings)
     assert len(trio_threads()) == 1
     assert_nothing_left(conn)
     await face.do(conn.close())
+
+
+def test_it_can_be_entered_again_with_its_aggregates_and_listeners(face, settings, tmp_path):
+    """Under asyncio, each block has another loop, as in the tests of a web service."""
+    conn, admin, seen = face.module.open_connection(settings), face.module.open_admin(settings), []
+
+    async def handle(event, db):
+        seen.append(event.number)
+
+    async def serve(balance):
+        async with face.block(conn), face.block(admin), running(face, listener):
+            decision = await face.do(accounts.decide("a", deposit(1)))
+            await face.do(listener.reached(decision))
+            assert (decision.state.balance, (await face.do(admin.user("ops"))).login) == (balance, "ops")
+        with pytest.raises(ConnectionClosed):
+            await face.do(accounts.load("a"))
+
+    accounts = face.module.Aggregates(conn, TYPES, initial=Account, evolve=evolve, cache_size=10)
+    listener = face.module.Listener(conn, "a", face.function(handle), checkpoints=SqliteCheckpoints(tmp_path / "db"))
+    for balance in (1, 2):
+        face.run(serve(balance))
+        assert trio_threads() == []
+    assert seen == [0, 1]
+
+
+@in_face
+async def test_a_subscription_of_an_earlier_block_stays_closed(face, settings):
+    conn = face.module.open_connection(settings)
+    async with face.block(conn):
+        events = await face.enter(conn.subscribe("people"))
+    async with face.block(conn):
+        with pytest.raises(ConnectionClosed):
+            await face.next(events)
+
+
+@pytest.mark.parametrize("first_call", ["append", "decide", "run", "user"])
+@in_face
+async def test_what_is_dropped_is_closed_with_a_warning(face, settings, first_call):
+    async def stop(event):
+        return STOP
+
+    async def use():
+        conn = face.module.open_connection(settings)
+        if first_call == "append":
+            await face.do(conn.append("people", new_events(1)))
+        elif first_call == "decide":
+            await face.do(ON_A_CONNECTION["Aggregates"](face.module.Aggregates, conn).decide("a", deposit(1)))
+        elif first_call == "run":
+            await face.do(face.module.Listener(conn, "people", face.function(stop), checkpoints=store).run())
+        else:
+            await face.do(face.module.open_admin(settings).user("ops"))
+
+    write(settings, 1)
+    store = MemoryCheckpoints()
+    with pytest.warns(ResourceWarning, match=f"unclosed .* {settings.address}: call close") as warned:  # noqa: PT031
+        await use()
+        await until(face, lambda: gc.collect() is None or not trio_threads())
+    assert len(warned) == 1
+
+
+@in_face
+async def test_a_reader_keeps_its_connection_open(face, settings):
+    write(settings, 4)
+    reader = face.module.open_connection(settings).read_stream("people", page_size=1)
+    pages = reader.pages()
+    del reader
+    for number in range(4):
+        assert (await face.next(pages))[0].number == number
+        gc.collect()
+    with pytest.warns(ResourceWarning):  # noqa: PT031
+        del pages
+        await until(face, lambda: gc.collect() is None or not trio_threads())
 
 
 def test_one_connection_serves_one_loop_after_another(settings):

@@ -41,6 +41,8 @@ def run(settings):
         own_url = url if settings.grpc else f"{url}?http_port={settings.http_port}"
         command = [
             sys.executable,
+            # A program that ends without closing gets no warning.
+            *(["-W", "always::ResourceWarning:trio_extreme.faces.keeper"] if program else []),
             *(["-c", program] if program else ["-m", "tests.faces.programs"]),
             name,
             own_url,
@@ -60,6 +62,17 @@ def test_a_child_gets_its_own_connection_and_the_parent_keeps_its(run, settings)
     write(settings, 2, group=True)
     assert run("fork") == "[1, 2, 3, 3]"
     assert rest_of_group(settings) == ([0, 1, 2, 3], [])
+
+
+def test_a_fork_without_hooks_is_noticed(run):
+    assert run("fork_without_hooks") == "1 0"
+
+
+@pytest.mark.parametrize("version", [pytest.param("4.1.1", marks=pytest.mark.long), "26.1"])
+def test_a_child_that_ends_after_its_block_has_sent_its_ack(run, settings):
+    write(settings, 6, group=True)
+    assert run("ack_in_children") == ""
+    assert len(rest_of_group(settings)[0]) == 2
 
 
 def test_a_child_under_asyncio_gets_its_own_connection(run):
@@ -88,6 +101,14 @@ def test_only_opening_fails_if_python_starts_no_more_threads(run):
         "shutdown): open it before the program exits, or allow the process more threads"
     )
     assert run("exit_without_new_threads").splitlines() == ["0", closed, closed, refused, refused, closed]
+
+
+def test_a_crash_of_trios_loop_ends_the_handler_and_closes_the_sockets(run):
+    assert run("crash_of_the_loop") == "TrioInternalError set() 0"
+
+
+def test_conflicts_and_time_limits_under_freezegun(run):
+    assert run("frozen_date").splitlines() == ["[1, 2]", "0"]
 
 
 @pytest.mark.parametrize("seed", SEEDS)

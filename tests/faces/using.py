@@ -168,15 +168,33 @@ async def start(face, listener):
     async def run():
         await face.do(listener.run(task_status=SimpleNamespace(started=lambda: started.append(True))))
 
-    running = face.start(run())
-    await until(face, lambda: started or running.done())
-    return running
+    task = face.start(run())
+    await until(face, lambda: started or task.done())
+    return task
 
 
 async def cancel(task):
     task.cancel()
     with suppress(asyncio.CancelledError):
         await task
+
+
+@asynccontextmanager
+async def running(face, listener):
+    """Run a listener in the background during the block. Yield its task or future, and cancel it at the end."""
+    scope, started = blocking.CancelScope(), []
+
+    async def run():
+        with scope:
+            await face.do(listener.run(task_status=SimpleNamespace(started=lambda: started.append(True))))
+
+    task = face.start(run())
+    try:
+        await until(face, lambda: started or task.done())
+        yield task
+    finally:
+        scope.cancel()
+        await (cancel(task) if face is AIO else face.join(task))  # noqa: ASYNC102 - no Trio
 
 
 def trio_threads():

@@ -80,7 +80,8 @@ class Surroundings:
     @property
     def interrupted(self) -> bool:
         """True if the task has ended with an exception, or a cancellation that hit more than helpers was caught."""
-        if any(self._frame in frames_of(error) for scope in self._parents for error in self._errors[scope]):
+        errors = [error for scope in self._parents for error in self._errors[scope]]
+        if any(self._frame in frames_of(error) or not frames_of(error) for error in errors):
             return True
         return any(scope.cancelled_caught and not self._hit_only_helpers(scope) for scope in self._scopes)
 

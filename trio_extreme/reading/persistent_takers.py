@@ -25,6 +25,12 @@ def frames_of(error: BaseException) -> list[FrameType]:
     return [frame for frame, _ in walk_tb(error.__traceback__)]
 
 
+def _is_traceable(error: BaseException) -> bool:
+    """Return whether an error, and each one in a group, has a traceback. Without that, any task may have raised it."""
+    inner = error.exceptions if isinstance(error, BaseExceptionGroup) else ()
+    return bool(frames_of(error)) and all(map(_is_traceable, inner))
+
+
 class Taker:
     """A task that iterates over a subscription. Create it in that task."""
 
@@ -87,6 +93,8 @@ class Takers:
         """Return the tasks that the block's error came from, each with whether its own event caused it for certain."""
         by_frame = {taker.frame: taker for taker in self}
         failed: dict[Taker, bool] = {}
+        if not _is_traceable(error):
+            return dict.fromkeys(self, False)
         for taker, child in _origins(error, by_frame, self._by_task.get(self._owner), None):
             is_for_event = child is None or not taker.has_children or (unacked == 1 and child not in taker.helpers)
             failed[taker] = is_for_event or failed.get(taker, False)

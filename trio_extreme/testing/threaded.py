@@ -10,6 +10,7 @@ from typing import Any, TypeVar
 import trio
 
 from trio_extreme.embedded import Node, open_node
+from trio_extreme.faces.clock import RealClock
 
 T = TypeVar("T")
 
@@ -58,7 +59,7 @@ def serve_event_store(**options: Any) -> Iterator[EventStoreServer]:
             await stop.wait()
 
     with ThreadPoolExecutor(1, "embedded node") as thread:
-        ended = thread.submit(trio.run, serve)
+        ended = thread.submit(trio.run, serve, clock=RealClock())
         try:
             wait([started, ended], return_when=FIRST_COMPLETED)
             if started.done():
