@@ -155,6 +155,18 @@ class ServerVersion(FormerNames):
     has_indexes: Annotated[bool, "grpc_index_read"] = False
     checkpoint_type: Annotated[str, "grpc_persistent_all_checkpoint"] = "SubscriptionCheckpoint"
 
+    # gRPC of releases that have no entry here. Tests switch these on.
+
+    #: 24.2 to 24.10.4: a filtered subscription from the start that catches up without a match or a checkpoint gets a
+    #: checkpoint with both positions at 2**64 - 1.
+    sends_impossible_checkpoint: Annotated[bool, SEEN] = False
+    #: 25.1: an atomic append that repeats the ids of only some streams fails with an internal error.
+    fails_at_partial_repeats: Annotated[bool, SEEN] = False
+    #: 26.2: seconds from the signal to stop until GOAWAY. Open streaming calls are cancelled, and new ones are denied.
+    denies_at_stop_for: Annotated[float, SEEN] = 0.0
+    #: 26.2: seconds for which a replay of parked events runs. Another replay of that group is refused meanwhile.
+    refuses_replays_for: Annotated[float, SEEN] = 0.0
+
     # Writing: sections 3.1 to 3.3
 
     #: The event number of a tombstone, and `$tb` of a soft-deleted stream.
