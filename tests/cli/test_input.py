@@ -2,11 +2,12 @@
 
 import codecs
 import json
+import os
 import subprocess
 
 import pytest
 
-from trio_extreme.cli.shared.output import quote
+from trio_extreme.cli.shared.output import print_command, quote
 
 ID = "0f9b6a51-7d34-4a1c-9a3e-1f3b1f3a000{}"
 EVENTS = [
@@ -105,7 +106,15 @@ def test_control_characters_do_not_reach_the_terminal(cli, server):
         assert "\nforged" not in result.err
 
 
-def test_a_suggested_command_works_with_any_name(monkeypatch):
-    monkeypatch.setenv("LC_ALL", "C.UTF-8")
-    for name in (EVIL, "it's \\ $HOME", "plain"):
-        assert subprocess.check_output(["/bin/bash", "-c", f"printf %s {quote(name)}"]).decode() == name
+@pytest.mark.parametrize("shell", ["/bin/sh", "/bin/bash"])
+def test_a_suggested_command_works_with_any_name(shell):
+    names = [EVIL, "it's \\ $HOME", "plain", "", "O'; echo x #\t", '-n\n%s \\n `id` "!\n\n', "\n", "\x011", "é\udcff"]
+    names += [f"a{char}b" for char in "\u061c\u200f\u2028\u202e\u2067"]
+    for write in (lambda name: f"printf %s {quote(name)}", print_command):
+        script = "; printf '\\0'; ".join(map(write, names))
+        assert script.isprintable()
+        assert subprocess.check_output([shell, "-c", script]).split(b"\0") == list(map(os.fsencode, names))
+
+
+def test_a_name_cannot_turn_the_direction_of_a_message(cli):
+    assert "a\\u202eb" in cli("append", "a\u202eb", "T", "{}").err + cli("delete", "a\u202eb", "--yes").err

@@ -4,6 +4,8 @@ import json
 import shlex
 import shutil
 import subprocess
+from pathlib import Path
+from tempfile import TemporaryDirectory
 
 import pytest
 import trio
@@ -50,10 +52,13 @@ def steps_of(result):
 
 def follow(steps):
     """Run the steps in a shell, and return what they said."""
-    script = "\n".join(["set -e", f'trio-extreme() {{ {shlex.join(PROGRAM)} "$@"; }}', *steps])
-    done = subprocess.run(
-        [shutil.which("bash"), "-c", script], capture_output=True, text=True, check=False, timeout=3 * TIMEOUT
-    )
+    with TemporaryDirectory() as folder:
+        # A function of `sh` cannot have this name.
+        program = Path(folder, "trio-extreme")
+        program.write_text(f'#!/bin/sh\nexec {shlex.join(PROGRAM)} "$@"\n')
+        program.chmod(0o700)
+        command = [shutil.which("sh"), "-ec", "\n".join([f'PATH={shlex.quote(folder)}:"$PATH"', *steps])]
+        done = subprocess.run(command, capture_output=True, text=True, check=False, timeout=6 * TIMEOUT)
     assert done.returncode == 0, done.stderr
     return done.stderr
 

@@ -14,7 +14,7 @@ from trio_extreme.admin.admin import open_admin
 from trio_extreme.admin.details import UserDetails
 from trio_extreme.cli.moving.group_steps import find_group_steps
 from trio_extreme.cli.moving.steps import command_for, repeat_command
-from trio_extreme.cli.shared.output import notice, quote
+from trio_extreme.cli.shared.output import notice, print_command, quote
 from trio_extreme.cli.shared.target import Target
 from trio_extreme.copying.backup import Backup
 from trio_extreme.copying.placing import UncopiedGroup
@@ -198,4 +198,4 @@ def _create_projection(server: Target, name: str, definition: dict[str, Any]) ->
         "--disabled": not definition.get("enabled"),
     }
     create = command_for(server, "projection create", [name, "-"], [flag for flag, is_on in flags.items() if is_on])
-    yield f"printf %s {quote(query)} | {create}"
+    yield f"{print_command(query)} | {create}"

@@ -17,6 +17,11 @@ STDOUT = 1
 
 # A terminal obeys these. Text that somebody else wrote must not move the cursor or change the title.
 _CONTROLS = {code: f"\\x{code:02x}" for code in (*range(32), *range(127, 160))}
+# These end a line or turn the direction of text, so that a command would read as another than the one that runs.
+_CONTROLS |= {
+    code: f"\\u{code:04x}" for code in (0x061C, 0x200E, 0x200F, *range(0x2028, 0x202F), *range(0x2066, 0x206A))
+}
+_PRINTF_ESCAPES = {"\\": "\\\\", "%": "%%", "\n": "\\n", "\t": "\\t"}
 
 
 def stdout_is_terminal() -> bool:
@@ -84,11 +89,31 @@ def clean(text: str) -> str:
 
 
 def quote(text: str) -> str:
-    """Return the text as one word for a shell, without control characters."""
+    """Return the text as one word for any POSIX shell, on one line and without control characters."""
     if clean(text) == text:
         return shlex.quote(text)
-    escaped = text.replace("\\", "\\\\").replace("'", "\\'")
-    return "$'" + "".join(char if clean(char) == char else f"\\u{ord(char):04x}" for char in escaped) + "'"
+    start = text.rstrip("\n")
+    # Between double quotes, an interactive bash takes "!" for a reference to its history.
+    command = print_command(start).replace("!", "\\041")
+    # Shells drop the line ends at the end of a command's output. The third character of `IFS` is one.
+    line_ends = "${IFS#??}" * (len(text) - len(start))
+    return f'"$({command}){line_ends}"'
+
+
+def print_command(text: str) -> str:
+    """Return a command for any POSIX shell that prints the text. It has one line and no control characters."""
+    escaped = "".join(map(_escape_for_printf, text))
+    if escaped.startswith("-"):
+        escaped = "\\055" + escaped[1:]
+    return f"printf {shlex.quote(escaped)}"
+
+
+def _escape_for_printf(char: str) -> str:
+    if char in _PRINTF_ESCAPES or clean(char) == char:
+        return _PRINTF_ESCAPES.get(char, char)
+    # Python reads the bytes of an argument that are not UTF-8 as these surrogates.
+    errors = "surrogateescape" if "\udc80" <= char <= "\udcff" else "surrogatepass"
+    return "".join(f"\\{byte:03o}" for byte in char.encode(errors=errors))
 
 
 def counted(number: int, noun: str) -> str:
