@@ -60,6 +60,8 @@ class Group:
         #: The number of deliveries since `began`.
         self.delivered = 0
         self.began = clock()
+        # Servers look at the parked stream only now. Afterwards they count what the group parks and replays.
+        self._parked = streams.parked_numbers(self.key)
         self._streams = streams
         self._clock = clock
         self._stored_at = -inf
@@ -114,8 +116,8 @@ class Group:
 
     @property
     def parked(self) -> int:
-        """The number of parked events."""
-        return sum(1 for _ in self._streams.parked(self.key, None))
+        """The number of parked events, without changes that clients have made to their stream since it was loaded."""
+        return len(self._parked)
 
     # Consumers
 
@@ -182,6 +184,7 @@ class Group:
 
     def _park(self, message: Message, reason: str) -> None:
         self._streams.park(self.key, message, reason)
+        self._parked = range(self._parked.start, self._streams.end_of_parked(self.key))
         self._release(message.id)
 
     def _deliver_again(self, message: Message) -> None:
@@ -206,7 +209,9 @@ class Group:
             message = Message(resolved, is_replayed=True)
             if message.event is not None or not self._version.drops_dead_replays:
                 self.backlog.add_again(message)
-        self._streams.mark_replayed(self.key, end if stop_at is None else min(stop_at, end))
+        first = end if stop_at is None else min(stop_at, end)
+        self._streams.mark_replayed(self.key, first)
+        self._parked = range(first, self._parked.stop)
         self.hand_out()
 
     # Time and new events

@@ -142,6 +142,15 @@ class GroupStreams:
                 break
             next_number = page.next
 
+    def parked_numbers(self, key: str) -> range:
+        """Return the numbers that the parked events have in their stream."""
+        stream = parked_stream(key)
+        last = self.store.last_number(stream)
+        if last == WIDE_TOMBSTONE:
+            return range(0)
+        first = next(self.parked(key, None), None)
+        return range(last + 1 if first is None else first.record.number, last + 1)
+
     def end_of_parked(self, key: str) -> int:
         """Return the number after that of the last parked event, replayed or not. 0 if there never was one."""
         stream = parked_stream(key)

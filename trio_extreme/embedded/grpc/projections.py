@@ -15,7 +15,7 @@ from google.protobuf.json_format import ParseDict
 from trio_extreme.embedded.grpc.calls import Call
 from trio_extreme.embedded.grpc.core import Core, Handlers
 from trio_extreme.embedded.grpc.errors import handler_failed
-from trio_extreme.embedded.projections.own.definition import Definition, Mode
+from trio_extreme.embedded.projections.own.definition import ENGINE_2, Definition, Mode
 from trio_extreme.embedded.projections.projections import CommandRefused, Projections, Refusal
 from trio_extreme.embedded.requests.acl import ADMINS, EVERYONE, OPERATORS
 from trio_extreme.embedded.requests.clients import NeverAnswered
@@ -53,7 +53,10 @@ class ProjectionService:
         name = str(UUID(bytes=core.store.new_id(), version=4)) if kind == "one_time" else getattr(options, kind).name
         assert call.identity is not None
         emits, tracks = continuous.emit_enabled, continuous.track_emitted_streams
-        definition = Definition(options.query, call.identity, _MODES[kind], emits=emits, tracks_emitted=tracks)
+        is_engine_2 = core.store.version.has_new_projections and options.engine_version == ENGINE_2
+        definition = Definition(
+            options.query, call.identity, _MODES[kind], emits=emits, tracks_emitted=tracks, is_engine_2=is_engine_2
+        )
         with _as_status(core, name):
             await self._projections.create(name, definition)
         await _confirm(core, call)

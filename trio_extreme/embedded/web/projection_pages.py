@@ -9,7 +9,7 @@ from typing import Any
 from urllib.parse import quote
 from uuid import UUID
 
-from trio_extreme.embedded.projections.own.definition import CONFIG, Definition, Mode
+from trio_extreme.embedded.projections.own.definition import CONFIG, ENGINE_2, Definition, Mode
 from trio_extreme.embedded.projections.own.progress import stream_of
 from trio_extreme.embedded.projections.projections import CommandRefused, Projections, Refusal
 from trio_extreme.embedded.projections.state import ProjectionState
@@ -152,6 +152,8 @@ class ProjectionPages:
             is_enabled=_flag(visit, "enabled") is not False,
             emits=emits,
             tracks_emitted=emits and bool(_flag(visit, "trackemittedstreams")),
+            handler_type=_parameter(visit, "type") or "JS",
+            is_engine_2=self._version.has_new_projections and _parameter(visit, "engineversion") == str(ENGINE_2),
         )
         created = as_json(
             self._web.document("projections", {"name": name}), ("location", self._url(name, visit)), status=201
@@ -192,7 +194,11 @@ def _query(visit: PageRequest) -> str:
     return visit.request.body.decode(errors="replace")
 
 
+def _parameter(visit: PageRequest, name: str) -> str | None:
+    """Return a parameter of the request, whose name may be in any case. None if it is missing."""
+    return next((value for key, value in visit.query.items() if key.lower() == name), None)
+
+
 def _flag(visit: PageRequest, name: str) -> bool | None:
-    """Return a flag of the request, whose name may be in any case. None if it is missing."""
-    values = [value.lower() for key, value in visit.query.items() if key.lower() == name]
-    return values[0] in ("true", "yes", "1") if values else None
+    value = _parameter(visit, name)
+    return None if value is None else value.lower() in ("true", "yes", "1")

@@ -26,6 +26,8 @@ CONFIG = {
     "maxWriteBatchLength": 500,
 }
 """How servers run every projection by default."""
+ENGINE_2 = 2
+"""The `engineversion` of the other engine that servers have since 26.1."""
 _SYSTEM_NAME = "$system"
 ANY_ALONE = "use $any as the only handler of events, and look at event.eventType in it"
 
@@ -120,13 +122,16 @@ class Definition:
     #: The number of its event; -1 until it is stored.
     version: int = -1
     is_deleted: bool = False
+    #: The language, as its creator has spelled it.
+    handler_type: str = "JS"
+    is_engine_2: bool = False
 
     def to_event(self, name: str, plan: Plan | None, server: ServerVersion) -> OwnEvent:
         """Return the event that stores it."""
         run_as = {"name": self.run_as.login, "roles": sorted(self.run_as.roles)}
         document = {
             **({"numberOfPrequisitesMetForDeletion": -1} if self.is_deleted else {}),
-            "handlerType": "JS",
+            "handlerType": self.handler_type,
             "query": self.query,
             "mode": self.mode,
             **_only_true({"enabled": self.is_enabled, "deleted": self.is_deleted}),
@@ -139,7 +144,7 @@ class Definition:
             "runAs": {"name": _SYSTEM_NAME} if self.run_as is SYSTEM else run_as,
             **CONFIG,
             "projectionSubsystemVersion": server.projection_format,
-            **({"engineVersion": 1} if server.has_new_projections else {}),
+            **({"engineVersion": ENGINE_2 if self.is_engine_2 else 1} if server.has_new_projections else {}),
         }
         data = json.dumps(document, indent=2, ensure_ascii=False).encode(errors="backslashreplace")
         return OwnEvent(STREAM + name, TYPE, data, is_json=True)
@@ -170,6 +175,8 @@ def _parse_definition(document: dict[str, Any], number: int) -> Definition:
         epoch=epoch,
         version=number,
         is_deleted=bool(document.get("deleted")),
+        handler_type=str(document.get("handlerType", "JS")),
+        is_engine_2=document.get("engineVersion") == ENGINE_2,
     )
 
 

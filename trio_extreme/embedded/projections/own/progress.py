@@ -61,6 +61,8 @@ def stream_of(name: str, kind: str, partition: str = ROOT) -> str:
 class Progress:
     """A projection's work since its last checkpoint. Without `write`, it stores nothing."""
 
+    checkpoint_type = "$ProjectionCheckpoint"
+
     def __init__(
         self, store: Store, name: str, signature: Signature, write: Callable[[Sequence[OwnEvent]], None] | None
     ) -> None:
@@ -108,6 +110,10 @@ class Progress:
         """Return the metadata of an event that is written for the event at `tag`."""
         ours = {"$v": str(self.signature), **tag}
         return dump(ours | {key: value for key, value in (more or {}).items() if key not in ours})
+
+    def emitted_metadata(self, tag: Tag, more: Mapping[str, Any], /) -> bytes:
+        """Return the metadata of an event or link that the query emits."""
+        return self.metadata(tag, more)
 
     def check_target(self, stream: str) -> bool:
         """Raise `Fault` if a stream cannot take output. Return True if the projection has not written to it yet."""
@@ -170,10 +176,29 @@ class Progress:
             pairs = {partition: pair for partition, pair in self._changed.items() if partition}
             for partition, pair in (pairs | {ROOT: self.pair_of(ROOT) or "[]"}).items():
                 stream = stream_of(self.name, "checkpoint", partition)
-                kind = "$Checkpoint" if partition else "$ProjectionCheckpoint"
+                kind = "$Checkpoint" if partition else self.checkpoint_type
                 self.add(OwnEvent(stream, kind, pair.encode(), metadata, is_json=True), _CHECKPOINT_METADATA)
             self._write(self._output)
             self.checkpoint, self._unsaved_events = self.tag, 0
             self._changed.clear()
         finally:
             self._output, self._numbers = [], {}
+
+
+class Engine2Progress(Progress):
+    """The progress of a projection of engine 2, which signs nothing that it emits, and holds it until a checkpoint."""
+
+    checkpoint_type = "$ProjectionCheckpoint.V2"
+
+    def emitted_metadata(self, _tag: Tag, _more: Mapping[str, Any], /) -> bytes:
+        return b""
+
+    def check_target(self, stream: str) -> bool:
+        # It cannot tell its own events from those of others, so it appends after any.
+        if stream.startswith(STREAM) or self._store.last_number(stream) == WIDE_TOMBSTONE:
+            return super().check_target(stream)
+        return stream not in self._numbers and self._store.is_soft_deleted(stream)
+
+    @property
+    def is_checkpoint_due(self) -> bool:
+        return self._unsaved_events >= _MOST_EVENTS

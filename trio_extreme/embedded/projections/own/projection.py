@@ -10,7 +10,7 @@ from typing import Any
 
 from trio_extreme.embedded.projections.own.definition import Definition, Fault, Mode, Plan
 from trio_extreme.embedded.projections.own.engine import Engine
-from trio_extreme.embedded.projections.own.progress import Progress, Signature
+from trio_extreme.embedded.projections.own.progress import Engine2Progress, Progress, Signature
 from trio_extreme.embedded.projections.own.run import Run
 from trio_extreme.embedded.projections.state import STREAM
 from trio_extreme.embedded.storage.store import OwnEvent, Store
@@ -62,7 +62,8 @@ class Projection:
     def _load_progress(self) -> Progress:
         store, definition = self._host.store, self.definition
         signature = Signature(self._number, definition.epoch, definition.version, store.version.projection_format)
-        return Progress(store, self.name, signature, None if definition.mode is Mode.TRANSIENT else self._host.write)
+        kind = Engine2Progress if definition.is_engine_2 else Progress
+        return kind(store, self.name, signature, None if definition.mode is Mode.TRANSIENT else self._host.write)
 
     @property
     def is_faulted(self) -> bool:
@@ -163,7 +164,8 @@ class Projection:
 
     def reset(self) -> None:
         """Forget the state and the position. Old output is hidden when new output is written to its stream."""
-        self.change(epoch=self._next_version())
+        # Engine 2 reports success, and continues at its checkpoint.
+        self.change(epoch=self.definition.epoch if self.definition.is_engine_2 else self._next_version())
         self._restart()
 
     def read(self, partition: str) -> tuple[Any, Any]:
@@ -180,6 +182,9 @@ class Projection:
             return figures | {"version": -1, "epoch": -1, "position": "", "progress": 0.0, "lastCheckpoint": None}
         if self.is_faulted and self.definition.is_enabled:
             figures["status"] += " (Enabled)"
+        if self.definition.is_engine_2:
+            unmoved = {"version": 0, "epoch": 0, "position": "", "progress": 0.0, "lastCheckpoint": None}
+            return figures | unmoved | {"eventsProcessedAfterRestart": run.processed}
         position, checkpoint = (run.source.show(tag or run.source.start) for tag in (progress.tag, progress.checkpoint))
         is_completed = self.status is Status.COMPLETED
         return figures | {

@@ -203,7 +203,8 @@ class Run:
             # The query may choose the correlation, but not the cause.
             members |= {key: value for key, value in causes.items() if key == "$causedBy" or key not in members}
             is_json = type_ not in (LINK_TYPE, REFERENCE_TYPE)
-            progress.add(OwnEvent(stream, type_, data.encode(), progress.metadata(tag, members), is_json=is_json))
+            metadata = progress.emitted_metadata(tag, members)
+            progress.add(OwnEvent(stream, type_, data.encode(), metadata, is_json=is_json))
         if result is not None:
             metadata = progress.metadata(tag, causes)
             type_, data = ("ResultRemoved", "") if result == "null" else ("Result", result)
