@@ -2,6 +2,8 @@
 
 from tests.copying.helpers import read
 from trio_extreme import NewEvent, open_admin
+from trio_extreme.admin.operation import Operation
+from trio_extreme.admin.requests import AdminRequest
 
 
 def query(code="emit('invoices', 'Invoice', e.body)", source="fromCategory('order')"):
@@ -16,6 +18,16 @@ def admin_of(node):
 async def deploy(node, text=None, name="p"):
     async with admin_of(node) as admin:
         await admin.ensure_projection(name, text or query(), emit=True, watch=0)
+    await node.wait_for_projections()
+
+
+async def create_by_http(node, name, text, parameters):
+    """Create a projection with options that `Admin` does not have."""
+    request = AdminRequest("creating", "POST", f"/projections/continuous?name={name}&{parameters}", text)
+    async with admin_of(node) as admin:
+        await admin._sender.send(
+            Operation(request, lambda web: web.send(request), lambda grpc: grpc.web.send(request)), None
+        )
     await node.wait_for_projections()
 
 

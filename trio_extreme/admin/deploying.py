@@ -17,6 +17,7 @@ from trio_extreme.admin.details import ProjectionDetails
 from trio_extreme.admin.operation import Operation
 from trio_extreme.admin.sending import Sender
 from trio_extreme.errors import (
+    AccessDenied,
     ConnectFailed,
     InvalidArgument,
     OperationTimedOut,
@@ -107,6 +108,8 @@ class Deployment:
             elif self._is_as_wanted(definition, query, emit=emit, track=track):
                 await self._watch_for_fault()
                 return "unchanged"
+            elif reset and _is_engine_2(details, definition):
+                raise self._not_resettable("reset")
             elif not has_waited:
                 has_waited = True
                 await trio.sleep(Random().uniform(0, _SPREAD))  # noqa: S311 - not a secret
@@ -149,6 +152,25 @@ class Deployment:
             error.add_note(f"projection {self._name!r} was updated, but perhaps not reset: call reset_projection()")
             raise
 
+    async def reset(self) -> None:
+        """Reset the projection, unless the server would only say that it has."""
+        # A user may have the right to reset it, and none to look at it.
+        with suppress(AccessDenied, ProjectionNotFound):
+            details = await self._send(projections.look_up(self._name))
+            # Engine 2 never has a position, which spares all others a second request.
+            if not details.position and _is_engine_2(
+                details, await self._send(projections.read_definition(self._name))
+            ):
+                raise self._not_resettable("name")
+        await self._send(projections.reset(self._name))
+
+    def _not_resettable(self, argument: str) -> InvalidArgument:
+        return InvalidArgument(
+            f"{argument}: projection {self._name!r} has engine 2, which keeps its state at a reset, so nothing was "
+            "changed; to start over, create it under another name with engineversion=2, and delete this one. "
+            "The new one emits all events again"
+        )
+
     def _is_as_wanted(
         self, definition: projections.Definition | None, query: str, *, emit: bool, track: bool | None
     ) -> bool:
@@ -159,7 +181,7 @@ class Deployment:
                 f"track_emitted_streams: projection {self._name!r} was created with {not track}, and an update cannot "
                 "change that; delete it first, or leave the argument out"
             )
-        return definition.emit == emit and _normalize(definition.query) == _normalize(query)
+        return definition.emit == emit and normalize_query(definition.query) == normalize_query(query)
 
     async def delete(self, **streams: bool) -> None:
         """Stop the projection as servers require it, and delete it."""
@@ -173,11 +195,18 @@ class Deployment:
         await self._send(delete)
 
 
+def _is_engine_2(details: ProjectionDetails, definition: projections.Definition | None) -> bool:
+    if definition is not None and definition.engine is not None:
+        return definition.engine > 1
+    # The web interface does not name the engine, but only that one runs without a position.
+    return details.is_running and (details.position, details.progress, details.version) == ("", 0, 0)
+
+
 def _raise_fault(details: ProjectionDetails) -> None:
     if details.is_faulted:
         raise ProjectionFaulted(details.name, details.reason)
 
 
-def _normalize(query: str) -> str:
+def normalize_query(query: str) -> str:
     """Remove what differs between two checkouts of one file."""
     return query.removeprefix("\ufeff").replace("\r\n", "\n").strip()

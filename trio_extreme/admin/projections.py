@@ -47,6 +47,8 @@ class Definition(NamedTuple):
     emit: bool
     #: None if the server does not say.
     track_emitted_streams: bool | None
+    #: None if the server does not say: only its stored definition does, and only since 26.1.
+    engine: int | None = None
 
 
 # --- reading
@@ -197,7 +199,8 @@ def _read_definition(document: Any) -> Definition:
         answers.member(document, "emitEnabled", bool, default=False),
     )
     is_said = document.get("trackEmittedStreams") is not None
-    return Definition(query, emit, answers.member(document, "trackEmittedStreams", bool) if is_said else None)
+    tracks = answers.member(document, "trackEmittedStreams", bool) if is_said else None
+    return Definition(query, emit, tracks, answers.member(document, "engineVersion", int, 0) or None)
 
 
 # --- changing
