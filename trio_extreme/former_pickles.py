@@ -15,6 +15,7 @@ from types import ModuleType
 from typing import Any
 
 from trio_extreme.admin.admin import Admin
+from trio_extreme.aggregates.commands import Decision
 from trio_extreme.checkpoints.file import FileCheckpoints
 from trio_extreme.checkpoints.postgres import PostgresCheckpoints
 from trio_extreme.checkpoints.sqlite import SqliteCheckpoints
@@ -85,7 +86,7 @@ _GONE: dict[str, object] = {
 }
 """What stands for the internal names in these pickles."""
 
-_GROWN: list[Any] = [ListenerStatus, Position]
+_GROWN: list[Any] = [Decision, ListenerStatus, Position]
 """Dataclasses with slots that have gained fields, which must come last and have a default."""
 
 
