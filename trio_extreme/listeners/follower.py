@@ -134,7 +134,7 @@ class Follower:
             return await try_hold()
 
     def _stalled_replica(self) -> str | None:
-        """Name the replica that works, if it owes a checkpoint. One that is frozen cannot report that itself."""
+        """Describe the wait for the working replica, if a checkpoint is overdue: a frozen one cannot log."""
         left = self.lag.measure(is_live=False).events or 0
         if self.state is not ListenerState.WAITING or left < self.progress.max_unstored:
             return None
