@@ -321,6 +321,11 @@ class Faults:
         self._record("restart", f"{'graceful' if graceful else 'killed'}, {self._count_connections()}")
         deaths = self.deaths
 
+        def stop() -> None:
+            if self.deaths == deaths:
+                self._stop()
+                self._scheduler.after(_STOPPING_TIME, go_down)
+
         def go_down() -> None:
             # It may have been killed while it was stopping.
             if self.deaths == deaths:
@@ -328,17 +333,25 @@ class Faults:
                     self._down.begin("down", down)
                 self._die(graceful=graceful)
 
-        if graceful:
-            self._pause.end()
-            self._service.stop()
-            self._is_stopping = True
-            for connection in self._connections:
-                self._service.drop_all(connection.client)
-            for client in self._http.grpc:
-                client.ask_to_leave()
-            self._scheduler.after(_STOPPING_TIME, go_down)
-        else:
+        if not graceful:
             go_down()
+            return
+        self._pause.end()
+        if seconds := self._service.store.version.denies_at_stop_for:
+            self._injector.has_signal = True
+            for scope in self._injector.streaming_calls:
+                scope.cancel()
+            self._scheduler.after(seconds, stop)
+        else:
+            stop()
+
+    def _stop(self) -> None:
+        self._service.stop()
+        self._is_stopping = True
+        for connection in self._connections:
+            self._service.drop_all(connection.client)
+        for client in self._http.grpc:
+            client.ask_to_leave()
 
     def kill(self, seconds: float | None = None) -> Lasting:
         """Kill the node as `restart` does, and keep it down for `seconds` or until `start` is called."""
@@ -360,7 +373,7 @@ class Faults:
 
     def _die(self, *, graceful: bool) -> None:
         self.deaths += 1
-        self._is_stopping = False
+        self._is_stopping = self._injector.has_signal = False
         self._http.cut()
         for connection in self._connections:
             if graceful:

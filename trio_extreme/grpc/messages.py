@@ -26,6 +26,8 @@ class Method(NamedTuple):
     path: str
     request: Any
     response: Any
+    #: True if either side can send several messages.
+    is_streaming: bool = False
 
 
 def _make_class(descriptor: Any) -> Any:
@@ -39,7 +41,7 @@ def _make_class(descriptor: Any) -> Any:
 def _load() -> dict[str, Any]:
     """Return the descriptor of each .proto file, by its name."""
     files = [FileDescriptorProto.FromString(module.DESCRIPTOR.serialized_pb) for module in _GOOGLE]
-    files += FileDescriptorSet.FromString(_COMPILED.read_bytes()).file
+    files += _DECLARED
     by_name = {file.name: file for file in files}
     pool = DescriptorPool()
     for name in TopologicalSorter({file.name: list(file.dependency) for file in files}).static_order():
@@ -47,6 +49,14 @@ def _load() -> dict[str, Any]:
     return {name: pool.FindFileByName(name) for name in by_name}
 
 
+_DECLARED = FileDescriptorSet.FromString(_COMPILED.read_bytes()).file
+_STREAMING = {
+    (service.name, method.name)
+    for file in _DECLARED
+    for service in file.service
+    for method in service.method
+    if method.client_streaming or method.server_streaming
+}
 _FILES = _load()
 # All classes are kept, even those that no code names: protobuf 4.22 crashes if it needs one that was collected.
 _CLASSES: dict[str, Any] = {
@@ -62,7 +72,10 @@ server_errors = _CLASSES["server_errors.proto"]
 stream_errors = _CLASSES["stream_errors.proto"]
 METHODS = {
     f"{service.name}/{method.name}": Method(
-        f"/{service.full_name}/{method.name}", _make_class(method.input_type), _make_class(method.output_type)
+        f"/{service.full_name}/{method.name}",
+        _make_class(method.input_type),
+        _make_class(method.output_type),
+        is_streaming=(service.name, method.name) in _STREAMING,
     )
     for file in _FILES.values()
     for service in file.services_by_name.values()

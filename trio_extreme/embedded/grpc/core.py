@@ -39,6 +39,8 @@ class Core:
         self.store = self.service.store
         #: Subscriptions wait here until something is written.
         self.written = trio.lowlevel.ParkingLot()
+        #: When the last replay of each group ends, by the group's key.
+        self.replay_ends: dict[str, float] = {}
         self.service.hub.on_publish.append(self._wake)
 
     def _wake(self) -> None:

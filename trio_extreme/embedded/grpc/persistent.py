@@ -178,6 +178,10 @@ async def replay_parked(core: Core, call: Call) -> None:
     group = _find(core, options)
     if options.stop_at < 0:
         raise _error("Fail", *_names(options), reason="Cannot stop replaying parked message at a negative version.")
+    if seconds := core.store.version.refuses_replays_for:
+        if trio.current_time() < core.replay_ends.get(group.key, -math.inf):
+            raise _error("Fail", *_names(options), reason="A replay or truncate is already in progress.")
+        core.replay_ends[group.key] = trio.current_time() + seconds
     group.replay(options.stop_at if options.HasField("stop_at") else None)
     await call.send()
 

@@ -142,8 +142,10 @@ class _Reader:
         needs_no_event = version.has_new_subscriptions or self._is_log or options.stream.HasField("end")
         follower = await self._confirm()
         is_live = False
+        lacks_position = self._matches is not None and options.all.HasField("start")
         while True:
             for page in follower.new_pages():
+                lacks_position = lacks_position and not page
                 if page and version.rechecks_subscriptions:
                     self._check_right()
                 waited = await self._send_page(page)
@@ -154,12 +156,16 @@ class _Reader:
             if not is_live and (needs_no_event or self._store.last_number(self._stream) >= 0):
                 is_live = True
                 if version.says_caught_up:
-                    await self._say_caught_up(follower)
+                    await self._say_caught_up(follower, lacks_position=lacks_position)
                     # Something may have been written meanwhile.
                     continue
             await self._core.written.park()
 
-    async def _say_caught_up(self, follower: LogFollower | StreamFollower) -> None:
+    async def _say_caught_up(self, follower: LogFollower | StreamFollower, *, lacks_position: bool) -> None:
+        if lacks_position and self._store.version.sends_impossible_checkpoint:
+            await self._send_page([LogPosition(MAX_UINT64, MAX_UINT64)])
+            # A client that gets both messages at once may never look at the checkpoint.
+            await trio.sleep(0.001)
         if not self._store.version.has_new_subscriptions:
             await self._send(caught_up={})
             return

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager, nullcontext, suppress
 from functools import partial
 from math import inf
 
@@ -17,6 +17,7 @@ from trio_extreme.embedded.grpc.connection import GrpcConnection
 from trio_extreme.embedded.grpc.core import Core
 from trio_extreme.embedded.grpc.errors import handler_failed
 from trio_extreme.embedded.grpc.http2 import Http2Request, RequestReset
+from trio_extreme.embedded.grpc.stopping import until_signal
 from trio_extreme.embedded.grpc.v2 import appends
 from trio_extreme.embedded.storage.storage import StorageError
 from trio_extreme.grpc.calls import CallFailed, Status
@@ -98,7 +99,8 @@ class GrpcServer:
         if path not in self._names:
             what = "Method" if path.removeprefix("/").partition("/")[0] in self._services else "Service"
             return CallFailed(Status.UNIMPLEMENTED, f"{what} is unimplemented.")
-        call.method = METHODS[self._names[path]]
+        name = self._names[path]
+        call.method = METHODS[name]
         encoding = call.headers.get("grpc-encoding", "identity")
         encodings = ("identity", "gzip") if self._version.compresses_answers else ("identity", "gzip", "deflate")
         if encoding not in encodings:
@@ -107,8 +109,8 @@ class GrpcServer:
         with trio.move_on_after(_parse_timeout(call.headers.get("grpc-timeout", ""))):  # noqa: ASYNC912 - handlers wait
             try:
                 call.identity = await self._core.identify(call.headers)
-                with _only_first_error():
-                    await self._handlers[self._names[path]](call)
+                with until_signal(self._core, name) if call.method.is_streaming else nullcontext(), _only_first_error():
+                    await self._handlers[name](call)
             except CallFailed as failure:
                 return failure
             except (RequestReset, StorageError):

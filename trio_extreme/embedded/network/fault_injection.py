@@ -71,6 +71,9 @@ class FaultInjector:
         self.busy = False
         #: Seconds by which each frame is delayed.
         self.delay = 0.0
+        #: True while a stopping node denies streaming gRPC calls, and the scopes in which it cancels the open ones.
+        self.has_signal = False
+        self.streaming_calls: dict[trio.CancelScope, None] = {}
         self._scheduler = scheduler
         self._paused_tasks = trio.lowlevel.ParkingLot()
         self._rules: list[Rule] = []

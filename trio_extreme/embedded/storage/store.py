@@ -240,6 +240,8 @@ class Store:
             holds = outcomes[stream] is None if stream in ids else self._is_in_state(stream, state)
             if not holds:
                 violations.append(Violation(stream, state, self._actual_state(stream, state)))
+        if self.version.fails_at_partial_repeats and 0 < len(repeated) == len(violations):
+            return []
         return violations or self._write_to_several(events)
 
     def _write_to_several(self, events: Sequence[tuple[str, schema.NewEvent]]) -> WrittenToSeveral:

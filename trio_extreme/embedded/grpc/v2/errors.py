@@ -47,6 +47,11 @@ def timed_out(reason: str) -> CallFailed:
     return _error(Status.DEADLINE_EXCEEDED, "server", "OPERATION_TIMEOUT", f"Operation timed out: {reason}")
 
 
+def shutting_down(*, is_alone: bool) -> CallFailed:
+    text = f"The server is shutting down. Please retry after {'5 seconds' if is_alone else '1 second'}."
+    return _error(Status.UNAVAILABLE, "server", "SERVER_SHUTTING_DOWN", text)
+
+
 def empty_session() -> CallFailed:
     text = "Append session started, but no append requests were sent before ending the session."
     return _error(Status.FAILED_PRECONDITION, "streams", "APPEND_SESSION_NO_REQUESTS", text)
@@ -85,8 +90,11 @@ def append_too_large(count: int, size: int, limit: int) -> CallFailed:
 def session_refused(violations: Sequence[Violation]) -> CallFailed:
     """Return the error of AppendSession, which names only the first stream.
 
-    If any stream is deleted, servers call the first one tombstoned, although it may be alive.
+    If any stream is deleted, servers call the first one tombstoned, although it may be alive. If 25.1 refuses an
+    append without a violation, it fails to find the first.
     """
+    if not violations:
+        return CallFailed(Status.INTERNAL, "Index was outside the bounds of the array.")
     stream, expected, actual = violations[0]
     if any(violation.actual in (SOFT_DELETED, TOMBSTONED) for violation in violations):
         text = (
