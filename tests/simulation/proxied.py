@@ -1,5 +1,7 @@
 """Days behind a proxy: the client's connection stays open while the server restarts, freezes, is upgraded or restored.
 
+When 26.2 stops, it denies calls for a while, which must end nothing.
+
 A restore loses the last events of two streams. One is written all the time, and must get no event twice. The other is
 quiet, and its subscription must report that it is ahead of the server.
 """
@@ -7,7 +9,7 @@ quiet, and its subscription must report that it is ahead of the server.
 from __future__ import annotations
 
 from collections import defaultdict
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, nullcontext
 from functools import partial
 from itertools import count
 from unittest.mock import patch
@@ -17,10 +19,11 @@ import trio
 
 import trio_extreme as te
 from tests.simulation.day import Day, wall_clock
+from tests.support.other_servers import as_26_2
 from trio_extreme.embedded import open_node
 from trio_extreme.engine.engine import Engine
 
-FAULTS = ("restart", "stop", "freeze", "upgrade", "restore")
+FAULTS = ("restart", "stop", "freeze", "upgrade", "restore", "stop of 26.2")
 RECOVERY = 10.0
 """Seconds after the server is back in which everything must flow again."""
 _STREAMS = ("any", "numbered", "bulk", "quiet", "jobs")
@@ -56,12 +59,16 @@ class _ProxyDay(Day):
 
     async def _open_node(self, version):
         async def serve(task_status):
-            async with open_node(port=None, version=version, random=random, now=wall_clock) as node:
+            async with open_node(
+                port=None, version="26.1" if is_26_2 else version, random=random, now=wall_clock
+            ) as node:
                 task_status.started(node)
                 await trio.sleep_forever()
 
         random = self.random_source(f"node {next(self._serials)}")
-        return await self._nodes.start(serve)
+        is_26_2 = version.startswith("26.2")
+        with as_26_2(denying=random.uniform(0.01, 1)) if is_26_2 else nullcontext():
+            return await self._nodes.start(serve)
 
     @asynccontextmanager
     async def _connected(self, connect):
@@ -154,6 +161,10 @@ class _ProxyDay(Day):
         seconds = self._random.choice((0, self._random.uniform(0, 9)))
         self.trace.note("fault", f"{fault} for {seconds:.1f} s")
         self.counts[fault] += 1
+        if fault == "stop of 26.2" and not self._node.version.startswith("26.2"):
+            # The client may not have noticed the upgrade by the time of the stop.
+            await self._replace(0, "26.2")
+            await trio.sleep(self._random.uniform(0, 2))
         faults = self._node.faults
         if self._random.random() < 0.5:
             # An append is written, and its answer is lost with the server.
@@ -161,19 +172,20 @@ class _ProxyDay(Day):
             await trio.sleep(0.5)
         if fault == "freeze":
             faults.pause(seconds)
-        elif fault in ("restart", "stop"):
-            faults.restart(seconds, graceful=fault == "stop")
+        elif fault in ("restart", "stop", "stop of 26.2"):
+            faults.restart(seconds, graceful=fault != "restart")
         else:
-            await self._replace(seconds, is_restore=fault == "restore")
+            version = self._node.version if fault == "restore" else max(self._node.version, "26.1")
+            await self._replace(seconds, version, is_restore=fault == "restore")
             return
         await trio.sleep(seconds)
 
-    async def _replace(self, seconds, *, is_restore):
+    async def _replace(self, seconds, version, *, is_restore=False):
         """Lead the proxy to a new node with the events of the old one."""
         self._proxy.switch(self._away)
         self._node.faults.clear()
         self._node.faults.restart()
-        old, self._node = self._node, await self._open_node(self._node.version if is_restore else "26.1")
+        old, self._node = self._node, await self._open_node(version)
         async with self._connected(old.connect) as source, self._connected(self._node.connect) as target:
             for stream in _STREAMS:
                 ids = [event.id async for event in source.read_stream(stream, missing_ok=True)]

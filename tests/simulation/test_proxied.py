@@ -6,6 +6,7 @@ from unittest.mock import patch
 import pytest
 
 from tests.simulation.proxied import FAULTS, simulate_proxy
+from trio_extreme.grpc.refusals import may_come_from_stop
 from trio_extreme.grpc.server_watch import ServerWatch
 
 pytestmark = pytest.mark.slow
@@ -26,6 +27,15 @@ def test_days_behind_a_proxy(days):
 @pytest.mark.parametrize("method", ["screen", "_compare"])
 def test_a_watch_that_overlooks_something_is_found_within_twenty_seeds(method):
     with patch.object(ServerWatch, method, return_value=False):
+        assert any(simulate_proxy(seed).problems for seed in range(20))
+
+
+@pytest.mark.parametrize("answer", ["Access Denied", pytest.param("Exception was thrown", marks=pytest.mark.long)])
+def test_believing_a_stopping_server_is_found_within_twenty_seeds(answer):
+    def overlook(method, failure):
+        return may_come_from_stop(method, failure) and not failure.details.startswith(answer)
+
+    with patch("trio_extreme.grpc.session.may_come_from_stop", overlook):
         assert any(simulate_proxy(seed).problems for seed in range(20))
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from math import inf
 from typing import TypeVar
 
 import trio
@@ -45,6 +46,8 @@ class Call:
         self.authorization: dict[str, str] = {}
         #: The errors of this attempt that changed nothing, and may pass once there is a leader.
         self.temporary: list[TrioExtremeError] = []
+        #: When this attempt first failed as a stopping server fails calls; infinite if it has not.
+        self.failing_since = inf
 
     def mark_temporary(self, error: E) -> E:
         """Let the call wait and start again if it ends with this error, and return the error."""

@@ -11,13 +11,15 @@ from trio_extreme.admin import answers
 from trio_extreme.admin.grpc import FAILURES, Grpc, Unexplained
 from trio_extreme.admin.http import Web
 from trio_extreme.admin.operation import Operation
-from trio_extreme.admin.requests import AdminRequest, about_group, escape
+from trio_extreme.admin.requests import AdminRequest, Refusal, about_group, escape
 from trio_extreme.errors import GroupNotFound, Unsupported
 from trio_extreme.model.groups import GroupDetails, GroupSummary
 from trio_extreme.model.values import ALL, MAX_NUMBER, check_integer, utf8_size
 
 # The servers refuse to list the groups of a stream that has none.
 _LISTING = AdminRequest("listing groups", "GET", "/subscriptions")
+
+_REFUSES_SECOND_REPLAY = (26, 2)
 
 
 def list_all(stream: str | None) -> Operation[list[GroupSummary]]:
@@ -76,8 +78,14 @@ def replay_parked(stream: str, group: str, stop_at: int | None) -> Operation[Non
             await instead.over_grpc(grpc)
             return
         limit: dict[str, Any] = {"no_limit": {}} if stop_at is None else {"stop_at": stop_at}
-        async with _explaining(grpc, stream, group):
-            await grpc.send(request, "PersistentSubscriptions/ReplayParked", **_name(stream, group), **limit)
+        try:
+            async with _explaining(grpc, stream, group):
+                await grpc.send(request, "PersistentSubscriptions/ReplayParked", **_name(stream, group), **limit)
+        except Unexplained:
+            # The group exists, which leaves one reason for a refusal.
+            if not await grpc.may_be_at_least(_REFUSES_SECOND_REPLAY):  # noqa: ASYNC120 - a cancellation makes the error moot
+                raise
+            raise grpc.call.mark_temporary(request.error_for(Refusal.REPLAYING, "", "", ())) from None
 
     return Operation(request, over_http, over_grpc)
 

@@ -5,13 +5,14 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager
 from functools import partial
+from math import inf
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 import trio
 
 from trio_extreme.admin.call import MAX_ANSWER, Call
 from trio_extreme.admin.http import Web, refusal_of
-from trio_extreme.admin.requests import AdminRequest, Refusal, not_leader
+from trio_extreme.admin.requests import REPLAY_RUNS, AdminRequest, Refusal, not_leader
 from trio_extreme.engine.gossip import Member
 from trio_extreme.errors import (
     ConnectFailed,
@@ -24,7 +25,17 @@ from trio_extreme.errors import (
 )
 from trio_extreme.grpc.calls import AnswerUnreadable, CallCut, CallFailed, CallNotProcessed, ChannelLost, Status
 from trio_extreme.grpc.gossip import read_members
-from trio_extreme.grpc.refusals import HANDLER_DELAY, HANDLER_RETRIES, has_handler_failed, hides_its_cause, leader_in
+from trio_extreme.grpc.messages import METHODS
+from trio_extreme.grpc.refusals import (
+    DENIES_AT_STOP,
+    HANDLER_DELAY,
+    HANDLER_RETRIES,
+    STOP_TIME,
+    has_handler_failed,
+    hides_its_cause,
+    leader_in,
+    may_come_from_stop,
+)
 from trio_extreme.model.settings import Settings
 from trio_extreme.net.transport import Address
 
@@ -33,6 +44,8 @@ if TYPE_CHECKING:
 
 _NOT_READY = "Server Is Not Ready"
 _LOGIN_NOT_READY = "Server not ready"
+_STOP_DELAY = 0.25
+"""Seconds before a call is repeated that a stopping server may have failed."""
 _BY_STATUS: Mapping[int, Refusal] = {
     Status.INVALID_ARGUMENT: Refusal.INVALID,
     Status.NOT_FOUND: Refusal.NOT_FOUND,
@@ -125,6 +138,19 @@ class Grpc:
             return failure.status != Status.UNIMPLEMENTED
         return True
 
+    async def may_be_at_least(self, version: tuple[int, int]) -> bool:
+        """Return False if the server is older than this version, or will not say."""
+        # Imported late, like `Channel`.
+        from trio_extreme.grpc.node import read_features  # noqa: PLC0415
+
+        try:
+            answers = await self._channel.ask("ServerFeatures/GetSupportedMethods", self.call.authorization)
+        except CallFailed as failure:
+            return failure.status == Status.UNAVAILABLE
+        except (CallNotProcessed, CallCut):
+            return True
+        return any(read_features(answer).version >= version for answer in answers)
+
     async def send(self, request: AdminRequest, method: str, /, **options: Any) -> list[Any]:
         """Call the method that does what `request` does over HTTP, and return its answers."""
         try:
@@ -152,20 +178,32 @@ class Grpc:
             raise ProtocolError(f"{call.action}: the server's answer cannot be read: {error}") from error
         except (CallNotProcessed, CallCut) as error:
             call.may_have_changed = changes and isinstance(error, CallCut)
-            raise call.failure(ConnectionLost(str(error))) from error
+            lost = call.failure(ConnectionLost(str(error)))
+            has_stopped = call.failing_since < inf and not call.may_have_changed
+            raise call.mark_temporary(lost) if has_stopped else lost from error
         call.may_have_changed = False
         return answers
 
     async def _ask(self, method: str, fields: Mapping[str, Any], *, retries: int) -> list[Any]:
-        """Make a call, and up to `retries` more while the server's own code fails."""
-        for _ in range(retries):
+        """Make a call, and again while its server may be stopping. Make `retries` more while its own code fails."""
+        while True:
             try:
                 return await self._channel.ask(method, self.call.authorization, **fields)
             except CallFailed as failure:
-                if not has_handler_failed(failure):
+                if may_come_from_stop(METHODS[method], failure) and await self._may_be_stopping():  # noqa: ASYNC120 - a cancellation makes the error moot
+                    delay = _STOP_DELAY
+                elif has_handler_failed(failure) and retries:
+                    delay, retries = HANDLER_DELAY, retries - 1
+                else:
                     raise
-            await trio.sleep(HANDLER_DELAY)
-        return await self._channel.ask(method, self.call.authorization, **fields)
+            await trio.sleep(delay)
+
+    async def _may_be_stopping(self) -> bool:
+        """Return whether the last failure is too recent to be believed. `grpc/stopping.py` has the reasons."""
+        call, now = self.call, trio.current_time()
+        if call.failing_since == inf and await self.may_be_at_least(DENIES_AT_STOP):
+            call.failing_since = now
+        return call.failing_since <= now < call.failing_since + STOP_TIME  # noqa: ASYNC910 - the failure was waited for
 
     async def _explain(self, request: AdminRequest, method: str, failure: CallFailed) -> Exception:
         """Return the exception for a refusal."""
@@ -206,6 +244,8 @@ def _refusal_of(failure: CallFailed) -> Refusal:
     if failure.http_status is not None:
         # The answer did not come from a gRPC service.
         return refusal_of(failure.http_status)
+    if failure.exception == "persistent-subscription-failed" and REPLAY_RUNS in failure.details:
+        return Refusal.REPLAYING
     if failure.status in (Status.UNKNOWN, Status.FAILED_PRECONDITION, Status.UNAVAILABLE):
         for text, refusal in _BY_TEXT.items():
             if failure.details.endswith(text):

@@ -12,7 +12,7 @@ import trio
 
 from trio_extreme.admin import answers
 from trio_extreme.admin.call import MAX_ANSWER, Call, probe_timeout
-from trio_extreme.admin.requests import AdminRequest, Refusal, not_leader
+from trio_extreme.admin.requests import REPLAY_RUNS, AdminRequest, Refusal, not_leader
 from trio_extreme.errors import ConnectionLost, NotMaster, NotReady, TrioExtremeError
 from trio_extreme.model.settings import Settings
 from trio_extreme.net.http import Redirected, Request, Response, exchange
@@ -62,9 +62,12 @@ class Web:
 
     def _explain(self, request: AdminRequest, response: Response) -> TrioExtremeError:
         text = response.body.decode("utf-8", "replace")
-        error = request.error_for(_refusal_in(response), str(response.status), text, self.call.secrets)
+        refusal = _refusal_in(response)
+        error = request.error_for(refusal, str(response.status), text, self.call.secrets)
         # A proxy may also answer 503 after it has passed a change on.
-        if isinstance(error, NotReady) and (not request.changes or _is_from_server(response)):
+        if isinstance(error, NotReady) and (
+            not request.changes or refusal is Refusal.REPLAYING or _is_from_server(response)
+        ):
             self.call.mark_temporary(error)
         return error
 
@@ -110,6 +113,8 @@ class Web:
 
 
 def _refusal_in(response: Response) -> Refusal:
+    if response.status not in answers.SUCCESS and REPLAY_RUNS.encode() in response.body:
+        return Refusal.REPLAYING
     # A follower that gets no answer from its leader says no more than this.
     is_unanswered = response.status == HTTPStatus.INTERNAL_SERVER_ERROR and not response.body
     return Refusal.UNANSWERED if is_unanswered else refusal_of(response.status)

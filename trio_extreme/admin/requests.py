@@ -30,6 +30,9 @@ from trio_extreme.model.values import Credentials, utf8_size
 _SHOWN = 200
 """How many characters of a server's text an error shows."""
 
+REPLAY_RUNS = "A replay or truncate is already in progress"
+"""The reason that a server gives for `Refusal.REPLAYING`."""
+
 
 class Refusal(Enum):
     """Why a request has failed. `http.py` and `grpc.py` each read this from their own statuses."""
@@ -40,6 +43,8 @@ class Refusal(Enum):
     NOT_AUTHENTICATED = auto()
     DENIED = auto()
     NOT_READY = auto()
+    #: Another replay of a group's parked events is running. Nothing was done.
+    REPLAYING = auto()
     #: The server gave up waiting for itself. A change may have been made.
     TIMED_OUT = auto()
     #: A proxy or a follower got no answer from the server. A change may have been made.
@@ -83,6 +88,8 @@ class AdminRequest:
             return self.if_missing
         if refusal is Refusal.EXISTS and self.if_exists is not None:
             return self.if_exists
+        if refusal is Refusal.REPLAYING:
+            return NotReady(f"{self.action}: another replay of the group is still running; try again later")
         members = self.body if isinstance(self.body, Mapping) else {}
         # A server may repeat passwords. The longest first, because one secret may contain another.
         passwords = [str(value) for name, value in members.items() if "password" in name.lower()]

@@ -106,6 +106,7 @@ class Sender:
                             raise
                         refusal = error
                     call.temporary.clear()
+                    call.failing_since = inf
                     await trio.sleep(delay)
                     delay = min(2 * delay, _LONGEST_DELAY)
             finally:

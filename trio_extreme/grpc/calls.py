@@ -57,6 +57,10 @@ class CallNotRouted(CallFailed):
     """A proxy had no route for the call, and had none for a call that worked before either."""
 
 
+class CallPostponed(CallFailed):
+    """A server that may be stopping has denied the call before it did anything."""
+
+
 class CallNotProcessed(Exception):
     """The peer has surely not acted on this call, so it can be made again."""
 

@@ -43,8 +43,10 @@ class Carrier(Protocol):
     watch: ServerWatch
     requests: dict[Any, PendingRequest[Any]]
 
-    def call(self, name: str, credentials: EncodedCredentials, *, leader: bool) -> ClientCall:
-        """Return a new call of this method. `leader` requires the leader."""
+    def call(
+        self, name: str, credentials: EncodedCredentials, *, leader: bool, request: PendingRequest[Any] | None = None
+    ) -> ClientCall:
+        """Return a new call of this method. `leader` requires the leader. A call that appends share has no request."""
         ...
 
     async def ask(self, operation: Operation[T], credentials: EncodedCredentials) -> T:
@@ -88,7 +90,7 @@ class Exchange:
 
     def call(self, name: str, *messages: Message, leader: bool = False, end: bool = True) -> ClientCall:
         """Begin a call with these messages. The request counts as sent when the writer takes it."""
-        call = self.session.call(name, self.credentials, leader=leader)
+        call = self.session.call(name, self.credentials, leader=leader, request=self.request)
         self._calls.add(call)
 
         def make() -> bytes:

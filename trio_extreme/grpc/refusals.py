@@ -9,7 +9,16 @@ from http import HTTPStatus
 from typing import Any
 
 from trio_extreme.errors import BadRequest, ConnectionLost, FrameTooLarge, NotReady, TrioExtremeError, Unsupported
-from trio_extreme.grpc.calls import CallCut, CallFailed, CallNotProcessed, CallNotRouted, MessageTooLarge, Status
+from trio_extreme.grpc.calls import (
+    CallCut,
+    CallFailed,
+    CallNotProcessed,
+    CallNotRouted,
+    CallPostponed,
+    MessageTooLarge,
+    Status,
+)
+from trio_extreme.grpc.messages import Method
 from trio_extreme.model.nodes import Endpoint, read_port
 from trio_extreme.operations.base import (
     Operation,
@@ -30,6 +39,12 @@ HANDLER_RETRIES = 2
 
 HANDLER_DELAY = 0.1
 """Seconds before each of these calls."""
+
+DENIES_AT_STOP = (26, 2)
+"""The first version for which `may_come_from_stop` matters."""
+
+STOP_TIME = 1.25
+"""Seconds for which such a failure must last to be real. With the retries, a denial arrives within two seconds."""
 
 _REFUSED = (Status.INVALID_ARGUMENT, Status.PERMISSION_DENIED, Status.RESOURCE_EXHAUSTED)
 _REFUSED_BY_HTTP = (400, 403, 404, 405, 413, 415, 431)
@@ -72,6 +87,8 @@ def find_refusal(failure: CallFailed) -> RetryLater | TrioExtremeError | None:  
         return not_master(leader, leader)
     if isinstance(failure, CallNotRouted):
         return RetryLater(NotReady(f"a proxy has no route to the server: {text}"), executed=False)
+    if isinstance(failure, CallPostponed):
+        return RetryLater(NotReady(text), executed=False)
     if text.startswith("Server Is ") or was_not_begun(failure):
         return not_ready(is_busy="Busy" in text)
     if failure.status == Status.UNIMPLEMENTED:
@@ -82,9 +99,9 @@ def find_refusal(failure: CallFailed) -> RetryLater | TrioExtremeError | None:  
 
 
 def was_not_begun(failure: CallFailed) -> bool:
-    """True if a proxy, or the server's check of the login, has refused a whole call for now."""
+    """True if a proxy, or the server's check of the user, has refused a whole call for now."""
     is_of_login = failure.status == Status.UNAVAILABLE and failure.details == "Server not ready"
-    return is_of_login or isinstance(failure, CallNotRouted)
+    return is_of_login or isinstance(failure, CallNotRouted | CallPostponed)
 
 
 def has_handler_failed(error: BaseException | None) -> bool:
@@ -95,6 +112,11 @@ def has_handler_failed(error: BaseException | None) -> bool:
     """
     is_unknown = isinstance(error, CallFailed) and error.status == Status.UNKNOWN
     return is_unknown and str(error).startswith("Exception was thrown by handler")
+
+
+def may_come_from_stop(method: Method, failure: CallFailed) -> bool:
+    """True if a stopping server ends calls of this method in this way, from `DENIES_AT_STOP` on."""
+    return method.is_streaming and (failure.exception == "access-denied" or has_handler_failed(failure))
 
 
 def leader_in(failure: CallFailed) -> Endpoint | None:

@@ -26,11 +26,19 @@ from trio_extreme.errors import FrameTooLarge, OperationTimedOut, ProtocolError,
 from trio_extreme.grpc.appends import CHECK_INTERVAL, AppendCalls
 from trio_extreme.grpc.calls import CallFailed, Status
 from trio_extreme.grpc.channel import Channel
-from trio_extreme.grpc.client_call import ClientCall
+from trio_extreme.grpc.client_call import CallError, ClientCall
 from trio_extreme.grpc.exchange import Exchange, Features
 from trio_extreme.grpc.node import read_features
-from trio_extreme.grpc.refusals import CALL_ERRORS, HANDLER_DELAY, HANDLER_RETRIES, explain, has_handler_failed
+from trio_extreme.grpc.refusals import (
+    CALL_ERRORS,
+    HANDLER_DELAY,
+    HANDLER_RETRIES,
+    explain,
+    has_handler_failed,
+    may_come_from_stop,
+)
 from trio_extreme.grpc.server_watch import ServerWatch
+from trio_extreme.grpc.stopping import Stops
 from trio_extreme.net.nursery import open_plain_nursery
 from trio_extreme.operations.base import Operation, RetryLater
 from trio_extreme.operations.persistent import Settlement
@@ -61,6 +69,7 @@ class GrpcSession(Session):
         super().__init__(context)
         self.channel = channel
         self.watch = ServerWatch(channel, self.settings, self._note_restart)
+        self._stops = Stops()
         self._on_new_server = context.on_new_server
         self._handlers = handlers
         self._headers = {"connection-name": quote(self.connection_name.strip(), safe=f" {punctuation}")}
@@ -137,15 +146,39 @@ class GrpcSession(Session):
 
     # --- for the functions that carry out operations
 
-    def call(self, name: str, credentials: EncodedCredentials, *, leader: bool) -> ClientCall:
+    def call(
+        self, name: str, credentials: EncodedCredentials, *, leader: bool, request: PendingRequest[Any] | None = None
+    ) -> ClientCall:
         headers = self._headers.copy()
         if credentials.data:
             headers["authorization"] = credentials.data.decode()
         if leader:
             headers["requires-leader"] = "true"
         call = self.channel.call(name, headers)
-        call.screen = partial(self.watch.screen, self.watch.returns)
+        call.screen = partial(self._screen, request, credentials, self.watch.returns)
         return call
+
+    def _screen(
+        self,
+        request: PendingRequest[Any] | None,
+        credentials: EncodedCredentials,
+        returns: int,
+        call: ClientCall,
+        error: CallError,
+    ) -> bool:
+        """Return True to hold a call that has failed, until it is known whether its server is unavailable."""
+        if returns == self.watch.returns:
+            # A slow reader may get the last words of a server long after they were sent.
+            self._stops.note_failure(error)
+        operation = self if request is None else request.operation
+        if request is not None and request.state is OPEN:
+            self._stops.forget(operation)
+        if not (isinstance(error, CallFailed) and may_come_from_stop(call.method, error)) or self.cause is not None:
+            return self.watch.screen(returns, call, error)
+        self.watch.doubt()
+        find_features = partial(self.features, credentials)
+        self.wind_up(partial(self._stops.judge, call, error, operation, find_features), is_awaited=False)
+        return True
 
     async def features(self, credentials: EncodedCredentials) -> Features:
         await self.watch.confirm()
@@ -264,6 +297,7 @@ class GrpcSession(Session):
     def _note_restart(self, is_new_server: bool) -> None:  # noqa: FBT001 - a callback
         """Forget what was learnt. A new server may have other events, so the engine opens each subscription again."""
         self._features = None
+        self._stops.note_restart()
         if is_new_server:
             self._on_new_server()
             for correlation in self._open_subscriptions():

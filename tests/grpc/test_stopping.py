@@ -1,0 +1,315 @@
+"""Since 26.2, a stopping server denies new calls or fails them. They wait for it, and real denials still arrive."""
+
+from contextlib import AsyncExitStack, asynccontextmanager
+from dataclasses import dataclass
+from itertools import count
+from random import Random
+
+import pytest
+import trio
+
+import trio_extreme as te
+from tests.admin.administering import http2_only
+from tests.grpc.test_failed_handlers import READ, fail, first_number
+from tests.support.grpc_nodes import KATE
+from tests.support.helpers import assert_nothing_left, new_events
+from tests.support.listening import Seen, listen, running
+from tests.support.other_servers import as_26_2
+from trio_extreme.embedded import User, open_node
+from trio_extreme.embedded.grpc.errors import access_denied, handler_failed
+
+pytestmark = pytest.mark.usefixtures("autojump_clock")
+
+FROM_START = te.PersistentSettings(start_from=te.START)
+ONLY_S = te.Filter.by_stream(regex="^s$")
+ADMINS_ONLY = te.StreamMetadata(acl=te.Acl(read=["$admins"], write=["$admins"]))
+slow = pytest.mark.slow
+
+
+@dataclass
+class Counted:
+    pass
+
+
+@asynccontextmanager
+async def open_filled(seed=0, **options):
+    """Yield a node with two events in the stream `s`, and a group on it."""
+    users = {KATE.login: User(KATE.password)}
+    async with open_node(port=None, version="26.1", users=users, random=Random(seed), **options) as node:
+        async with te.open_connection(node.settings, connect=node.connect) as conn:
+            await conn.append("s", new_events(2))
+            await conn.create_persistent("s", "g", FROM_START)
+            await conn.set_metadata("secret", ADMINS_ONLY)
+            await conn.create_persistent("secret", "g", FROM_START)
+        yield node
+
+
+@asynccontextmanager
+async def connected(node, connect, **changes):
+    settings = node.settings.replace(**changes)
+    async with (
+        te.open_connection(settings, connect=connect) as conn,
+        te.open_admin(settings, connect=http2_only(connect)) as admin,
+    ):
+        yield conn, admin
+
+
+@asynccontextmanager
+async def open_26_2(way, *, denying=0.5, seed=0, **changes):
+    """Yield such a node, a connection and an `Admin`. `way` is "direct", or the status of a proxy without a server."""
+    with as_26_2(denying):
+        async with open_filled(seed) as node:
+            connect = node.connect if way == "direct" else node.faults.proxy(status=way).connect
+            async with connected(node, connect, **changes) as (conn, admin):
+                yield node, conn, admin
+
+
+async def read_event(conn, _, stream="s"):
+    assert (await conn.read_event(stream, 0)).number == 0
+
+
+async def read_stream(conn, _, stream="s"):
+    assert [event.number async for event in conn.read_stream(stream)] == [0, 1]
+
+
+async def read_filtered(conn, _):
+    assert await first_number(conn.read_all(filter=ONLY_S)) == 0
+
+
+async def subscribe(conn, _, stream="s"):
+    assert await first_number(conn.subscribe(stream)) == 0
+
+
+async def subscribe_filtered(conn, _):
+    assert await first_number(conn.subscribe_all(filter=ONLY_S)) == 0
+
+
+async def subscribe_live(conn, _, stream="s"):
+    async with conn.subscribe_live(stream) as events:
+        await conn.append(stream, new_events(1))
+        assert (await anext(events)).number == 2
+
+
+async def consume(conn, _, stream="s"):
+    assert await first_number(conn.subscribe_persistent(stream, "g")) == 0
+
+
+async def run_listener(conn, _, stream="s"):
+    seen = Seen(stop_at=1)
+    await listen(conn, seen, stream).run()
+    assert seen.checkpoints == [0]
+
+
+async def append(conn, _, stream="s"):
+    assert (await conn.append(stream, new_events(1))).last == 2
+    assert (await conn.read_event(stream, te.END)).number == 2
+
+
+async def append_atomically(conn, _, stream="s"):
+    results = await conn.append_atomically([te.NewAppend(name, new_events(1)) for name in (stream, "other")])
+    assert [result.last for result in results] == [2, 0]
+
+
+async def decide(conn, _, stream="counter"):
+    counters = te.Aggregates(conn, te.EventTypes(Counted), initial=int, evolve=lambda total, _: total + 1)
+    assert (await counters.decide(stream, lambda _: [Counted()])).state == 1
+
+
+async def list_users(_, admin):
+    assert len(await admin.users()) == 3
+
+
+ABOUT_A_STREAM = [
+    read_event,
+    read_stream,
+    subscribe,
+    subscribe_live,
+    consume,
+    run_listener,
+    append,
+    append_atomically,
+    decide,
+]
+ONLY_FOR_ADMINS = [read_filtered, subscribe_filtered, list_users]
+
+
+@pytest.mark.parametrize("way", [502, pytest.param("direct", marks=slow)])
+@pytest.mark.parametrize("use", [*ABOUT_A_STREAM, *ONLY_FOR_ADMINS])
+async def test_a_call_that_begins_during_a_stop_waits_for_the_server(way, use):
+    async with open_26_2(way) as (node, conn, admin):
+        node.faults.restart(2, graceful=True)
+        await use(conn, admin)
+
+
+@slow
+@pytest.mark.parametrize("use", [read_stream, read_filtered, subscribe_filtered, consume, list_users])
+async def test_failed_handlers_during_a_stop_are_an_outage(use, monkeypatch):
+    monkeypatch.setattr("trio_extreme.embedded.grpc.stopping.access_denied", handler_failed)
+    async with open_26_2(503, denying=1) as (node, conn, admin):
+        node.faults.restart(2, graceful=True)
+        await use(conn, admin)
+
+
+@pytest.mark.parametrize(
+    ("way", "denying", "down"),
+    [
+        (502, 1, 2),
+        *(pytest.param(*case, marks=slow) for case in [("direct", 1, 2), (404, 0.3, 0), (500, 1, 0), (502, 6, 1)]),
+    ],
+)
+async def test_listeners_and_consumers_outlast_stops(way, denying, down):
+    of_stream, of_log, consumed = Seen(), Seen(), Seen()
+
+    async def take(events):
+        async for event in events:
+            await consumed(event)
+
+    async with (
+        open_26_2(way, denying=denying) as (node, conn, _),
+        running(listen(conn, of_stream, "s")),
+        running(listen(conn, of_log, te.ALL, filter=ONLY_S)),
+        conn.subscribe_persistent("s", "g", auto_ack=True) as events,
+        trio.open_nursery() as nursery,
+    ):
+        nursery.start_soon(take, events)
+        for total in (3, 4):
+            await trio.sleep(2)
+            node.faults.restart(down, graceful=True)
+            await trio.sleep(denying + down + 1)
+            await conn.append("s", new_events(1))
+            assert await of_stream.wait_for(total) == list(range(total))
+            assert len(await of_log.wait_for(total)) == total
+        await trio.sleep(10)
+        assert set(consumed.checkpoints) == {0, 1, 2, 3}
+        nursery.cancel_scope.cancel()
+
+
+@slow
+async def test_a_denied_search_does_not_leave_an_append_in_doubt():
+    async with open_26_2(502, denying=1) as (node, conn, admin), trio.open_nursery() as nursery:
+        node.faults.drop_reply()
+        nursery.start_soon(append, conn, admin)
+        await trio.sleep(0.5)
+        node.faults.restart(2, graceful=True)
+
+
+async def test_the_stop_of_a_server_that_was_upgraded_unnoticed():
+    async with open_filled() as old:
+        proxy = old.faults.proxy()
+        async with connected(old, proxy.connect) as (conn, _):
+            with as_26_2():
+                async with open_filled(seed=1) as new:
+                    proxy.switch(new)
+                    new.faults.restart(2, graceful=True)
+                    await read_stream(conn, None)
+
+
+@slow
+async def test_a_balancer_may_lead_the_checks_to_a_node_that_works():
+    async with open_26_2(502) as (node, conn, _):
+        calls = fail(node, READ, 3, access_denied)
+        await read_event(conn, None)
+        assert len(calls) == 4
+        assert_nothing_left(conn)
+
+
+@slow
+async def test_a_live_subscription_is_not_blamed_for_a_denial_of_long_ago():
+    async with open_26_2(502) as (node, conn, _):
+        fail(node, READ, 1, access_denied)
+        async with conn.subscribe_live("s") as events:
+            await trio.sleep(2)
+            fail(node, READ, 1, access_denied)
+            node.faults.reset_call(READ)
+            await trio.sleep(2)
+            await conn.append("s", new_events(1))
+            assert (await anext(events)).number == 2
+
+
+# --- real denials
+
+
+async def seconds_until_denied(use, *arguments):
+    began = trio.current_time()
+    with pytest.raises(te.AccessDenied):
+        await use(*arguments)
+    return trio.current_time() - began
+
+
+@slow
+@pytest.mark.parametrize(("version", "limit"), [("26.1", 0), ("26.2", 1.6)])
+async def test_a_real_denial_arrives_in_time(version, limit):
+    async with AsyncExitStack() as stack:
+        if version == "26.2":
+            stack.enter_context(as_26_2())
+        node = await stack.enter_async_context(open_filled())
+        async with connected(node, node.connect, username=KATE.login, password=KATE.password) as (conn, admin):
+            for use in ABOUT_A_STREAM:
+                assert await seconds_until_denied(use, conn, admin, "secret") <= limit, use
+            for use in ONLY_FOR_ADMINS:
+                assert await seconds_until_denied(use, conn, admin) <= limit, use
+            assert await seconds_until_denied(admin.delete_user, "ops") == 0
+            assert_nothing_left(conn)
+
+
+async def test_an_older_server_is_asked_once_also_after_a_restart():
+    async with open_filled() as node, connected(node, node.faults.proxy().connect) as (conn, _):
+        node.faults.restart()
+        calls = fail(node, READ, 100, access_denied)
+        assert await seconds_until_denied(read_event, conn, None) == 0
+        assert len(calls) == 1
+
+
+@slow
+async def test_a_real_denial_arrives_in_time_right_after_a_stop():
+    async with open_26_2(502) as (node, conn, _), running(listen(conn, Seen(), "s")):
+        await trio.sleep(1)
+        node.faults.restart(graceful=True)
+        await trio.sleep(2)
+        assert await seconds_until_denied(lambda: conn.read_event("secret", 0, credentials=KATE)) < 2
+
+
+@slow
+async def test_new_tokens_do_not_double_the_wait():
+    tokens = count()
+
+    async def get_token():
+        await trio.lowlevel.checkpoint()
+        return te.Credentials(token=f"t{next(tokens)}")
+
+    with as_26_2():
+        async with (
+            open_filled(tokens={f"t{number}": KATE.login for number in range(9)}) as node,
+            connected(node, node.connect, username="", password="", get_credentials=get_token) as (conn, admin),
+        ):
+            assert await seconds_until_denied(read_event, conn, admin, "secret") < 2
+            fail(node, "Users/Details", 100, access_denied)
+            with trio.fail_after(2), pytest.raises(te.NotAuthenticated):
+                await admin.users()
+
+
+@slow
+@pytest.mark.parametrize("subscribe", [te.Connection.subscribe, te.Connection.subscribe_live])
+async def test_a_right_that_is_taken_away_ends_a_subscription(subscribe):
+    async with open_26_2("direct") as (_, conn, _), subscribe(conn, "new", credentials=KATE) as events:
+        with trio.move_on_after(5):
+            await anext(events)
+        await conn.set_metadata("new", ADMINS_ONLY)
+        await conn.append("new", new_events(1))
+        assert await seconds_until_denied(anext, events) < 2
+
+
+@slow
+async def test_a_handler_that_keeps_failing_is_reported():
+    async with open_26_2("direct") as (node, conn, _):
+        fail(node, READ, 100)
+        with trio.fail_after(2), pytest.raises(te.ServerError, match="Exception was thrown by handler") as caught:
+            await read_event(conn, None)
+        assert not isinstance(caught.value, te.NotReady)
+
+
+@slow
+async def test_a_timeout_that_is_too_short_to_tell_names_the_denial():
+    async with open_26_2("direct", operation_timeout=1) as (_, conn, _):
+        with pytest.raises(te.NotReady, match=r"may be stopping.*Access Denied"):
+            await conn.read_event("secret", 0, credentials=KATE)
