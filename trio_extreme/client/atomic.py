@@ -18,12 +18,13 @@ from trio_extreme.errors import (
     StreamDeleted,
     StreamNotFound,
     TrioExtremeError,
+    WrongExpectedVersion,
     refuse,
 )
 from trio_extreme.model.appends import NewAppend
 from trio_extreme.model.events import NewEvent
 from trio_extreme.model.values import ANY, STREAM_EXISTS, Credentials, WriteResult, check_expected
-from trio_extreme.operations.atomic import AppendAtomically, AtomicRefusal, OneIsDeleted, Part
+from trio_extreme.operations.atomic import AppendAtomically, AtomicRefusal, OneIsDeleted, Part, PartlyRepeated
 from trio_extreme.operations.reading import LAST, ReadStream
 
 _NEW_CAPITALS = {0x19B: 0xA7DC, 0x264: 0xA7CB, 0x1C8A: 0x1C89, 0xA7CD: 0xA7CC, 0xA7DB: 0xA7DA} | {
@@ -45,6 +46,8 @@ class AtomicAppend:
     async def run(self) -> list[WriteResult]:
         try:
             result = await self._requests.call(self._operation, self._credentials)
+        except PartlyRepeated as refusal:
+            raise AppendConflict(await self._find_repeated() or refusal.conflicts) from None  # noqa: ASYNC120 - as below
         except AtomicRefusal as refusal:
             raise AppendConflict(refusal.conflicts) from None
         except OneIsDeleted as refusal:
@@ -70,17 +73,33 @@ class AtomicAppend:
                         missing = missing or StreamDeleted(stream, perhaps_softly=True)
         return missing or refusal  # noqa: ASYNC910 - there are several suspects
 
+    async def _find_repeated(self) -> list[WrongExpectedVersion]:
+        """Return the conflicts of the streams that show their events already, as later servers report them."""
+        conflicts = []
+        for part in self._operation.parts:
+            ids = [event.id_bytes for event in part.events]
+            # The earlier append may be of any age.
+            lookup = AppendLookup(part.stream, [ids], oldest=0.0, floor=max(part.expected + 1, 0))
+            with suppress(TrioExtremeError):
+                await self._search(lookup)
+            if lookup.numbers_of(ids):
+                conflicts.append(WrongExpectedVersion(part.stream, part.expected, lookup.last_number))
+        return conflicts  # noqa: ASYNC910 - there are several parts
+
+    async def _search(self, lookup: AppendLookup) -> None:  # noqa: ASYNC910 - a new lookup is not done
+        sizer = PageSizer(MAX_EVENTS)
+        while not lookup.done:
+            page = await self._requests.call(lookup.operation(sizer.count), self._credentials, deadline=self._deadline)
+            lookup.take(page)
+            sizer.learn(len(page.events), page.size)
+
     async def _find_last_number(self, part: Part) -> int:
         """Search a stream for its events, after an append without an answer has turned out to be written."""
         ids = [event.id_bytes for event in part.events]
-        lookup, sizer = AppendLookup(part.stream, [ids], self._began), PageSizer(MAX_EVENTS)
+        lookup = AppendLookup(part.stream, [ids], self._began)
         problem: TrioExtremeError | None = None
         try:
-            while not lookup.done:
-                read = lookup.operation(sizer.count)
-                page = await self._requests.call(read, self._credentials, deadline=self._deadline)
-                lookup.take(page)
-                sizer.learn(len(page.events), page.size)
+            await self._search(lookup)
         except TrioExtremeError as error:
             problem = error
         if numbers := lookup.numbers_of(ids):

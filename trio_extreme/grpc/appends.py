@@ -30,7 +30,7 @@ from trio_extreme.grpc.exchange import MAX_BODY, MAX_UNPROCESSED, Carrier
 from trio_extreme.grpc.messages import shared, streams
 from trio_extreme.grpc.refusals import CALL_ERRORS, cut_off, explain, find_refusal, reason_of, was_not_begun
 from trio_extreme.model.events import NewEvent
-from trio_extreme.model.values import ANY, NO_STREAM, STREAM_EXISTS, Position, WriteResult
+from trio_extreme.model.values import ANY, MAX_NUMBER, NO_STREAM, STREAM_EXISTS, Position, WriteResult
 from trio_extreme.operations.base import RetryLater, right_denied
 from trio_extreme.operations.writing import Append, write_timed_out
 from trio_extreme.wire.commands import parse
@@ -99,7 +99,7 @@ def read_answer(append: Append, answer: Any) -> WriteResult:
         success = answer.success
         last = success.current_revision if success.HasField("current_revision") else NO_STREAM.value
         position = None
-        if success.HasField("position"):
+        if success.HasField("position") and success.position.commit_position < MAX_NUMBER:
             position = Position(success.position.commit_position, success.position.prepare_position)
         return WriteResult(last - len(append.events) + 1, last, position)
     raise _refusal(append, answer.error)

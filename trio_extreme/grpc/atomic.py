@@ -7,13 +7,21 @@ from typing import Any
 from google.protobuf.message import Message
 
 from trio_extreme.errors import BadRequest, ProtocolError, StreamDeleted, TrioExtremeError, WrongExpectedVersion
-from trio_extreme.grpc.calls import CallFailed
+from trio_extreme.grpc.calls import CallFailed, Status
 from trio_extreme.grpc.exchange import Exchange
 from trio_extreme.grpc.messages import METHODS, server_errors, stream_errors, streams_v2
 from trio_extreme.grpc.refusals import reason_of
 from trio_extreme.grpc.rich_status import RichStatus, read_rich_status
 from trio_extreme.model.values import ANY, Position
-from trio_extreme.operations.atomic import ATOMIC_APPENDS, CHECKS, AppendAtomically, AtomicRefusal, AtomicResult, Part
+from trio_extreme.operations.atomic import (
+    ATOMIC_APPENDS,
+    CHECKS,
+    AppendAtomically,
+    AtomicRefusal,
+    AtomicResult,
+    Part,
+    PartlyRepeated,
+)
 from trio_extreme.operations.base import RetryLater, not_master, not_ready, read_endpoint, right_denied
 from trio_extreme.operations.writing import write_timed_out
 
@@ -21,6 +29,8 @@ RECORDS, SESSION = "StreamsService/AppendRecords", "StreamsService/AppendSession
 
 _SOFT_DELETED, _TOMBSTONED = -5, -6
 """The states that a conflict can have instead of an event number."""
+_NO_FIRST_CONFLICT = "Index was outside the bounds of the array"
+"""The error of 25.1 when it has refused an append, and looks for the first stream with a wrong version in vain."""
 _REFUSED = (
     "APPEND_RECORD_SIZE_EXCEEDED",
     "APPEND_TRANSACTION_SIZE_EXCEEDED",
@@ -113,8 +123,10 @@ async def _ask(exchange: Exchange, name: str, *messages: Message) -> Any:
     return METHODS[name].response.FromString(answer)
 
 
-def _explain(failure: CallFailed, operation: AppendAtomically) -> TrioExtremeError | RetryLater | CallFailed:
+def _explain(failure: CallFailed, operation: AppendAtomically) -> TrioExtremeError | RetryLater | CallFailed:  # noqa: PLR0911 - one for each kind
     """Return the error for a reason of protocol v2, or else the failure."""
+    if failure.status == Status.INTERNAL and _NO_FIRST_CONFLICT in failure.details:
+        return PartlyRepeated(operation.witness, operation.parts)
     status = read_rich_status(failure)
     match status.reason:
         case "APPEND_CONSISTENCY_VIOLATION" | "STREAM_REVISION_CONFLICT" | "STREAM_TOMBSTONED" | "STREAM_DELETED":

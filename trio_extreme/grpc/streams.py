@@ -32,7 +32,7 @@ async def delete_stream(exchange: Exchange, delete: Delete) -> DeleteResult:
         hidden = failure
     else:
         position = answer.position
-        is_there = answer.HasField("position")
+        is_there = answer.HasField("position") and position.commit_position < MAX_NUMBER
         return DeleteResult(Position(position.commit_position, position.prepare_position) if is_there else None)
     return await _explain_delete(exchange, delete, hidden)
 

@@ -30,7 +30,7 @@ from trio_extreme.grpc.messages import streams
 from trio_extreme.grpc.reading import explain_log_failure, find_last_number, raise_if_deleted
 from trio_extreme.model.filters import Filter
 from trio_extreme.model.notices import CaughtUp
-from trio_extreme.model.values import Position
+from trio_extreme.model.values import MAX_NUMBER, Position
 from trio_extreme.operations.base import INDEXES
 from trio_extreme.operations.filtering import SubscribeFiltered
 from trio_extreme.operations.subscribing import Confirmation, Subscribe
@@ -229,14 +229,16 @@ class Feed:
         elif kind == "confirmation":
             self._confirm()
         elif kind == "checkpoint" and self.filter is not None:
-            # It is inclusive, because an event may still be written exactly there (KurrentDB#4970).
-            reached = Position(
-                response.checkpoint.commit_position, response.checkpoint.prepare_position, inclusive=True
-            )
-            self._after, self._last_body = reached, None
-            self._request.mark(reached)
+            self._take_checkpoint(response.checkpoint.commit_position, response.checkpoint.prepare_position)
         elif kind == "caught_up":
             self._report_caught_up()
+
+    def _take_checkpoint(self, commit: int, prepare: int) -> None:
+        # Servers up to 24.10.4 send 2**64 - 1 if they have no position yet.
+        if max(commit, prepare) < MAX_NUMBER:
+            # It is inclusive, because an event may still be written exactly there (KurrentDB#4970).
+            self._after, self._last_body = Position(commit, prepare, inclusive=True), None
+            self._request.mark(self._after)
 
     def _confirm(self) -> None:
         self._request.confirm((Confirmation(-1, self._after if self._stream else None), None))

@@ -54,6 +54,18 @@ END: Final = Place.END
 
 _POSITION_TEXT = re.compile(r"C:(-?[0-9]{1,19})/P:(-?[0-9]{1,19})(\+|/past|)")
 
+_NO_POSITION = 2**64 - 1
+
+
+def explain_no_position(text: str) -> str:
+    """Return the cause and the remedy if this is the text of a checkpoint that no log can have, and else ""."""
+    if not text.startswith(f"C:{_NO_POSITION}/"):
+        return ""
+    return (
+        "servers from 24.2 to 24.10.4 send it for a filter that has matched nothing yet, and its subscriber has "
+        "handled no event since; remove the checkpoint and start from the beginning"
+    )
+
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Position:
@@ -77,6 +89,8 @@ class Position:
     def parse(cls, text: str) -> Position:
         """Return the position whose `str` is this text. Raises `InvalidArgument` for any other text."""
         match = _POSITION_TEXT.fullmatch(text)
+        if remedy := explain_no_position(text):
+            raise InvalidArgument(f"position {text!r} is in no log: {remedy}")
         if match is None or max(int(match[1]), int(match[2])) > MAX_NUMBER:
             raise InvalidArgument(f"position must look like 'C:1250/P:1250', not {text!r}")
         return cls(int(match[1]), int(match[2]), match[3] == "+", past=match[3] == "/past")

@@ -66,6 +66,16 @@ class AtomicRefusal(WrongExpectedVersion):
         self.is_complete = is_complete
 
 
+class PartlyRepeated(AtomicRefusal):
+    """Some streams have their events already, and the others would accept theirs. 25.1 does not say which."""
+
+    def __init__(self, witness: Part, parts: Sequence[Part]) -> None:
+        conflict = WrongExpectedVersion("", None, None)
+        names = ", ".join(repr(part.stream) for part in parts)
+        conflict.args = (f"some of the streams {names} already have events with these ids, and others do not",)
+        super().__init__(witness, [conflict], is_complete=False)
+
+
 class OneIsDeleted(StreamDeleted):
     """One of these streams is deleted. Its `stream` is empty, because the server may have named a living one."""
 
@@ -105,10 +115,13 @@ class AppendAtomically(Operation[AtomicResult]):
         return AtomicResult(last, numbers | {self.witness.stream: last}, None)
 
     def is_conclusive(self, refusal: ServerError) -> bool:
-        """True if the witness is still at its number, and another stream has passed its own for good."""
+        """True if one written stream is still at its number, and another stream has passed its own for good."""
+        if isinstance(refusal, PartlyRepeated):
+            return all(part.expected >= 0 for part in self.parts)
         if not isinstance(refusal, AtomicRefusal) or not refusal.is_complete:
             return False
-        is_unwritten = self.witness.expected >= 0 and refusal.actual is None
+        conflicting = {conflict.stream for conflict in refusal.conflicts}
+        is_unwritten = any(part.expected >= 0 and part.stream not in conflicting for part in self.parts)
         return is_unwritten and any(map(_has_passed, refusal.conflicts))
 
     def deleted(self, named: str) -> StreamDeleted:
