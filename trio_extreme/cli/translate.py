@@ -9,7 +9,7 @@ from pathlib import Path
 
 import click
 
-from trio_extreme.checkpoints.base import Checkpoints
+from trio_extreme.checkpoints.base import Checkpoints, DatabaseUnavailable
 from trio_extreme.checkpoints.file import FileCheckpoints
 from trio_extreme.checkpoints.postgres import PostgresCheckpoints
 from trio_extreme.checkpoints.sqlite import SqliteCheckpoints
@@ -22,8 +22,9 @@ from trio_extreme.cli.shared.output import counted, notice, write_result
 from trio_extreme.cli.shared.running import run
 from trio_extreme.cli.shared.target import Target, connect
 from trio_extreme.cli.shared.url_option import find_target, parse_url
-from trio_extreme.copying.checkpoints import move_checkpoint, open_positions, translate_text
+from trio_extreme.copying.checkpoints import Mover, open_positions, translate_text
 from trio_extreme.copying.positions import Positions
+from trio_extreme.errors import CheckpointError
 from trio_extreme.model.settings import Settings
 from trio_extreme.net.waits import waiting_for
 
@@ -67,7 +68,8 @@ def translate(
     """Print the checkpoints on TARGET for those on SOURCE, such as 'C:1250/P:1250@$all' and '41@$ce-order'.
 
     SOURCE is the server that was copied, or the file that was restored. With a store, give the names of stopped
-    listeners: their checkpoints are replaced in it, each once, however often you run this.
+    listeners: their checkpoints are replaced in it, each once, however often you run this. If one cannot be
+    translated, it is named, the others are translated, and the exit code is 1.
     """
     chosen = {kind: where for kind, where in stores.items() if where is not None}
     if len(chosen) > 1:
@@ -92,7 +94,7 @@ async def _translate(
     kinds = {"file": FileCheckpoints, "sqlite": SqliteCheckpoints, "postgres": PostgresCheckpoints}
     store: Checkpoints | None = next((kinds[kind](where) for kind, where in chosen.items()), None)
     translate_one: Callable[[Positions, str, str], Awaitable[str]] = translate_text
-    newer = 0
+    refusals: list[CheckpointError] = []
     async with AsyncExitStack() as stack:
         new = await stack.enter_async_context(connect(target))
         if isinstance(source, Path):
@@ -102,17 +104,26 @@ async def _translate(
         else:
             positions = await open_positions(await stack.enter_async_context(connect(source)), new)
         positions.notice = notice
+        mover = None if store is None else Mover(positions, store, translate_one)
         for one in given:
             try:
-                if store is None:
+                if mover is None:
                     text = await translate_one(positions, one, "the checkpoint")
                 else:
                     with waiting_for(f"checkpoint {one!r} of {store}"):
-                        text = await move_checkpoint(positions, store, one, translate_one)
-            except NewerThanBackup as error:
+                        text = await mover.move(one)
+            except DatabaseUnavailable:
+                raise
+            except CheckpointError as error:
                 notice(str(error))
-                newer += 1
+                refusals.append(error)
             else:
                 await write_result({"given": one, "checkpoint": text}, text if store is None else f"{one}: {text}")
-    if newer:
-        raise CommandFailed(f"{counted(newer, 'checkpoint')} newer than the backup, and not translated", _NEWER_HINT)
+    if refusals and all(isinstance(error, NewerThanBackup) for error in refusals):
+        msg = f"{counted(len(refusals), 'checkpoint')} newer than the backup, and not translated"
+        raise CommandFailed(msg, _NEWER_HINT)
+    if refusals:
+        hint = "what is said above for each, before you start its listener"
+        if any(isinstance(error, NewerThanBackup) for error in refusals):
+            hint += f". For those that are newer than the backup, try {_NEWER_HINT}"
+        raise CommandFailed(f"{counted(len(refusals), 'checkpoint')} not translated", hint)

@@ -71,15 +71,17 @@ class Admission:
         await Conflicts(pair, self.selection, entry, self.merge).refuse()
         for name, streams in ((RENUMBERED, renumbered), (EXPIRING, expiring)):
             await run_concurrently(partial(add_to_list, pair.target, name), streams)
-        if entry is None:
-            entry = await self._begin(pair)
+        is_new = entry is None
+        entry = entry or self._begin(pair)
         if self.emitted and not entry.emitted:
-            self._lose_order(entry)
-            entry.emitted, entry.last = True, None
+            entry.emitted, entry.ordered, entry.last = True, False, None
         if entry.first is None and (first := await pair.source.event_at(None)):
             entry.first = Mark.of(first)
         entry.selection, entry.renumber = str(self.selection), self.renumber
         entry.ordered &= self.keep_order
+        await self._warn(pair, entry)
+        if is_new:
+            await self._announce_placeholders(pair)
         return entry
 
     def _find_entry(self, pair: Pair) -> Entry | None:
@@ -118,8 +120,8 @@ class Admission:
         msg = f"the target was filled with other options ({option}); use the same ones, or {MERGE} to change them"
         raise CopyStopped(msg, PROGRESS)
 
-    async def _begin(self, pair: Pair) -> Entry:
-        """Return the entry of a new copy, and say which projections lack input and how many placeholders it takes."""
+    def _begin(self, pair: Pair) -> Entry:
+        """Return the entry of a new copy."""
         entry = Entry(
             direction="back" if pair.opposite else "forward",
             selection=str(self.selection),
@@ -129,20 +131,28 @@ class Admission:
         if pair.record.is_format_1 and not pair.record.entries:
             entry.began_in_format_1, entry.emitted, entry.ordered = True, True, False
         if pair.entries:
-            self._lose_order(entry)
+            entry.ordered = False
+        return entry
+
+    async def _warn(self, pair: Pair, entry: Entry) -> None:
+        """Say what the target cannot have as the source has it. Nobody may have read what an earlier run said."""
         if pair.opposite is None:
             await warn_of_lost_input(pair.source, self.notice, copies_emitted=entry.emitted)
+        if self.keep_order and not entry.ordered:
+            self.notice(
+                "the target's log has another order than the source's: the streams that a run adds come after those "
+                "of the earlier one, and --unordered keeps only the order in each stream"
+            )
+        if entry.leaves_out and not self.selection.leaves_out:
+            self.notice("an earlier run has left out events that were too large; --check names their streams")
+
+    async def _announce_placeholders(self, pair: Pair) -> None:
         has_count = not (self.renumber or self.selection.leaves_out or pair.opposite)
         if has_count and (count := await count_placeholders(pair.source, self.selection.includes_events)):
             self.notice(
                 f"{count:,} hidden placeholder{'s' * (count > 1)} will take the numbers of events that the source "
                 "has lost; --renumber does without them, and changes event numbers"
             )
-        return entry
-
-    def _lose_order(self, entry: Entry) -> None:
-        entry.ordered = False
-        self.notice("the streams that this copy adds come after those of the earlier one in the target's log")
 
 
 def _without_stream_filter(selection: str) -> str:

@@ -2,22 +2,22 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import Awaitable, Callable, Iterable
+from dataclasses import dataclass, replace
 from typing import overload
 
-from trio_extreme.checkpoints.base import Checkpoints
+from trio_extreme.checkpoints.base import Checkpoints, DatabaseUnavailable
 from trio_extreme.checkpoints.texts import from_text
 from trio_extreme.client.connection import Connection
+from trio_extreme.copying.markers import MOVED, Landmarks, Marker, find_event, find_landmarks, parse_marker
 from trio_extreme.copying.pair import Pair, find_pair
 from trio_extreme.copying.positions import BEFORE_STREAM, Positions
 from trio_extreme.copying.repeats import warn_listener
-from trio_extreme.copying.servers import Source
+from trio_extreme.copying.servers import Server, Source
 from trio_extreme.errors import CheckpointError, refuse
 from trio_extreme.model.values import ALL, MAX_NUMBER, Position, is_integer
 
-_MOVED = ":moved"
-"""The end of the name under which a store remembers that a checkpoint was translated."""
+_AGAIN = "remove the marker {!r} and translate again"
 
 
 @overload
@@ -52,13 +52,26 @@ async def move_checkpoints(
     """Translate the checkpoints of these listeners inside their store, and return what it then holds for them.
 
     The listeners must be stopped. Each checkpoint is translated once, however often this is called or cancelled: the
-    store remembers it under `NAME:moved`. Raises `CheckpointError` for a name without a checkpoint, and as
-    `translate_checkpoint` does.
+    store has a marker for it under `NAME:moved`. One that was translated for a target that you have abandoned is
+    translated again from what it was on the source.
+
+    Raises `CheckpointError` for a name without a checkpoint, for a listener that has gone on with another server, and
+    as `translate_checkpoint` does. The error names each such listener, and the others are translated all the same.
     """
     if isinstance(names, str):
         refuse("names", "a list of names", names)
-    positions = await open_positions(source, target)
-    return {name: await move_checkpoint(positions, checkpoints, name) for name in names}
+    mover = Mover(await open_positions(source, target), checkpoints)
+    moved, refusals = {}, []
+    for name in names:
+        try:
+            moved[name] = await mover.move(name)
+        except DatabaseUnavailable:
+            raise
+        except CheckpointError as error:
+            refusals.append(str(error))
+    if refusals:
+        raise CheckpointError("\n".join(dict.fromkeys(refusals)))
+    return moved
 
 
 async def open_positions(source: Connection | Source, target: Connection) -> Positions:
@@ -79,61 +92,131 @@ async def _find_uncopied(pair: Pair) -> set[int]:
 
 async def translate_text(positions: Positions, text: str, where: str) -> str:
     """Translate a checkpoint as listeners store it, such as `41@$ce-order`. `where` names it in errors."""
-    _, _, rest = text.partition("@")
+    stream, checkpoint = parse_text(text, where)
+    return f"{await _translate(positions, stream, checkpoint, f'{where} ({text})')}@{text.partition('@')[2]}"
+
+
+def parse_text(text: str, where: str) -> tuple[str, int | Position]:
+    """Return the stream of a stored checkpoint, and its number or position. Raises `CheckpointError`."""
     # After `$all`, there may be a mark for the listener's filter.
-    stream = ALL if text.startswith("C:") else rest
-    return f"{await _translate(positions, stream, from_text(text, stream, where), f'{where} ({text})')}@{rest}"
+    stream = ALL if text.startswith("C:") else text.partition("@")[2]
+    return stream, from_text(text, stream, where)
 
 
 async def _translate(positions: Positions, stream: str, checkpoint: int | Position, where: str) -> int | Position:
-    source = positions.pair.source
     translated: int | Position
-    if isinstance(checkpoint, Position):
-        translated = await positions.in_log(checkpoint)
-    elif checkpoint == BEFORE_STREAM or not await positions.is_projected(stream):
-        return await positions.in_stream(stream, checkpoint)
-    else:
-        last = await source.last_number(stream)
-        if last is None or checkpoint > last:
-            problem = f"stream {stream!r} of the source has no event {checkpoint}"
-            raise CheckpointError(f"{problem}; check that the checkpoint is from that server")
-        translated = await positions.in_stream(stream, checkpoint)
-    await warn_listener(positions.pair, stream, where, positions.notice)
+    try:
+        if isinstance(checkpoint, Position):
+            translated = await positions.in_log(checkpoint)
+        else:
+            await _refuse_unknown_number(positions, stream, checkpoint)
+            translated = await positions.in_stream(stream, checkpoint)
+    except CheckpointError as error:
+        raise CheckpointError(f"{where} is not translated: {error}") from None
+    await _warn_of_repeats(positions, stream, checkpoint, where)
     return translated
 
 
-async def move_checkpoint(
-    positions: Positions,
-    checkpoints: Checkpoints,
-    name: str,
-    translate_text: Callable[[Positions, str, str], Awaitable[str]] = translate_text,
-) -> str:
-    """Translate one checkpoint inside its store unless that has been done, and return what is stored."""
-    where = f"checkpoint {name!r} of {checkpoints}"
-    copies = [entry.id for entry in positions.pair.entries]
-    async with checkpoints.hold(name), checkpoints.hold(name + _MOVED):
-        text = await checkpoints.load(name)
-        if text is None:
-            raise CheckpointError(f"{where} does not exist; give the name of a listener that has stored one")
-        note = _parse_note(await checkpoints.load(name + _MOVED), where)
-        if note.get("copy") not in copies:
-            note = {"copy": copies[0], "from": text, "to": await translate_text(positions, text, where)}
-            await checkpoints.store(name + _MOVED, json.dumps(note))
-        elif note.get("done") or text != note["from"]:
+async def _refuse_unknown_number(positions: Positions, stream: str, checkpoint: int) -> None:
+    if checkpoint != BEFORE_STREAM and await positions.is_projected(stream):
+        last = await positions.pair.source.last_number(stream)
+        if last is None or checkpoint > last:
+            problem = f"stream {stream!r} of the source has no event {checkpoint}"
+            raise CheckpointError(f"{problem}; check that the checkpoint is from that server")
+
+
+async def _warn_of_repeats(positions: Positions, stream: str, checkpoint: int | Position, where: str) -> None:
+    if stream == ALL or (checkpoint != BEFORE_STREAM and await positions.is_projected(stream)):
+        await warn_listener(positions.pair, stream, where, positions.notice)
+
+
+@dataclass
+class Mover:
+    """Translates checkpoints inside their store, each from the log that it belongs to."""
+
+    positions: Positions
+    checkpoints: Checkpoints
+    translate_text: Callable[[Positions, str, str], Awaitable[str]] = translate_text
+    _landmarks: tuple[Landmarks, Landmarks] | None = None
+
+    async def move(self, name: str) -> str:
+        """Translate a checkpoint unless it is the target's, and return what is stored. Raises `CheckpointError`."""
+        store, marker_name = self.checkpoints, name + MOVED
+        where = f"checkpoint {name!r} of {store}"
+        async with store.hold(name), store.hold(marker_name):
+            stored = await store.load(name)
+            if stored is None:
+                raise CheckpointError(f"{where} does not exist; give only the names of listeners that have stored one")
+            marker = parse_marker(text, marker_name) if (text := await store.load(marker_name)) else None
+            if marker is None:
+                marker = await self._translate(marker_name, stored, stored, where)
+            elif marker.translated is not None and await marker.has_target(self.positions.pair.target):
+                await self._examine_moved(marker, marker_name, marker.complete(stored), where)
+            else:
+                original = await self._find_original(marker, marker_name, marker.complete(stored), where)
+                marker = await self._translate(marker_name, stored, original, where)
+            text = marker.complete(stored)
+            if text != stored:
+                await store.store(name, text)
+            if text == marker.translated and not marker.is_done:
+                # The listener may come to a checkpoint on the target that reads like the old one.
+                await store.store(marker_name, str(replace(marker, is_done=True)))
             return text
-        await checkpoints.store(name, note["to"])
-        # The listener may come to a checkpoint on the target that reads like the old one.
-        await checkpoints.store(name + _MOVED, json.dumps(note | {"done": "yes"}))
-        return note["to"]
 
+    async def _translate(self, marker_name: str, stored: str, original: str, where: str) -> Marker:
+        """Store and return the marker with which `stored` is to be replaced."""
+        pair = self.positions.pair
+        self._landmarks = self._landmarks or (await find_landmarks(pair.source), await find_landmarks(pair.target))
+        source, target = self._landmarks
+        marker = Marker(copy=pair.entries[0].id, replaced=stored, original=original, source=source, target=target)
+        if not isinstance(pair.source, Server):
+            # If it is refused, its listener starts over on the target. No later run may take that for the backup's.
+            await self.checkpoints.store(marker_name, str(marker))
+        marker.translated = await self.translate_text(self.positions, original, where)
+        await self.checkpoints.store(marker_name, str(marker))
+        return marker
 
-def _parse_note(text: str | None, where: str) -> dict[str, str]:
-    if text is None:
-        return {}
-    try:
-        note = json.loads(text)
-    except ValueError:
-        note = None
-    if not isinstance(note, dict) or not {"copy", "from", "to"} <= note.keys():
-        raise CheckpointError(f"{where}: what is stored under its name with {_MOVED!r} is damaged; remove that")
-    return note
+    async def _find_original(self, marker: Marker, marker_name: str, text: str, where: str) -> str:
+        """Return the checkpoint in the source's log for one that has a marker of another translation."""
+        source = self.positions.pair.source
+        is_unchanged = text == (marker.translated or marker.replaced)
+        if (marker.translated is not None or not is_unchanged) and await marker.has_target(source):
+            # A further move, or the way back.
+            return text
+        if is_unchanged and await marker.has_source(source):
+            # The earlier target was abandoned before the listener handled anything there.
+            return marker.original
+        again = _AGAIN.format(marker_name)
+        if is_unchanged:
+            problem = "its marker is about other servers, or from an earlier release that did not say which"
+            remedy = (
+                f"if {marker.original} was its checkpoint on this source, store that again, {again}; "
+                f"if it was translated for this source, only {again}"
+            )
+        else:
+            problem = "its listener has gone on since the last translation, perhaps with a server that was abandoned"
+            remedy = f"if it last ran on the source, {again}; if on the target, it needs no translation"
+        raise CheckpointError(
+            f"{where} ({text}) is not translated: {problem}; {remedy}; "
+            "otherwise empty its read model and remove the checkpoint, so that it starts over"
+        )
+
+    async def _examine_moved(self, marker: Marker, marker_name: str, text: str, where: str) -> None:
+        """Say what still holds for a checkpoint that was translated to this target. Raise if it is the source's."""
+        positions = self.positions
+        _, checkpoint = parse_text(text, where)
+        where = f"{where} ({text})"
+        if text != marker.translated:
+            remedy = f"if its listener last ran on the source, {_AGAIN.format(marker_name)}"
+            if isinstance(checkpoint, Position) and await self._is_only_in_source(checkpoint):
+                problem = "it was translated before, but only the source has an event at that position"
+                raise CheckpointError(f"{where} is not translated: {problem}; {remedy}")
+            positions.notice(f"{where} was translated before and has changed since, so it stays as it is; {remedy}")
+        await _warn_of_repeats(positions, *parse_text(marker.original, where), where)
+
+    async def _is_only_in_source(self, position: Position) -> bool:
+        pair = self.positions.pair
+        if position.inclusive:
+            # It is the end of a log, where the next event will be.
+            return False
+        return await find_event(pair.source, position) is not None and await find_event(pair.target, position) is None

@@ -72,6 +72,7 @@ class Copier:
         self._unsaved: LogEvent | None = None
         self._oldest_unwritten: LogEvent | None = None
         self._position = position
+        self._has_named_placeholders = False
         self._saving = trio.Lock()
         self._progressed = trio.lowlevel.ParkingLot()
 
@@ -113,21 +114,27 @@ class Copier:
         async for page in self._target.pages(EXPIRING):
             await run_concurrently(self._writer.metadata.hide_expired, {event.data.decode() for event in page})
         await self._writer.finish_left_out()
+        await self._name_earlier()
+        return uncopied
+
+    async def _name_earlier(self) -> None:
+        """Say what other runs of this copy have found, unless this run has said it."""
+        await self._left_out.name_earlier()
         await self._writer.renumbered.tell_all()
         await self._named_emitted.tell_all()
-        if self._entry.has_placeholders:
+        if self._entry.has_placeholders and not self._has_named_placeholders:
+            self._has_named_placeholders = True
             self._notice(
                 "the target has hidden placeholders; scavenge it, because a program that replaces the metadata of "
                 "their streams would uncover them"
             )
-        return uncopied
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Copy until this is cancelled."""
         async for names in self._target.pages(EMITTED):
             for name in names:
                 self._emitted.add(name.data.decode())
-        await self._left_out.name_earlier()
+        await self._name_earlier()
         task_status.started()
         async with open_plain_nursery() as nursery:
             nursery.start_soon(self._source.follow, self._position, self._put)

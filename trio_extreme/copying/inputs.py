@@ -10,7 +10,7 @@ from trio_extreme.copying.links import parse_link
 from trio_extreme.copying.lists import name_some
 from trio_extreme.copying.projections import Projection, read_projections
 from trio_extreme.copying.selection import is_soft_delete, is_tombstone, parse_metadata
-from trio_extreme.copying.servers import Source
+from trio_extreme.copying.servers import Server, Source
 from trio_extreme.errors import AccessDenied, StreamDeleted
 from trio_extreme.model.events import LINK_TYPE, Event
 from trio_extreme.model.metadata import is_metastream, metastream, stream_of
@@ -28,9 +28,11 @@ async def warn_of_lost_input(source: Source, notice: Callable[[str], object], *,
         if projection.emits and not copies_emitted:
             effect = f"emit fewer events and {effect}"
             ways = f"keep its streams with --emitted and do not run it there; or {ways}"
+        # A backup cannot be checked.
+        shown = ", which --check shows" if isinstance(source, Server) else ""
         notice(
             f"{projection} reads {name_some(streams)}, where events are truncated, expired or deleted. On the target "
-            f"it can {effect}, which --check shows. Accept that; or {ways}"
+            f"it can {effect}{shown}. Accept that; or {ways}"
         )
 
 

@@ -181,7 +181,9 @@ class Positions:
         for event in handled:
             if stream != ALL and event.type != LINK_TYPE:
                 problem = f"the events of stream {stream!r} are no links, so they cannot be recognised on the target"
-                raise CheckpointError(f"{problem}; let its consumers begin again")
+                raise CheckpointError(
+                    f"{problem}; let its consumers begin again, a listener by removing its checkpoint"
+                )
             if (subject := _subject(stream, event)) and hash(subject) in self.uncopied:
                 problem = f"event {subject[1]} of stream {subject[0]!r} is handled, but not known to be copied"
                 raise CheckpointError(f"{problem}; copy the rest first, with --cut-over")

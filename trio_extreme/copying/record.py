@@ -24,6 +24,8 @@ _TYPE, _FORMAT_1_TYPE = "$copy-record", "CopyProgress"
 _KEPT, _KEPT_IN_FORMAT_1 = 10, 100
 """Events that `PROGRESS` keeps. Before its first checkpoint, a copy of format 1 has written only this limit."""
 
+_DAMAGED = (ValueError, LookupError, TypeError, AttributeError, InvalidArgument)
+
 
 class Mark(NamedTuple):
     """An event of a source's log. Servers have no lasting id, so a source is recognised by such events."""
@@ -112,7 +114,7 @@ class Record:
             self.is_format_1 = metadata.max_count == _KEPT_IN_FORMAT_1
         try:
             self.entries = _parse_format_1(events) if self.is_format_1 or not events else _parse(events[0])
-        except (ValueError, LookupError, TypeError, AttributeError, InvalidArgument) as error:
+        except _DAMAGED as error:
             msg = f"the record in stream {PROGRESS!r} is damaged ({error!r}); delete that stream to compare everything"
             raise CopyStopped(msg, PROGRESS) from error
         return self
@@ -139,6 +141,14 @@ class Record:
             for other in self.entries:
                 if other.id == entry.id:
                     entry.absorb(other)
+
+
+def copies_in(event: Event) -> list[str]:
+    """Return the ids of the copies that the last event of `PROGRESS` names. One that cannot be read names none."""
+    try:
+        return [entry.id for entry in (_parse_format_1([event]) if event.type == _FORMAT_1_TYPE else _parse(event))]
+    except (*_DAMAGED, CopyStopped):
+        return []
 
 
 def _parse(event: Event) -> list[Entry]:

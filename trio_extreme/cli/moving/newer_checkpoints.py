@@ -4,14 +4,13 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from trio_extreme.checkpoints.texts import from_text
 from trio_extreme.cli.shared.output import notice
 from trio_extreme.copying.backup import Backup
-from trio_extreme.copying.checkpoints import translate_text
+from trio_extreme.copying.checkpoints import parse_text, translate_text
 from trio_extreme.copying.positions import BEFORE_LOG, BEFORE_STREAM, Positions
 from trio_extreme.errors import CheckpointError
 from trio_extreme.model.metadata import metastream
-from trio_extreme.model.values import ALL, Position
+from trio_extreme.model.values import Position
 
 
 class NewerThanBackup(CheckpointError):
@@ -27,9 +26,7 @@ class BackupEnd:
 
     async def translate_text(self, positions: Positions, text: str, where: str) -> str:
         """Translate a checkpoint as listeners store it. Raises `NewerThanBackup` and other `CheckpointError`s."""
-        _, _, rest = text.partition("@")
-        stream = ALL if text.startswith("C:") else rest
-        checkpoint = from_text(text, stream, where)
+        stream, checkpoint = parse_text(text, where)
         end: int | Position | None
         if isinstance(checkpoint, Position):
             end = await self._end_before_position(checkpoint, where)
@@ -41,7 +38,7 @@ class BackupEnd:
             if not self.moves_back:
                 raise NewerThanBackup(problem)
             notice(f"{problem}; it continues at the end of the backup")
-            text = f"{end}@{rest}"
+            text = f"{end}@{text.partition('@')[2]}"
         return await translate_text(positions, text, where)
 
     async def _end_before_position(self, checkpoint: Position, where: str) -> Position | None:
