@@ -266,9 +266,10 @@ class Admin:
         """Restart a projection from the beginning, so that it writes its output again.
 
         When it first writes to a stream again, that hides the stream's old events and removes its rights and limits:
-        set them again. Other streams keep their old events until you delete them. Raises `ProjectionNotFound`.
+        set them again. Other streams keep their old events until you delete them. Raises `ProjectionNotFound`,
+        and `InvalidArgument` for a projection of engine 2, which servers cannot reset.
         """
-        await self._sender.send(projections.reset(name), credentials)
+        await Deployment(self._sender, credentials, name).reset()
 
     # --- groups of persistent subscriptions
 
