@@ -116,7 +116,7 @@ def plan_atomic_append(appends: Iterable[NewAppend], checks: Mapping[str, int] |
     if checks is not None and not isinstance(checks, Mapping):
         refuse("checks", "a dict from the names of streams to their expected versions", checks)
     checked = {validation.check_stream(stream): check_expected(one) for stream, one in (checks or {}).items()}
-    _check_names([*(part.stream for part in parts), *checked])
+    check_names([*(part.stream for part in parts), *checked])
     ids = [event.id_bytes for part in parts for event in part.events]
     if len(set(ids)) < len(ids):
         raise InvalidArgument("events: two have the same id, so a server would refuse a retry; give each its own")
@@ -131,7 +131,7 @@ def _check_part(stream: str, events: NewEvent | Iterable[NewEvent], expected: in
     return Part(stream, check_expected(expected), batch, [to_properties(stream, one) for one in batch])
 
 
-def _check_names(streams: Sequence[str]) -> None:
+def check_names(streams: Sequence[str]) -> None:
     """Refuse names that a server takes for one stream. It would write the events of both to the first."""
     seen: dict[str, str] = {}
     for stream in streams:

@@ -11,7 +11,8 @@ PREFIX = Struct(">BI")
 
 def prefixed(message: Message) -> bytes:
     """Return a message as it travels in a call."""
-    body = message.SerializeToString()
+    # Servers keep the order of an atomic append's properties, and miss a `$correlationId` after a nested object.
+    body = message.SerializeToString(deterministic=True)
     return PREFIX.pack(0, len(body)) + body
 
 
