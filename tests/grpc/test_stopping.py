@@ -15,7 +15,7 @@ from tests.support.grpc_nodes import KATE
 from tests.support.helpers import assert_nothing_left, new_events
 from tests.support.listening import Seen, listen, running
 from tests.support.other_servers import as_26_2
-from trio_extreme.embedded import User, open_node
+from trio_extreme.embedded import User, open_cluster, open_node
 from trio_extreme.embedded.grpc.errors import access_denied, handler_failed
 
 pytestmark = pytest.mark.usefixtures("autojump_clock")
@@ -185,6 +185,22 @@ async def test_listeners_and_consumers_outlast_stops(way, denying, down):
 
 
 @slow
+async def test_a_listener_outlasts_the_rolling_restart_of_a_cluster():
+    seen = Seen()
+    with as_26_2(denying=1):
+        async with (
+            open_cluster(port=None, version="26.1", random=Random(0)) as cluster,
+            te.open_connection(cluster.nodes[0].settings, connect=cluster.connect) as conn,
+            running(listen(conn, seen, "s")),
+        ):
+            for total in (1, 2, 3):
+                await trio.sleep(5)
+                (await cluster.wait_for_master()).faults.restart(2, graceful=True)
+                await conn.append("s", new_events(1))
+                assert await seen.wait_for(total) == list(range(total))
+
+
+@slow
 async def test_a_denied_search_does_not_leave_an_append_in_doubt():
     async with open_26_2(502, denying=1) as (node, conn, admin), trio.open_nursery() as nursery:
         node.faults.drop_reply()
@@ -215,15 +231,24 @@ async def test_a_balancer_may_lead_the_checks_to_a_node_that_works():
 
 @slow
 async def test_a_live_subscription_is_not_blamed_for_a_denial_of_long_ago():
-    async with open_26_2(502) as (node, conn, _):
-        fail(node, READ, 1, access_denied)
-        async with conn.subscribe_live("s") as events:
+    async with open_26_2("direct") as (node, conn, _), conn.subscribe_live("s") as events:
+        for number in (2, 3):
             await trio.sleep(2)
-            fail(node, READ, 1, access_denied)
+            calls = fail(node, READ, 1, access_denied)
             node.faults.reset_call(READ)
             await trio.sleep(2)
+            assert len(calls) > 1
             await conn.append("s", new_events(1))
-            assert (await anext(events)).number == 2
+            assert (await anext(events)).number == number
+
+
+@slow
+async def test_a_call_of_admin_outlasts_two_stops():
+    async with open_26_2(502) as (node, conn, admin), trio.open_nursery() as nursery:
+        node.faults.restart(2, graceful=True)
+        nursery.start_soon(list_users, conn, admin)
+        await trio.sleep(2)
+        fail(node, "Users/Details", 2, access_denied)
 
 
 # --- real denials
@@ -261,7 +286,8 @@ async def test_an_older_server_is_asked_once_also_after_a_restart():
 
 
 @slow
-async def test_a_real_denial_arrives_in_time_right_after_a_stop():
+async def test_a_real_denial_arrives_in_time_right_after_a_stop(monkeypatch):
+    monkeypatch.setattr("trio_extreme.embedded.grpc.stopping._UNEXPLAINED", 0)
     async with open_26_2(502) as (node, conn, _), running(listen(conn, Seen(), "s")):
         await trio.sleep(1)
         node.faults.restart(graceful=True)

@@ -40,4 +40,4 @@ def until_signal(core: Core, name: str) -> Iterator[None]:
 def _cancelled(core: Core) -> CallFailed:
     if core.random.random() < _UNEXPLAINED:
         return handler_failed()
-    return shutting_down(is_alone=len(core.node.members()) == 1)
+    return shutting_down(is_alone=len([*core.node.members()]) == 1)
