@@ -10,7 +10,16 @@ from trio_extreme.model.appends import NewAppend
 from trio_extreme.model.events import NewEvent
 from trio_extreme.model.filters import Filter
 from trio_extreme.model.metadata import is_metastream, refuse_harmful_stream, stream_of
-from trio_extreme.model.values import ALL, MAX_NUMBER, Place, Position, check_expected, check_integer, utf8_size
+from trio_extreme.model.values import (
+    ALL,
+    MAX_NUMBER,
+    Place,
+    Position,
+    check_expected,
+    check_integer,
+    explain_no_position,
+    utf8_size,
+)
 
 
 def check_connection(conn: object, name: str) -> None:
@@ -135,7 +144,8 @@ def check_position(argument: str, position: object, wanted: str) -> Position:
         isinstance(number, Integral) and 0 <= int(number) <= MAX_NUMBER
         for number in (position.commit, position.prepare)
     ):
-        refuse(argument, wanted, position, "Position.parse() reads its text")
+        remedy = explain_no_position(str(position)) if isinstance(position, Position) else ""
+        refuse(argument, wanted, position, remedy or "Position.parse() reads its text")
     return position
 
 
