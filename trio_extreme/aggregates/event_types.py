@@ -92,6 +92,10 @@ class EventTypes(Generic[E]):
 
         An event without data is read as `{}`. Raises `UnknownEventType`, and `UnreadableEvent` if the data does not fit
         the class or an upgrade raises `ValueError`. Other errors of an upgrade get a note that names the event.
+
+        Override it for an upgrade that needs the event's time or metadata, or for a pattern of type names. Commands
+        call it for every event. `Handlers` call it for the names of classes that have a function, and for unknown
+        names that do not begin with `$`, and choose the function by the class of the result.
         """
         if event.type in self._ignored:
             return None
@@ -103,6 +107,11 @@ class EventTypes(Generic[E]):
         except Exception as error:  # noqa: BLE001 - it is raised again
             raise_unreadable(error, event.stream, event.number, event.type)
         return body
+
+
+def overrides_decode(types: EventTypes[Any]) -> bool:
+    """Return whether a body may depend on more than the name and the data of its event."""
+    return type(types).decode is not EventTypes.decode
 
 
 def _check_name(argument: str, name: object) -> str:

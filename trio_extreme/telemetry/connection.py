@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from functools import partial, wraps
 from inspect import signature
 from typing import Any, ParamSpec, TypeVar, cast
@@ -12,7 +12,7 @@ from opentelemetry.trace import SpanContext, SpanKind, TracerProvider
 
 from trio_extreme.client.connection import Connection
 from trio_extreme.client.validation import check_appends, check_events
-from trio_extreme.listeners.handlers import check_awaitable
+from trio_extreme.listeners.handlers import Handlers, check_awaitable
 from trio_extreme.model.appends import NewAppend
 from trio_extreme.model.events import Event, NewEvent
 from trio_extreme.model.metadata import SETTINGS
@@ -24,7 +24,7 @@ from trio_extreme.telemetry.spans import APPEND, READ, Spans, within
 
 P = ParamSpec("P")
 V = TypeVar("V")
-F = TypeVar("F", bound="Callable[..., Coroutine[Any, Any, Any]]")
+F = TypeVar("F", bound="Callable[..., Awaitable[Any]]")
 
 _TRACED = TRACED_SUBSCRIPTIONS | TRACED_REQUESTERS
 
@@ -49,6 +49,27 @@ def _appends_with_context(appends: Iterable[NewAppend], context: SpanContext) ->
     ]
 
 
+class TracedHandlers(Handlers):
+    """`Handlers` with a span for each event. Listeners give `Handlers` one event at a time, also with `batch=`."""
+
+    def __init__(self, handlers: Handlers, traced: Callable[..., Any]) -> None:
+        super().__init__()
+        self._handlers = handlers
+        self._traced = traced
+
+    def __repr__(self) -> str:
+        return repr(self._handlers)
+
+    def on(self, *types: str | type, type: str | None = None) -> Callable[[F], F]:
+        return self._handlers.on(*types, type=type)
+
+    def otherwise(self, handler: F) -> F:
+        return self._handlers.otherwise(handler)
+
+    def _find(self, event: Event) -> tuple[Callable[..., Awaitable[object]], Event]:
+        return self._traced, event
+
+
 def traced_async(handle: F, find_spans: Callable[[], Spans]) -> F:
     """Return an async handler with a span around each call."""
     subscription_id = str(uuid4())
@@ -60,7 +81,7 @@ def traced_async(handle: F, find_spans: Callable[[], Spans]) -> F:
             check_awaitable(result, handle)
             return await result
 
-    return cast("F", traced)
+    return cast("F", TracedHandlers(handle, traced) if isinstance(handle, Handlers) else traced)
 
 
 class TracedConnection(Connection):

@@ -6,7 +6,7 @@ to be the current one in the user's code, so it is opened there.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from functools import partial, wraps
 from typing import Any, ParamSpec, TypeVar, cast
 from uuid import uuid4
@@ -18,20 +18,25 @@ from trio_extreme.faces.classes import FaceConnection
 from trio_extreme.faces.face import Lasting
 from trio_extreme.faces.home import Home
 from trio_extreme.faces.sources import GroupSource
+from trio_extreme.listeners.handlers import Handlers
 from trio_extreme.model.events import Event
 from trio_extreme.reading.persistent import PersistentSubscription
-from trio_extreme.telemetry.connection import TracedConnection, traced_async
+from trio_extreme.telemetry.connection import TracedConnection, TracedHandlers, traced_async
 from trio_extreme.telemetry.consuming import TracedPersistent, TracedSubscription
 from trio_extreme.telemetry.spans import Spans, within
 
 P = ParamSpec("P")
 V = TypeVar("V")
 F = TypeVar("F", bound=Callable[..., Any])
-A = TypeVar("A", bound=Callable[..., Coroutine[Any, Any, Any]])
+A = TypeVar("A", bound=Callable[..., Awaitable[Any]])
 
 
 class _TracedGroupSource(TracedPersistent, GroupSource):
     """A consumer of a group with spans, for other threads."""
+
+
+class _BlockingTracedHandlers(TracedHandlers, blocking.Handlers):  # type: ignore[misc]  # the stub has plain functions
+    """The same for plain functions."""
 
 
 class _Target(TracedConnection):
@@ -83,4 +88,4 @@ class BlockingTracedConnection(_TracedFace, blocking.Connection):
             with within(self._spans().start_handling(given, subscription_id)):
                 return handle(given, *args, **options)
 
-        return cast("F", traced)
+        return cast("F", _BlockingTracedHandlers(handle, traced) if isinstance(handle, Handlers) else traced)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from collections import Counter, deque
 from collections.abc import Callable
 from dataclasses import dataclass, field
@@ -11,7 +12,6 @@ from typing import NamedTuple
 from zlib import crc32
 
 from trio_extreme.embedded.groups.timings import Timings
-from trio_extreme.embedded.projections.links import read_correlation_id
 from trio_extreme.embedded.requests.clients import Client
 from trio_extreme.embedded.storage.records import (
     LINK_TYPE,
@@ -181,8 +181,27 @@ def source_stream(message: Message) -> str:
 
 def source_correlation(message: Message) -> str:
     """Return `$correlationId` from the event's metadata, falling back to its stream."""
-    correlation = None if message.event is None else read_correlation_id(message.event.event.metadata)
+    correlation = None if message.event is None else _find_correlation(message.event.event.metadata)
     return source_stream(message) if correlation is None else correlation
+
+
+def _find_correlation(metadata: bytes) -> str | None:
+    """Return the first `$correlationId` that is a string, at any depth, up to the first end of an object."""
+    try:
+        document = json.loads(metadata)
+    except (ValueError, RecursionError):
+        return None
+    # Depth first, in the order of the text. None stands for the end of an object.
+    members: list[tuple[str, object] | None] = [("", document)]
+    while members and (member := members.pop()) is not None:
+        key, value = member
+        if key == "$correlationId" and isinstance(value, str):
+            return value
+        if isinstance(value, dict):
+            members += [None, *reversed(value.items())]
+        elif isinstance(value, list):
+            members += [("", item) for item in reversed(value)]
+    return None
 
 
 STRATEGIES: dict[str, Callable[[], RoundRobin | Pinned]] = {
