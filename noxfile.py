@@ -217,7 +217,7 @@ def clients(session: nox.Session) -> None:
 @nox.session(python=LOWEST_PYTHON)
 def long(session: nox.Session) -> None:
     """The long tests, and many more examples for the property tests. It takes over half an hour on two cores."""
-    session.install("-e", ".[test]", "-r", FRAMEWORKS)
+    session.install("-e", ".[test]", "-r", FRAMEWORKS, "-r", "tests/examples/long-requirements.txt")
     chosen = "(long or hypothesis) and not postgres and not proxies"
     options = ["-n", "2", "--durations=20", "--hypothesis-profile=long", "--ignore=tests/simulation", *PATIENT]
     session.run("pytest", "-m", chosen, *options, *session.posargs)
