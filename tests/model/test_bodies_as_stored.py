@@ -45,6 +45,7 @@ from trio_extreme import (
     TrioExtremeError,
     UnreadableEvent,
 )
+from trio_extreme.model import shapes
 from trio_extreme.testing import recorded
 
 LONG = "1.123456789012345678901234567"
@@ -190,6 +191,13 @@ def test_a_number_that_another_field_gets_too_stays_a_number():
 
     body = parse(Twice, '{"amount": 1.50, "sum": 2.50}')
     assert (body.text, body.model_extra) == (1.5, {"sum": 2.5})
+
+
+def test_a_kind_of_schema_that_is_not_known_is_left_to_pydantic(monkeypatch):
+    monkeypatch.setattr(shapes, "_ITEMS", ())
+    monkeypatch.setattr(shapes, "_CONTAINERS", ())
+    assert parse_value(list[Decimal], f"[{LONG}]") == [Decimal(repr(float(LONG)))]
+    assert encode(list[Decimal], [Decimal(LONG)]).data == f'{{"value":["{LONG}"]}}'.encode()
 
 
 # --- writing

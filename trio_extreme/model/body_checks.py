@@ -7,6 +7,7 @@ What the class itself masks or leaves out is no problem. No text here shows a va
 
 from __future__ import annotations
 
+import sys
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping, Sized
 from dataclasses import fields, is_dataclass
@@ -25,7 +26,9 @@ _MISMATCH = "the type of {} does not allow "
 
 def is_body(value: object) -> bool:
     """Return whether this is an instance of a dataclass or of a pydantic model."""
-    return is_dataclass(type(value)) or hasattr(type(value), "__pydantic_validator__")
+    # Nothing can be a model before pydantic is imported, and importing it is slow.
+    pydantic = sys.modules.get("pydantic")
+    return is_dataclass(type(value)) or (pydantic is not None and isinstance(value, pydantic.BaseModel))
 
 
 def values_of(record: Any) -> Mapping[str, Any]:
