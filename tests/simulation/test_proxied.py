@@ -30,10 +30,9 @@ def test_a_watch_that_overlooks_something_is_found_within_twenty_seeds(method):
         assert any(simulate_proxy(seed).problems for seed in range(20))
 
 
-@pytest.mark.parametrize("answer", ["Access Denied", pytest.param("Exception was thrown", marks=pytest.mark.long)])
-def test_believing_a_stopping_server_is_found_within_twenty_seeds(answer):
+def test_believing_the_denial_of_a_stopping_server_is_found_within_twenty_seeds():
     def overlook(method, failure):
-        return may_come_from_stop(method, failure) and not failure.details.startswith(answer)
+        return may_come_from_stop(method, failure) and failure.exception != "access-denied"
 
     with patch("trio_extreme.grpc.session.may_come_from_stop", overlook):
         assert any(simulate_proxy(seed).problems for seed in range(20))
