@@ -16,7 +16,7 @@ import trio
 from playwright.sync_api import expect, sync_playwright
 
 from tests.cli.shell import Server, Subprocess
-from trio_extreme import Acl, DefaultAcl, NewEvent, StreamMetadata, open_admin, open_connection
+from trio_extreme import Acl, DefaultAcl, NewEvent, PersistentSettings, StreamMetadata, open_admin, open_connection
 from trio_extreme.embedded import User
 
 MARKUP = "<img src=x onerror=alert(1)>"
@@ -391,3 +391,17 @@ def test_texts_in_projections_and_metadata_stay_text_within_the_page(page, serve
             expect(page.locator(selector).first).to_contain_text(text, timeout=10_000)
         assert page.locator("img").count() == 0
         assert page.evaluate("document.documentElement.scrollWidth") <= width, view
+
+
+@pytest.mark.parametrize("width", [700, 1280])
+def test_long_names_leave_room_for_the_numbers_of_a_group(page, server, width):
+    async def create():
+        async with open_connection(f"eventstore://admin:changeit@127.0.0.1:{server['port']}") as conn:
+            await conn.create_persistent("s" * 200, "g" * 200, PersistentSettings(start_from=0))
+
+    append(server, "s" * 200, *(PLACED() for _ in range(1000)))
+    trio.run(create)
+    page.set_viewport_size({"width": width, "height": 800})
+    open_view(page, server, "groups")
+    expect(page.get_by_role("cell", name="≤ 1,000")).to_be_in_viewport(ratio=1)
+    expect(page.get_by_role("columnheader", name="Consumers")).to_be_in_viewport(ratio=1)

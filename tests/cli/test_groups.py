@@ -117,6 +117,7 @@ def test_parked_events_are_printed_with_the_reason(admin, server):
 
 
 def test_a_group_without_parked_events_prints_none(admin):
+    admin("group create nowhere group")
     assert admin("group parked nowhere group") == (0, "", "nothing is parked\n")
 
 

@@ -68,7 +68,7 @@ def test_a_backup_is_as_the_manual_defines_it(backup, server):
 def test_a_backup_of_many_pages_is_whole(admin, server):
     server.append("s", *numbered(25))
     result = admin("export $all --from start --url", f"{server.admin_url}&page_size=4")
-    assert run("verify", stdin=result.out).json() == {"lines": len(result.lines)}
+    assert run("verify", stdin=result.out).json()["lines"] == len(result.lines)
 
 
 def test_a_backup_over_grpc_is_whole(start_server):
@@ -119,7 +119,7 @@ def test_a_server_without_events_has_a_backup_of_one_line(admin, other, monkeypa
     with monkeypatch.context() as patch:
         patch.setattr(Connection, "head", start_of_log)
         assert admin("export $all").out.encode() == EMPTY
-    assert run("verify", stdin=EMPTY).json() == {"lines": 1}
+    assert run("verify", stdin=EMPTY).json() == {"lines": 1, "newest": None}
     result = restore(other, EMPTY)
     assert (result.json(), "warning" in result.err) == ({"events": 0}, False)
     assert admin("import", stdin=EMPTY).err == "0 events imported\n"
@@ -145,7 +145,7 @@ SAVED = {
 def test_a_backup_is_whole_however_it_is_saved(backup, server, other, tmp_path, save):
     file = tmp_path / "backup"
     file.write_bytes(save(backup))
-    assert run("verify", file).json() == {"lines": backup.count(b"\n")}
+    assert run("verify", file).json()["lines"] == backup.count(b"\n")
     result = restore(other, b"", file)
     assert (result.code, "warning" in result.err) == (0, False)
     assert other.call(shown) == server.call(shown)
@@ -288,7 +288,7 @@ def test_verifying_ten_times_the_lines_takes_no_more_memory(tmp_path, monkeypatc
         file.write_bytes(sealed(count))
         tracemalloc.start()
         try:
-            assert run("verify", file).json() == {"lines": count}
+            assert run("verify", file).json()["lines"] == count
             return tracemalloc.get_traced_memory()[1]
         finally:
             tracemalloc.stop()

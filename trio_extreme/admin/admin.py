@@ -250,9 +250,18 @@ class Admin:
             delete_checkpoint_stream=delete_checkpoint_stream,
         )
 
-    async def enable_projection(self, name: str, *, credentials: Credentials | None = None) -> None:
-        """Start a projection. It resumes where it stopped. Raises `ProjectionNotFound`."""
-        await self._sender.send(projections.enable(name), credentials)
+    async def enable_projection(
+        self, name: str, *, watch: float | None = None, credentials: Credentials | None = None
+    ) -> None:
+        """Start a projection. It resumes where it stopped. Raises `ProjectionNotFound`.
+
+        A faulted projection usually faults again. With `watch`, that raises `ProjectionFaulted`, as in
+        `create_projection`.
+        """
+        if watch is None:
+            await self._sender.send(projections.enable(name), credentials)
+        else:
+            await Deployment(self._sender, credentials, name, watch).change(projections.enable(name))
 
     async def disable_projection(self, name: str, *, credentials: Credentials | None = None) -> None:
         """Stop a projection. It keeps its position. Raises `ProjectionNotFound`."""

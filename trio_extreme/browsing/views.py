@@ -10,12 +10,14 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
 
 import trio
 
 from trio_extreme.admin.admin import Admin
+from trio_extreme.admin.backlog import count_backlog, needs_last_number
 from trio_extreme.browsing import metadata, projections
 from trio_extreme.client.connection import Connection
 from trio_extreme.errors import AccessDenied, ConnectionClosed, StreamDeleted, StreamNotFound
@@ -152,24 +154,21 @@ class Views:
                     "status": summary.status,
                     "consumers": summary.consumers,
                     "inFlight": summary.in_flight,
-                    "behind": await self._count_unhandled(details),
+                    **await self._count_unhandled(details),
                     "parked": details.parked,
                 }
             )
         return {"groups": groups}
 
-    async def _count_unhandled(self, details: GroupDetails) -> int | None:
-        """Return how many events a group has still to handle, or None if its stream does not say."""
-        summary = details.summary
-        if summary.stream == ALL or isinstance(summary.last_known, Position):
-            return None
-        try:
-            last = await self._connection.last_number(summary.stream)
-        except (AccessDenied, StreamDeleted):
-            return None
-        # A group only knows the events that it has read into its buffer.
-        unread = 0 if last is None or summary.last_known is None else max(0, last - summary.last_known)
-        return unread + details.waiting + details.retrying + summary.in_flight
+    async def _count_unhandled(self, details: GroupDetails) -> dict[str, Any]:
+        """Return how many events a group has still to handle, or None in `$all`, where they have no numbers."""
+        summary, last = details.summary, None
+        if needs_last_number(details):
+            with suppress(AccessDenied, StreamDeleted):
+                last = await self._connection.last_number(summary.stream)
+        waiting, bound = count_backlog(details, last)
+        behind = None if summary.stream == ALL else waiting + details.retrying + summary.in_flight
+        return {"behind": behind, "bound": bound}
 
     async def metadata(self, query: Mapping[str, str]) -> dict[str, Any]:
         """Return the limits and rights of the stream `name`."""

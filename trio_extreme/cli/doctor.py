@@ -1,7 +1,7 @@
 """`trio-extreme doctor`: find out why a connection fails.
 
 It takes one step after another, from looking up the name to a node that accepts requests. The first failed step ends it
-and says what to change.
+and says what to change. If all pass, it names faulted projections and parked events.
 """
 
 from __future__ import annotations
@@ -17,10 +17,11 @@ import click
 import trio
 
 from trio_extreme.cli.gossip import as_cluster
+from trio_extreme.cli.health import find_faulted, find_parked
 from trio_extreme.cli.shared.errors import NO_CONNECTION, NOT_ALLOWED, CommandFailed
 from trio_extreme.cli.shared.log import library_warnings
 from trio_extreme.cli.shared.options import json_option
-from trio_extreme.cli.shared.output import write_result
+from trio_extreme.cli.shared.output import counted, notice, write_result
 from trio_extreme.cli.shared.target import WEB_PORT, Target, describe_tcp_port, http_get, speaks_tcp
 from trio_extreme.cli.shared.url_option import url_argument
 from trio_extreme.client.connection import open_connection
@@ -37,6 +38,9 @@ _EPILOG = """\
 \b
   trio-extreme doctor eventstore://admin@localhost:1113
   trio-extreme doctor 'eventstores+seeds://admin@h1:2113?tls_ca_file=ca.pem'
+  trio-extreme doctor esdb://ops@localhost:2113 --strict
+
+Keys of a JSON line: step, result ("ok", "failed" or "warning"), node, says.
 """
 
 READY_STATES = ("master", "leader", "slave", "follower", "readonlyreplica")
@@ -44,13 +48,14 @@ _PREFERENCES = {"write": "leader", "read": "follower", "replica": "readOnlyRepli
 
 
 @click.command(short_help="Find out why a connection fails.", epilog=_EPILOG)
+@click.option("--strict", is_flag=True, help="For monitoring: exit with 1 after a warning, or if it could not look.")
 @json_option
 @url_argument
-async def doctor(target: Target) -> None:
+async def doctor(target: Target, *, strict: bool) -> None:
     """Test each step of a connection, and say what to change if one fails.
 
-    In a cluster it asks the nodes for gossip, and tests the node to which a connection would be opened. It changes
-    nothing.
+    In a cluster it asks the nodes for gossip, and tests the node to which a connection would be opened. Then it
+    warns of faulted projections and of groups with parked events. It changes nothing.
     """
     settings = target.settings
     steps = _Steps(settings)
@@ -87,6 +92,30 @@ async def doctor(target: Target) -> None:
             msg = f"the step {name!r} failed at {node}"
             hint = "; or trio-extreme serve, which starts a node here" if name in ("gossip", "tcp") else ""
             raise CommandFailed(msg, f"what the failed step says{hint}", code)
+    problems = 0
+    for name, subject, find in (
+        ("projections", "faulted projections", find_faulted),
+        ("groups", "parked events", find_parked),
+    ):
+        problems += await _warn(name, subject, partial(find, target), str(steps.node))
+    if strict and problems:
+        raise CommandFailed(
+            f"the server accepts requests, but there {'is' if problems == 1 else 'are'} {counted(problems, 'warning')}"
+        )
+
+
+async def _warn(step: str, subject: str, find: Callable[[], Awaitable[list[str]]], node: str) -> int:
+    """Print what `find` has found, or why it could not look. Return the number of warnings."""
+    try:
+        with library_warnings(shown=False), waiting_for(f"the list of {subject}"):
+            found = await find()
+    except (TrioExtremeError, CommandFailed) as error:
+        notice(f"warning: it is unknown whether there are {subject}: {error}")
+        return 1
+    for says in found:
+        keys = {"step": step, "result": "warning", "node": node, "says": says}
+        await write_result(keys, f"{'warning':<8} {step:<12} {says}")
+    return len(found)
 
 
 class _Steps:

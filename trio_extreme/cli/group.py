@@ -9,6 +9,8 @@ from typing import Any
 import click
 
 from trio_extreme.admin.admin import Admin
+from trio_extreme.admin.backlog import count_backlog, needs_last_number
+from trio_extreme.cli.shared.errors import CommandFailed
 from trio_extreme.cli.shared.event_json import parked_keys
 from trio_extreme.cli.shared.event_output import FORMAT_KEYS, EventPrinter, print_options
 from trio_extreme.cli.shared.filter_options import exclude_system_option, filter_options, make_filter, regex_explained
@@ -25,9 +27,12 @@ from trio_extreme.cli.shared.options import (
 )
 from trio_extreme.cli.shared.output import counted, notice, report_change, wants_json, write_result, write_text
 from trio_extreme.cli.shared.running import require_subcommand
-from trio_extreme.cli.shared.target import Target, connect
+from trio_extreme.cli.shared.target import Target, connect, connect_web
 from trio_extreme.cli.shared.url_option import WEB_EPILOG, admin_options, url_option
-from trio_extreme.errors import AccessDenied, GroupNotFound
+from trio_extreme.client.connection import Connection
+from trio_extreme.copying.groups import read_groups
+from trio_extreme.copying.servers import Server
+from trio_extreme.errors import AccessDenied, GroupNotFound, TrioExtremeError
 from trio_extreme.model.events import Event
 from trio_extreme.model.filters import Filter
 from trio_extreme.model.groups import GroupSummary
@@ -177,8 +182,22 @@ async def parked(target: Target, *, stream: str, group: str, **printing: Any) ->
                 await printer.print(page, lambda event: parked_keys(event, "reason", "added"))
             if printer.is_done:
                 break
+        if not printer.printed:
+            await _refuse_unknown_group(conn, target, stream, group)
     found = printer.printed
     notice(f"{found:,} parked; they are kept until group replay-parked" if found else "nothing is parked")
+
+
+async def _refuse_unknown_group(conn: Connection, target: Target, stream: str, group: str) -> None:
+    """Raise `CommandFailed` unless the group exists. The server's own record says so without the web interface."""
+    try:
+        groups = await read_groups(Server(conn, require_master=True))
+    except AccessDenied as error:
+        notice(f"it is unknown whether this group exists: {error}")
+        return
+    if (stream, group) not in groups:
+        hint = f"trio-extreme group list{target.flag}, which shows all groups"
+        raise CommandFailed(f"stream {stream!r} has no group {group!r}", hint)
 
 
 async def _print_with_reasons(printer: EventPrinter, events: Sequence[Event]) -> None:  # noqa: ASYNC910 - a page is not empty
@@ -213,8 +232,9 @@ checkpoint and last_known (event numbers, positions for $all, or null), parked (
 many, or null if the server does not say).
 {WEB_EPILOG}"""
 _INFO_EPILOG = f"""\
-Keys of the JSON line: those of `group list`, and settings, connections, waiting and
-retrying (events).
+Keys of the JSON line: those of `group list`, and settings, connections, waiting,
+buffered and retrying (events), bound (whether "exactly", "at most" or "at least"
+this many are waiting).
 {WEB_EPILOG}"""
 
 
@@ -265,17 +285,34 @@ def _describe(summary: GroupSummary) -> str:
 @group.command("info", short_help="Show a group.", epilog=_INFO_EPILOG)
 @stream_or_log_argument
 @group_argument
-@admin_options
-async def info(admin: Admin, *, stream: str, group: str) -> None:
-    """Show the settings of a group, its consumers, and how many events are waiting, in flight and parked."""
-    details = await admin.group(stream, group)
+@json_option
+@url_option
+async def info(target: Target, *, stream: str, group: str) -> None:
+    """Show the settings of a group, its consumers, and how many events are waiting, in flight and parked.
+
+    If the group is behind, the server does not know how many wait. Then they are counted from its checkpoint.
+    """
+    async with connect_web(target) as admin:
+        details = await admin.group(stream, group)
+    backlog = count_backlog(details, await _find_last_number(target, stream) if needs_last_number(details) else None)
     settings = {} if details.settings is None else _keys(details.settings)
     keys = _keys(details.summary) | asdict(details) | {"settings": settings or None}
+    keys |= backlog._asdict() | {"buffered": details.waiting}
     del keys["summary"]
-    lines = [_describe(details.summary), f"  {details.waiting:,} waiting, {details.retrying:,} waiting for a retry"]
+    waiting = f"{backlog.bound} {backlog.waiting:,}".removeprefix("exactly ")
+    lines = [_describe(details.summary), f"  {waiting} waiting, {details.retrying:,} waiting for a retry"]
     if details.parked is not None:
         lines.append(f"  {details.parked:,} parked")
     lines += [f"  {name}: {value}" for name, value in settings.items()]
     for one in details.connections:
         lines.append(f"  consumer {one.username} {one.name} at {one.address}: {one.in_flight:,} in flight")
     await write_result(keys, *lines)
+
+
+async def _find_last_number(target: Target, stream: str) -> int | None:
+    try:
+        async with connect(target) as conn:
+            return await conn.last_number(stream)
+    except (TrioExtremeError, CommandFailed) as error:
+        notice(f"more events may be waiting, because the end of the stream is unknown: {error}")
+        return None

@@ -31,6 +31,7 @@ _EPILOG = f"""\
 Keys of the JSON line: name, result (what was done, such as "enabled").
 {WEB_EPILOG}"""
 _MAX_QUERY = 4 * 1024 * 1024
+_WATCH = 2.0
 _STATUS_TIME = 5.0
 """Seconds to wait for the status of a projection, once its state or result is printed."""
 
@@ -199,8 +200,11 @@ async def delete(
 @click.argument("name")
 @admin_options
 async def enable(admin: Admin, *, name: str) -> None:
-    """Start a projection. It continues at its last position."""
-    await admin.enable_projection(name)
+    """Start a projection. It continues at its last position.
+
+    It fails with the server's reason if the projection faults within two seconds.
+    """
+    await admin.enable_projection(name, watch=_WATCH)
     await _report(name, "enabled")
 
 

@@ -9,14 +9,15 @@ import click
 from trio_extreme.cli.moving.backups import UNKNOWN, verify_backup
 from trio_extreme.cli.shared.errors import CommandFailed
 from trio_extreme.cli.shared.options import json_option
-from trio_extreme.cli.shared.output import counted, report_change
+from trio_extreme.cli.shared.output import counted, notice, report_change
 from trio_extreme.cli.shared.running import run
 
 _EPILOG = """\
 \b
   trio-extreme verify backup.jsonl.gz
 
-Keys of the output line: lines (how many the backup has).
+Keys of the output line: lines (how many the backup has), newest (the time of its
+newest event, or null).
 """
 _HINT = "a new backup with `trio-extreme export '$all'`"
 
@@ -27,13 +28,18 @@ _HINT = "a new backup with `trio-extreme export '$all'`"
 def verify(*, file: str | None) -> int:
     """Check that FILE or standard input is a whole backup, as `trio-extreme export '$all'` printed it.
 
-    It needs no server and writes no file. The exit code is 0 only if the backup is complete and unchanged.
+    It needs no server and writes no file. The exit code is 0 only if the backup is complete and unchanged. The time of
+    its newest event shows when it was made: then, or later if the server was idle.
     """
     return run(partial(_verify, file))
 
 
 async def _verify(file: str | None) -> None:
     verifier = await verify_backup(file, _HINT)
+    newest = verifier.newest and f"{verifier.newest:%Y-%m-%dT%H:%M:%S}Z"
+    if newest:
+        notice(f"the backup was made at {newest} or later: that is the time of its newest event")
     if not verifier.states_format:
         raise CommandFailed(UNKNOWN, _HINT)
-    await report_change({"lines": verifier.lines}, f"the backup is complete: {counted(verifier.lines, 'line')}")
+    keys = {"lines": verifier.lines, "newest": newest}
+    await report_change(keys, f"the backup is complete: {counted(verifier.lines, 'line')}")

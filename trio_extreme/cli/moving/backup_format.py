@@ -8,6 +8,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from datetime import datetime
 from hashlib import sha256
 from typing import Any
 
@@ -60,6 +61,8 @@ class Verifier:
         self.states_format = False
         #: The first sign that the lines are not as they were exported, as the rest of a sentence about them.
         self.damage: str | None = None
+        #: The time of the newest event, if the caller notes it. The export began no earlier.
+        self.newest: datetime | None = None
         self._digest = sha256()
         self._summary: Mapping[str, Any] | None = None
 

@@ -77,9 +77,11 @@ async def verify_backup(
         if verifier.damage and not partial:
             raise CommandFailed(f"the backup {verifier.damage}", hint)
         if event is not None:
-            fields = _check_fields(event, members)
+            stream, number, _, created, position = _check_fields(event, members)
+            if members.get("created") is not None:
+                verifier.newest = max(created, verifier.newest or created)
             if backup is not None:
-                backup.add(*fields)
+                backup.add(stream, number, event, created, position)
 
     with open_input(file) as lines, progress_bar("reading", lines.size, percent=lines.size is not None) as show:
 
@@ -114,9 +116,9 @@ def _parse_time(text: object) -> datetime:
         return datetime.now(UTC)
     try:
         created = datetime.fromisoformat(str(text))
-    except ValueError:
+        return created.astimezone(UTC) if created.tzinfo else created.replace(tzinfo=UTC)
+    except (ValueError, OverflowError):
         refuse("created", "a time such as 2025-01-31T12:00:00Z", text)
-    return created if created.tzinfo else created.replace(tzinfo=UTC)
 
 
 async def restore(
