@@ -15,7 +15,7 @@ from hashlib import sha256
 
 from trio_extreme.errors import CheckpointError, InvalidArgument
 from trio_extreme.model.filters import Filter
-from trio_extreme.model.values import ALL, MAX_NUMBER, Position
+from trio_extreme.model.values import ALL, MAX_NUMBER, Position, explain_no_position
 
 BEFORE_FIRST = -1
 """The checkpoint of a listener that has found its stream empty: it starts with the first event that is ever written."""
@@ -55,6 +55,8 @@ def from_text(text: str, stream: str, where: str) -> int | Position:
             "remove the checkpoint to start from the beginning"
         )
     if other == ALL:
+        if remedy := explain_no_position(found):
+            raise CheckpointError(f"{where} is {found[:80]!r}, which is in no log: {remedy}")
         with suppress(InvalidArgument):
             return Position.parse(found)
     elif other and _NUMBER.fullmatch(found) and int(found) <= MAX_NUMBER:
