@@ -99,9 +99,7 @@ async def doctor(target: Target, *, strict: bool) -> None:
     ):
         problems += await _warn(name, subject, partial(find, target), str(steps.node))
     if strict and problems:
-        raise CommandFailed(
-            f"the server accepts requests, but there {'is' if problems == 1 else 'are'} {counted(problems, 'warning')}"
-        )
+        raise CommandFailed(f"the server accepts requests, but --strict counts {counted(problems, 'warning')}")
 
 
 async def _warn(step: str, subject: str, find: Callable[[], Awaitable[list[str]]], node: str) -> int:

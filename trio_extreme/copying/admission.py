@@ -135,7 +135,7 @@ class Admission:
         return entry
 
     async def _warn(self, pair: Pair, entry: Entry) -> None:
-        """Say what the target cannot have as the source has it. Nobody may have read what an earlier run said."""
+        """Name the ways in which the target differs. Every run does, because an earlier run's output may be lost."""
         if pair.opposite is None:
             await warn_of_lost_input(pair.source, self.notice, copies_emitted=entry.emitted)
         if self.keep_order and not entry.ordered:

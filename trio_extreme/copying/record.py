@@ -144,7 +144,7 @@ class Record:
 
 
 def copies_in(event: Event) -> list[str]:
-    """Return the ids of the copies that the last event of `PROGRESS` names. One that cannot be read names none."""
+    """Return the ids of the copies in the last event of `PROGRESS`, or none if that event cannot be parsed."""
     try:
         return [entry.id for entry in (_parse_format_1([event]) if event.type == _FORMAT_1_TYPE else _parse(event))]
     except (*_DAMAGED, CopyStopped):
