@@ -45,6 +45,23 @@ async def test_a_call_that_is_cut_after_it_resumes_at_a_real_position():
                 assert (await anext(events)).stream == "people"
 
 
+@pytest.mark.parametrize("mark", ["", "#5d41402a"])
+async def test_a_listener_that_has_stored_it_is_told_what_to_do(mark):
+    store = te.MemoryCheckpoints()
+    await store.store("people", f"{IMPOSSIBLE}@$all{mark}")
+    async with open_over_grpc() as (_, conn):
+        with pytest.raises(te.CheckpointError, match=r"'people'.*24\.10\.4.*handled no event.*remove the checkpoint"):
+            await listen(conn, Seen(), te.ALL, filter=PEOPLE, checkpoints=store, name="people").run()
+
+
+async def test_a_program_that_has_stored_it_is_told_what_to_do():
+    with pytest.raises(te.InvalidArgument, match=r"24\.10\.4.*start from the beginning"):
+        te.Position.parse(IMPOSSIBLE)
+    async with open_over_grpc() as (_, conn):
+        with pytest.raises(te.InvalidArgument, match=r"after.*24\.10\.4.*start from the beginning"):
+            conn.subscribe_all(after=te.Position(2**64 - 1, 2**64 - 1, inclusive=True), filter=PEOPLE)
+
+
 async def test_results_have_no_such_position():
     position = {"commit_position": 2**64 - 1, "prepare_position": 2**64 - 1}
 
