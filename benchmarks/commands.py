@@ -2,7 +2,7 @@
 
 The server is an embedded node in another process, over TCP. The works take turns, and each figure is the median of the
 rounds. The plain loop is the one that programs write by hand: read the stream, decide, append, and start again after a
-conflict.
+conflict. The last three rows have a state that keeps each payment as a dataclass.
 """
 
 from __future__ import annotations
@@ -15,6 +15,7 @@ from dataclasses import dataclass
 from decimal import Decimal
 from functools import partial
 from statistics import median
+from typing import Any, TypeVar
 from uuid import uuid4
 
 import trio
@@ -23,10 +24,13 @@ from benchmarks.library import settings
 from benchmarks.peer import running
 from trio_extreme import Aggregates, Connection, EventTypes, NewEvent, WrongExpectedVersion, open_connection
 
+S = TypeVar("S")
+
 SHORT, LONG = 10, 10_000
 CONCURRENT = 100
 _SAMPLES = 40
 """Commands of each kind in a round. Each of the short kind gets a stream of its own, so that it stays short."""
+_LARGE_SAMPLES = 9
 
 
 @dataclass(frozen=True)
@@ -38,15 +42,21 @@ _ONE = _Deposited(Decimal(1))
 _Command = Callable[[str], Awaitable[object]]
 
 
-async def _plain_loop(conn: Connection, stream: str) -> None:
+def _add(balance: Decimal, event: _Deposited) -> Decimal:
+    return balance + event.amount
+
+
+async def _plain_loop(
+    conn: Connection, initial: Callable[[], S], evolve: Callable[[S, _Deposited], S], stream: str
+) -> None:
     new = NewEvent.of(_ONE)
     while True:
         history = conn.read_stream(stream, missing_ok=True, require_master=True)
-        balance = Decimal(0)
+        state = initial()
         async for event in history:
             if event.id == new.id:
                 return
-            balance += event.parse(_Deposited).amount
+            state = evolve(state, event.parse(_Deposited))
         try:
             await conn.append(stream, new, expected=history.last_number)
         except WrongExpectedVersion:
@@ -59,13 +69,28 @@ def _accounts(conn: Connection, cache_size: int) -> Aggregates[Decimal, _Deposit
         conn,
         EventTypes(_Deposited),
         initial=Decimal,
-        evolve=lambda balance, event: balance + event.amount,
+        evolve=_add,
         cache_size=cache_size,
     )
 
 
-async def _deposit(accounts: Aggregates[Decimal, _Deposited], stream: str) -> None:
+async def _deposit(accounts: Aggregates[Any, _Deposited], stream: str) -> None:
     await accounts.decide(stream, lambda _: [_ONE], id=uuid4())
+
+
+@dataclass
+class _Payment:
+    number: int
+    amount: Decimal
+
+
+def _add_payment(payments: dict[int, _Payment], event: _Deposited) -> dict[int, _Payment]:
+    payments[len(payments)] = _Payment(len(payments), event.amount)
+    return payments
+
+
+def _add_to_tuple(payments: tuple[_Deposited, ...], event: _Deposited) -> tuple[_Deposited, ...]:
+    return *payments, event
 
 
 async def _new_stream(conn: Connection, length: int) -> str:
@@ -88,7 +113,11 @@ async def _measure(port: int, rounds: int) -> dict[str, list[float]]:
     seconds: dict[str, list[float]] = defaultdict(list)
     async with open_connection(settings(port)) as conn:
         cached = partial(_deposit, _accounts(conn, 100_000))
-        ways = {"cached": cached, "uncached": partial(_deposit, _accounts(conn, 0)), "loop": partial(_plain_loop, conn)}
+        ways = {
+            "cached": cached,
+            "uncached": partial(_deposit, _accounts(conn, 0)),
+            "loop": partial(_plain_loop, conn, Decimal, _add),
+        }
         long = await _new_stream(conn, LONG)
         await cached(long)
         for _ in range(rounds):
@@ -103,6 +132,23 @@ async def _measure(port: int, rounds: int) -> dict[str, list[float]]:
                 stream = await _new_stream(conn, SHORT)
                 seconds[name].append(await _time(command, stream, CONCURRENT))
                 assert await conn.last_number(stream) == SHORT + CONCURRENT - 1
+        seconds |= await _measure_large_states(conn, long, rounds)
+    return seconds
+
+
+async def _measure_large_states(conn: Connection, stream: str, rounds: int) -> dict[str, list[float]]:
+    kind = partial(Aggregates, conn, EventTypes(_Deposited))
+    ways = {
+        "large loop": partial(_plain_loop, conn, dict, _add_payment),
+        "large": partial(_deposit, kind(initial=dict, evolve=_add_payment)),
+        "large cached": partial(_deposit, kind(initial=dict, evolve=_add_payment, cache_size=100_000)),
+        "immutable": partial(_deposit, kind(initial=tuple, evolve=_add_to_tuple, cache_size=100_000, immutable=True)),
+    }
+    seconds: dict[str, list[float]] = defaultdict(list)
+    for _ in range(rounds):
+        samples = [[await _time(command, stream) for command in ways.values()] for _ in range(_LARGE_SAMPLES)]
+        for name, times in zip(ways, zip(*samples, strict=True), strict=True):
+            seconds[name].append(median(times))
     return seconds
 
 
@@ -116,6 +162,9 @@ def _main() -> None:
         (f"a command on {LONG:,} events, with the cache", "long", f"one on {SHORT} events", "short"),
         (f"{CONCURRENT} at once in the plain loop", "loop", "`Aggregates` with the cache", "cached"),
         (f"{CONCURRENT} at once in the plain loop", "loop", "`Aggregates` without it", "uncached"),
+        (f"a command with {LONG:,} payments in its state", "large", "the plain loop", "large loop"),
+        ("the same with the cache", "large cached", "the plain loop", "large loop"),
+        ("the same with the cache and `immutable=True`", "immutable", "the plain loop", "large loop"),
     ):
         ratios = [a / b for a, b in zip(seconds[ours], seconds[theirs], strict=True)]
         first, second = (f"{1000 * median(seconds[name]):,.1f}" for name in (ours, theirs))

@@ -294,7 +294,7 @@ async def test_commands_for_one_stream_take_turns_in_their_order(conn, accounts)
             await accounts.decide("b", deposit(1))
     assert calls == [0, 1, 2, 3, 4, 6, 7]
     assert await changes_in(conn) == [1, 2, 4, 6, 7]
-    assert not accounts._turns.queues
+    assert not accounts._queues
 
 
 async def test_a_function_that_waits_for_its_own_stream_gets_an_error(accounts):

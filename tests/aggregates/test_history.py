@@ -228,15 +228,15 @@ async def test_with_the_cache_a_command_makes_the_same_requests_on_any_stream(co
 
 async def test_the_cache_drops_the_streams_that_were_not_used_for_longest(conn):
     counting = Counting()
-    accounts = accounts_on(conn, initial=int, evolve=counting, cache_size=4)
-    for stream, length in {"a": 2, "b": 2, "c": 2, "huge": 5}.items():
+    accounts = accounts_on(conn, initial=int, evolve=counting, cache_size=2 * (2 + 7))
+    for stream, length in {"a": 2, "b": 2, "c": 2, "huge": 19}.items():
         await conn.append(stream, [TYPES.encode(Deposited(1)) for _ in range(length)])
     read = []
     for stream in ("a", "b", "a", "huge", "huge", "new", "c", "a", "b"):
         counting.calls = 0
         await accounts.load(stream)
         read.append(counting.calls)
-    assert read == [2, 2, 0, 5, 5, 0, 2, 0, 2]
+    assert read == [2, 2, 0, 19, 19, 0, 2, 0, 2]
 
 
 @pytest.mark.parametrize("lose", [partial(limit, truncate_before=2), delete], ids=["truncated", "deleted"])

@@ -41,7 +41,14 @@ PURE = {"errors", "model", "wire", "messages", "operations"}
 # Nor do these modules of other rooms, so that they can be tested with plain values.
 PURE_MODULES = {
     *("admin.answers", "admin.details", "admin.requests"),
-    *("aggregates.cache", "aggregates.event_types", "aggregates.history", "aggregates.ids"),
+    *(
+        "aggregates.cache",
+        "aggregates.event_types",
+        "aggregates.copies",
+        "aggregates.history",
+        "aggregates.metadata",
+        "aggregates.ids",
+    ),
     *("checkpoints.texts", "client.properties", "client.validation"),
     *("engine.append_lookup", "engine.gossip", "engine.page_sizes", "grpc.gossip", "tcp.gossip"),
     *("reading.catch_up_position", "reading.deliveries", "reading.group_events", "reading.unsent_acks"),

@@ -6,8 +6,8 @@ from uuid import uuid4
 
 import trio
 
-from trio_extreme import ANY, Connection, WriteResult
-from trio_extreme.aggregates import commands, ids, stalls
+from trio_extreme import ANY, Connection
+from trio_extreme.aggregates import commands, ids, parts, stalls
 from trio_extreme.aggregates.history import History
 from trio_extreme.aggregates.turns import Turn
 from trio_extreme.net import reminders
@@ -19,7 +19,7 @@ def no_expected_number():
     """Commands append whatever has happened since their read."""
     append = Connection.append
 
-    async def unconditionally(self, stream, events, expected):
+    async def unconditionally(self, stream, events, expected=ANY):
         return await append(self, stream, events, expected=ANY if events else expected)
 
     with patch.object(Connection, "append", unconditionally):
@@ -44,19 +44,18 @@ def stale_cache():
 @contextmanager
 def refusal_not_confirmed():
     """A refusal rests on the read alone."""
-    append_at = commands.append_at
 
-    async def only_events(conn, stream, number, events):
-        return await append_at(conn, stream, number, events) if events else WriteResult(number + 1, number, None)
+    async def confirmed(*_):
+        await trio.lowlevel.checkpoint()
 
-    with patch.object(commands, "append_at", only_events):
+    with patch.object(commands, "confirm", confirmed):
         yield
 
 
 @contextmanager
 def id_ignored():
     """Each call is a new command."""
-    with patch.object(commands, "_check_id", lambda _: str(uuid4())):
+    with patch.object(commands, "identify", lambda *_: (str(uuid4()),)):
         yield
 
 
@@ -69,7 +68,7 @@ def same_event_ids():
         with patch.object(ids, "randbits", lambda _: 0):
             return with_ids(events, key)
 
-    with patch.object(commands, "with_ids", derived):
+    with patch.object(parts, "with_ids", derived):
         yield
 
 
@@ -86,7 +85,7 @@ def cycle_not_refused():
     refuse_cycle = Turn.refuse_cycle
 
     def within_one_task(turn):
-        if turn.queue.lock.statistics().owner is trio.lowlevel.current_task():
+        if any(blocker._task is turn._task for blocker in turn.find_blockers()):
             refuse_cycle(turn)
 
     with patch.object(Turn, "refuse_cycle", within_one_task):
@@ -96,7 +95,7 @@ def cycle_not_refused():
 @contextmanager
 def any_wait_is_a_cycle():
     """A command in a function never waits for its turn."""
-    with patch.object(Turn, "find_blocker", lambda turn: turn if turn.queue.size > 1 else None):
+    with patch.object(Turn, "find_blockers", lambda turn: [turn for queue in turn.queues.values() if queue.current]):
         yield
 
 
@@ -131,4 +130,29 @@ def empty_append_sent_as_it_is():
         self.expected, self.replaced, self.has_steps = expected, None, False
 
     with patch.object(Append, "__init__", unchanged):
+        yield
+
+
+@contextmanager
+def transfer_in_two_appends():
+    """The streams of a command are written one after another."""
+
+    async def one_by_one(self, appends, checks):
+        return [await self.append(stream, events, expected=number) for stream, events, number in appends]
+
+    with patch.object(Connection, "append_atomically", one_by_one):
+        yield
+
+
+@contextmanager
+def cause_ignored():
+    """Each delivery of an event is a new command."""
+    with patch.object(commands, "identify", lambda given, *_: (str(given or uuid4()),)):
+        yield
+
+
+@contextmanager
+def purpose_ignored():
+    """All commands of a cause are one."""
+    with patch.object(commands, "identify", lambda given, cause, _: ids.identify(given, cause, cause and "any")):
         yield

@@ -3,7 +3,8 @@
 A customer gives up on a command after a random time, and sends it again to any replica. Some commands go to two
 replicas at once, and some are repeated long after their answer. Each event names its command, so the checks need
 neither the event ids nor any code under test. Some functions load an account or send a command themselves, and new
-accounts are hard-deleted while a command refuses. `KINDS` lists what else a day has.
+accounts are hard-deleted while a command refuses. caused_commands.py adds transfers and redelivered events, and `KINDS`
+lists what else a day has.
 """
 
 from __future__ import annotations
@@ -21,12 +22,13 @@ from unittest.mock import patch
 
 import trio
 
+from tests.simulation.caused_commands import WALLETS, Workflow
 from tests.simulation.day import Day, wall_clock
 from tests.simulation.elections import ELECTIONS, ROUTES, DayOfElections
 from tests.simulation.stalled_commands import STALLED, StallCheck
 from tests.support.helpers import assert_nothing_left
 from trio_extreme import ANY, Aggregates, Connection, Decision, EventTypes, StreamDeleted, TooManyConflicts
-from trio_extreme.embedded import User, open_cluster
+from trio_extreme.embedded import Node, User, open_cluster
 from trio_extreme.net.nursery import open_plain_nursery
 from trio_extreme.operations.base import NO_ANSWER
 
@@ -113,6 +115,9 @@ class _CommandDay(DayOfElections):
         self._lag = random.choice((0, 0.05, 0.1))
         self._cache_sizes = {"A": 1000, "B": random.choice((20, 1000)), "C": 0}
         self._kind = kind_of(seed)
+        if self._kind == "healthy":
+            # A stream that is too long for the cache is logged.
+            self._cache_sizes["B"] = 1000
         # If functions send commands only for later accounts, there can be no cycle.
         self._has_cycles = random.random() < 0.6
         self._replicas: dict[str, Aggregates] = {}
@@ -150,12 +155,13 @@ class _CommandDay(DayOfElections):
                 name: Aggregates(conns[name], EventTypes(Booked), initial=list, evolve=_evolve, cache_size=size)
                 for name, size in self._cache_sizes.items()
             }
+            workflow = Workflow(self._replicas, Booked, self.counts, transfers=self._is_grpc)
             for node in self._cluster.nodes:
                 node.faults.delay(0.005)
                 self._cluster.lag(node, self._lag)
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._stalls.run)
-                await self._work(conns["A"])
+                await self._work(conns["A"], workflow)
                 if self._kind == "healthy":
                     await self._queue_slow_functions(self.random_source("queue"))
                 elif self._kind == "outage":
@@ -169,21 +175,17 @@ class _CommandDay(DayOfElections):
             master = await self._cluster.wait_for_master()
             # Writes that are committed late must show.
             await trio.sleep(1)
-            for stream in _ACCOUNTS:
-                events = [Booked(**json.loads(each.event.data)) for each in master.store.records(stream)]
-                self._check(stream, events)
-                amounts = [event.amount for event in events]
-                if any(state != amounts[: len(state)] for loaded, state in self._loaded if loaded == stream):
-                    self.trace.problem(f"a function has loaded a wrong state of {stream}")
+            self._check_streams(master, workflow)
             for node in self._cluster.nodes:
                 for stream in node.store.appends_past_tombstones().values():
                     self.trace.problem(f"an empty append to {stream} would break every scavenge")
 
-    async def _work(self, conn: Connection) -> None:
+    async def _work(self, conn: Connection, workflow: Workflow) -> None:
         async with trio.open_nursery() as nursery:
             for number in range(5):
                 nursery.start_soon(self._act_as_customer, self.random_source("customer", of=str(number)))
             nursery.start_soon(self._erase_new_accounts, conn, self.random_source("deletes"))
+            nursery.start_soon(workflow.run, conn, self.random_source("workflow"), lambda: self._is_over)
             if self._has_cycles:
                 nursery.start_soon(self._pay_in_a_circle, self.random_source("circle"))
             if self._kind == "hanging":
@@ -390,6 +392,20 @@ class _CommandDay(DayOfElections):
             self.trace.note("acknowledged", f"{command.name} as {stream}/{result.first}")
             command.results.append(result)
             self._acknowledged[stream] = max(self._acknowledged[stream], result.number)
+
+    def _check_streams(self, master: Node, workflow: Workflow) -> None:
+        stored = {
+            stream: [Booked(**json.loads(each.event.data)) for each in master.store.records(stream)]
+            for stream in (*_ACCOUNTS, *WALLETS)
+        }
+        for problem in workflow.problems({wallet: stored[wallet] for wallet in WALLETS}):
+            self.trace.problem(problem)
+        for stream in _ACCOUNTS:
+            events = stored[stream]
+            self._check(stream, events)
+            amounts = [event.amount for event in events]
+            if any(state != amounts[: len(state)] for loaded, state in self._loaded if loaded == stream):
+                self.trace.problem(f"a function has loaded a wrong state of {stream}")
 
     def _check(self, stream: str, events: list[Booked]) -> None:
         amounts = [event.amount for event in events]

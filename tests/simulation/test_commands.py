@@ -36,7 +36,13 @@ def test_a_few_days():
         "StreamDeleted",
     )
     assert min(counts[name] for name in often) > 10
-    assert min(counts[name] for name in ("cycle", "stall reported", *KINDS)) > 0
+    assert (
+        min(
+            counts[name]
+            for name in ("cycle", "stall reported", "transfer", "repeated transfer", "repeated fee", *KINDS)
+        )
+        > 0
+    )
 
 
 @pytest.mark.long
@@ -73,7 +79,10 @@ def planted(bug, kind, symptom, protocols=(TCP, GRPC), *, quick=()):
         *planted(bugs_commands.hang_not_logged, "hanging", "without a word", quick=(TCP,)),
         *planted(bugs_commands.warns_too_early, "healthy", "a healthy day has logged", quick=(TCP,)),
         *planted(bugs_commands.timeouts_add_up, "outage", "for an absent server", quick=(TCP,)),
-        # These two need the answers of 26.1.
+        *planted(bugs_commands.cause_ignored, "rough", "counts 2 times"),
+        # These need the answers of 26.1.
+        *planted(bugs_commands.transfer_in_two_appends, "rough", "money is not conserved", (GRPC,)),
+        *planted(bugs_commands.purpose_ignored, "rough", "its events are not those", (GRPC,)),
         *planted(bugs_commands.empty_append_sent_as_it_is, "rough", "break every scavenge", (GRPC,), quick=(GRPC,)),
         *planted(bugs_commands.same_event_ids, "rough", "has got a position twice", (GRPC,)),
     ],

@@ -5,7 +5,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import assert_type
 
-from trio_extreme import Aggregates, Connection, Decision, Event, EventTypes, Listener
+from trio_extreme import Aggregates, Connection, Decision, Event, EventTypes, Handlers, Listener, MemoryCheckpoints
+from trio_extreme.telemetry import instrument
 
 
 @dataclass
@@ -55,3 +56,19 @@ async def decide(conn: Connection, listener: Listener, event: Event) -> None:
     types.add(Account)  # type: ignore[arg-type]
     Aggregates(conn, types, initial=Account, evolve=forgets_a_type)  # type: ignore[arg-type]
     await accounts.decide("a", returns_no_events)  # type: ignore[arg-type]
+
+
+def transfer(source: Account, target: Account) -> tuple[list[Withdrawn], list[Deposited]]:
+    return [Withdrawn(source.balance)], [Deposited(target.balance)]
+
+
+def takes_another_state(source: int, target: Account) -> tuple[list[Withdrawn], list[Deposited]]:
+    return [Withdrawn(source)], [Deposited(target.balance)]
+
+
+async def work_flow(conn: Connection, accounts: Aggregates[Account, Deposited | Withdrawn], event: Event) -> None:
+    source, _ = await accounts.decide_with("a", [(accounts, "b")], transfer, cause=event, purpose="transfer")
+    assert_type(source.is_repeat, bool)
+    await accounts.decide_with("a", [(accounts, "b")], takes_another_state)  # type: ignore[arg-type]
+    traced = instrument(conn)
+    Listener(traced, "a", traced.traced(Handlers()), checkpoints=MemoryCheckpoints(), batch=100)

@@ -1,58 +1,62 @@
-"""Commands: load the state of a stream, decide, and append at the number that was read.
+"""Commands: load the states of some streams, decide, and append at the numbers that were read.
 
-Rule 1: every decision ends with an append at that number, even one that refuses or has no events. Only the leader's
-answer to it proves that the state was current.
+Rule 1: every decision ends with an append at those numbers, even one that refuses or has no events. Only the leader's
+answer to it proves that the states were current.
 Rule 2: an append without an answer is sent again as it is. The function runs again only after the leader has refused.
-Rule 3: every attempt first looks for the events of its command. One that is still on its way expects a number, so at
-most one of the two is written.
+Rule 3: every attempt first looks for the events of its command, in all its streams. One that is still on its way
+expects a number of each, so at most one of the two is written.
 Rule 4: a wait for the server ends after `operation_timeout`. Any other wait is reported after a minute.
 """
 
+# ruff: noqa: SLF001 - a command for several streams uses several objects of one class
+
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
+import logging
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
+from functools import partial
 from inspect import isawaitable, iscoroutinefunction
-from typing import Generic, TypeVar
-from uuid import UUID, uuid4
+from typing import Any, Concatenate, Generic, TypeVar
+from uuid import UUID
 
-from trio_extreme.aggregates.appending import Conflict, append_at
+from trio_extreme.aggregates.appending import Conflict, append_at, confirm, require_checks
 from trio_extreme.aggregates.cache import Cache
 from trio_extreme.aggregates.conflicts import Conflicts
 from trio_extreme.aggregates.event_types import EventTypes
-from trio_extreme.aggregates.history import History
-from trio_extreme.aggregates.ids import command_key, with_ids
+from trio_extreme.aggregates.history import History, Rules
+from trio_extreme.aggregates.ids import command_key, identify
 from trio_extreme.aggregates.loading import catch_up
+from trio_extreme.aggregates.metadata import merge_metadata
 from trio_extreme.aggregates.outages import note_outage, wait_out
+from trio_extreme.aggregates.parts import Part
 from trio_extreme.aggregates.stalls import StallWatch
-from trio_extreme.aggregates.turns import Step, Turn, Turns, enclosing_turn
+from trio_extreme.aggregates.turns import Queues, Step, Turn, enclosing_turn, take_turn
 from trio_extreme.client import validation
+from trio_extreme.client.atomic import check_names
 from trio_extreme.client.connection import Connection
 from trio_extreme.errors import InvalidArgument, WrongExpectedVersion, refuse
-from trio_extreme.model.bodies import from_json
 from trio_extreme.model.body_checks import is_body
-from trio_extreme.model.values import (
-    ANY,
-    NO_STREAM,
-    STREAM_EXISTS,
-    WriteResult,
-    check_expected,
-    check_integer,
-    utf8_size,
-)
+from trio_extreme.model.events import Event, RecordedEvent
+from trio_extreme.model.values import ANY, NO_STREAM, STREAM_EXISTS, WriteResult, check_expected, check_integer
 from trio_extreme.operations.base import NO_ANSWER
 
 S = TypeVar("S")
 E = TypeVar("E")
+
+logger = logging.getLogger("trio_extreme.commands")
+
+_Function = Callable[..., Awaitable[Sequence[tuple[Any, ...]]]]
+"""Takes the state of each stream, and returns the bodies for each."""
 
 
 @dataclass(frozen=True, slots=True)
 class Decision(WriteResult, Generic[S, E]):
     """The result of a command. It is the `WriteResult` of its events, so `Listener.reached` takes it.
 
-    If the command was carried out before, `events`, `first` and `last` are those of that time, while `state` and
-    `number` include what has happened since. `position` is None then, and for a decision without events.
+    For a repeat, `events`, `first` and `last` are those of the first time, while `state` and `number` include what has
+    happened since. `position` is None then, for a decision without events, and sometimes after a lost answer.
     """
 
     #: The state of the stream with these events.
@@ -61,6 +65,8 @@ class Decision(WriteResult, Generic[S, E]):
     number: int
     #: The bodies of the command's events.
     events: tuple[E, ...] = field(repr=False)
+    #: True if another call has stored `events`, and this one nothing. That call may have had other arguments.
+    is_repeat: bool = False
 
 
 class Aggregates(Generic[S, E]):
@@ -70,7 +76,11 @@ class Aggregates(Generic[S, E]):
     - `initial`: returns the state of a stream without events. `copy.deepcopy` must be able to copy states
     - `evolve`: `evolve(state, event)` returns the state after an event. It may change the one that it gets
     - `cache_size`: keep the states of the streams that were used last, as long as these have at most this many events
-      in all. A command for such a stream needs two short reads. An event takes about 150 bytes, besides the state
+      in all. A command for such a stream needs two short reads. An event takes about 150 bytes, besides the state, and
+      each stream counts as seven more
+    - `immutable`: with True, states are never copied. Then nobody may change one, not even `evolve`. Otherwise lists,
+      dicts, sets and dataclasses without slots are copied fastest
+    - `metadata`: returns a dict or None for each command, such as the acting user. It runs in the context of the caller
     - `whole_history`: with False, a stream whose beginning is truncated, expired or soft-deleted gets the state of the
       events that are left, instead of raising `HistoryIncomplete`
     """
@@ -84,20 +94,25 @@ class Aggregates(Generic[S, E]):
         evolve: Callable[[S, E], S],
         cache_size: int = 0,
         whole_history: bool = True,
+        immutable: bool = False,
+        metadata: Callable[[], dict[str, Any] | None] | None = None,
     ) -> None:
         validation.check_connection(conn, "Aggregates")
         validation.check_type("types", types, EventTypes)
         for argument, function in (("initial", initial), ("evolve", evolve)):
             if not callable(function) or iscoroutinefunction(function):
                 refuse(argument, "a plain function that returns a state", function)
+        if not (metadata is None or callable(metadata)):
+            refuse("metadata", "a function that returns a dict", type(metadata))
         self._conn = conn
-        self._types = types
-        self._initial = initial
-        self._evolve = evolve
-        self._whole_history = whole_history
         self._cache: Cache[S, E] = Cache(check_integer("cache_size", cache_size, 0))
-        self._turns = Turns()
-        self._watch = StallWatch(self._turns)
+        self._rules = Rules(types, initial, evolve, whole_history, immutable, is_cached=cache_size > 0)
+        self._metadata = metadata
+        self._queues: Queues = {}
+        self._watch = StallWatch(self._queues)
+        self._has_checks = False
+        # The types of the causes whose repeats were logged.
+        self._warned: set[str] = set()
 
     async def load(self, stream: str) -> tuple[S, int]:
         """Return the state of a stream and the number of its last event, which is NO_STREAM for a new stream.
@@ -106,11 +121,11 @@ class Aggregates(Generic[S, E]):
         that such a function has started. It stores nothing. So, like any read, it may lag on a follower or during an
         election. Raises `HistoryIncomplete`, `StreamDeleted`, and the errors of `EventTypes.decode` and of a read.
         """
-        if validation.check_stream(stream) in self._turns.queues and enclosing_turn() is not None:
+        if validation.check_stream(stream) in self._queues and enclosing_turn() is not None:
             # The command that has the turn may be waiting for this one. It also has the cached history.
-            return await self._read(self._new_history(stream))
-        async with self._turn(stream, only_reads=True) as (_, history):
-            return await self._read(history)
+            return await self._read(History(stream, self._rules))
+        async with self._turn({stream: self}, only_reads=True) as (_, histories):
+            return await self._read(histories[0])
 
     async def decide(
         self,
@@ -120,6 +135,8 @@ class Aggregates(Generic[S, E]):
         id: str | UUID | None = None,
         expected: int = ANY,
         metadata: object = None,
+        cause: RecordedEvent | None = None,
+        purpose: str | None = None,
     ) -> Decision[S, E]:
         """Call `function` with the state of a stream, and append the events that it returns to exactly that state.
 
@@ -127,100 +144,217 @@ class Aggregates(Generic[S, E]):
         confirmed the state. If others append meanwhile, it is called again, so it should have no side effects.
 
         - `id`: a command with the same id counts once in this stream, as long as its events can be read. A repeat
-          returns these events without calling the function. A command that has stored none is decided again
+          returns these events without calling the function, and has `is_repeat`. A command that has stored none, such
+          as a refused one, is decided again
         - `expected`: the number that your user saw, NO_STREAM or STREAM_EXISTS. If it does not match, this raises
           `WrongExpectedVersion`, unless the command is a repeat
-        - `metadata`: a JSON value that each event gets
+        - `metadata`: a JSON value that each event gets. With a `cause`, or a function for metadata, it must be a dict,
+          and its keys win over theirs
+        - `cause`: the event that this command follows from. The new events get `$causationId` and `$correlationId`.
+          Without an `id`, the command counts once for each `cause` and `purpose` in this stream
+        - `purpose`: a name for this command among those of its cause. Like an `id`, it must never change
 
         Raises `TooManyConflicts` after twenty attempts, `OperationTimedOut` if the node lags behind the leader for
         `operation_timeout`, and the errors of `load`, `EventTypes.encode` and `Connection.append`. In the function of
         another command, it raises `RuntimeError` if the two would wait for each other. After `OutcomeUnknown`, and if
-        you cancel it, the events may have been written or may still be: call it again with the same `id`.
+        you cancel it, the events may have been written or may still be: call it again with the same `id` or `cause`.
         """
-        key = command_key(validation.check_stream(stream), _check_id(id))
-        check_expected(expected)
+        streams = {validation.check_stream(stream): self}
+        command = _Command(identify(id, cause, purpose), check_expected(expected), metadata, cause)
         if not callable(function):
             refuse("function", "a function that takes the state and returns events", type(function))
-        async with self._turn(stream, only_reads=False) as (turn, history):
-            conflicts = Conflicts(self._conn, turn, history)
-            await catch_up(self._conn, history)
-            while key not in history.commands:
-                try:
-                    _check_version(history, expected)
-                    with turn.deciding():
-                        bodies = await _call(function, history.state_after())
-                except NO_ANSWER:
-                    # This is no refusal, and a confirmation would wait for the absent server once more.
-                    raise
-                except Exception:
-                    turn.begin(Step.APPEND)
-                    confirmation = await append_at(self._conn, stream, history.number, ())  # noqa: ASYNC120 - an unconfirmed refusal must not count
-                    if not isinstance(confirmation, Conflict):
-                        raise
-                    conflict = confirmation
-                else:
-                    turn.begin(Step.APPEND)
-                    outcome = await self._store(history, bodies, key, metadata)
-                    if not isinstance(outcome, Conflict):
-                        return outcome
-                    conflict = outcome
-                await conflicts.resolve(conflict)
-            turn.begin(Step.READ)
-            return await self._recall(history, *history.commands[key])
+        return (await self._run(streams, partial(_call_for_one, function), command))[0]
+
+    async def decide_with(
+        self,
+        stream: str,
+        others: Sequence[tuple[Aggregates[Any, Any], str]],
+        function: Callable[Concatenate[S, ...], Sequence[Sequence[Any]] | Awaitable[Sequence[Sequence[Any]]]],
+        *,
+        id: str | UUID | None = None,
+        expected: int = ANY,
+        metadata: object = None,
+        cause: RecordedEvent | None = None,
+        purpose: str | None = None,
+    ) -> list[Decision[Any, Any]]:
+        """Decide for a stream together with others, all or nothing, and return a result for each.
+
+        `others` has pairs of an `Aggregates` of the same connection and a stream. `function` gets the state of each
+        stream as an argument, and returns a list of events for each: `return [Withdrawn(30)], [Deposited(30)]`. They
+        are stored only if no stream has changed, including those whose list is empty.
+
+        The arguments, promises and errors are those of `decide`, and `expected` is for `stream`. The command is a
+        repeat if any stream has its events. To confirm a refusal, it needs the right to write each stream.
+
+        It needs gRPC and a server from 26.0.3, or raises `Unsupported` before the function runs. Names, types and
+        metadata have the limits of `Connection.append_atomically`.
+        """
+        streams = self._check_streams(stream, others)
+        command = _Command(identify(id, cause, purpose), check_expected(expected), metadata, cause)
+        if not callable(function):
+            refuse("function", "a function that takes the states and returns events for each", type(function))
+        return await self._run(streams, partial(_call_for_several, function), command)
+
+    def _check_streams(self, stream: str, others: object) -> dict[str, Aggregates[Any, Any]]:
+        """Return the `Aggregates` of each stream of a command."""
+        streams = {validation.check_stream(stream): self}
+        if not isinstance(others, Sequence) or not others:
+            refuse("others", "a list of at least one pair, as in [(accounts, 'account-ben')]", others)
+        for pair in others:
+            if not (isinstance(pair, Sequence) and len(pair) == len(_PAIR) and all(map(isinstance, pair, _PAIR))):
+                refuse("each of others", "a pair of an Aggregates and a stream, as in (accounts, 'account-ben')", pair)
+            kind, name = pair
+            if kind._conn._engine is not self._conn._engine:
+                raise InvalidArgument(f"others: the Aggregates of stream {name!r} has another connection; use one")
+            if validation.check_stream(name) in streams:
+                raise InvalidArgument(f"others: stream {name!r} is given twice; use decide for a single stream")
+            streams[name] = kind
+        check_names(list(streams))
+        return streams
 
     @asynccontextmanager
-    async def _turn(self, stream: str, *, only_reads: bool) -> AsyncIterator[tuple[Turn, History[S, E]]]:
-        """Wait for the stream's turn, and yield it with the cached history or an empty one."""
+    async def _turn(
+        self, streams: Mapping[str, Aggregates[Any, Any]], *, only_reads: bool
+    ) -> AsyncIterator[tuple[Turn, list[History[Any, Any]]]]:
+        """Wait for the turn of the streams, and yield it with the cached history of each, or an empty one."""
         self._watch.start(self._conn)
-        async with self._turns.take(stream) as turn:
-            if (outage := turn.queue.outage) and not (only_reads and outage.spares_reads):
-                await wait_out(self._conn, turn, outage)
-            history = self._cache.take(stream) or self._new_history(stream)
+        async with take_turn({stream: kind._queues for stream, kind in streams.items()}) as turn:
+            for queue in turn.queues.values():
+                if (outage := queue.outage) and not (only_reads and outage.spares_reads):
+                    await wait_out(self._conn, turn, outage)
+            histories = [kind._cache.take(stream) or History(stream, kind._rules) for stream, kind in streams.items()]
             try:
-                yield turn, history
+                yield turn, histories
             except NO_ANSWER as error:
                 note_outage(self._conn, turn, error)
                 raise
             finally:
-                self._cache.put(history)
-
-    def _new_history(self, stream: str) -> History[S, E]:
-        return History(stream, self._types, self._initial, self._evolve, whole=self._whole_history)
+                for history in histories:
+                    streams[history.stream]._cache.put(history)
 
     async def _read(self, history: History[S, E]) -> tuple[S, int]:
         await catch_up(self._conn, history)
-        return history.state_after(), history.number
+        number = history.number
+        return history.take_state(), number
 
-    async def _recall(self, history: History[S, E], first: int, last: int) -> Decision[S, E]:
-        """Return the result of a command that has written these events."""
-        reader = self._conn.read_stream(
-            history.stream, start=first, count=last - first + 1, missing_ok=True, resolve_links=False
+    async def _run(
+        self, streams: Mapping[str, Aggregates[Any, Any]], function: _Function, command: _Command
+    ) -> list[Decision[Any, Any]]:
+        async with self._turn(streams, only_reads=False) as (turn, histories):
+            if len(streams) > 1 and not self._has_checks:
+                await require_checks(self._conn)
+                self._has_checks = True
+            # Within the turn: a face calls the function in another thread, and later calls would overtake this one.
+            with turn.calling(Step.METADATA):
+                metadata = {kind: await kind._metadata_for(command) for kind in dict.fromkeys(streams.values())}
+            turn.begin(Step.READ)
+            parts = []
+            for history, kind in zip(histories, streams.values(), strict=True):
+                await catch_up(self._conn, history)
+                parts.append(Part(history, command_key(history.stream, command.identity), metadata[kind]))
+            conflicts = Conflicts(self._conn, turn, histories)
+            while True:
+                if any(part.stored for part in parts):
+                    with conflicts.keeping_doubt():
+                        outcome = await _recall(self._conn, parts, conflicts)
+                else:
+                    outcome = await _attempt(self._conn, turn, parts, function, command.expected)
+                if not isinstance(outcome, Conflict):
+                    if outcome[0].is_repeat:
+                        self._warn_without_purpose(command, turn)
+                    return outcome
+                await conflicts.resolve(outcome)
+
+    async def _metadata_for(self, command: _Command) -> object:  # noqa: ASYNC910 - a read follows
+        if self._metadata is None and command.cause is None:
+            return command.metadata
+        shared = None if self._metadata is None else await _resolve(self._metadata())
+        return merge_metadata(command.metadata, shared, command.cause)
+
+    def _warn_without_purpose(self, command: _Command, turn: Turn) -> None:
+        """Log a repeat that may be another command of the same cause. Nothing shows whether it is."""
+        cause = command.cause
+        if cause is not None and not command.identity[-1] and cause.type not in self._warned:
+            self._warned.add(cause.type)
+            logger.warning(
+                "stream %s already has events that were caused by event %d of stream %r, so the command was not run. "
+                "That is right if the event was delivered again. If two commands for one stream have this cause, give "
+                "the second a purpose= (further causes of type %r are not logged)",
+                turn.streams,
+                cause.number,
+                cause.stream,
+                cause.type,
+            )
+
+
+_PAIR = (Aggregates, str)
+
+
+@dataclass(frozen=True, slots=True)
+class _Command:
+    """The checked arguments of a call."""
+
+    identity: tuple[str, ...]
+    expected: int
+    metadata: object
+    cause: RecordedEvent | None
+
+
+async def _attempt(
+    conn: Connection, turn: Turn, parts: Sequence[Part[Any, Any]], function: _Function, expected: int
+) -> list[Decision[Any, Any]] | Conflict:
+    """Call the function, and append its events. Return the results, or the conflict if a stream has changed."""
+    numbers = {part.stream: part.history.number for part in parts}
+    try:
+        _check_version(parts[0].history, expected)
+        with turn.calling(Step.FUNCTION):
+            decided = await function(*[part.history.state_after() for part in parts])
+    except NO_ANSWER:
+        # This is no refusal, and a confirmation would wait for the absent server once more.
+        raise
+    except Exception:
+        turn.begin(Step.APPEND)
+        if conflict := await confirm(conn, numbers):  # noqa: ASYNC120 - an unconfirmed refusal must not count
+            return conflict
+        raise
+    turn.begin(Step.APPEND)
+    for part, bodies in zip(parts, decided, strict=True):
+        part.prepare(bodies)
+    position = await append_at(conn, numbers, {part.stream: part.events for part in parts})
+    if isinstance(position, Conflict):
+        return position
+    turn.begin(Step.READ)
+    results = []
+    for part in parts:
+        await part.read_back(conn)
+        last = part.expected + len(part.events)
+        results.append(
+            Decision(part.expected + 1, last, position if part.events else None, part.state, last, part.bodies)
         )
-        bodies = [self._types.decode(event) async for event in reader if event.number <= last]
-        events = tuple(body for body in bodies if body is not None)
-        return Decision(first, last, None, history.state_after(), history.number, events)
-
-    async def _store(
-        self, history: History[S, E], bodies: tuple[E, ...], key: bytes, metadata: object
-    ) -> Decision[S, E] | Conflict:
-        """Append the events of a decision. Return its result, or the conflict if the stream has changed."""
-        events = [self._types.encode(body, metadata) for body in bodies]
-        # Before the append: an event that `evolve` fails at would stop every later command.
-        state = history.state_after(from_json(type(body), new.data) for body, new in zip(bodies, events, strict=True))
-        written = await append_at(self._conn, history.stream, history.number, with_ids(events, key))
-        if isinstance(written, Conflict):
-            return written
-        # No listener ever gets to the position of an empty append.
-        return Decision(written.first, written.last, written.position if events else None, state, written.last, bodies)
+    return results
 
 
-def _check_id(id: object) -> str:
-    """Return the text of a command's id, or a random one."""
-    if not isinstance(id, str | UUID | None) or id == "":
-        refuse("id", "a non-empty string or a uuid.UUID", id)
-    text = str(uuid4() if id is None else id)
-    utf8_size("id", text)
-    return text
+async def _recall(  # noqa: ASYNC910 - a stream is read
+    conn: Connection, parts: Sequence[Part[Any, Any]], conflicts: Conflicts
+) -> list[Decision[Any, Any]] | Conflict:
+    """Return the results of a command whose events are in one of its streams, or a conflict if a read lacks some."""
+    found: dict[Part[Any, Any], list[Event]] = {}
+    for part in parts:
+        if not part.stored:
+            # It may have been read before the command was written, or from a follower that lags.
+            await conflicts.complete(part.history)
+        first, last = part.stored or (0, -1)
+        found[part] = await part.read(conn, first, last) if part.stored else []
+        if len(found[part]) <= last - first:
+            # The connection has moved to a node that lags, or the stream has lost events.
+            return Conflict(part.stream, first - 1, last, conflicts.doubt)
+    is_repeat = not any(part.has_sent(events) for part, events in found.items())
+    results = []
+    for part, events in found.items():
+        number = part.history.number
+        first, last = part.stored or (number + 1, number)
+        results.append(Decision(first, last, None, part.history.take_state(), number, part.decode(events), is_repeat))
+    return results
 
 
 def _check_version(history: History[S, E], expected: int) -> None:
@@ -229,12 +363,29 @@ def _check_version(history: History[S, E], expected: int) -> None:
         raise WrongExpectedVersion(history.stream, expected, history.number)
 
 
-async def _call(function: Callable[[S], Iterable[E] | Awaitable[Iterable[E]]], state: S) -> tuple[E, ...]:
-    """Return the events of a plain or async function."""
-    result = function(state)
-    events = await result if isawaitable(result) else result
+async def _resolve(result: object) -> object:
+    """Return the result of a plain or async function."""
+    return await result if isawaitable(result) else result  # noqa: ASYNC910 - a request follows
+
+
+async def _call_for_one(function: Callable[[Any], object], state: object) -> list[tuple[Any, ...]]:
+    events = await _resolve(function(state))
     # A pydantic model can be iterated too.
     if not isinstance(events, Iterable) or is_body(events):
         msg = f"function must return a list of events, which may be empty, not {type(events).__name__}"
         raise InvalidArgument(msg)
-    return tuple(events)  # noqa: ASYNC910 - an append follows
+    return [tuple(events)]
+
+
+async def _call_for_several(function: Callable[..., object], *states: object) -> list[tuple[Any, ...]]:
+    lists = await _resolve(function(*states))
+    # No generators: through a face, their code would run in Trio's thread.
+    if (
+        isinstance(lists, list | tuple)
+        and len(lists) == len(states)
+        and all(isinstance(x, list | tuple) for x in lists)
+    ):
+        return [tuple(events) for events in lists]
+    raise InvalidArgument(
+        f"function must return {len(states)} lists of events, one for each stream, as in `return [Withdrawn(30)], []`"
+    )

@@ -6,18 +6,28 @@ conflict, although nobody else writes.
 
 from __future__ import annotations
 
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, suppress
 from random import uniform
 from typing import Any
 
 import trio
 
-from trio_extreme.aggregates.appending import Conflict, append_at
+from trio_extreme.aggregates.appending import Conflict, confirm
 from trio_extreme.aggregates.history import History
 from trio_extreme.aggregates.loading import catch_up
 from trio_extreme.aggregates.outages import describe_timeout, settings_of
 from trio_extreme.aggregates.turns import Step, Turn
 from trio_extreme.client.connection import Connection
-from trio_extreme.errors import OperationTimedOut, OutcomeUnknown, TooManyConflicts, TrioExtremeError
+from trio_extreme.client.probing import ask_last_number
+from trio_extreme.errors import (
+    AccessDenied,
+    OperationTimedOut,
+    OutcomeUnknown,
+    ReadOnly,
+    TooManyConflicts,
+    TrioExtremeError,
+)
 
 ATTEMPTS = 20
 FIRST_PAUSE, LONGEST_PAUSE = 0.01, 0.5
@@ -27,54 +37,74 @@ FIRST_PAUSE, LONGEST_PAUSE = 0.01, 0.5
 class Conflicts:
     """The conflicts of one command."""
 
-    def __init__(self, conn: Connection, turn: Turn, history: History[Any, Any]) -> None:
+    def __init__(self, conn: Connection, turn: Turn, histories: Sequence[History[Any, Any]]) -> None:
         self._conn = conn
         self._turn = turn
-        self._history = history
+        self._histories = {history.stream: history for history in histories}
         self._count = 0
+        #: That of the last conflict.
+        self.doubt: OutcomeUnknown | None = None
         # The seconds that it may still wait for a node that lags.
         self._patience = settings_of(conn).operation_timeout
 
     async def resolve(self, conflict: Conflict) -> None:
-        """Add the events that caused a conflict to the history. Raises `TooManyConflicts` and `OperationTimedOut`."""
+        """Add the events that caused a conflict to the histories. Raises `TooManyConflicts` and `OperationTimedOut`."""
         self._count += 1
+        self.doubt = conflict.doubt
         if self._count == ATTEMPTS:
-            raise conflict.doubt or TooManyConflicts(self._history.stream, ATTEMPTS)
+            raise conflict.doubt or TooManyConflicts(conflict.stream, ATTEMPTS)
         await trio.sleep(uniform(0, min(LONGEST_PAUSE, FIRST_PAUSE * 2 ** (self._count - 1))))  # noqa: S311 - no secret
+        with self.keeping_doubt():
+            await self._reach(conflict)
+            for history in self._histories.values():
+                if history.stream != conflict.stream:
+                    await catch_up(self._conn, history)
+
+    @contextmanager
+    def keeping_doubt(self) -> Iterator[None]:
+        """Raise `OutcomeUnknown` for an error in the block, if the append before the last conflict may be written."""
         try:
-            self._turn.begin(Step.READ)
-            await catch_up(self._conn, self._history)
-            self._turn.begin(Step.LAG)
-            await self._wait_for_node(conflict)
+            yield
         except TrioExtremeError as error:
-            if conflict.doubt is None:
+            if self.doubt is None:
                 raise
             # This error would say that nothing was written.
-            raise conflict.doubt from error
+            raise self.doubt from error
 
-    async def _wait_for_node(self, conflict: Conflict) -> None:  # noqa: ASYNC910 - it follows a read
-        history, pause = self._history, FIRST_PAUSE
+    async def complete(self, history: History[Any, Any]) -> None:
+        """Add all events that the leader has to a history, without writing. Raises `OperationTimedOut`."""
+        self._turn.begin(Step.APPEND)
+        last = None
+        with suppress(AccessDenied, ReadOnly):
+            last = await ask_last_number(self._conn, history.stream)
+        await self._reach(Conflict(history.stream, history.number, history.number if last is None else last))
+
+    async def _reach(self, conflict: Conflict) -> None:
+        """Read the stream of a conflict until it shows the leader's events."""
+        history, pause = self._histories[conflict.stream], FIRST_PAUSE
+        self._turn.begin(Step.READ)
+        await catch_up(self._conn, history)
+        self._turn.begin(Step.LAG)
         deadline = trio.current_time() + self._patience
         while conflict.is_ahead_of(history.number):
             if trio.current_time() >= deadline:
-                raise self._lag_error(conflict.actual)
+                raise self._lag_error(history, conflict.actual)
             await trio.sleep_until(min(trio.current_time() + pause, deadline))
             pause = min(2 * pause, LONGEST_PAUSE)
             await catch_up(self._conn, history)
             # A refusal also counts events that are not committed yet, and an election can drop those.
-            if conflict.is_ahead_of(history.number) and await self._is_current():
+            if conflict.is_ahead_of(history.number) and await self._is_current(history):
                 break
         self._patience = deadline - trio.current_time()
+        self._turn.begin(Step.READ)
 
-    async def _is_current(self) -> bool:
+    async def _is_current(self, history: History[Any, Any]) -> bool:
         try:
-            outcome = await append_at(self._conn, self._history.stream, self._history.number, ())
-        except OutcomeUnknown:
+            return await confirm(self._conn, {history.stream: history.number}) is None
+        except (OutcomeUnknown, AccessDenied):
             return False
-        return not isinstance(outcome, Conflict)
 
-    def _lag_error(self, last: int | None) -> OperationTimedOut:
-        history = self._history
+    def _lag_error(self, history: History[Any, Any], last: int | None) -> OperationTimedOut:
         shown = "no events" if history.ends is None else f"events up to number {history.number}"
         leader = "has more" if last is None else f"is at number {last}"
         return OperationTimedOut(

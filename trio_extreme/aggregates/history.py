@@ -1,16 +1,19 @@
 """What is known of a stream: its state, the events that it was made of, and the commands that wrote them.
 
 Rule 1: only events that were read go in, never those that were sent. So no failed append can make it wrong.
-Rule 2: only `evolve` gets the state itself. Everybody else gets a copy.
+Rule 2: only `evolve` gets the state itself. Everybody else gets a copy, unless the state is immutable, or the
+history gives it up.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
-from copy import deepcopy
+from dataclasses import dataclass
 from datetime import datetime
-from typing import Generic, NamedTuple, TypeVar
+from functools import reduce
+from typing import Any, Generic, NamedTuple, TypeVar
 
+from trio_extreme.aggregates.copies import deep_copy
 from trio_extreme.aggregates.event_types import EventTypes
 from trio_extreme.aggregates.ids import key_of
 from trio_extreme.errors import HistoryIncomplete
@@ -19,6 +22,21 @@ from trio_extreme.model.values import NO_STREAM
 
 S = TypeVar("S")
 E = TypeVar("E")
+
+_FEW = 100
+"""A copy of this many objects takes less time than a round trip."""
+
+
+@dataclass(frozen=True, slots=True)
+class Rules(Generic[S, E]):
+    """The arguments of an `Aggregates` that say how a state is made."""
+
+    types: EventTypes[E]
+    initial: Callable[[], S]
+    evolve: Callable[[S, E], S]
+    whole: bool
+    is_immutable: bool
+    is_cached: bool
 
 
 class Mark(NamedTuple):
@@ -34,16 +52,16 @@ class Mark(NamedTuple):
 
 
 class History(Generic[S, E]):
-    """The state after a run of events without a gap. With `whole=True` that run must begin at number 0."""
+    """The state after a run of events without a gap. With `whole` that run must begin at number 0."""
 
-    def __init__(
-        self, stream: str, types: EventTypes[E], initial: Callable[[], S], evolve: Callable[[S, E], S], *, whole: bool
-    ) -> None:
+    def __init__(self, stream: str, rules: Rules[S, E]) -> None:
         self.stream = stream
-        self.whole = whole
-        self._types = types
-        self._initial = initial
-        self._evolve = evolve
+        self.whole = rules.whole
+        self.types = rules.types
+        self._evolve = rules.evolve
+        self._rules = rules
+        # True if the last copy of the state was quick.
+        self._is_small = False
         self.clear()
 
     def clear(self) -> None:
@@ -54,7 +72,8 @@ class History(Generic[S, E]):
         self.number: int = NO_STREAM
         #: The first and the last event number of each command, by its key.
         self.commands: dict[bytes, tuple[int, int]] = {}
-        self._state = deepcopy(self._initial())
+        initial = self._rules.initial()
+        self._state: S = initial if self._rules.is_immutable else deep_copy(initial, {})
 
     @property
     def size(self) -> int:
@@ -63,10 +82,23 @@ class History(Generic[S, E]):
 
     def state_after(self, bodies: Iterable[E] = ()) -> S:
         """Return a copy of the state, as it would be after these further events."""
-        state = deepcopy(self._state)
-        for body in bodies:
-            state = self._evolve(state, body)
-        return state
+        if self._rules.is_immutable:
+            return reduce(self._evolve, bodies, self._state)
+        memo: dict[int, Any] = {}
+        state: S = deep_copy(self._state, memo)
+        self._is_small = len(memo) <= _FEW
+        return reduce(self._evolve, bodies, state)
+
+    def take_state(self, bodies: Iterable[E] = ()) -> S:
+        """Return the state for the end of a call. Without a cache, this may forget all events to save the copy.
+
+        A conflict then costs a read of the whole stream, which is why a small state is still copied.
+        """
+        if self._rules.is_cached or self._rules.is_immutable or self._is_small:
+            return self.state_after(bodies)
+        state = self._state
+        self.clear()
+        return reduce(self._evolve, bodies, state)
 
     def skip_to(self, number: int) -> None:
         """Start again after this number, because events up to it cannot be read. Raises `HistoryIncomplete`."""
@@ -93,7 +125,7 @@ class History(Generic[S, E]):
             raise
 
     def _apply(self, event: Event) -> None:
-        body = self._types.decode(event)
+        body = self.types.decode(event)
         if body is not None:
             self._state = self._evolve(self._state, body)
         self.number = number = event.number

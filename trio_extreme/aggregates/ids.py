@@ -1,7 +1,8 @@
 """The ids of a command's events. They are stored, so every later release must derive the same key.
 
 An id is a UUID of version 8. Its first ten bytes, the key, come from the stream and the command's id. So a command is
-recognised by any of its events.
+recognised by any of its events. In format 1 the id is the user's. In format 2 it is the stream and the id of the
+command's cause, and its purpose. The two hash different numbers of parts, so they never meet.
 
 The other six are random for each decision. A server takes an append with ids that it has for a retry: it reports
 success, or gives no answer until the first is committed. A replica that gets the same command must meet a conflict
@@ -13,9 +14,11 @@ from __future__ import annotations
 from collections.abc import Sequence
 from hashlib import sha256
 from secrets import randbits
-from uuid import UUID
+from uuid import UUID, uuid4
 
-from trio_extreme.model.events import NewEvent
+from trio_extreme.errors import InvalidArgument, refuse
+from trio_extreme.model.events import LINK_TYPE, NewEvent, RecordedEvent
+from trio_extreme.model.values import utf8_size
 
 _KEY_SIZE = 10
 _REST_SIZE = 6
@@ -23,9 +26,32 @@ _VERSION = 0x80
 _VARIANT = 0x80
 
 
-def command_key(stream: str, id: str) -> bytes:
+def identify(id: str | UUID | None, cause: RecordedEvent | None, purpose: str | None) -> tuple[str, ...]:
+    """Check these arguments of a command, and return the texts that its repeats share."""
+    if not isinstance(id, str | UUID | None) or id == "":
+        refuse("id", "a non-empty string or a uuid.UUID", id)
+    if not isinstance(purpose, str | None) or purpose == "":
+        refuse("purpose", "a non-empty string", purpose)
+    if not isinstance(cause, RecordedEvent | None):
+        refuse("cause", "an event that you have read, not its body or id", type(cause))
+    if cause is not None and cause.type == LINK_TYPE:
+        raise InvalidArgument(
+            f"cause: event {cause.number} of stream {cause.stream!r} is a link, not the event that it names; read with "
+            "resolve_links=True, and skip links to events that are gone"
+        )
+    if id is None and cause is not None:
+        utf8_size("purpose", purpose or "")
+        return cause.stream, str(cause.id), purpose or ""
+    if purpose is not None:
+        raise InvalidArgument(f"purpose={purpose!r} needs cause=, and no id=, which alone decides about repeats")
+    text = str(uuid4() if id is None else id)
+    utf8_size("id", text)
+    return (text,)
+
+
+def command_key(stream: str, identity: tuple[str, ...]) -> bytes:
     """Return the bytes with which `id_bytes` begins in all events of a command."""
-    key = bytearray(_digest(stream.encode(), id.encode())[:_KEY_SIZE])
+    key = bytearray(_digest(stream.encode(), *map(str.encode, identity))[:_KEY_SIZE])
     key[7] = key[7] & 0x0F | _VERSION
     key[8] = key[8] & 0x3F | _VARIANT
     return bytes(key)

@@ -18,31 +18,38 @@ from trio_extreme.operations.base import NO_ANSWER
 
 
 def note_outage(conn: Connection, turn: Turn, error: TrioExtremeError) -> None:
-    """Leave word for the next calls in the queue that this one has ended without an answer."""
+    """Leave word for the next calls in its queues that this one has ended without an answer."""
     now = trio.current_time()
-    if turn.step is Step.FUNCTION and conn.is_connected:
+    if turn.step in (Step.FUNCTION, Step.METADATA) and conn.is_connected:
         # The function may have used another connection, so the next call has to ask before it gives up.
         since = now
     else:
         since = max(turn.step_began, now - settings_of(conn).operation_timeout)
-    turn.queue.outage = Outage(since, str(error), spares_reads=conn.is_connected and turn.step is not Step.READ)
+    _mark(turn, Outage(since, str(error), spares_reads=conn.is_connected and turn.step is not Step.READ))
 
 
 async def wait_out(conn: Connection, turn: Turn, outage: Outage) -> None:
     """Return when the server answers again. Raises `OperationTimedOut` once the call has had its time."""
     turn.begin(Step.SERVER)
+    # Calls for its other streams wait for the server too.
+    _mark(turn, outage)
     with trio.move_on_at(max(turn.called, outage.since) + settings_of(conn).operation_timeout) as scope:
         # No question is sent for a call whose time is up.
         await trio.lowlevel.checkpoint()
-        while not await _answers(conn, turn.stream, outage):  # noqa: ASYNC110 - only asking shows it
+        while not await _answers(conn, next(iter(turn.queues)), outage):  # noqa: ASYNC110 - only asking shows it
             await trio.sleep(RETRY_DELAY)
     if scope.cancelled_caught:
         raise OperationTimedOut(
             f"no answer within {describe_timeout(conn)}, and nothing was written; "
-            f"an earlier call for stream {turn.stream!r} has failed: {outage.reason}"
+            f"an earlier call for stream {turn.streams} has failed: {outage.reason}"
         )
-    turn.queue.outage = None
+    _mark(turn, None)
     turn.begin(Step.READ)
+
+
+def _mark(turn: Turn, outage: Outage | None) -> None:
+    for queue in turn.queues.values():
+        queue.outage = outage
 
 
 async def _answers(conn: Connection, stream: str, outage: Outage) -> bool:

@@ -10,7 +10,7 @@ from contextvars import Context
 
 import trio
 
-from trio_extreme.aggregates.turns import Step, Turn, Turns
+from trio_extreme.aggregates.turns import Queues, Step, Turn
 from trio_extreme.client.connection import Connection
 from trio_extreme.net.reminders import PATIENCE
 from trio_extreme.net.runs import check_run
@@ -24,8 +24,8 @@ _SHORTEST_SLEEP = 0.1
 class StallWatch:
     """Watches all turns of one `Aggregates` with one task, which ends when it wakes up and finds none."""
 
-    def __init__(self, turns: Turns) -> None:
-        self._turns = turns
+    def __init__(self, queues: Queues) -> None:
+        self._queues = queues
         self._is_running = False
 
     def start(self, conn: Connection) -> None:
@@ -40,7 +40,7 @@ class StallWatch:
     async def _watch(self) -> None:
         try:
             await trio.sleep(PATIENCE)
-            while self._turns.queues:  # noqa: ASYNC110 - an event would cost each command a wake-up
+            while self._queues:  # noqa: ASYNC110 - an event would cost each command a wake-up
                 await trio.sleep(max(self._report(), _SHORTEST_SLEEP))
         finally:
             self._is_running = False
@@ -48,7 +48,7 @@ class StallWatch:
     def _report(self) -> float:
         """Log the warnings that are due, and return the seconds until the next one can be."""
         seconds = PATIENCE
-        for queue in self._turns.queues.values():
+        for queue in self._queues.values():
             if (turn := queue.current) is not None:
                 if turn.reminder.take():
                     _warn(turn)
@@ -58,12 +58,12 @@ class StallWatch:
 
 def _warn(turn: Turn) -> None:
     cause = turn.step.value
-    if streams := sorted({repr(each.stream) for each in turn.nested if each.step is Step.QUEUE}):
+    if streams := sorted({each.streams for each in turn.nested if each.step is Step.QUEUE}):
         cause += f", whose own commands wait for the turn of {', '.join(streams)}"
     logger.warning(
-        "a call has had the turn of stream %r for %.0f s, and waits for %s; calls that wait behind it: %d",
-        turn.stream,
+        "a call has had the turn of stream %s for %.0f s, and waits for %s; calls that wait behind it: %d",
+        turn.streams,
         turn.reminder.waited,
         cause,
-        turn.queue.size - 1,
+        len({each for queue in turn.queues.values() for each in queue.waiting}),
     )

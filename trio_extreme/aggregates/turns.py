@@ -1,13 +1,17 @@
-"""The order in which the calls for one stream go, and what each of them waits for.
+"""The order in which the calls for a stream go, and what each of them waits for.
 
-Rule 1: a call waits only for the one that has the turn, and that one only for the server or for its function.
-Rule 2: a function waits for the commands that it calls in its own task. So such a command never joins a queue that
+Rule 1: a call gets the turns of all its streams at once, and has none while it waits. So calls for several streams
+cannot block each other. Calls that share a stream go in the order in which they came.
+Rule 2: a call that a function makes waits only for those that have a turn. An earlier call for several streams may be
+waiting for that very function.
+Rule 3: a function waits for the commands that it calls in its own task. So such a command never joins a queue that
 leads back to it. Whether a function waits for another task is not known.
 """
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Iterator
+from collections import OrderedDict
+from collections.abc import AsyncIterator, Iterator, Mapping
 from contextlib import asynccontextmanager, contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass, field
@@ -29,6 +33,7 @@ class Step(Enum):
     SERVER = "the server to come back"
     READ = "the events of the stream"
     LAG = "a node that lags behind the leader"
+    METADATA = "the function that returns its metadata"
     FUNCTION = "the function that was given to decide"
     APPEND = "the answer to its append"
 
@@ -46,40 +51,68 @@ class Outage:
 
 @dataclass(slots=True)
 class Queue:
-    """The calls for one stream."""
+    """The calls of one `Aggregates` for one stream."""
 
-    lock: trio.Lock = field(default_factory=trio.Lock)
-    #: Their number, including the one that has the turn.
-    size: int = 0
     current: Turn | None = None
+    #: In the order of their calls. It is a dict, so that a cancelled call leaves at once.
+    waiting: OrderedDict[Turn, None] = field(default_factory=OrderedDict)
     #: Set when a call has got no answer, until a later one gets one.
     outage: Outage | None = None
 
+    def pass_on(self) -> None:
+        """Give the turn, if it is free, to the first call that can have all of its turns."""
+        if self.current is None and (turn := next(filter(Turn.can_start, self.waiting), None)):
+            turn.start()
+
+
+Queues = dict[str, Queue]
+"""The queues of one `Aggregates`, by stream. A queue exists only while it has calls."""
+
 
 class Turn:
-    """One call's place in the queue of its stream. Create it in the task of that call."""
+    """One call's place in the queues of its streams. Create it in the task of that call."""
 
     #: Set when it gets the turn.
     reminder: Reminder
 
-    def __init__(self, stream: str, queue: Queue) -> None:
-        self.stream = stream
-        self.queue = queue
+    def __init__(self, queues: Queues) -> None:
+        self.queues = queues
+        self.outer = enclosing_turn()
         self.step = Step.QUEUE
         #: When the call was made, and when its step began.
         self.called = self.step_began = trio.current_time()
+        self.started = trio.Event()
         #: The unfinished calls that its function has made, in any task.
         self.nested: list[Turn] = []
         self._task = trio.lowlevel.current_task()
         self._caller = on_behalf_of.get() or self._task
 
+    @property
+    def streams(self) -> str:
+        """The names of its streams, for a message."""
+        return " and ".join(map(repr, self.queues))
+
+    def can_start(self) -> bool:
+        return all(
+            queue.current is None and (self.outer is not None or next(iter(queue.waiting)) is self)
+            for queue in self.queues.values()
+        )
+
+    def start(self) -> None:
+        self.begin(Step.READ)
+        self.reminder = Reminder()
+        for queue in self.queues.values():
+            del queue.waiting[self]
+            queue.current = self
+        self.started.set()
+
     def begin(self, step: Step) -> None:
         self.step, self.step_began = step, trio.current_time()
 
     @contextmanager
-    def deciding(self) -> Iterator[None]:
+    def calling(self, step: Step) -> Iterator[None]:
         """Mark the calls that the block makes, and those of the tasks that it starts, as this command's."""
-        self.begin(Step.FUNCTION)
+        self.begin(step)
         token = _deciding.set(self)
         try:
             yield
@@ -88,23 +121,27 @@ class Turn:
 
     def refuse_cycle(self) -> None:
         """Raise `RuntimeError` if this call would wait for itself."""
-        chain = [self]
-        # Each connection of a face has its own thread, so another cycle may exist for a moment.
-        while (turn := chain[-1].find_blocker()) is not None and turn not in chain:
-            chain.append(turn)
-        if turn is self:
-            streams = " -> ".join(repr(each.stream) for each in chain if each.step is not Step.QUEUE)
-            raise RuntimeError(
-                f"a command for stream {self.stream!r} cannot wait for itself: the functions for {streams} -> "
-                f"{self.stream!r} would each wait for the next; use load in the function, or let a listener send the "
-                "second command"
-            )
+        chains, seen = [[self]], set()
+        while chains:
+            chain = chains.pop()
+            for turn in chain[-1].find_blockers():
+                if turn is self:
+                    streams = " -> ".join(each.streams for each in chain if each.step is not Step.QUEUE)
+                    raise RuntimeError(
+                        f"a command for stream {self.streams} cannot wait for itself: the functions for {streams} -> "
+                        f"{self.streams} would each wait for the next; use load in the function, or let a listener "
+                        "send the second command"
+                    )
+                # Each connection of a face has its own thread, so another cycle may exist for a moment.
+                if turn not in seen:
+                    seen.add(turn)
+                    chains.append([*chain, turn])
 
-    def find_blocker(self) -> Turn | None:
-        """Return the call that surely has to end before this one can, if any."""
+    def find_blockers(self) -> list[Turn]:
+        """Return the calls that surely have to end before this one can."""
         if self.step is Step.QUEUE:
-            return self.queue.current
-        return next((turn for turn in self.nested if turn._caller is self._task), None)  # noqa: SLF001 - the same class
+            return [turn for queue in self.queues.values() if (turn := queue.current) is not None]
+        return [turn for turn in self.nested if turn._caller is self._task]  # noqa: SLF001 - the same class
 
 
 def enclosing_turn() -> Turn | None:
@@ -112,34 +149,38 @@ def enclosing_turn() -> Turn | None:
     return _deciding.get()
 
 
-class Turns:
-    """Lets the calls for one stream go one after another, in the order in which they came."""
+@asynccontextmanager
+async def take_turn(streams: Mapping[str, Queues]) -> AsyncIterator[Turn]:
+    """Wait for the turn of these streams, and keep it during the block. Raises `RuntimeError` if it could never come.
 
-    def __init__(self) -> None:
-        #: By stream. A queue exists only while it has calls.
-        self.queues: dict[str, Queue] = {}
+    Each stream comes with the queues of its `Aggregates`.
+    """
+    turn = Turn({stream: queues.setdefault(stream, Queue()) for stream, queues in streams.items()})
+    for queue in turn.queues.values():
+        queue.waiting[turn] = None
+    try:
+        if turn.outer is not None:
+            turn.outer.nested.append(turn)
+            turn.refuse_cycle()
+        if turn.can_start():
+            turn.start()
+        await turn.started.wait()
+        yield turn
+    finally:
+        if turn.outer is not None:
+            turn.outer.nested.remove(turn)
+        _leave(turn, streams)
 
-    @asynccontextmanager
-    async def take(self, stream: str) -> AsyncIterator[Turn]:
-        """Wait for the turn, and keep it during the block. Raises `RuntimeError` if it could never come."""
-        queue = self.queues.get(stream) or Queue()
-        turn, outer = Turn(stream, queue), enclosing_turn()
-        self.queues[stream] = queue
-        queue.size += 1
-        try:
-            if outer is not None:
-                outer.nested.append(turn)
-                turn.refuse_cycle()
-            async with queue.lock:
-                turn.begin(Step.READ)
-                turn.reminder, queue.current = Reminder(), turn
-                try:
-                    yield turn
-                finally:
-                    queue.current = None
-        finally:
-            if outer is not None:
-                outer.nested.remove(turn)
-            queue.size -= 1
-            if not queue.size:
-                del self.queues[stream]
+
+def _leave(turn: Turn, streams: Mapping[str, Queues]) -> None:
+    # A chain of tasks that start each other from functions would keep all its turns alive.
+    turn.outer = None
+    for queue in turn.queues.values():
+        if queue.current is turn:
+            queue.current = None
+        else:
+            del queue.waiting[turn]
+    for stream, queue in turn.queues.items():
+        queue.pass_on()
+        if queue.current is None and not queue.waiting:
+            del streams[stream][stream]

@@ -34,8 +34,13 @@ PARAMETERS: dict[str, dict[str, Parameter]] = {
     "Transaction.write": {"events": Parameter.ITEMS},
     "Admin.create_user": {"groups": Parameter.ITEMS},
     "Admin.update_user": {"groups": Parameter.ITEMS},
-    "Aggregates.__init__": {"initial": Parameter.STAYS_IN_TRIO, "evolve": Parameter.STAYS_IN_TRIO},
+    "Aggregates.__init__": {
+        "initial": Parameter.STAYS_IN_TRIO,
+        "evolve": Parameter.STAYS_IN_TRIO,
+        "metadata": Parameter.DECISION,
+    },
     "Aggregates.decide": {"function": Parameter.DECISION},
+    "Aggregates.decide_with": {"function": Parameter.DECISION},
     "Listener.__init__": {
         "handle": Parameter.HANDLER,
         "checkpoints": Parameter.STORE,

@@ -98,9 +98,10 @@ class NewEvent:
     ) -> NewEvent:
         """Return an event with JSON data, and JSON metadata if given. `default` is that of `json.dumps`.
 
-        Raises `InvalidArgument` for values that JSON has no form for, such as NaN.
+        Without `default`, a `UUID` or a `datetime` in the metadata is written as a string. Raises `InvalidArgument` for
+        other values that JSON has no form for, such as NaN.
         """
-        extra = b"" if metadata is None else _to_json("metadata", metadata, default)
+        extra = b"" if metadata is None else _to_json("metadata", metadata, default or _id_or_time)
         return cls(type, _to_json("data", data, default), extra, id=id, is_json=True)
 
     @classmethod
@@ -128,6 +129,14 @@ class NewEvent:
 
     def __repr__(self) -> str:
         return f"<NewEvent {self.type} {self.id}, {len(self.data)} bytes>"
+
+
+def _id_or_time(value: object) -> str:
+    if isinstance(value, UUID):
+        return str(value)
+    if isinstance(value, datetime):
+        return value.isoformat()
+    raise TypeError(f"Object of type {type(value).__name__} is not JSON serializable")
 
 
 def _to_json(argument: str, value: object, default: Callable[[Any], Any] | None) -> bytes:

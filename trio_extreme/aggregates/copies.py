@@ -1,0 +1,57 @@
+"""Deep copies of states, several times as fast as `copy.deepcopy` for lists, dicts, sets and dataclasses.
+
+The result is the same. Everything else is left to `deepcopy`, which shares the memo, so an object that the state has in
+two places is still one in the copy.
+"""
+
+from __future__ import annotations
+
+from copy import deepcopy
+from dataclasses import is_dataclass
+from datetime import date, datetime, time, timedelta
+from decimal import Decimal
+from functools import lru_cache
+from typing import Any
+from uuid import UUID
+
+_ATOMS = frozenset({type(None), bool, int, float, str, bytes, Decimal, UUID, date, datetime, time, timedelta})
+"""The classes whose instances cannot change, and contain nothing that can."""
+
+_HOOKS = ("__deepcopy__", "__reduce_ex__", "__reduce__", "__getstate__", "__setstate__", "__new__", "__slots__")
+"""A class with one of these is more than the dict of its attributes."""
+
+_are_atoms = _ATOMS.issuperset
+
+
+def deep_copy(value: Any, memo: dict[int, Any]) -> Any:
+    """Return a deep copy. `memo` gets each object that was copied, as for `deepcopy`."""
+    cls: type = type(value)
+    if cls in _ATOMS:
+        return value
+    if (key := id(value)) in memo:
+        return memo[key]
+    copy: Any
+    if _is_plain_dataclass(cls):
+        copy = memo[key] = object.__new__(cls)
+        items = value.__dict__
+        copy.__dict__.update(items if _are_atoms(map(type, items.values())) else _copy_values(items, memo))
+    elif cls is dict and _are_atoms(map(type, value)):
+        copy = memo[key] = {}
+        copy.update(_copy_values(value, memo))
+    elif cls is list:
+        copy = memo[key] = []
+        copy.extend([deep_copy(item, memo) for item in value])
+    elif cls is set and _are_atoms(map(type, value)):
+        copy = memo[key] = value.copy()
+    else:
+        copy = deepcopy(value, memo)
+    return copy
+
+
+def _copy_values(items: dict[Any, Any], memo: dict[int, Any]) -> dict[Any, Any]:
+    return {key: deep_copy(item, memo) for key, item in items.items()}
+
+
+@lru_cache(1024)
+def _is_plain_dataclass(cls: type) -> bool:
+    return is_dataclass(cls) and not any(hook in vars(base) for base in cls.__mro__[:-1] for hook in _HOOKS)
