@@ -108,6 +108,19 @@ class OnConnection(Lasting):
         super().__init__(conn._keeper, make)  # noqa: SLF001 - as above
 
 
+class Deciding(Face):
+    """Stands for `Aggregates`, which take others of their kind as arguments."""
+
+    async def _own_decide_with(self, stream: Any, others: Any, function: Any, **options: Any) -> Any:
+        if isinstance(others, list | tuple):
+            others = [tuple(map(_target_of, pair)) if isinstance(pair, list | tuple) else pair for pair in others]
+        return await self._call_async("decide_with", (stream, others, function), options)
+
+
+def _target_of(value: Any) -> Any:
+    return value._bind()[1] if isinstance(value, Face) else value  # noqa: SLF001 - the other half of Deciding
+
+
 class Block(Face):
     """Stands for a context manager."""
 
