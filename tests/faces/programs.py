@@ -12,7 +12,7 @@ import sys
 import threading
 import time
 import warnings
-from contextlib import nullcontext
+from contextlib import nullcontext, suppress
 from random import Random
 
 import trio
@@ -128,10 +128,16 @@ def ack_in_children(url):
 
 
 def fork_asyncio(url):
+    def stays_closed():
+        with suppress(ConnectionClosed):
+            print("it has opened again:", asyncio.run(conn.ping()))
+
     conn = aio.open_connection(url)
     asyncio.run(conn.append("other", new_events(1)))
     in_child(lambda: asyncio.run(conn.append("other", new_events(1))))
     print(asyncio.run(conn.last_number("other")))
+    asyncio.run(conn.close())
+    in_child(stays_closed)
 
 
 def fork_while_busy(url):

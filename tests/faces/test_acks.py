@@ -7,7 +7,19 @@ from contextlib import aclosing, suppress
 import pytest
 import trio
 
-from tests.faces.using import AIO, PATIENCE, cancel, in_face, in_thread, opened, rest_of_group, until, wait_until, write
+from tests.faces.using import (
+    AIO,
+    BLOCKING,
+    PATIENCE,
+    cancel,
+    in_face,
+    in_thread,
+    opened,
+    rest_of_group,
+    until,
+    wait_until,
+    write,
+)
 from trio_extreme import InvalidArgument, NakAction, aio, blocking
 
 pytestmark = pytest.mark.slow
@@ -121,8 +133,9 @@ async def test_cancel_hands_out_nothing_more_of_a_batch(face, settings):
 
 
 @pytest.mark.parametrize("version", ["4.1.1", "26.1"])
+@pytest.mark.parametrize(("face", "is_cancelled"), [(AIO, False), (BLOCKING, False), (BLOCKING, True)])
 @in_face
-async def test_the_block_ends_when_its_acks_are_written(face, settings, caplog):
+async def test_the_block_ends_when_its_acks_are_written(face, settings, caplog, is_cancelled):
     class Slow(trio.abc.Stream):
         def __init__(self, stream):
             self.receive_some, self.aclose, self._stream = stream.receive_some, stream.aclose, stream
@@ -138,9 +151,12 @@ async def test_the_block_ends_when_its_acks_are_written(face, settings, caplog):
         return Slow(await trio.open_tcp_stream(host, port))
 
     async def consume_one(conn):
-        async with face.block(consume(conn, in_flight=1)) as events:
-            event = await face.next(events)
-            await face.do(events.nak(event, action=NakAction.PARK, message=f"done with {event.number}"))
+        with blocking.CancelScope() as scope:
+            async with face.block(consume(conn, in_flight=1)) as events:
+                event = await face.next(events)
+                await face.do(events.nak(event, action=NakAction.PARK, message=f"done with {event.number}"))
+                if is_cancelled:
+                    scope.cancel()
         assert f"done with {event.number}".encode() in b"".join(written)
 
     written = []

@@ -12,6 +12,7 @@ import pytest
 from tests.aggregates.accounts import TYPES, Account, Deposited, Overdrawn, deposit, evolve, withdraw
 from tests.faces.using import (
     AIO,
+    BLOCKING,
     PATIENCE,
     cancel,
     handled_by,
@@ -341,26 +342,31 @@ async def test_a_cancelled_handler_has_not_finished(settings, swallows):
         assert (running.cancelled(), log, handled_by(store._texts["people"])) == (True, [0, 1, "cleaned up"], 1)
 
 
-@in_face
-async def test_a_cancelled_listener_does_not_begin_a_commit(face, settings):
+def test_a_cancelled_listener_does_not_begin_a_commit(settings):
     write(settings, 1)
-    store, scope, tasks = store_for(face), blocking.CancelScope(), []
-
-    async def handle(event, db):
-        if face is AIO:
-            tasks[0].cancel()
-            with suppress(asyncio.CancelledError):
-                await asyncio.sleep(PATIENCE)
-        scope.cancel()
-
-    async def run():
-        with scope:
-            await face.do(face.module.Listener(conn, "people", face.function(handle), checkpoints=store).run())
-
-    async with opened(face, settings) as conn:
-        tasks.append(face.start(run()))
-        await until(face, tasks[0].done)
+    store = store_for(BLOCKING)
+    with blocking.open_connection(settings) as conn, blocking.CancelScope() as scope:
+        blocking.Listener(conn, "people", lambda event, db: scope.cancel(), checkpoints=store).run()
     assert [step for step, _ in store.log] == ["load", "begin", "replace", "rollback"]
+
+
+@in_face
+async def test_a_store_that_raises_the_cancellation_of_its_block_again_hides_no_error(settings):
+    class Hold:
+        async def __aenter__(self):
+            pass
+
+        async def __aexit__(self, kind, error, traceback):
+            raise error
+
+    class Store(type(store_for(AIO))):
+        def hold(self, name):
+            return Hold()
+
+    async with aio.open_connection(settings) as conn:
+        listening = await start(AIO, aio.Listener(conn, "people", asyncio.sleep, checkpoints=Store(), paused=True))
+    with pytest.raises(ConnectionClosed):
+        await listening
 
 
 async def await_what_another_has_cancelled():
@@ -447,6 +453,7 @@ async def test_each_call_of_a_handler_has_the_variables_of_the_caller_and_of_beg
 
     async with opened(face, settings) as conn:
         tenant.set("acme")
+        session.set("the caller's")
         await face.do(face.module.Listener(conn, "people", handlers, checkpoints=Store(), batch=batch).run())
     assert (set(seen), tenant.get()) == ({("acme", True)}, "acme")
 

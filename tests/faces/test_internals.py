@@ -11,7 +11,7 @@ import pytest
 
 from tests.faces.test_acks import ALL_FIVE, consume, ctrl_c, interrupt, settings
 from tests.faces.using import AIO, in_face, opened, rest_of_group
-from trio_extreme import aio, blocking
+from trio_extreme import START, PersistentSettings, aio, blocking
 from trio_extreme.faces import auto_ack, classes
 
 __all__ = ["ctrl_c", "settings"]
@@ -59,6 +59,17 @@ async def test_a_task_gets_its_own_cancel_back(settings):
             assert task.cancel == before
     del task.cancel
     assert (calls, rest_of_group(settings)) == ([None], (ALL_FIVE, []))
+
+
+@in_face
+async def test_the_end_of_an_inner_block_does_not_look_like_an_interruption(face, settings, ctrl_c):
+    async with opened(face, settings) as conn:
+        await face.do(conn.create_persistent("people", "other", PersistentSettings(start_from=START)))
+        async with face.block(consume(conn, auto_ack=True)) as events:
+            await face.next(events)
+            async with face.block(conn.subscribe_persistent("people", "other", auto_ack=True)) as others:
+                await face.next(others)
+    assert rest_of_group(settings) == ([1, 2, 3, 4], [])
 
 
 @pytest.mark.parametrize("during_the_work", [False, True])

@@ -2,6 +2,7 @@
 
 import asyncio
 import gc
+import threading
 
 import pytest
 import trio
@@ -232,6 +233,41 @@ async def test_a_time_limit_ends_an_opening(face, server):
         async with face.fail_after(0.02), opened(face, server.settings):
             pass
     assert trio_threads() == []
+
+
+@in_face
+async def test_close_ends_an_opening(face, settings):
+    connecting = []
+
+    async def connect(host, port):
+        connecting.append(port)
+        await trio.sleep_forever()
+
+    async def ping():
+        await face.do(conn.ping())
+
+    conn = face.module.open_connection(settings.replace(opening_timeout=600.0), connect=connect)
+    pinging = face.start(ping())
+    await until(face, lambda: connecting)
+    await face.do(conn.close())
+    with pytest.raises(ConnectionClosed):
+        await face.join(pinging)
+    assert len(connecting) == 1
+
+
+@pytest.mark.parametrize("version", ["4.1.1", "26.1"])
+@in_face
+async def test_a_call_that_is_cancelled_before_its_turn_sends_nothing(settings):
+    released = threading.Event()
+    async with aio.open_connection(settings) as conn:
+        conn._bound[0].thread.post(released.wait)
+        appending = asyncio.create_task(conn.append("people", new_events(1)))
+        await asyncio.sleep(0)
+        appending.cancel()
+        await asyncio.sleep(0)
+        released.set()
+        await asyncio.wait([appending])
+        assert await conn.last_number("people") is None
 
 
 @in_face

@@ -29,9 +29,17 @@ _LONGEST_WAIT = 1.0
 class ThreadCallback(Callback):
     """A function that a thread runs. Only a scope can interrupt it, in a call of the library."""
 
+    call: ThreadCall
+
     def __init__(self, *args: Any, **options: Any) -> None:
         super().__init__(*args, **options)
         self._scope = CancelScope()
+
+    async def _call(self) -> Any:
+        value = await super()._call()
+        # Before the Trio task continues, so that it begins nothing more.
+        self.call.notice_cancellation()
+        return value
 
     async def _call_isolated(self) -> Any:
         with self._scope:
@@ -95,7 +103,7 @@ class ThreadCall(Call):
                 self.interrupt(error)
 
     def _serve(self) -> None:
-        self._notice_cancellation()
+        self.notice_cancellation()
         self.start()
         while not self._is_over or self._messages:
             if self._messages:
@@ -106,7 +114,7 @@ class ThreadCall(Call):
                 self._callbacks.popleft()
             else:
                 self._sleep()
-            self._notice_cancellation()
+            self.notice_cancellation()
 
     def _sleep(self) -> None:
         limit = self._surrounding.time_left() if self.interruption is None else inf
@@ -116,7 +124,7 @@ class ThreadCall(Call):
         except Empty:
             pass
 
-    def _notice_cancellation(self) -> None:
+    def notice_cancellation(self) -> None:
         if self.interruption is None and (scope := self._surrounding.cancelled()):
             self.interrupt(Cancelled(scope))
 
