@@ -18,22 +18,35 @@ def first_takes(seconds, others=0):
 @always_both_protocols
 @pytest.mark.parametrize("key", [None, lambda event: event.number], ids=["no key", "key"])
 async def test_stored_and_new_events_pass_one_that_hangs(conn, store, key):
-    async def caught_up():
-        calls.append(len(seen.checkpoints))
-
     await conn.append("people", new_events(101))
-    seen, calls = first_takes(30, 0.05), []
-    listener = listen(conn, seen, checkpoints=store, concurrency=16, key=key, caught_up=caught_up)
+    seen = first_takes(30, 0.05)
+    listener = listen(conn, seen, checkpoints=store, concurrency=16, key=key)
     async with running(listener):
         await trio.sleep(5)
         assert sorted(seen.checkpoints) == list(range(1, 101))
         await conn.append("people", new_events(2))
         await trio.sleep(5)
         status = listener.status
-        assert (len(seen.checkpoints), store.stored, calls) == (102, [], [])
+        assert (len(seen.checkpoints), store.stored) == (102, [])
         assert (status.state, status.lag_events) == (ListenerState.CATCHING_UP, 103)
         await trio.sleep(21)
-        assert (listener.status.state, store.stored, calls) == (ListenerState.LIVE, ["102"], [103])
+        assert (listener.status.state, store.stored) == (ListenerState.LIVE, ["102"])
+
+
+@always_both_protocols
+async def test_caught_up_runs_alone_between_the_stored_events_and_the_new_ones(conn):
+    async def caught_up():
+        calls.append(len(seen.checkpoints))
+        await trio.sleep(1)
+        calls.append(len(seen.checkpoints))
+
+    await conn.append("people", new_events(3))
+    seen, calls = first_takes(30), []
+    async with running(listen(conn, seen, concurrency=16, caught_up=caught_up)):
+        await trio.sleep(5)
+        await conn.append("people", new_events(1))
+        assert await seen.wait_for(4) in ([1, 2, 0, 3], [2, 1, 0, 3])
+    assert calls == [3, 3]
 
 
 async def test_other_keys_are_found_behind_many_events_of_the_slow_one(conn):

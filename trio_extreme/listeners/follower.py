@@ -237,9 +237,15 @@ class Follower:
             lag.follow(events)
             try:
                 while not brake.pulled:
-                    if self.has_all_stored and self.state is not ListenerState.LIVE and self.delivery.is_past_mark:
-                        await self._go_live()
-                        continue
+                    if self.has_all_stored and self.state is not ListenerState.LIVE:
+                        if self.delivery.is_past_mark:
+                            await self._go_live()
+                            continue
+                        if self.caught_up is not None:
+                            # It runs between the stored events and the new ones.
+                            with brake.waiting() as progress.waiting:
+                                await trio.sleep_forever()
+                            continue
                     items: Sequence[Any] = ()
                     lag.is_receiving = True
                     with brake.waiting(progress.deadline) as progress.waiting:
@@ -283,7 +289,7 @@ class Follower:
         elif isinstance(notice, FellBehind | Reconnected):
             self.state, self.has_all_stored = ListenerState.CATCHING_UP, False
         elif isinstance(notice, CaughtUp):
-            # Waiting here for a slow event would hold up the new events of all other keys.
+            # Without `caught_up`, a slow event need not hold up the new events of other keys.
             self.has_all_stored = True
             self.delivery.mark()
             self.lag.catch_up()
