@@ -1,13 +1,15 @@
 """Functions that load and send commands, through `aio` and `blocking`."""
 
 import asyncio
-from contextvars import copy_context
+from contextvars import ContextVar, copy_context
 
 import pytest
 
 from tests.aggregates.accounts import TYPES, Account, Deposited, deposit, evolve
 from tests.faces.conftest import face, server, settings
 from tests.faces.using import AIO, PATIENCE, in_face, in_thread, opened, until
+from trio_extreme import InvalidArgument
+from trio_extreme.telemetry import instrument
 
 __all__ = ["face", "server", "settings"]
 
@@ -88,3 +90,26 @@ async def test_a_command_from_another_task_of_the_function_waits_its_turn(face, 
         await face.do(accounts.decide("a", face.function(function)))
         await face.join(started[0])
         assert await face.do(accounts.load("a")) == (Account([1, 2]), 1)
+
+
+@in_face
+async def test_a_command_for_two_streams_and_the_function_for_metadata_run_where_the_caller_is(face, settings):
+    user, places = ContextVar("user"), []
+
+    def metadata():
+        places.append(face.place())
+        return {"user": user.get()}
+
+    def function(a, b):
+        places.append(face.place())
+        return [Deposited(1)], [Deposited(2)]
+
+    async with opened(face, settings) as plain, opened(face, settings) as another, face.fail_after(PATIENCE):
+        conn = instrument(plain)
+        accounts = face.module.Aggregates(conn, TYPES, initial=Account, evolve=evolve, metadata=metadata)
+        user.set("ana")
+        results = await face.do(accounts.decide_with("a", [(accounts_of(face, plain), "b")], function))
+        assert ([each.state for each in results], places) == ([Account([1]), Account([2])], [face.place()] * 2)
+        assert b'"ana"' in (await face.do(conn.read_event("a", 0))).metadata
+        with pytest.raises(InvalidArgument, match="has another connection"):
+            await face.do(accounts.decide_with("a", [(accounts_of(face, another), "b")], function))

@@ -23,6 +23,7 @@ from tests.aggregates.test_causes import cause
 from trio_extreme import (
     ANY,
     NO_STREAM,
+    HistoryIncomplete,
     InvalidArgument,
     OperationTimedOut,
     StreamDeleted,
@@ -260,7 +261,7 @@ async def test_a_follower_that_lags_is_waited_for_and_named(autojump_clock, lag)
         follower = next(node for node in cluster.nodes if node is not cluster.master)
         async with (
             open_connection(cluster.master.settings, connect=cluster.connect) as conn,
-            open_connection(follower.settings.replace(require_master=False), connect=cluster.connect) as behind,
+            open_connection(follower.settings, connect=cluster.connect) as behind,
         ):
             cluster.lag(follower, lag)
             await accounts_on(conn).decide("b", deposit(5))
@@ -308,3 +309,15 @@ async def test_a_mistake_stores_nothing(conn):
             with pytest.raises(InvalidArgument, match=complaint):
                 await accounts.decide_with("a", others, function)
     assert await conn.last_number("a") is None
+
+
+@pytest.mark.parametrize("events", [[], [Deposited(2)]], ids=["checked", "written"])
+async def test_a_soft_deleted_stream_takes_part_only_without_its_whole_history(conn, events):
+    accounts = accounts_on(conn)
+    await accounts.decide("b", deposit(9))
+    await conn.delete_stream("b", expected=ANY)
+    with pytest.raises(HistoryIncomplete):
+        await pay(accounts, "a", "b", never)
+    others = [(accounts_on(conn, whole_history=False), "b")]
+    _, b = await accounts.decide_with("a", others, lambda *_: ([Deposited(1)], events))
+    assert (b.state.changes, b.number) == (await changes_in(conn, "b"), len(events))

@@ -79,7 +79,7 @@ class Aggregates(Generic[S, E]):
       in all. A command for such a stream needs two short reads. An event takes about 150 bytes, besides the state, and
       each stream counts as seven more
     - `immutable`: with True, states are never copied. Then nobody may change one, not even `evolve`. Otherwise lists,
-      dicts, sets and dataclasses without slots are copied fastest
+      dicts, sets and dataclasses are copied fastest
     - `metadata`: returns a dict or None for each command, such as the acting user. It runs in the context of the caller
     - `whole_history`: with False, a stream whose beginning is truncated, expired or soft-deleted gets the state of the
       events that are left, instead of raising `HistoryIncomplete`

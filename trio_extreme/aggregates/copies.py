@@ -11,15 +11,17 @@ from dataclasses import is_dataclass
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from functools import lru_cache
+from types import MemberDescriptorType
 from typing import Any
 from uuid import UUID
 
 _ATOMS = frozenset({type(None), bool, int, float, str, bytes, Decimal, UUID, date, datetime, time, timedelta})
 """The classes whose instances cannot change, and contain nothing that can."""
 
-_HOOKS = ("__deepcopy__", "__reduce_ex__", "__reduce__", "__getstate__", "__setstate__", "__new__", "__slots__")
-"""A class with one of these is more than the dict of its attributes."""
+_HOOKS = ("__deepcopy__", "__reduce_ex__", "__reduce__", "__getstate__", "__setstate__", "__new__")
+"""A class that defines one of these is more than its attributes."""
 
+_UNSET = object()
 _are_atoms = _ATOMS.issuperset
 
 
@@ -31,10 +33,9 @@ def deep_copy(value: Any, memo: dict[int, Any]) -> Any:
     if (key := id(value)) in memo:
         return memo[key]
     copy: Any
-    if _is_plain_dataclass(cls):
+    if (slots := _slots_of(cls)) is not None:
         copy = memo[key] = object.__new__(cls)
-        items = value.__dict__
-        copy.__dict__.update(items if _are_atoms(map(type, items.values())) else _copy_values(items, memo))
+        _copy_attributes(value, copy, slots, memo)
     elif cls is dict and _are_atoms(map(type, value)):
         copy = memo[key] = {}
         copy.update(_copy_values(value, memo))
@@ -43,9 +44,19 @@ def deep_copy(value: Any, memo: dict[int, Any]) -> Any:
         copy.extend([deep_copy(item, memo) for item in value])
     elif cls is set and _are_atoms(map(type, value)):
         copy = memo[key] = value.copy()
+    elif cls is tuple and _are_atoms(map(type, value)):
+        copy = value
     else:
         copy = deepcopy(value, memo)
     return copy
+
+
+def _copy_attributes(value: object, copy: object, slots: tuple[str, ...], memo: dict[int, Any]) -> None:
+    if (items := getattr(value, "__dict__", None)) is not None:
+        copy.__dict__.update(items if _are_atoms(map(type, items.values())) else _copy_values(items, memo))
+    for name in slots:
+        if (item := getattr(value, name, _UNSET)) is not _UNSET:
+            object.__setattr__(copy, name, deep_copy(item, memo))
 
 
 def _copy_values(items: dict[Any, Any], memo: dict[int, Any]) -> dict[Any, Any]:
@@ -53,5 +64,12 @@ def _copy_values(items: dict[Any, Any], memo: dict[int, Any]) -> dict[Any, Any]:
 
 
 @lru_cache(1024)
-def _is_plain_dataclass(cls: type) -> bool:
-    return is_dataclass(cls) and not any(hook in vars(base) for base in cls.__mro__[:-1] for hook in _HOOKS)
+def _slots_of(cls: type) -> tuple[str, ...] | None:
+    """Return the slots of a dataclass that is only its attributes, or None for any other class."""
+    if not is_dataclass(cls):
+        return None
+    members = [member for base in cls.__mro__[:-1] for member in vars(base).items()]
+    # `dataclass` itself gives a frozen class with slots a `__getstate__` and a `__setstate__`.
+    if any(name in _HOOKS and getattr(value, "__module__", None) != "dataclasses" for name, value in members):
+        return None
+    return tuple(name for name, value in members if isinstance(value, MemberDescriptorType))

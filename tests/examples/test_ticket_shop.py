@@ -1,0 +1,84 @@
+"""The ticket shop stays exact through kills, a slow bank and an erasure."""
+
+import asyncio
+import os
+import runpy
+import subprocess
+import sys
+import time
+from functools import partial
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+
+from tests.faces.conftest import server
+from tests.faces.using import AIO, PATIENCE
+from trio_extreme import StreamDeleted, blocking
+
+__all__ = ["server"]
+
+pytestmark = pytest.mark.slow
+
+ROOT = Path(__file__).parents[2]
+SHOP = ROOT / "examples" / "ticket_shop.py"
+OUTPUT = "eve: the name or the address is taken\nana: ana@example.org Confirmed\nana's second card: Expired\n"
+
+
+@pytest.fixture
+def version():
+    return "26.1"
+
+
+@pytest.fixture(autouse=True)
+def environment(server, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("TRIO_EXTREME_URL", server.connection_string)
+    monkeypatch.setenv("PYTHONPATH", str(ROOT), prepend=os.pathsep)
+
+
+def test_a_deadline_survives_a_kill_and_no_step_counts_twice(server):
+    command = [sys.executable, "-W", "error", str(SHOP)]
+    with blocking.open_connection(server.connection_string) as conn:
+        with subprocess.Popen(command, stdout=subprocess.DEVNULL) as shop:
+            try:
+                with blocking.fail_after(PATIENCE), conn.subscribe("seat-2") as events:
+                    next(iter(events))
+            finally:
+                shop.kill()
+        # As if it had died before each checkpoint: all events are delivered again.
+        Path("shop.json").unlink()
+        ended = subprocess.run(command, capture_output=True, text=True, timeout=PATIENCE, check=False)
+        assert (ended.stderr, ended.stdout) == ("", OUTPUT)
+        stored = [[event.type for event in conn.read_stream(each)] for each in ("seat-1", "payment-order-1", "seat-2")]
+    assert stored == [["Reserved", "Confirmed"], ["Paid"], ["Reserved", "Expired"]]
+
+
+def test_a_late_payment_is_refunded_and_an_erased_address_is_unreadable_and_free():
+    names = runpy.run_path(str(SHOP))["run"].__globals__
+    shop = SimpleNamespace(**names)
+
+    async def day():
+        expired, refunded = asyncio.Event(), asyncio.Queue()
+        names["charge_card"] = lambda idempotency_key: expired.wait()
+        names["refund_card"] = lambda idempotency_key: refunded.put(f"refund of {idempotency_key}")
+        async with shop.conn, asyncio.TaskGroup() as tasks:
+            reserved = shop.Reserved("1", "slow", time.time())
+            await shop.seats.decide("seat-1", partial(shop.reserve, reserved))
+            await shop.register("ana", "ana@example.org", "1")
+            assert await shop.email_of("ana") == "ana@example.org"
+            running = tasks.create_task(shop.run())
+            async with shop.conn.subscribe("seat-1", after=0) as events:
+                assert (await anext(events)).type == "Expired"
+            await shop.erase("ana")
+            expired.set()
+            assert await refunded.get() == "refund of slow"
+            # The workflow has handled the erasure before the payment.
+            with pytest.raises(StreamDeleted):
+                await shop.keys.load("key-ana")
+            assert await shop.email_of("ana") is None
+            await shop.register("eve", "ana@example.org", "2")
+            assert [event async for event in shop.conn.read_all() if b"example.org" in event.data] == []
+            running.cancel()
+
+    AIO.run(day())
