@@ -18,7 +18,7 @@ from trio_extreme.listeners.handlers import Handlers as Handlers
 from trio_extreme.listeners.on_error import OnError
 from trio_extreme.listeners.status import ListenerStatus
 from trio_extreme.model.appends import NewAppend
-from trio_extreme.model.events import Event, LogEvent, NewEvent, PersistentEvent, PushedEvent
+from trio_extreme.model.events import Event, LogEvent, NewEvent, PersistentEvent, PushedEvent, RecordedEvent
 from trio_extreme.model.filters import Filter
 from trio_extreme.model.groups import GroupDetails, GroupSummary, NakAction, PersistentSettings
 from trio_extreme.model.metadata import Acl, DefaultAcl, StreamMetadata
@@ -27,7 +27,7 @@ from trio_extreme.model.settings import Settings
 from trio_extreme.model.values import ANY, Credentials, DeleteResult, LogPlace, Position, START, ScavengeResult, StreamPlace, WriteResult
 from trio_extreme.net.transport import Connect
 from types import TracebackType
-from typing import Any, Generic, Literal, Protocol, Self, TypeVar, TypeVarTuple
+from typing import Any, Concatenate, Generic, Literal, Protocol, Self, TypeVar, TypeVarTuple
 from uuid import UUID
 
 __all__ = ['Admin', 'Aggregates', 'Batches', 'CatchUpSubscription', 'ChangeIterator', 'Checkpoints', 'Connection', 'FanoutListener', 'GroupListener', 'Handlers', 'Listener', 'LiveSubscription', 'LogReader', 'PersistentSubscription', 'PostgresTransaction', 'SqliteTransaction', 'StreamReader', 'Subscription', 'Transaction', 'TransactionalCheckpoints', 'WithNotices', 'open_admin', 'open_connection']
@@ -74,6 +74,9 @@ class Connection:
         Give `command` if two requests share one message class (`ReadStreamEvents`, `ReadAllEvents`). Requests that
         belong to a subscription or to the session raise `InvalidArgument`. If no answer comes to anything but a read,
         this raises `OutcomeUnknown`. If you cancel it, the server may have carried out the request.
+
+        `WriteEvents` without events that expects ANY or NO_STREAM can damage a server. It is carried out as by
+        `append`, and the library makes the reply.
         """
 
     async def ping(self, *, credentials: Credentials | None=None) -> float:
@@ -111,6 +114,9 @@ class Connection:
 
         If you cancel it, the events may have been written. To retry safely, append the same `NewEvent` objects with the
         same event number as `expected`. NO_STREAM is as safe unless the stream is deleted in between; ANY is not.
+
+        Without events, it checks `expected`, and recreates a soft-deleted stream. With ANY and NO_STREAM that can take
+        several requests (docs/sending-twice.md).
         """
 
     async def append_many(self, appends: Iterable[NewAppend], *, require_master: bool | None=None, credentials: Credentials | None=None) -> list[WriteResult]:
@@ -191,13 +197,13 @@ class Connection:
     async def scavenge(self, *, credentials: Credentials | None=None) -> ScavengeResult:
         """Make this node free the disk space of events that were deleted, truncated or have expired.
 
-        The last event of each stream stays in `$all`, even if it is hidden.
+        The last event of each stream stays in `$all`, even if it is hidden. From 22.10, a scavenge may only finish the
+        work of an earlier one, and leave what was deleted since. To erase data, use `trio-extreme scavenge`.
 
         Servers from 5.0 answer as soon as the scavenge has started, servers up to 4.1 when it has finished; the
         result's `status` says which, or that another scavenge is running. If there is no answer within
         `operation_timeout` (servers from 20.6: `attempt_timeout`), or the connection breaks, this raises
-        `OutcomeUnknown`, and the server continues. It also continues if you cancel. Over TCP, servers from 23.10 never
-        answer.
+        `OutcomeUnknown`, and the server continues. It also continues if you cancel.
 
         It affects only the connected node, and is not sent again if no answer comes. Users need to be in `$admins` or
         `$ops`; others get `AccessDenied`, but over TCP no answer from 22.10 on.
@@ -214,12 +220,13 @@ class Connection:
 
         At a restart, an election or an update, servers load each group again, and **these lose waiting events**:
 
-        - a group with a `filter`, so creating one logs a WARNING. Instead, ignore the other events in the handler, or
-          use a group on `$ce-…`, or a `Listener` with the filter;
+        - a group with a `filter`, so creating one logs a WARNING;
         - a group with `start_from=END` before its first checkpoint. Start from START or a number;
-        - a group whose last handled event was truncated or has expired;
+        - any group whose last handled event is gone: truncated, expired or deleted, and on ALL scavenged. It loses one;
         - a group with replayed parked events that were not handled yet;
         - on 23.10, a PINNED group with a slow consumer.
+
+        Where no event may be lost, use a `Listener`.
 
         Raises `GroupExists`, `Unsupported` if the server does not know the consumer strategy, `BadRequest` for other
         settings it refuses, and `OutcomeUnknown` if no answer comes. By default only `$admins` may create groups, from
@@ -332,6 +339,9 @@ class Connection:
         ones send all events, which are filtered here; this is logged once. Iterating raises `BadRequest` for a regular
         expression that the server cannot read, and `InvalidArgument` for one that Python cannot read if the events are
         filtered here. `Filter.by_index` reads a secondary index instead of searching the log.
+
+        Over gRPC it raises `OperationTimedOut` if a proxy keeps cutting the search, and `ServerError` if scavenged
+        events cut an index that no filter can stand in for.
         """
 
     async def last_number(self, stream: str, *, require_master: bool=False, credentials: Credentials | None=None) -> int | None:
@@ -494,7 +504,8 @@ class Admin:
 
         None means that it has no state, like the standard projections. Where only gRPC is offered, so does an empty
         object. Raises `ProjectionNotFound`, and `ProjectionFaulted` after a second if its query does not compile.
-        If it has failed at an event or is stopped, you get the last state.
+        If it has failed at an event or is stopped, you get the last state. While its status shows that it is being
+        loaded, as after an election, the call waits, and raises `NotReady` after `operation_timeout`.
         """
 
     async def projection_result(self, name: str, *, partition: str='', credentials: Credentials | None=None) -> Any:
@@ -538,8 +549,12 @@ class Admin:
         one first runs for a moment. Raises `ProjectionNotFound`.
         """
 
-    async def enable_projection(self, name: str, *, credentials: Credentials | None=None) -> None:
-        """Start a projection. It resumes where it stopped. Raises `ProjectionNotFound`."""
+    async def enable_projection(self, name: str, *, watch: float | None=None, credentials: Credentials | None=None) -> None:
+        """Start a projection. It resumes where it stopped. Raises `ProjectionNotFound`.
+
+        A faulted projection usually faults again. With `watch`, that raises `ProjectionFaulted`, as in
+        `create_projection`.
+        """
 
     async def disable_projection(self, name: str, *, credentials: Credentials | None=None) -> None:
         """Stop a projection. It keeps its position. Raises `ProjectionNotFound`."""
@@ -551,7 +566,8 @@ class Admin:
         """Restart a projection from the beginning, so that it writes its output again.
 
         When it first writes to a stream again, that hides the stream's old events and removes its rights and limits:
-        set them again. Other streams keep their old events until you delete them. Raises `ProjectionNotFound`.
+        set them again. Other streams keep their old events until you delete them. Raises `ProjectionNotFound`,
+        and `InvalidArgument` for a projection of engine 2, which servers cannot reset.
         """
 
     async def groups(self, stream: str | None=None, *, credentials: Credentials | None=None) -> list[GroupSummary]:
@@ -816,37 +832,61 @@ class Aggregates(Generic[_S, _E]):
     - `initial`: returns the state of a stream without events. `copy.deepcopy` must be able to copy states
     - `evolve`: `evolve(state, event)` returns the state after an event. It may change the one that it gets
     - `cache_size`: keep the states of the streams that were used last, as long as these have at most this many events
-      in all. A command for such a stream needs two short reads. An event takes about 150 bytes, besides the state
+      in all. A command for such a stream needs two short reads. An event takes about 150 bytes, besides the state, and
+      each stream counts as seven more
+    - `immutable`: with True, states are never copied. Then nobody may change one, not even `evolve`. Otherwise lists,
+      dicts, sets and dataclasses are copied fastest
+    - `metadata`: returns a dict or None for each command, such as the acting user. It runs in the context of the caller
     - `whole_history`: with False, a stream whose beginning is truncated, expired or soft-deleted gets the state of the
       events that are left, instead of raising `HistoryIncomplete`
     """
 
-    def __init__(self, conn: Connection, types: EventTypes[_E], *, initial: Callable[[], _S], evolve: Callable[[_S, _E], _S], cache_size: int=0, whole_history: bool=True) -> None:
+    def __init__(self, conn: Connection, types: EventTypes[_E], *, initial: Callable[[], _S], evolve: Callable[[_S, _E], _S], cache_size: int=0, whole_history: bool=True, immutable: bool=False, metadata: Callable[[], dict[str, Any] | None] | None=None) -> None:
         ...
 
     async def load(self, stream: str) -> tuple[_S, int]:
         """Return the state of a stream and the number of its last event, which is NO_STREAM for a new stream.
 
-        It waits for earlier commands of this object for the stream, and stores nothing. So, like any read, it may lag
-        on a follower or during an election. Raises `HistoryIncomplete`, `StreamDeleted`, and the errors of
-        `EventTypes.decode` and of a read.
+        It waits for earlier commands of this object for the stream, except in the function of a command and in tasks
+        that such a function has started. It stores nothing. So, like any read, it may lag on a follower or during an
+        election. Raises `HistoryIncomplete`, `StreamDeleted`, and the errors of `EventTypes.decode` and of a read.
         """
 
-    async def decide(self, stream: str, function: Callable[[_S], Iterable[_E] | Awaitable[Iterable[_E]]], *, id: str | UUID | None=None, expected: int=ANY, metadata: object=None) -> Decision[_S, _E]:
+    async def decide(self, stream: str, function: Callable[[_S], Iterable[_E] | Awaitable[Iterable[_E]]], *, id: str | UUID | None=None, expected: int=ANY, metadata: object=None, cause: RecordedEvent | None=None, purpose: str | None=None) -> Decision[_S, _E]:
         """Call `function` with the state of a stream, and append the events that it returns to exactly that state.
 
         The function may be async. It refuses by raising an exception, which is raised here once the leader has
         confirmed the state. If others append meanwhile, it is called again, so it should have no side effects.
 
         - `id`: a command with the same id counts once in this stream, as long as its events can be read. A repeat
-          returns these events without calling the function. A command that has stored none is decided again
+          returns these events without calling the function, and has `is_repeat`. A command that has stored none, such
+          as a refused one, is decided again
         - `expected`: the number that your user saw, NO_STREAM or STREAM_EXISTS. If it does not match, this raises
           `WrongExpectedVersion`, unless the command is a repeat
-        - `metadata`: a JSON value that each event gets
+        - `metadata`: a JSON value that each event gets. With a `cause`, or a function for metadata, it must be a dict,
+          and its keys win over theirs
+        - `cause`: the event that this command follows from. The new events get `$causationId` and `$correlationId`.
+          Without an `id`, the command counts once for each `cause` and `purpose` in this stream
+        - `purpose`: a name for this command among those of its cause. Like an `id`, it must never change
 
-        Raises `TooManyConflicts` after twenty attempts, and the errors of `load`, `EventTypes.encode` and
-        `Connection.append`. After `OutcomeUnknown`, and if you cancel it, the events may have been written or may still
-        be: call it again with the same `id`.
+        Raises `TooManyConflicts` after twenty attempts, `OperationTimedOut` if the node lags behind the leader for
+        `operation_timeout`, and the errors of `load`, `EventTypes.encode` and `Connection.append`. In the function of
+        another command, it raises `RuntimeError` if the two would wait for each other. After `OutcomeUnknown`, and if
+        you cancel it, the events may have been written or may still be: call it again with the same `id` or `cause`.
+        """
+
+    async def decide_with(self, stream: str, others: Sequence[tuple[Aggregates[Any, Any], str]], function: Callable[Concatenate[_S, ...], Sequence[Sequence[Any]] | Awaitable[Sequence[Sequence[Any]]]], *, id: str | UUID | None=None, expected: int=ANY, metadata: object=None, cause: RecordedEvent | None=None, purpose: str | None=None) -> list[Decision[Any, Any]]:
+        """Decide for a stream together with others, all or nothing, and return a result for each.
+
+        `others` has pairs of an `Aggregates` of the same connection and a stream. `function` gets the state of each
+        stream as an argument, and returns a list of events for each: `return [Withdrawn(30)], [Deposited(30)]`. They
+        are stored only if no stream has changed, including those whose list is empty.
+
+        The arguments, promises and errors are those of `decide`, and `expected` is for `stream`. The command is a
+        repeat if any stream has its events. To confirm a refusal, it needs the right to write each stream.
+
+        It needs gRPC and a server from 26.0.3, or raises `Unsupported` before the function runs. Names, types and
+        metadata have the limits of `Connection.append_atomically`.
         """
 
 class Listener:
@@ -869,7 +909,8 @@ class Listener:
     - `on_error`: `Retry`, `Skip`, `Park` or `Stop`. None ends `run` with the handler's exception, and the event counts
       as not handled
     - `concurrency`, `key`: handle this many events at a time. Events with the same key stay in order; without `key`
-      there is no order
+      there is no order. Other keys go on past a slow event, for up to 10,000 events or 32 MiB, and that many can come
+      again after a crash
     - `checkpoint_events`, `checkpoint_seconds`: store the checkpoint after this many events, or this many seconds after
       the first event that is not stored. With neither, it is stored after each event. A transactional store refuses
       both, and `concurrency`
@@ -947,6 +988,9 @@ class Listener:
         An event that the listener never gets counts as handled when no other one is left before it: because the filter
         leaves it out, because it was deleted, or because there is none at a position in the log, such as
         `Connection.head()` returns. The listener asks the server for that.
+
+        It has no deadline, and logs a WARNING if the checkpoint stands still for a minute. In the listener's own
+        handler it raises `RuntimeError` if it would have to wait for that handler.
         """
 
 class GroupListener:
@@ -1071,5 +1115,6 @@ def open_connection(settings: Settings | str, *, connect: Connect | None=None) -
     It lives in a thread that runs Trio and ends with the block. `connect` is called there. Handlers, decisions and your
     own stores run on the loop of the task that awaits `run` or `decide`, with a copy of its context variables.
 
-    A cancelled call returns once Trio has cancelled it. Without a block, the first call opens it, and `close` ends it.
+    Calls begin in the order in which they were made. A cancelled call returns once Trio has cancelled it. Without a
+    block, the first call opens it, and `close` ends it. After that, or after a block, it can be entered again.
     """
