@@ -16,7 +16,7 @@ from collections.abc import Iterator
 from concurrent.futures import FIRST_COMPLETED, ProcessPoolExecutor, wait
 from itertools import count, islice, takewhile
 
-from tests.simulation.bugs import BUGS, WITH_A_FILE, planted
+from tests.simulation.bugs import BUGS, KINDS, planted
 from tests.simulation.clusters import simulate_cluster
 from tests.simulation.commands import simulate_commands
 from tests.simulation.day import Day, command
@@ -42,7 +42,7 @@ def main(arguments: list[str] | None = None) -> int:
     options = _parser().parse_args(arguments)
     if options.pin:
         return not pin(options.jobs)
-    kind = options.kind or ("persist" if options.bug in WITH_A_FILE else "")
+    kind = options.kind or KINDS.get(options.bug, "")
     if options.seed is not None:
         day = run_day(options.seed, kind, options.bug)
         print(*day.report(options.bug, whole=options.trace), sep="\n")
@@ -59,7 +59,7 @@ def run_day(seed: int, kind: str, bug: str) -> Day:
     with planted(bug):
         if other := OTHER_DAYS.get(kind):
             return other(seed)
-        return simulate(seed, persists=kind == "persist", grpc=kind == "grpc")
+        return simulate(seed, kind)
 
 
 def find_problems(seed: int, kind: str, bug: str) -> tuple[int, list[str], Counter[str]]:
@@ -107,7 +107,7 @@ def _parser() -> argparse.ArgumentParser:
     kinds = parser.add_mutually_exclusive_group()
     for kind, words in (
         ("persist", "days on which the node keeps its log in a file"),
-        ("grpc", "days of a server that speaks only gRPC"),
+        ("grpc", "days over gRPC"),
         ("cluster", "days of a cluster"),
         ("decide", "days of commands for accounts, through cuts and elections, over both protocols"),
         ("elect", "short days of elections, over both protocols"),

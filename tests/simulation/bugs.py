@@ -6,7 +6,16 @@ They show that the simulation can find bugs. Each has a seed that finds it, and 
 from __future__ import annotations
 
 # Importing these registers their bugs.
-from tests.simulation import bugs_groups, bugs_sessions, bugs_subscribing, bugs_writing
-from tests.simulation.planting import BUGS, WITH_A_FILE, planted
+from tests.simulation import bugs_groups, bugs_scavenged, bugs_sessions, bugs_subscribing, bugs_writing
+from tests.simulation.planting import BUGS, KINDS, planted
 
-__all__ = ["BUGS", "WITH_A_FILE", "bugs_groups", "bugs_sessions", "bugs_subscribing", "bugs_writing", "planted"]
+__all__ = [
+    "BUGS",
+    "KINDS",
+    "bugs_groups",
+    "bugs_scavenged",
+    "bugs_sessions",
+    "bugs_subscribing",
+    "bugs_writing",
+    "planted",
+]

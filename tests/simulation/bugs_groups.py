@@ -2,15 +2,17 @@
 
 from unittest.mock import patch
 
-from tests.simulation.planting import bug
+from tests.simulation.planting import bug, bug_of
 from trio_extreme.embedded.groups.consumers import Consumer
 from trio_extreme.embedded.groups.group import Group
 from trio_extreme.embedded.network.connection import Connection as NodeConnection
 from trio_extreme.engine.requests import RequestManager
+from trio_extreme.grpc.joining import Joins
 from trio_extreme.operations.persistent import Connect
 from trio_extreme.reading.persistent_buffer import PersistentBuffer
 from trio_extreme.tcp import groups, session
 from trio_extreme.wire import schema
+from trio_extreme.wire.commands import Command
 
 # --- groups
 
@@ -78,6 +80,26 @@ def limiter_leaks_with_each_reconnect():
         yield
 
 
+@bug_of("grpc")
+def join_cancelled_before_its_answer():
+    """A join that nobody needs any more is cancelled at once."""
+    with patch.object(Joins, "_give_up", lambda self, call, sent: call.cancel()):
+        yield
+
+
+@bug
+def late_confirmation_ignored():
+    """A client relies on its first unsubscribe, although that may have overtaken the join."""
+    handle = session.TcpSession._handle_unsolicited
+
+    def ignore(self, batch):
+        if batch[0] != Command.PERSISTENT_SUBSCRIPTION_CONFIRMATION:
+            handle(self, batch)
+
+    with patch.object(session.TcpSession, "_handle_unsolicited", ignore):
+        yield
+
+
 # --- the node
 
 
@@ -101,7 +123,7 @@ def checkpoint_ahead():
         yield
 
 
-@bug
+@bug_of("persist")
 def answered_before_the_commit():
     """A node with a file answers before the disk has the events."""
 

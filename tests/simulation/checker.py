@@ -1,7 +1,8 @@
 """The checks after every run, whatever broke in it.
 
 Writes: an acknowledged event is stored once, at its number. An event that failed or was never sent is not stored. An
-event with an unknown outcome is stored once and whole, or not at all. Nothing else is stored.
+event with an unknown outcome is stored once and whole, or not at all. Nothing else is stored. Scavenged events
+count as stored.
 
 Catch-up consumers received each event once, in order, as it is stored, and missed none that could be read all the time.
 `CaughtUp` never comes twice in a row. With a filter, everything before a `Checkpoint` came before it.
@@ -25,15 +26,13 @@ from tests.simulation.trace import Trace
 from trio_extreme import NO_STREAM, DeleteResult, WriteResult
 from trio_extreme.embedded import Node
 from trio_extreme.embedded.storage.records import Record
-from trio_extreme.embedded.storage.store import Store
 from trio_extreme.model.notices import CaughtUp, Checkpoint, Reconnected, StreamMissing
 
 _MOST_NAMED = 5
 
 
-def check_everything(ledger: Ledger, consumers: Iterable[Consumer], store: Store, trace: Trace) -> None:
+def check_everything(ledger: Ledger, consumers: Iterable[Consumer], oracle: Oracle, trace: Trace) -> None:
     """Add the problems that can be found at the end of a run to the trace."""
-    oracle = Oracle(store)
     for problem in (*check_appends(ledger, oracle), *check_deletes(ledger, oracle)):
         trace.problem(problem)
     for consumer in consumers:
@@ -93,9 +92,10 @@ def _check_result(call: Call, reported: WriteResult, found: list[Record], oracle
 
 
 def _check_unknown_events(where: dict[bytes, list[Record]]) -> Iterator[str]:
-    """Other events are only those that the node writes itself, for deletes and groups."""
+    """Other events are only those that the node writes itself, for deletes, groups and scavenges."""
     for records in where.values():
-        if records[0].type not in ("$metadata", "$streamDeleted") and not records[0].stream.startswith("$persistent"):
+        is_own = records[0].stream.startswith(("$persistent", "$scavenge"))
+        if records[0].type not in ("$metadata", "$streamDeleted") and not is_own:
             yield f"nobody appended {records}"
 
 
@@ -119,10 +119,11 @@ def check_deletes(ledger: Ledger, oracle: Oracle) -> Iterator[str]:
 def check_consumer(consumer: Consumer, oracle: Oracle) -> Iterator[str]:
     """Yield problems with the events that one consumer received."""
     stored = {event.offset: event.id for event in consumer.stored()}
+    lasting = [event.offset for event in consumer.stored() if event.lasting]
     for period in consumer.periods:
         yield from _check_events(period, stored)
         yield from _check_notices(consumer, period)
-        yield from _check_checkpoints(period, stored)
+        yield from _check_checkpoints(period, lasting)
         if missing := consumer.missing(period):
             yield f"never came: {_some(missing)}"
     if oracle.is_hard_deleted(consumer.stream) and consumer.expects_stream_deleted:
@@ -152,7 +153,7 @@ def _check_notices(consumer: Consumer, period: Period) -> Iterator[str]:
             yield "has all events, but got no CaughtUp"
 
 
-def _check_checkpoints(period: Period, stored: dict[Offset, bytes]) -> Iterator[str]:
+def _check_checkpoints(period: Period, lasting: list[Offset]) -> Iterator[str]:
     """Each `Checkpoint` must follow all matching events before it, and never go backwards."""
     seen: list[Offset] = []
     for entry in period.history:
@@ -160,7 +161,7 @@ def _check_checkpoints(period: Period, stored: dict[Offset, bytes]) -> Iterator[
             seen.append(entry.offset)
         elif isinstance(entry.notice, Checkpoint):
             reported = entry.notice.position
-            before = {offset for offset in stored if period.first_wanted <= offset < reported}
+            before = {offset for offset in lasting if period.first_wanted <= offset < reported}
             if missing := sorted(before - set(seen)):
                 yield f"got the checkpoint {reported}, and had not seen {_some(missing)}"
             if seen and reported <= seen[-1]:

@@ -2,18 +2,20 @@
 
 On most days one node dies for good, and the other two continue. One connection wants the master and another one a
 replica. Writers of the soak append through the first, and consumers follow through both. At the end their records are
-compared with the cluster's events.
+compared with the cluster's events. On half of the days, streams are hard-deleted and the nodes scavenge.
 """
 
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from functools import partial
 from random import Random
 
 import trio
 
 from tests.simulation.day import Day, wall_clock
+from tests.simulation.erasing import Eraser
 from tests.soak.cluster_load import STREAMS, make_writers, settings_of, start_consumers
 from tests.soak.consumers import until
 from tests.soak.ledger import Ledger
@@ -93,7 +95,13 @@ class _ClusterDay(Day):
             async with trio.open_nursery() as nursery:
                 for writer in writers:
                     nursery.start_soon(writer.run, enough)
-                await self._storm()
+                async with trio.open_nursery() as erasing:
+                    if (random := self.random_source("eraser")).random() < 0.5:
+                        eraser = Eraser(lambda: self._cluster.nodes, random, self.trace, self.counts)
+                        appending = random.choice((writing, reading))
+                        erasing.start_soon(partial(eraser.run, writing, appending, pause=1, over_tcp=True))
+                    await self._storm()
+                    erasing.cancel_scope.cancel()
                 enough.set()
             with trio.move_on_after(PATIENCE) as scope:
                 await writers[2].write()

@@ -13,7 +13,7 @@ import trio
 
 from tests.simulation.client import TRANSIENT_ERRORS
 from tests.simulation.ledger import summarize
-from tests.simulation.oracle import Offset, Oracle, Stored
+from tests.simulation.oracle import Offset, Stored
 from tests.simulation.workloads import Context, Workload
 from trio_extreme import DropReason, Event, StreamDeleted, SubscriptionDropped, TrioExtremeError
 from trio_extreme.model.notices import Notice
@@ -60,7 +60,7 @@ class Consumer(Workload):
 
     def __init__(self, context: Context, source: str) -> None:
         super().__init__(context, source)
-        self.oracle = Oracle(context.store)
+        self.oracle = context.oracle
         self.periods: list[Period] = []
         #: The events that were missing after the last fault.
         self.due: list[Offset] = []
@@ -69,6 +69,8 @@ class Consumer(Workload):
         self._busy: list[tuple[float, float]] = []
         self._pace = self.random.choice((0.0, 0.0, 0.0, 0.01, 0.1, 0.4))
         self._naps = self.random.choice((0.0, 0.0, 0.02))
+        # Seconds between leaving a subscription and resuming it.
+        self._absence = 0.0
         self.style = self.random.choice(("notices", "notices", "events", "batches"))
 
     #: True if the subscription may be dropped for being too slow.
@@ -92,6 +94,7 @@ class Consumer(Workload):
                 await self.follow(events)
         except Resubscribe:
             self.note("leaves to resubscribe")
+            await self._rest(self._absence)
         except StreamDeleted as error:
             if not self.oracle.is_hard_deleted(self.stream):
                 self.problem(f"ended with {summarize(error)}, which is not true")
@@ -181,6 +184,9 @@ class Consumer(Workload):
         seconds = self._pace
         if self._naps and self.random.random() < self._naps and not self.is_calm:
             seconds += self.random.uniform(0, 8)
+        await self._rest(seconds)
+
+    async def _rest(self, seconds: float) -> None:
         if seconds:
             self._busy.append((trio.current_time(), seconds))
             await trio.sleep(seconds)

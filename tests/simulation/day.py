@@ -10,6 +10,7 @@ import trio
 from trio.testing import MockClock
 
 from tests.simulation.determinism import Livelock, random_source, run_deterministically
+from tests.simulation.scavenges import watching_tombstones
 from tests.simulation.trace import Trace, log_into
 
 _BEFORE, _AFTER = 300, 30
@@ -60,7 +61,7 @@ class Day(ABC):
             if scope.cancelled_caught:
                 self.trace.problem("livelock: tasks run, but no time passes" if livelock.found else "it hangs")
 
-        with log_into(self.trace):
+        with log_into(self.trace), watching_tombstones(self.trace):
             try:
                 run_deterministically(self.seed, self.clock, main)
             except Exception:  # noqa: BLE001 - it is reported with its seed

@@ -1,8 +1,9 @@
 """Days of elections: several writers share a stream while the master resigns, stops or dies, over TCP and gRPC.
 
 Client A has writers that pause, overlap their calls or expect numbers. The writer of client B never pauses, so a
-recovery that needs a quiet stream starves. Some days add `append_many` or `Admin`, and some over gRPC add atomic
-appends, a group on `$all`, or the faults of a proxy. These days are short, so that thousands of them can run.
+recovery that needs a quiet stream starves. Some days add `append_many`, `Admin`, or hard deletes and scavenges. Some
+over gRPC add atomic appends, a group on `$all`, or the faults of a proxy. These days are short, so that thousands of
+them can run.
 """
 
 from __future__ import annotations
@@ -18,6 +19,7 @@ import trio
 from tests.sessions.streams import Wrapped
 from tests.simulation.day import Day, wall_clock
 from tests.simulation.election_ledger import Append, ElectionLedger, stored_serials
+from tests.simulation.erasing import Eraser
 from tests.support.helpers import assert_nothing_left
 from trio_extreme import (
     ALL,
@@ -193,7 +195,7 @@ class _ElectionDay(DayOfElections):
         finished = trio.Event()
         async with trio.open_nursery() as background:
             background.start_soon(self._write_without_pause, second, finished)
-            async with trio.open_nursery() as nursery:
+            async with self._erasing(second, first), trio.open_nursery() as nursery:
                 if third is not None:
                     nursery.start_soon(self._load, third, self.random_source("loads"))
                     # A load begins with some round trips, and the first election is to meet its batches.
@@ -219,6 +221,17 @@ class _ElectionDay(DayOfElections):
     def _interrupts(self, start: float, append: Append) -> bool:
         """Return whether an append was under way when an election began, and had to wait for its end."""
         return append.began < start + _UNDER_WAY * self._failover_time and append.ended > start + self._failover_time
+
+    @asynccontextmanager
+    async def _erasing(self, deleting: Connection, appending: Connection) -> AsyncIterator[None]:
+        """On some days, hard-delete streams and scavenge during the block."""
+        async with trio.open_nursery() as nursery:
+            # A group loses an event if it is loaded after the event of its checkpoint was scavenged.
+            if (random := self.random_source("eraser")).random() < 0.4 and not self._has_group:
+                eraser = Eraser(lambda: self._cluster.nodes, random, self.trace, self.counts)
+                nursery.start_soon(partial(eraser.run, deleting, appending, pause=0.1, over_tcp=not self._is_grpc))
+            yield
+            nursery.cancel_scope.cancel()
 
     @asynccontextmanager
     async def _consuming(self, conn: Connection) -> AsyncIterator[None]:

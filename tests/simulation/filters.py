@@ -28,5 +28,12 @@ FILTERS = (
 )
 """They match anything from most of the log to none of it."""
 
+BRIEF_STREAM = "brief"
+"""It keeps only its last event."""
+
+BRIEF = FilterCase(Filter.by_stream("brief"), lambda record: record.stream in ("brief", "brief-kept"))
+BRIEF_BY_INDEX = BRIEF._replace(filter=Filter.by_index("$idx-ce-brief"))
+"""Scavenges remove most of these events."""
+
 EVENTS = 5
 """Skipped events between two checkpoints. A day is too short for the library's 10,000."""

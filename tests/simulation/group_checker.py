@@ -15,6 +15,7 @@ from unittest.mock import patch
 
 import trio
 
+from tests.simulation.spying import spy
 from tests.simulation.trace import Trace
 from trio_extreme.embedded.groups.consumers import Consumer, Message
 from trio_extreme.embedded.groups.group import Group, NakAction
@@ -53,7 +54,7 @@ class GroupChecker:
                 (Groups, "nak", self._check_ids),
                 (Groups, "load", self._begins),
             ):
-                stack.enter_context(_spy(kind, name, note))
+                stack.enter_context(spy(kind, name, note))
             stack.enter_context(self._watching_pushes())
             yield
 
@@ -132,16 +133,3 @@ class GroupChecker:
         held[message.id] = now if times > 1 and group._version.keeps_deadlines else now + group._timeout
         if sum(until > now for until in held.values()) > consumer.size:
             self._trace.problem(f"{what} to {consumer!r}, which asked for {consumer.size}")
-
-
-@contextmanager
-def _spy(kind: type[Any], name: str, note: Any) -> Iterator[None]:
-    """Call `note` with a method's arguments before the method runs, because it may lead to more events."""
-    method = getattr(kind, name)
-
-    def tell(self: Any, *args: Any, **options: Any) -> Any:
-        note(self, *args, **options)
-        return method(self, *args, **options)
-
-    with patch.object(kind, name, tell):
-        yield

@@ -1,4 +1,4 @@
-"""Consumers of a group that die, stall, nack events and come back.
+"""Consumers of a group that give up joining, die, stall, nack events and come back.
 
 Each event is handled by one of them at least once, or parked. Their acks reach the node as long as the connection lives
 on which the events came.
@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterator
+from math import inf
 from random import Random
 
 import trio
@@ -90,6 +91,11 @@ class Team:
     def group(self, node: Node) -> Group | None:
         return node._service.groups.find(self.stream, GROUP)
 
+    def has_unanswered_join(self, node: Node) -> bool:
+        """Return whether the group has a consumer whose confirmation is held back."""
+        group, is_unconfirmed = self.group(node), node._service.groups.is_unconfirmed
+        return group is not None and any(is_unconfirmed(one.client, one.correlation) for one in group.consumers)
+
     def is_busy(self, node: Node) -> bool:
         """Return whether events are in flight or waiting."""
         group = self.group(node)
@@ -105,6 +111,7 @@ class Worker(Workload):
         self._in_flight = self.random.choice((1, 2, 10, 50))
         self._pace = self.random.choice((0.0, 0.0, 0.01, 0.2))
         self._failure_rate = self.random.choice((0.0, 0.1, 0.3))
+        self._impatience = self.random.choice((0.0, 0.5, 0.9))
         self._on_error = self.random.choice((None, None, NakAction.RETRY))
         #: Ids that were acked or nacked, with the connection on which the node has to learn of it.
         self._settled: list[tuple[bytes, ClientEnd]] = []
@@ -137,11 +144,15 @@ class Worker(Workload):
             self.stream, GROUP, in_flight=self._in_flight, on_error=self._on_error
         )
         inside = False
+        is_impatient = not self.is_calm and self.random.random() < self._impatience
         try:
-            async with subscription as events:
-                inside = True
-                while True:
-                    await self._take(events)
+            with trio.move_on_after(self.random.uniform(0, 1) if is_impatient else inf) as joining:
+                async with subscription as events:
+                    inside, joining.deadline = True, inf
+                    while True:
+                        await self._take(events)
+            if self._team.has_unanswered_join(self.context.node):
+                self.note("gives up a join before its answer")
         except TrioExtremeError as error:
             self.note(f"ended with {summarize(error)}")
             if inside or not isinstance(error, TRANSIENT_ERRORS):

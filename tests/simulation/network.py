@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from contextvars import ContextVar
 from itertools import count
 
 import trio
@@ -24,6 +25,9 @@ _READ_SIZE = 65_536
 HTTP_PORT = 2113
 _TO_NODE = "⇒"
 """Marks frames that reach the node in a trace."""
+
+SERVED: ContextVar[list[Link]] = ContextVar("SERVED")
+"""In the tasks of the node, a list with the connection that they serve. They start before it is complete."""
 
 
 class Network:
@@ -59,8 +63,11 @@ class Network:
         if port != HTTP_PORT:
             wire.connecting(label)
         await self._delay_or_refuse(label, faults)
+        served: list[Link] = []
+        SERVED.set(served)
         stream = await self._node(host, port)
         link = Link(label, stream, wire, faults, self._trace, grpc=port == HTTP_PORT)
+        served.append(link)
         self._nursery.start_soon(link.run)
         self._trace.note(label, "connected")
         return link.client_end

@@ -13,6 +13,7 @@ from trio_extreme.wire.commands import Command
 T = TypeVar("T")
 
 _MIB = 1024 * 1024
+_GRPC_VERSIONS = ("22.10", "23.10", "26.1", "26.1")
 
 
 class Plan(NamedTuple):
@@ -30,6 +31,9 @@ class Plan(NamedTuple):
     stall_rate: float
     #: The node often carries out this command without answering, and then restarts.
     crash_on: Command | None
+    #: Scavenges a second, and how often a second the next joins of groups are answered late.
+    scavenge_rate: float
+    late_join_rate: float
 
 
 def make_plan(seed: int) -> Plan:
@@ -46,13 +50,19 @@ def make_plan(seed: int) -> Plan:
         longest_fault=draw("longest fault", (1.0, 5.0)),
         stall_rate=draw("stall rate", (0.0, 0.0, 0.05)),
         crash_on=draw("ambush", (None, Command.WRITE_EVENTS, Command.TRANSACTION_COMMIT)),
+        scavenge_rate=draw("scavenge rate", (0.0, 0.0, 0.3, 1.0)),
+        late_join_rate=draw("late join rate", (0.0, 0.5)),
     )
 
 
-def over_grpc(plan: Plan) -> Plan:
-    """The same day with a server that speaks gRPC only."""
+def over_grpc(seed: int) -> Plan:
+    """The plan of the same day with clients that speak gRPC."""
+    plan, version = make_plan(seed), random_source(seed, "gRPC version", of="plan").choice(_GRPC_VERSIONS)
     settings = tuple(one.replace(grpc=True, port=2113) for one in plan.settings)
-    return plan._replace(version="26.1", settings=settings)
+    if plan.scavenge_rate and random_source(seed, "large buffers", of="plan").random() < 0.6:
+        # A subscription whose buffer overflows reads the events again, and so hides that the server has dropped one.
+        settings = tuple(one.replace(buffer_events=1000, buffer_bytes=8 * _MIB) for one in settings)
+    return plan._replace(version=version, settings=settings)
 
 
 _SETTINGS: dict[str, Sequence[object]] = {

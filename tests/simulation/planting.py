@@ -4,11 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext
+from typing import TypeAlias
 
-BUGS: dict[str, Callable[[], AbstractContextManager[None]]] = {}
+Bug: TypeAlias = Callable[[], AbstractContextManager[None]]
 
-WITH_A_FILE = ("answered_before_the_commit",)
-"""Bugs that show only if the node keeps its log in a file."""
+BUGS: dict[str, Bug] = {}
+
+KINDS: dict[str, str] = {}
+"""The kind of day that each bug needs: "persist", "grpc", or "" for a plain one."""
 
 
 def planted(name: str) -> AbstractContextManager[None]:
@@ -16,8 +19,15 @@ def planted(name: str) -> AbstractContextManager[None]:
     return BUGS[name]() if name else nullcontext()
 
 
-def bug(function: Callable[[], Iterator[None]]) -> Callable[[], AbstractContextManager[None]]:
-    """Register a generator function as a planted bug."""
-    manager = contextmanager(function)
-    BUGS[function.__name__] = manager
-    return manager
+def bug_of(kind: str) -> Callable[[Callable[[], Iterator[None]]], Bug]:
+    """Return a decorator that registers a generator function as a planted bug for this kind of day."""
+
+    def register(function: Callable[[], Iterator[None]]) -> Bug:
+        KINDS[function.__name__] = kind
+        manager = BUGS[function.__name__] = contextmanager(function)
+        return manager
+
+    return register
+
+
+bug = bug_of("")

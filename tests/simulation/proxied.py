@@ -4,6 +4,8 @@ When 26.2 stops, it denies calls for a while, which must end nothing.
 
 A restore loses the last events of two streams. One is written all the time, and must get no event twice. The other is
 quiet, and its subscription must report that it is ahead of the server.
+
+On half of the days, streams are hard-deleted and the node scavenges.
 """
 
 from __future__ import annotations
@@ -19,6 +21,7 @@ import trio
 
 import trio_extreme as te
 from tests.simulation.day import Day, wall_clock
+from tests.simulation.erasing import Eraser
 from tests.support.other_servers import as_26_2
 from trio_extreme.embedded import open_node
 from trio_extreme.engine.engine import Engine
@@ -88,6 +91,9 @@ class _ProxyDay(Day):
         async with trio.open_nursery() as readers:
             for read in (self._follow, self._follow_quiet, self._consume):
                 readers.start_soon(read)
+            if (random := self.random_source("eraser")).random() < 0.5:
+                eraser = Eraser(lambda: [self._node], random, self.trace, self.counts)
+                readers.start_soon(partial(eraser.run, self._conn, self._conn, pause=1, over_tcp=False))
             async with trio.open_nursery() as writers:
                 for step in (self._append_any, self._append_numbered, self._load, self._read):
                     writers.start_soon(self._repeat, step)

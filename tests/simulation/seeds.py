@@ -31,9 +31,19 @@ FOUND_BY = {
     "acks_lost_on_leaving": 17,
     "acked_over_the_next_session": 20,
     "limiter_leaks_with_each_reconnect": 0,
+    "join_cancelled_before_its_answer": 0,
+    "late_confirmation_ignored": 4,
     "more_out_than_asked_for": 0,
-    "checkpoint_ahead": 0,
+    "checkpoint_ahead": 26,
     "answered_before_the_commit": 1,
+    "empty_append_sent_as_it_is": 8,
+    "empty_transaction_committed": 11,
+    "scavenged_start_trusted": 51,
+    "scavenged_start_trusted_with_a_filter": 37,
+    "end_of_index_believed": 0,
+    "caught_up_with_index_believed": 5,
+    "read_back_from_inside_a_transaction": 5,
+    "page_back_from_inside_a_transaction": 15,
     "buffer_kept_across_sessions": 0,
     "heartbeats_behind_requests": 0,
     "silence_not_noticed": 0,
@@ -66,5 +76,5 @@ FOUND_BY = {
 }
 """The seed that finds each planted bug."""
 
-COVERING_DAYS = (11, 37, 49, 68)
-"""Together these days have all of `SITUATIONS`."""
+COVERING_DAYS = {"": [11, 37, 49, 68], "grpc": [0]}
+"""For each kind of day, seeds that have all its situations together."""

@@ -6,20 +6,22 @@ the others.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from random import Random
-from typing import NamedTuple
+from typing import NamedTuple, Protocol
 
 from tests.simulation.consumers import Consumer
 from tests.simulation.determinism import random_source
-from tests.simulation.filters import FILTERS
+from tests.simulation.filters import BRIEF, BRIEF_BY_INDEX, BRIEF_STREAM, FILTERS, FilterCase
 from tests.simulation.group_consumers import Team, Worker, settings_of
-from tests.simulation.readers import Pinger, Reader
-from tests.simulation.subscribers import CatchUp, Filtered, Live
+from tests.simulation.readers import Pinger, Reader, SlowReader
+from tests.simulation.subscribers import Absent, CatchUp, Filtered, Live, Restless
 from tests.simulation.workloads import Context, Workload
 from tests.simulation.writers import (
+    Churner,
     ConcurrentAppends,
     Contender,
+    EmptyAppender,
     HardDeleter,
     Lease,
     Linker,
@@ -41,7 +43,11 @@ class Workloads(NamedTuple):
     workers: list[Worker]
 
 
-def select_workloads(seed: int, version: ServerVersion, context: Callable[[Random], Context]) -> Workloads:
+class MakeContext(Protocol):
+    def __call__(self, random: Random, *, over_tcp: bool) -> Context: ...
+
+
+def select_workloads(seed: int, version: ServerVersion, context: MakeContext, *, scavenges: bool) -> Workloads:
     """Select the workloads of a seed, each with its own random source."""
     selection = _Selection(seed, version, context)
     streams = [stream for stream, likelihood in _STREAMS.items() if selection.draw(stream).random() < likelihood]
@@ -54,6 +60,9 @@ def select_workloads(seed: int, version: ServerVersion, context: Callable[[Rando
     if selection.draw("filters").random() < 0.3:
         consumers += selection.filtered()
         writers.append(selection.filtered_reader())
+    if scavenges:
+        writers += selection.churners()
+        consumers += selection.absent_consumers()
     teams = list(selection.teams(streams))
     workers = [worker for _, members in teams for worker in members]
     return Workloads([*writers, *selection.readers()], consumers, [team for team, _ in teams], workers)
@@ -71,11 +80,14 @@ _STREAMS = {
 }
 """The probability that a stream has writers."""
 
+_BOOKKEEPER = "bookkeeper"
+"""The role that writes explicit transactions, and so needs TCP."""
+
 
 class _Selection:
     """The choices of one seed."""
 
-    def __init__(self, seed: int, version: ServerVersion, context: Callable[[Random], Context]) -> None:
+    def __init__(self, seed: int, version: ServerVersion, context: MakeContext) -> None:
         self._seed = seed
         self._version = version
         self._context = context
@@ -85,7 +97,7 @@ class _Selection:
         return random_source(self._seed, role, of="cast")
 
     def _context_of(self, role: str, number: int = 0) -> Context:
-        return self._context(random_source(self._seed, f"{role} {number}", of="workload"))
+        return self._context(random_source(self._seed, f"{role} {number}", of="workload"), over_tcp=role == _BOOKKEEPER)
 
     def _contexts(self, role: str, numbers: Sequence[int]) -> Iterator[tuple[Context, Random]]:
         """Yield a context and a random source for each instance of a role. Their count is drawn from `numbers`."""
@@ -111,6 +123,7 @@ class _Selection:
             found.append(Pipeline(self._context_of("pipeline"), stream))
         elif stream == "doomed":
             found.append(HardDeleter(self._context_of("undertaker"), stream))
+            found.append(EmptyAppender(self._context_of("mourner"), stream, 6))
         elif stream == "trimmed":
             found.append(Truncator(self._context_of("trimmer"), stream))
         elif stream == "links":
@@ -128,9 +141,11 @@ class _Selection:
             yield SoftDeleter(context, stream, draw.randint(3, 15))
 
     def _transaction_writers(self, stream: str) -> Iterator[Workload]:
-        for context, draw in self._contexts("bookkeeper", (1, 2, 3)):
+        for context, draw in self._contexts(_BOOKKEEPER, (1, 2, 3)):
             yield TransactionWriter(context, stream, draw.randint(3, 10))
         yield from self._soft_deleters(stream, (0, 1))
+        for context, _ in self._contexts("auditor", (0, 1)):
+            yield SlowReader(context, ALL, 4)
 
     def leases(self) -> Iterator[Workload]:
         for context, _ in self._contexts("lease", (0, 0, 0, 1)):
@@ -161,6 +176,23 @@ class _Selection:
             if stream in streams and draw.random() < 0.3:
                 team = Team(stream, settings_of(draw, self._version))
                 yield team, [Worker(context, team) for context, _ in self._contexts(f"worker {stream}", (1, 2, 3, 4))]
+
+    def churners(self) -> Iterator[Workload]:
+        """Return a writer of events that scavenges remove, and perhaps a reader of them."""
+        yield Churner(self._context_of("churner"), BRIEF_STREAM)
+        for context, _ in self._contexts("brief reader", (0, 1)):
+            yield SlowReader(context, ALL, 6, self._brief)
+
+    def absent_consumers(self) -> Iterator[Consumer]:
+        """Return consumers of the log that often resume at a scavenged event."""
+        for context, _ in self._contexts("restless", (0, 1, 1)):
+            yield Restless(context)
+        for context, _ in self._contexts("absentee", (0, 1, 1)):
+            yield Absent(context, self._brief)
+
+    @property
+    def _brief(self) -> FilterCase:
+        return BRIEF_BY_INDEX if self._version.has_indexes and self.draw("index").random() < 0.7 else BRIEF
 
     def filtered_reader(self) -> Workload:
         return Reader(self._context_of("filtered reader"), ALL, 5, self.draw("filtered reader").choice(FILTERS))

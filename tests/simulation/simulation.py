@@ -11,10 +11,12 @@ must recover in time, and by checks against the node's events. All of it runs in
 | `client`, `frame_checker`, `ledger` | calls, frames and results of the library's connection |
 | `workloads`, `writers`, `transactions`, `readers` | workloads that end |
 | `consumers`, `subscribers`, `filters`, `group_consumers` | subscriptions, their filters, and consumers of a group |
-| `group_checker`, `oracle`, `checker` | the node's groups and events, and the checks |
+| `scavenges`, `scavenged_reads`, `joins` | scavenges, the appends that break them, and joins that are answered late |
+| `group_checker`, `oracle`, `checker`, `spying` | the node's groups and events, and the checks |
 | `trace`, `day` | the log of a run; running a day of any kind, and its report |
 | `clusters`, `listening`, `disk` | days of a cluster, of listeners, and of a node with a file |
 | `elections`, `election_ledger` | short days on which several writers share a stream while the master changes |
+| `erasing` | hard deletes and scavenges for the days of clusters and of a proxy |
 | `planting`, `bugs_*`, `seeds`, `pinning`, `situations` | planted bugs, and the seeds that find them |
 
 If a seed fails, `python -m tests.simulation --seed N` shows the frames around the problem, and `--trace` the whole day.
@@ -45,18 +47,22 @@ from tests.simulation.disk import Disk, file
 from tests.simulation.filters import EVENTS
 from tests.simulation.group_checker import GroupChecker
 from tests.simulation.group_consumers import Team
+from tests.simulation.joins import answer_joins_late, check_consumers_have_left, watching_joins
 from tests.simulation.ledger import Ledger
 from tests.simulation.network import Network
 from tests.simulation.network_faults import NetworkFaults
 from tests.simulation.oracle import Oracle
 from tests.simulation.plan import make_plan, over_grpc
 from tests.simulation.readers import Watcher
+from tests.simulation.scavenged_reads import delay_subscriptions, watching_scavenged_reads
+from tests.simulation.scavenges import scavenge_at_random
 from tests.simulation.selection import select_workloads
 from tests.simulation.workloads import Context, Workload
 from tests.simulation.writers import LastAppend
 from trio_extreme import Settings
 from trio_extreme.embedded import Node, open_node
 from trio_extreme.embedded.faults import PLAYED
+from trio_extreme.embedded.versions import find_version
 from trio_extreme.wire.commands import Command
 
 _MORE_OFTEN = ("restart", "drop_reply", "drop_reply", "restart", "kill_connections", "answer_late")
@@ -65,13 +71,14 @@ _QUIET = 10.0
 """Seconds to wait at the end, so that late duplicates show."""
 
 
-def simulate(seed: int, *, persists: bool = False, grpc: bool = False) -> Day:
-    """Run the day of this seed. With a node that keeps its log in a file, or over gRPC, it is another day."""
-    day = NodeDay(seed, "persist" if persists else "grpc" if grpc else "")
+def simulate(seed: int, kind: str = "") -> Day:
+    """Run the day of this seed. With the kind "persist" the node keeps its log in a file; "grpc" is over gRPC."""
+    day = NodeDay(seed, kind)
     with (
         patch("trio_extreme.operations.filtering.CHECKPOINT_INTERVAL", EVENTS),
         patch("trio_extreme.reading.filtered.CHECKPOINT_INTERVAL", EVENTS),
         GroupChecker(day.trace).watching(),
+        watching_scavenged_reads(day.trace),
     ):
         return day.run()
 
@@ -81,33 +88,43 @@ class NodeDay(Day):
 
     def __init__(self, seed: int, kind: str) -> None:
         super().__init__(seed, kind)
-        self._plan = over_grpc(make_plan(seed)) if kind == "grpc" else make_plan(seed)
+        self._plan = over_grpc(seed) if kind == "grpc" else make_plan(seed)
         self._stalls = Stalls(self.clock)
         self._ledger = Ledger(self.trace)
         self._names = iter("ABCDEFGHIJ")
         self._clients = [self._client(settings) for settings in self._plan.settings]
+        self._tcp_clients = self._clients
+        if kind == "grpc":
+            # For explicit transactions, if the server has them.
+            has_tcp = find_version(self._plan.version).has_tcp
+            self._tcp_clients = [self._client(make_plan(seed).settings[0])] if has_tcp else []
+        self._everybody = list(dict.fromkeys((*self._clients, *self._tcp_clients)))
         self._consumers: list[Consumer] = []
         self._teams: list[Team] = []
         self._node: Node
+        self._oracle: Oracle
         self._network: Network
         # For tasks that outlive the workload that started them.
         self._helpers: trio.Nursery
 
     async def play(self) -> None:
         async with self._open_node() as self._node:
+            self._oracle = Oracle(self._node.store)
             faults = NetworkFaults(partial(self.random_source, of="weather"), self._plan.calm_at)
             self._network = Network(self._node.connect, faults, self.trace)
             async with self._network.running() as nursery, AsyncExitStack() as connections:
                 if self._plan.fault_rate:
                     nursery.start_soon(self._break_node)
-                for client in self._clients:
+                for client in self._everybody:
                     await connections.enter_async_context(self._connected(client))
-                await self._act()
-                for client in self._clients:
+                with watching_joins(self._node, nursery, self._plan.calm_at, self.trace):
+                    await self._act()
+                await check_consumers_have_left(self._node, self._teams, self.trace)
+                for client in self._everybody:
                     client.check_idle()
                 await connections.aclose()
                 await check_nothing_is_left(self._node, self.trace)
-            check_everything(self._ledger, self._consumers, self._node.store, self.trace)
+            check_everything(self._ledger, self._consumers, self._oracle, self.trace)
 
     @asynccontextmanager
     async def _open_node(self) -> AsyncIterator[Node]:
@@ -125,7 +142,7 @@ class NodeDay(Day):
     async def _act(self) -> None:
         async with trio.open_nursery() as self._helpers:
             writers, self._consumers, self._teams, workers = select_workloads(
-                self.seed, self._node.store.version, self._context
+                self.seed, self._node.store.version, self._context, scavenges=self._plan.scavenge_rate > 0
             )
             for client in self._clients:
                 watcher = Watcher(self._context(self.random_source("watcher"), client), "changes")
@@ -158,10 +175,17 @@ class NodeDay(Day):
     def _open_client(self, random: Random) -> AbstractAsyncContextManager[Client]:
         return self._connected(self._client(random.choice(self._plan.settings)))
 
-    def _context(self, random: Random, client: Client | None = None) -> Context:
-        client = client or random.choice(self._clients)
+    def _context(self, random: Random, client: Client | None = None, *, over_tcp: bool = False) -> Context:
+        client = client or random.choice(self._tcp_clients if over_tcp else self._clients)
         return Context(
-            client, self._clients, random, self._helpers, self._node.store, self._plan.calm_at, self._open_client
+            client,
+            self._everybody,
+            random,
+            self._helpers,
+            self._node,
+            self._oracle,
+            self._plan.calm_at,
+            self._open_client,
         )
 
     async def _guard(self, workload: Workload) -> None:
@@ -184,6 +208,10 @@ class NodeDay(Day):
                 nursery.start_soon(self._act_like_a_proxy)
             if self._plan.crash_on is not None:
                 nursery.start_soon(self._crash_on, self._plan.crash_on)
+            if self._plan.scavenge_rate:
+                nursery.start_soon(self._scavenge)
+            if self._plan.late_join_rate and self._teams:
+                nursery.start_soon(self._answer_joins_late)
             await trio.sleep_until(self._plan.calm_at)
             self.trace.note("", "calm")
             for consumer in self._consumers:
@@ -197,6 +225,17 @@ class NodeDay(Day):
             longest=self._plan.longest_fault,
             names=(*PLAYED, *_MORE_OFTEN),
         )
+
+    async def _scavenge(self) -> None:
+        random, rate = self.random_source("scavenges"), self._plan.scavenge_rate
+        if self.kind == "grpc":
+            delay_subscriptions(self._node, self.random_source("late subscriptions"), self._plan.calm_at)
+        with trio.move_on_at(self._plan.calm_at):
+            await scavenge_at_random(lambda: [self._node], rate, random, self.trace, self.counts)
+
+    async def _answer_joins_late(self) -> None:
+        with trio.move_on_at(self._plan.calm_at):
+            await answer_joins_late(self._node, self._plan.late_join_rate, self.random_source("late joins"))
 
     async def _act_like_a_proxy(self) -> None:
         """Now and then, ask the clients to leave, or reset one of their calls."""
@@ -239,9 +278,8 @@ class NodeDay(Day):
         await self._wait_for_consumers(at_the_end=False)
         await trio.sleep_until(self._plan.calm_at + max(client.bound for client in self._clients))
         streams = dict.fromkeys(["sole", *(consumer.stream for consumer in self._consumers)])
-        oracle = Oracle(self._node.store)
         for stream in streams:
-            if stream.isalpha() and not oracle.is_hard_deleted(stream):
+            if stream.isalpha() and not self._oracle.is_hard_deleted(stream):
                 await self._guard(LastAppend(self._context(self.random_source(f"curtain {stream}")), stream))
         await self._wait_for_consumers(at_the_end=True)
         await trio.sleep(_QUIET)

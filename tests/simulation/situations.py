@@ -2,6 +2,12 @@
 
 from tests.simulation.simulation import simulate
 
+_OF_BOTH_PROTOCOLS = {
+    "a backward read through a transaction": "backwards through a transaction",
+    "one that starts inside it": "backwards from inside a transaction",
+    "a join that is given up": "gives up a join before its answer",
+}
+
 SITUATIONS = {
     "frames cut apart": "struck: reset",
     "silence": "struck: silence",
@@ -31,9 +37,24 @@ SITUATIONS = {
     "a worker that crashes": "crashes",
     "one that naks": "PERSISTENT_SUBSCRIPTION_NAK_EVENTS",
     "a call whose connection was left": "ConnectionClosed",
+    "a scavenge": "begins a scavenge",
+    "an empty append to a deleted stream": "an empty append meets a tombstone",
+    **_OF_BOTH_PROTOCOLS,
 }
 
+SITUATIONS_OVER_GRPC = {
+    "a subscription at a scavenged position": "a subscription without a filter starts at the scavenged",
+    "one with a filter": "a subscription with a filter starts at the scavenged",
+    "an index that ends too early": "an index is cut forwards",
+    "one that is read backwards": "an index is cut backwards",
+    "an empty append that could break scavenges": "an empty append meets a tombstone of 26.1",
+    "a join whose connection breaks": "stays behind",
+    **_OF_BOTH_PROTOCOLS,
+}
 
-def situations_of(seed: int) -> set[str]:
-    headlines = simulate(seed).trace.headlines()
-    return {name for name, text in SITUATIONS.items() if text in headlines}
+BY_KIND = {"": SITUATIONS, "grpc": SITUATIONS_OVER_GRPC}
+
+
+def situations_of(seed: int, kind: str) -> set[str]:
+    headlines = simulate(seed, kind).trace.headlines()
+    return {name for name, text in BY_KIND[kind].items() if text in headlines}

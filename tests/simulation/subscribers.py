@@ -18,6 +18,8 @@ from trio_extreme.model.values import ALL
 class CatchUp(Consumer):
     """A catch-up consumer. Some leave now and then, and resume after their last checkpoint."""
 
+    _starts: tuple[str, ...] = ("nothing yet", "start", "start", "here", "after", "end", "ahead")
+
     def __init__(self, context: Context, source: str) -> None:
         super().__init__(context, source)
         self._resubscribe_rate = self.random.choice((0.0, 0.0, 0.02))
@@ -27,7 +29,13 @@ class CatchUp(Consumer):
 
     def missing(self, period: Period) -> list[Offset]:
         """Events that could be read at all times. An event that was hidden for a while may be missing."""
-        return [event.offset for event in self.wanted(period) if event.lasting]
+        return [event.offset for event in self.wanted(period) if event.lasting or self._was_passed(event, period)]
+
+    def _was_passed(self, event: Stored, period: Period) -> bool:
+        """Return whether a later event of the log came before this one was scavenged."""
+        if self.stream != ALL:
+            return False
+        return any(seen.time < event.scavenged_at and seen.offset > event.offset for seen in period.seen)
 
     def is_waiting(self, period: Period, *, at_the_end: bool) -> bool:
         return bool(self.missing(period))
@@ -51,7 +59,7 @@ class CatchUp(Consumer):
         """The argument that says where to start, and the first event that may and must be received."""
         start: Offset = Position(0, 0) if self.stream == ALL else 0
         stored = [event.offset for event in self.oracle.durable(self.stream)]
-        kind = self.random.choice(("nothing yet", "start", "start", "here", "after", "end", "ahead"))
+        kind = self.random.choice(self._starts)
         if kind == "nothing yet" or (kind in ("here", "after") and not stored):
             argument: dict[str, Any] = {"after": None}
         elif kind == "start":
@@ -108,6 +116,27 @@ class Filtered(CatchUp):
         return super().checkpoint_of(entry)
 
 
+class Restless(CatchUp):
+    """Stays near the end of the log and goes live again and again, at events that a scavenge may remove meanwhile."""
+
+    _starts = ("end",)
+
+    def __init__(self, context: Context) -> None:
+        super().__init__(context, ALL)
+        self._pace = self._naps = 0.0
+        self._resubscribe_rate = 0.3
+
+
+class Absent(Filtered):
+    """Starts late and takes breaks, so that a scavenge removes its last event before it goes on."""
+
+    def __init__(self, context: Context, choice: FilterCase) -> None:
+        super().__init__(context, choice)
+        self._pause = context.calm_at / 3
+        self._resubscribe_rate = self.random.choice((0.05, 0.3))
+        self._absence = self.random.choice((0.5, 3.0))
+
+
 class Live(Consumer):
     """Follows new events. If it is dropped for being too slow, it subscribes again."""
 
@@ -124,7 +153,9 @@ class Live(Consumer):
         """Return the events that came while it was subscribed, outside of reported gaps."""
         if not self.wants_notices and self._was_warned():
             return []
-        return [event.offset for event in self.wanted(period) if not _is_excused(period, event.offset)]
+        # Over gRPC, a call that replaces another takes the events between them from the log.
+        wanted = [event for event in self.wanted(period) if event.scavenged_at is None or not self.client.settings.grpc]
+        return [event.offset for event in wanted if not _is_excused(period, event.offset)]
 
     def _was_warned(self) -> bool:
         name = "the log of all streams" if self.stream == ALL else f"stream {self.stream!r}"

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.simulation.bugs import BUGS, WITH_A_FILE, planted
+from tests.simulation.bugs import BUGS, KINDS, planted
 from tests.simulation.seeds import DAYS, DAYS_WITH_A_FILE, FOUND_BY
 from tests.simulation.simulation import simulate
 
@@ -13,21 +13,21 @@ ALWAYS = ("resent_with_new_ids", "inclusive_after_reconnect", "checkpoint_ahead"
 def test_each_bug_has_a_seed_and_says_what_it_breaks():
     assert list(FOUND_BY) == list(BUGS)
     assert all(bug.__doc__ for bug in BUGS.values())
-    assert set(WITH_A_FILE) < set(BUGS)
+    assert set(KINDS.values()) == {"", "persist", "grpc"}
 
 
 @pytest.mark.parametrize("bug", [bug if bug in ALWAYS else pytest.param(bug, marks=pytest.mark.long) for bug in BUGS])
 @pytest.mark.slow
 def test_a_planted_bug_is_found_by_its_seed(bug):
-    seed, persists = FOUND_BY[bug], bug in WITH_A_FILE
+    seed, kind = FOUND_BY[bug], KINDS[bug]
     with planted(bug):
-        problems = simulate(seed, persists=persists).problems
+        problems = simulate(seed, kind).problems
     assert problems
     # These would mean that the patch no longer fits the library.
     assert not [problem for problem in problems if "TypeError" in problem or "AttributeError" in problem]
     # The first days are run without it in any case.
-    if seed >= (DAYS_WITH_A_FILE if persists else DAYS):
-        assert simulate(seed, persists=persists).problems == []
+    if seed >= {"": DAYS, "persist": DAYS_WITH_A_FILE}.get(kind, 0):
+        assert simulate(seed, kind).problems == []
 
 
 @pytest.mark.long
@@ -35,4 +35,4 @@ def test_a_planted_bug_is_found_by_its_seed(bug):
 def test_a_planted_bug_is_found_soon(bug):
     with planted(bug):
         seeds = range(100_000, 100_000 + ENOUGH)
-        assert any(simulate(seed, persists=bug in WITH_A_FILE).problems for seed in seeds)
+        assert any(simulate(seed, KINDS[bug]).problems for seed in seeds)

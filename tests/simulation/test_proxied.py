@@ -20,7 +20,7 @@ def test_days_behind_a_proxy(days):
         if day.problems:
             pytest.fail("\n".join(day.report()), pytrace=False)
         counts += day.counts
-    assert counts.keys() == set(FAULTS)
+    assert counts.keys() == {*FAULTS, "scavenges", "hard deletes", "refused by tombstones"}
 
 
 @pytest.mark.long

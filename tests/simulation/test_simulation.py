@@ -5,7 +5,7 @@ import pytest
 from tests.simulation.__main__ import main
 from tests.simulation.seeds import COVERING_DAYS, DAYS, DAYS_WITH_A_FILE, FAILED, FAILED_OVER_GRPC, FOUND_BY
 from tests.simulation.simulation import simulate
-from tests.simulation.situations import SITUATIONS, situations_of
+from tests.simulation.situations import BY_KIND, situations_of
 
 pytestmark = pytest.mark.slow
 
@@ -19,11 +19,11 @@ def test_a_day_in_memory(seed):
 
 @pytest.mark.parametrize("seed", range(DAYS_WITH_A_FILE))
 def test_a_day_with_a_file(seed):
-    assert_no_problems(simulate(seed, persists=True))
+    assert_no_problems(simulate(seed, "persist"))
 
 
 def test_days_over_grpc():
-    days = [simulate(seed, grpc=True) for seed in (0, 1, 6, 7)]
+    days = [simulate(seed, "grpc") for seed in (0, 1, 6, 7)]
     for day in days:
         assert_no_problems(day)
     assert all(sum(day.counts[fault] for day in days) >= 5 for fault in ("go_away", "reset_call"))
@@ -38,7 +38,7 @@ def test_seeds_that_once_failed_pass(seed):
 @pytest.mark.parametrize("seed", FAILED_OVER_GRPC)
 @pytest.mark.long
 def test_seeds_that_once_failed_over_grpc_pass(seed):
-    assert_no_problems(simulate(seed, grpc=True))
+    assert_no_problems(simulate(seed, "grpc"))
 
 
 def assert_no_problems(outcome):
@@ -46,9 +46,10 @@ def assert_no_problems(outcome):
         pytest.fail("\n".join(outcome.report()), pytrace=False)
 
 
+@pytest.mark.parametrize("kind", BY_KIND)
 @pytest.mark.long
-def test_every_situation_occurs():
-    assert set().union(*map(situations_of, COVERING_DAYS)) == set(SITUATIONS)
+def test_every_situation_occurs(kind):
+    assert {name for seed in COVERING_DAYS[kind] for name in situations_of(seed, kind)} == set(BY_KIND[kind])
 
 
 def test_a_failure_shows_its_frames_and_what_repeats_it(capsys):

@@ -12,8 +12,9 @@ from uuid import UUID
 import trio
 
 from tests.simulation.client import REFUSALS, TRANSIENT_ERRORS, Client
+from tests.simulation.oracle import Oracle
 from trio_extreme import NewEvent
-from trio_extreme.embedded.storage.store import Store
+from trio_extreme.embedded import Node
 
 _SIZES = (0, 10, 10, 10, 100, 100, 3000, 30_000)
 """Bytes of an event's data."""
@@ -31,8 +32,8 @@ class Context(NamedTuple):
     random: Random
     #: For tasks that outlive a call by some turns.
     nursery: trio.Nursery
-    #: The events that the node really holds.
-    store: Store
+    node: Node
+    oracle: Oracle
     calm_at: float
     #: Opens a connection for this workload alone.
     open_client: Callable[[Random], AbstractAsyncContextManager[Client]]

@@ -58,7 +58,7 @@ class Contender(Repeating):
             self._guess = result.last
         except WrongExpectedVersion as error:
             self._guess = self._guess + 1 if error.actual is None else error.actual
-            if (error.actual is None) is self.context.store.version.says_current_version:
+            if (error.actual is None) is self.context.node.store.version.says_current_version:
                 self.problem(f"was told: {error}, which is not what this server says")
             raise
 
@@ -127,7 +127,8 @@ class TransactionWriter(Repeating):
             raise
 
     def _plan(self) -> TransactionPlan:
-        others = [self.random.choice(self.context.clients) for _ in range(self.random.choice((0, 0, 0, 1, 2)))]
+        clients = [client for client in self.context.clients if not client.settings.grpc]
+        others = [self.random.choice(clients) for _ in range(self.random.choice((0, 0, 0, 1, 2)))]
         return TransactionPlan(
             clients=[self.client, *others],
             commits=self.random.random() < 0.8,
@@ -177,7 +178,7 @@ class Truncator(Workload):
                 await self.client.append(f"$${self.stream}", [self._metadata()], ANY)
 
     def _metadata(self) -> NewEvent:
-        last = self.context.store.last_number(self.stream)
+        last = self.context.node.store.last_number(self.stream)
         bound = max(0, last - self.random.randrange(8))
         return NewEvent.json("$metadata", {"$tb": bound}, id=self.new_id())
 
@@ -198,12 +199,58 @@ class HardDeleter(Workload):
                 return
 
 
+class EmptyAppender(Repeating):
+    """Appends no events, over TCP also in transactions, whatever has happened to its stream."""
+
+    async def step(self) -> None:
+        expected = self.random.choice((ANY, NO_STREAM))
+        was_deleted = self.context.oracle.is_hard_deleted(self.stream) and self.context.oracle.is_durable
+        if not self.client.settings.grpc and self.random.random() < 0.3:
+            await transact(self.stream, [], expected, TransactionPlan([self.client], commits=True, cancelling=None))
+        else:
+            await self.client.append(self.stream, [], expected)
+        if was_deleted:
+            self.problem("succeeded after the hard delete")
+
+    async def pause(self) -> None:
+        if not self.is_calm:
+            await trio.sleep(self.random.uniform(0, 2 * self.context.calm_at / self._times))
+
+
+class Churner(Workload):
+    """Writes to a stream that keeps only its last event, so that scavenges leave runs of missing events in the log.
+
+    Between them are events that stay, in a second stream of the same category. The first event is one of these, because
+    a client cannot notice every cut of an index that begins with a run (docs/subscriptions.md).
+    """
+
+    async def run(self) -> None:
+        kept = f"{self.stream}-kept"
+        await self._insist(kept, self._small(1))
+        await self._insist(f"$${self.stream}", [NewEvent.json("$metadata", {"$maxCount": 1}, id=self.new_id())])
+        while not self.is_calm:
+            stream, count = (kept, 1) if self.random.random() < 0.3 else (self.stream, self.random.choice((1, 1, 4)))
+            with suppress(*TRANSIENT_ERRORS):
+                await self.client.append(stream, self._small(count))
+            await trio.sleep(self.random.uniform(0, self.context.calm_at / 10))
+
+    def _small(self, count: int) -> list[NewEvent]:
+        return [NewEvent("happened", id=self.new_id()) for _ in range(count)]
+
+    async def _insist(self, stream: str, events: list[NewEvent]) -> None:
+        while True:
+            with suppress(*TRANSIENT_ERRORS):
+                await self.client.append(stream, events, NO_STREAM)
+                return
+            await trio.sleep(0.5)
+
+
 class Linker(Repeating):
     """Appends links to events of other streams."""
 
     async def step(self) -> None:
         target = self.random.choice(("sole", "shared", "doomed"))
-        number = self.random.randrange(len(self.context.store.records(target)) + 1)
+        number = self.random.randrange(len(self.context.oracle.records(target)) + 1)
         await self.client.append(self.stream, [NewEvent("$>", f"{number}@{target}".encode(), id=self.new_id())])
 
 
