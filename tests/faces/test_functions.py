@@ -437,7 +437,7 @@ async def test_each_call_of_a_handler_has_the_variables_of_the_caller_and_of_beg
             async with face.block(super().begin(name)) as db:
                 token = session.set(db)
                 try:
-                    yield db
+                    yield db  # noqa: ASYNC119 - as above
                 finally:
                     session.reset(token)
 

@@ -26,5 +26,5 @@ def run_in(context: Context, function: Callable[[], Coroutine[Any, Any, T]]) -> 
             del message
         try:
             step, message = coroutine.send, (yield request)
-        except BaseException as error:  # noqa: BLE001 - the coroutine raises it
+        except BaseException as error:  # noqa: ASYNC103, BLE001 - the coroutine raises it
             step, message = coroutine.throw, error

@@ -19,7 +19,7 @@ _TIME_TO_FAIL = 0.1
 
 
 class Stage(Enum):
-    """How far a block has come. It stays at its stage when it fails or is closed."""
+    """The progress of opening. A block keeps its stage when it fails or is closed."""
 
     UNUSED = auto()
     OPENING = auto()

@@ -1,4 +1,4 @@
-"""What servers do to a process that harms Trio's thread: they fork it, or replace its threads by greenlets."""
+"""Forks and greenlets: the two ways in which servers take Trio's thread away."""
 
 from __future__ import annotations
 

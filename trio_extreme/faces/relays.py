@@ -123,10 +123,10 @@ async def _leave(call: Call, manager: Any, error: BaseException | None) -> Any:
     """Leave a user's context manager. If that raises the error of its block again, it has only let it pass."""
     try:
         return await call.leave(manager, error)
-    except BaseException as raised:
+    except BaseException as raised:  # noqa: ASYNC103 - Trio's thread raises it
         if raised is not error:
             raise
-        return False  # noqa: ASYNC104 - Trio's thread raises it
+        return False
 
 
 class RelayedStore(Checkpoints):

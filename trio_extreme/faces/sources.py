@@ -101,7 +101,7 @@ class GroupSource(PersistentSubscription):
     _takers: Callers
 
     def __init__(self, *args: Any, thread: TrioThread, caller: type[Caller], auto_ack: bool, **options: Any) -> None:
-        # Trio's `auto_ack` goes by Trio's tasks, and the takers are none.
+        # The parent's `auto_ack` watches Trio tasks, but these takers are asyncio tasks or threads.
         super().__init__(*args, auto_ack=False, **options)
         self.is_cancelled = False
         self._thread = thread

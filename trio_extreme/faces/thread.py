@@ -193,11 +193,11 @@ class TrioThread:
             with closing(Doorbell()) as doorbell:
                 self._sockets.opened.update(doorbell.sockets)
                 trio.run(self._serve, doorbell, clock=RealClock())
-        except BaseException as error:  # noqa: BLE001 - the callers raise it
+        except BaseException as error:  # noqa: ASYNC103, BLE001 - the callers raise it
             self._sockets.close()
             self._note_ending()
             self._crash(error)
-            return
+            return  # noqa: ASYNC104 - outside Trio
         finally:
             self.refusal = self._thread = None
         self.state = State.ABSENT

@@ -15,7 +15,7 @@ from trio_extreme.faces.takers import Caller
 
 
 class ThreadState:
-    """What a thread is doing for the blocking face."""
+    """The state of one thread in the blocking face."""
 
     def __init__(self) -> None:
         #: True while it is inside a call.

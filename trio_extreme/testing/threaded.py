@@ -59,7 +59,7 @@ def serve_event_store(**options: Any) -> Iterator[EventStoreServer]:
             await stop.wait()
 
     with ThreadPoolExecutor(1, "embedded node") as thread:
-        ended = thread.submit(trio.run, serve, clock=RealClock())
+        ended = thread.submit(lambda: trio.run(serve, clock=RealClock()))
         try:
             wait([started, ended], return_when=FIRST_COMPLETED)
             if started.done():
