@@ -152,6 +152,7 @@ def _upgrade_postgres(store: PostgresCheckpoints, state: dict[str, Any]) -> None
         database = state["_database"].state
         dsn = make_conninfo(**database["_parameters"])
         PostgresCheckpoints.__init__(store, dsn, setup=state["_setup"], timeout=database["timeout"])
+    vars(store).setdefault("_memories", {})
 
 
 def _upgrade_handlers(handlers: Handlers, state: dict[str, Any]) -> None:

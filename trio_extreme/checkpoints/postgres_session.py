@@ -1,43 +1,59 @@
-"""A listener's session in PostgreSQL: its lock, its transactions, and the timeouts that end it if it freezes.
+"""A listener's session in PostgreSQL, whatever the driver: its locks, its checkpoint, and the errors that pass.
 
-The kernel of a frozen process still answers keepalives, so the server has to end sessions that send no statement. The
-lock ends with its session, and so does the only connection through which its holder could commit.
+The lock ends with its session, and so does the only connection through which its holder could commit.
 """
 
 from __future__ import annotations
 
 import logging
-from collections.abc import AsyncIterator, Callable
-from contextlib import AbstractContextManager, asynccontextmanager, suppress
-from typing import Any, TypeVar, TypeVarTuple, cast
+from collections.abc import AsyncIterator, Iterator
+from contextlib import asynccontextmanager, contextmanager
+from enum import Enum, auto
 
-import psycopg
 import trio
-from psycopg.pq import TransactionStatus
-from psycopg.rows import tuple_row
 
 from trio_extreme.checkpoints.base import DatabaseUnavailable
-from trio_extreme.checkpoints.postgres_connection import Connection, Database
+from trio_extreme.checkpoints.callers import until_loop_runs
+from trio_extreme.checkpoints.driver_session import DriverSession, leaves_of
+from trio_extreme.checkpoints.drivers import Connection, Status
 from trio_extreme.checkpoints.postgres_errors import (
-    driver_error_behind,
+    IN_FAILED_TRANSACTION,
+    NO_PRIVILEGE,
+    NO_TABLE,
+    code_of,
     first_line,
     is_failure_of_database,
+    is_operational,
     is_sign_of_shared_session,
     may_pass,
 )
-from trio_extreme.checkpoints.postgres_tables import Table, prepare_tables, table_in
-from trio_extreme.checkpoints.sql import OWN_TRANSACTION, Move, Session, Statement
+from trio_extreme.checkpoints.postgres_tables import (
+    Memory,
+    Table,
+    check_table,
+    lock_key,
+    prepare_tables,
+    replaced,
+    table_in,
+)
+from trio_extreme.checkpoints.postgres_watch import Watch
+from trio_extreme.checkpoints.sql import Move
 from trio_extreme.errors import CheckpointError
 from trio_extreme.net.nursery import open_plain_nursery
 
 logger = logging.getLogger("trio_extreme.listeners")
 
-T = TypeVar("T")
-Ts = TypeVarTuple("Ts")
+# Each of these finds nothing in a table that has replaced ours.
+_LOAD = "SELECT to_regclass(%s) = {id}, (SELECT checkpoint FROM {table} WHERE name = %s LIMIT 1)"
+_INSERT = "INSERT INTO {table} (checkpoint, name) SELECT %s, %s WHERE to_regclass(%s) = {id} ON CONFLICT DO NOTHING"
+_UPDATE = "UPDATE {table} SET checkpoint = %s WHERE name = %s AND checkpoint = %s AND tableoid = {id}"
 
-_LOAD = "SELECT checkpoint FROM {} WHERE name = %s"
-_INSERT = "INSERT INTO {} (checkpoint, name) VALUES (%s, %s) ON CONFLICT DO NOTHING"
-_UPDATE = "UPDATE {} SET checkpoint = %s WHERE name = %s AND checkpoint = %s"
+# A row that does not exist cannot be locked, so it is created first, with an empty text.
+_LOCK_ROW = (
+    "INSERT INTO {table} (name, checkpoint) VALUES (%s, '') "
+    "ON CONFLICT (name) DO UPDATE SET name = excluded.name RETURNING checkpoint"
+)
+_REPLACE = "UPDATE {table} SET checkpoint = %s WHERE name = %s"
 
 _SET_TIMEOUTS = """
     SELECT set_config(name, %s, false)
@@ -48,268 +64,217 @@ _SET_TIMEOUTS = """
 _WAITING_FOR_HOLDER = """
     SELECT pid, state_change, bytes_processed
     FROM pg_locks AS lock JOIN pg_stat_activity USING (pid) LEFT JOIN pg_stat_progress_copy USING (pid, datname)
-    WHERE locktype = 'advisory' AND granted AND objsubid = 1 AND (classid::bigint << 32 | objid::bigint) = %s
+    WHERE locktype = 'advisory' AND granted AND objsubid = 1
+        AND (CAST(classid AS bigint) << 32 | CAST(objid AS bigint)) = %s
         AND datname = current_database() AND wait_event_type = 'Client'
+    ORDER BY state_change LIMIT 1
 """
 
-_MANY_ROWS = 1000
-"""A larger result is converted in a thread, so that other tasks can run."""
+_INVALID_VALUE = "22023"
+_OF_SCHEMA = ("3F", "42")
+"""The classes of errors that a missing schema, table, key or grant causes."""
 
 
-@asynccontextmanager
-async def open_session(  # noqa: PLR0917 - the store's own call
-    name: str, store: object, database: Database, setup: str, schema: str | None, warned: set[str]
-) -> AsyncIterator[Session]:
-    """Connect, create the tables, and keep the connection alive during the block."""
-    connection = await database.connect()
-    session = _PostgresSession(name, store, connection)
-    try:
-        async with open_plain_nursery() as nursery:
-            nursery.start_soon(connection.keep_alive)
-            table = await session.prepare(setup, schema)
-            if schema is None and table.current_schema not in (None, table.schema) and name not in warned:
-                warned.add(name)
-                _warn_of_other_schema(name, store, table)
-            yield session
-            nursery.cancel_scope.cancel()
-    finally:
-        with trio.CancelScope(shield=True):
-            await session.close()
+class _Plans(Enum):
+    """The statements of handlers that the driver may have prepared."""
+
+    NONE = auto()
+    NEW = auto()
+    #: Some are from before this transaction, so a migration may have outdated them.
+    OLD = auto()
 
 
-def _warn_of_other_schema(name: str, store: object, table: Table) -> None:
-    logger.warning(
-        "checkpoint %(name)r of %(store)s is in schema %(found)r, but new tables are created in %(current)r. If "
-        "another read model uses this checkpoint too, each misses events. Pass schema=%(current)r for a checkpoint of "
-        "its own, which starts at the beginning, or schema=%(found)r to keep this one",
-        {"name": name, "store": store, "found": table.schema, "current": table.current_schema},
-    )
+class PostgresSession(DriverSession):
+    """A connection with any number of advisory locks, and one transaction at a time."""
 
+    _table: Table
 
-def _leaves(error: BaseException | None) -> list[BaseException]:
-    if isinstance(error, BaseExceptionGroup):
-        return [leaf for each in error.exceptions for leaf in _leaves(each)]
-    return [] if error is None else [error]
-
-
-class _PostgresSession(Session):
-    driver_error = psycopg.Error
-
-    def __init__(self, name: str, store: object, connection: Connection) -> None:
-        super().__init__(name, store)
-        self._connection = connection
-        self._driver = connection.driver
-        self._timeout = connection.database.timeout
-        # A handler may give the connection another row factory.
-        self._cursor = self._driver.cursor(row_factory=tuple_row)
-        self._handlers_cursor: psycopg.Cursor[Any] | None = None
-        self._key = 0
-        # Whether a statement of the handler has failed and no savepoint was rolled back to since, and that statement's
-        # error if it may pass by itself.
-        self._is_aborted = False
+    def __init__(
+        self, name: str, store: object, connection: Connection, memory: Memory, *, is_concurrent: bool = False
+    ) -> None:
+        super().__init__(name, store, connection, is_concurrent=is_concurrent)
+        self._memory = memory
+        self._watch = Watch(connection)
+        self._plans = _Plans.NONE
+        # The error of the handler's last statement that has failed.
         self._obstacle: BaseException | None = None
-        # Whether psycopg may have prepared statements of the handler: by now, and before this transaction.
-        self._has_plans = self._has_old_plans = False
-        self._block: AbstractContextManager[object] | None = None
-        # The server's last report on the lock's holder, and since when that report has not changed.
-        self._holder: tuple[Any, ...] | None = None
-        self._holder_since = 0.0
+        # For each lock, the server's last report on its holder, and since when that report has not changed.
+        self._holders: dict[int, tuple[object, float]] = {}
 
-    async def prepare(self, setup: str, schema: str | None) -> Table:
-        await self._run_own(self._connection.identify)
-        # Before anything is set or locked, which other clients of the pool would inherit.
-        await self._refuse_shared_session()
-        try:
-            await self._connection.try_shortcut()
-        except psycopg.Error as error:
-            raise self._explain(error) from error
-        await self._run_own(self._set_timeouts)
-        table = await self._run_own(prepare_tables, self._driver, self.name, schema, setup)
-        self.table = table_in(table.schema).as_string(self._driver).replace("%", "%%")
-        self._key = table.lock
-        await self.load()
-        return table
+    @property
+    def table_id(self) -> int:
+        """The `tableoid` of the table of checkpoints."""
+        return self._table.id
 
-    async def close(self) -> None:
-        if self._turn.locked():
-            # Another listener of the store is loading through this connection, and the server may never answer.
-            self._connection.cut("the connection was closed")
-        async with self._turn:
-            self._connection.close()
+    @asynccontextmanager
+    async def prepared(self, schema: str | None) -> AsyncIterator[Table]:
+        """Create the tables, load the checkpoint, and keep the connection alive during the block."""
+        async with open_plain_nursery() as nursery:
+            nursery.start_soon(self._watch.keep_alive)
+            nursery.start_soon(self._watch.cut_if_loop_stands_still)
+            try:
+                # Before anything is set or locked, which other clients of the pool would inherit.
+                if await self._watch.shares_its_session():
+                    raise self._wrong_pool()
+                await self._prepare_driver()
+            except CheckpointError:
+                raise
+            except self.driver_error as error:
+                raise self._explain(error) from error
+            await self._run_own(self._prepare, schema)
+            yield self._table
+            nursery.cancel_scope.cancel()
 
-    async def try_lock(self) -> bool:
-        if await self._run_own(self._fetch, "SELECT pg_try_advisory_lock(%s)", self._key) == (True,):
+    def key_of(self, name: str) -> int:
+        """Return the number of the advisory lock for a name. Each schema has its own table, and so its own locks."""
+        return lock_key(f"{self._table.lock_id} {name}")
+
+    async def try_lock(self, name: str | None = None, *, shared: bool = False) -> bool:
+        """Take the lock of a name, by default the session's own, if it is free. End the session of a frozen holder."""
+        await until_loop_runs()
+        key, suffix = self.key_of(name or self.name), "_shared" if shared else ""
+        if await self.query(f"SELECT pg_try_advisory_lock{suffix}(CAST(%s AS bigint))", key) == [(True,)]:
             return True
-        holder = await self._run_own(self._fetch, _WAITING_FOR_HOLDER, self._key)
-        if holder is None or holder != self._holder:
-            self._holder, self._holder_since = holder, trio.current_time()
-        elif trio.current_time() - self._holder_since > self._timeout:
-            await self._run_own(self._terminate, holder[0])
+        rows, now = await self.query(_WAITING_FOR_HOLDER, key), trio.current_time()
+        before, since = self._holders.get(key, (None, now))
+        if not rows or rows != before:
+            self._holders[key] = rows, now
+        elif now - since > self.connection.database.timeout:
+            await self._run_own(self._try, f"SELECT pg_terminate_backend({rows[0][0]})", NO_PRIVILEGE)
         return False
 
-    async def _refuse_shared_session(self) -> None:
-        try:
-            is_shared = self._connection.is_pooled and await self._connection.shares_its_session()
-        except psycopg.Error as error:
-            raise self._explain(error) from error
-        if is_shared:
-            raise self._wrong_pool()
+    async def unlock(self, name: str | None = None, *, shared: bool = False) -> None:
+        suffix = "_shared" if shared else ""
+        await self.query(f"SELECT pg_advisory_unlock{suffix}(CAST(%s AS bigint))", self.key_of(name or self.name))
 
-    async def _run(self, method: Callable[[*Ts], T], *args: *Ts) -> T:
-        await self._take_turn()
-        try:
-            return await self._connection.run(method, *args)
-        finally:
-            self._turn.release()
+    async def replace(self, name: str, checkpoint: str) -> str | None:
+        ((old,),) = await self.query(self._format(_LOCK_ROW), name)
+        await self.query(self._format(_REPLACE), checkpoint, name)
+        return str(old) or None
 
-    async def _take_turn(self) -> None:
-        # `acquire` always lets other tasks run first, which waiting for the server does anyway.
-        try:
-            self._turn.acquire_nowait()
-        except trio.WouldBlock:
-            await self._turn.acquire()
+    def note_use(self) -> None:
+        """Note that a handler has had the connection."""
+        if self._plans is _Plans.NONE:
+            self._plans = _Plans.NEW
 
-    async def _run_in_transaction(self, function: Callable[[Any], T]) -> T:
-        await self._take_turn()
-        try:
-            if not isinstance(function, Statement):
-                # The function may change the connection's adapters or factories, which a cursor copies.
-                self._handlers_cursor = None
-            elif self._begun:
-                cursor = self._handlers_cursor = self._handlers_cursor or self._driver.cursor()
-                # If the statement fails, so does the transaction.
-                self._is_aborted = True
-                status = await self._connection.try_execute(cursor, function.sql, function.parameters)
-                if status is not None:
-                    self._check_transaction(status)
-                    if cursor.rowcount <= _MANY_ROWS:
-                        return cast("T", function.read(cursor))
-                    self._handlers_cursor = None
-                    return cast("T", await self._connection.run(function.read, cursor))
-            return await self._connection.run(self._begin_and_call, function)
-        except Exception as error:
-            if self._obstacle is None and self._may_pass(cause := driver_error_behind(error)):
-                self._obstacle = cause
-            raise
-        finally:
-            if not self._is_aborted:
-                self._obstacle = None
-            self._turn.release()
+    def note_error(self, error: BaseException) -> None:
+        super().note_error(error)
+        if code_of(error) not in ("", IN_FAILED_TRANSACTION):
+            self._obstacle = error
 
-    def _passing_failure(self, error: Exception | None) -> CheckpointError | None:
-        if not self._begun:
-            return None
-        # After a rollback to a savepoint, the error counts only if the handler lets it through.
-        obstacle = self._obstacle or next(filter(self._may_pass, _leaves(error)), None)
-        if obstacle is None:
-            return None
-        failure = DatabaseUnavailable(
-            f"PostgreSQL ({self._connection.database}) cannot run a statement at the moment: {first_line(obstacle)}"
-        )
-        failure.__cause__ = obstacle
-        return failure
+    # --- for the session of a driver
+
+    async def _prepare_driver(self) -> None:
+        await trio.lowlevel.checkpoint_if_cancelled()
+
+    def _run_setup(self) -> None:
+        """Run the user's `setup`, if the store has one."""
+
+    # --- who is to blame
+
+    def _find_cause(self, error: Exception) -> CheckpointError | None:
+        if failure := super()._find_cause(error):
+            return failure
+        suspects = leaves_of(error)
+        # After a rollback to a savepoint, an error counts only if the handler lets it through.
+        if self._obstacle is not None and self.connection.status() is not Status.OPEN:
+            suspects.insert(0, self._obstacle)
+        for suspect in suspects:
+            if self._may_pass(suspect):
+                title = self.connection.database.title
+                failure = DatabaseUnavailable(f"{title} cannot run a statement at the moment: {first_line(suspect)}")
+                failure.__cause__ = suspect
+                return failure
+        if any(code_of(suspect).startswith(_OF_SCHEMA) for suspect in suspects):
+            self._roll_back()
+            check_table(self.connection, self._table)
+        return None
 
     def _may_pass(self, error: BaseException) -> bool:
-        return may_pass(error, has_old_plans=self._has_old_plans)
+        return may_pass(error, has_old_plans=self._plans is _Plans.OLD)
 
     def _is_failure_of_database(self, error: Exception) -> bool:
-        return self._driver.closed or is_failure_of_database(error) or self._shows_wrong_pool(error)
+        return self.is_lost or is_failure_of_database(error) or self._shows_wrong_pool(error)
 
     def _shows_wrong_pool(self, error: Exception) -> bool:
         # The check at the start can miss it, as when each connection goes to a pool of its own.
-        return self._connection.is_pooled and is_sign_of_shared_session(error)
+        return is_sign_of_shared_session(error) and self._watch.is_pooled
 
     def _explain(self, error: Exception) -> CheckpointError:
-        database = self._connection.database
         if self._shows_wrong_pool(error):
             return self._wrong_pool()
-        if isinstance(error, psycopg.OperationalError) or self._is_failure_of_database(error) or may_pass(error):
-            reason = self._connection.end_reason or first_line(error)
-            return DatabaseUnavailable(f"PostgreSQL ({database}) is unavailable: {reason}")
-        return CheckpointError(f"checkpoint {self.name!r} in PostgreSQL ({database}) failed: {first_line(error)}")
+        if is_operational(error) or self._is_failure_of_database(error) or may_pass(error):
+            return self._unavailable(error)
+        return self._failed(error)
 
     def _wrong_pool(self) -> CheckpointError:
         return CheckpointError(
-            f"PostgreSQL ({self._connection.database}) is behind a pool that shares sessions, such as PgBouncer in "
+            f"{self.connection.database.title} is behind a pool that shares sessions, such as PgBouncer in "
             "transaction mode, and a listener needs its own for its lock: use the direct address of the database, or "
             "a pool in session mode"
         )
 
-    def _fetch(self, sql: Any, *parameters: object) -> tuple[Any, ...] | None:
-        return self._cursor.execute(sql, parameters).fetchone()
+    # --- these block
 
-    def _set_timeouts(self) -> None:
-        self._cursor.execute(_SET_TIMEOUTS, [str(round(self._timeout * 1000))])
+    def _prepare(self, schema: str | None) -> None:
+        memory = self._memory
+        self.connection.execute(_SET_TIMEOUTS, str(round(self.connection.database.timeout * 1000)))
         # Without it, the lock of a killed process lasts as long as its statement. Servers on Windows lack it.
-        with suppress(psycopg.errors.InvalidParameterValue):
-            self._cursor.execute("SET client_connection_check_interval = 500")
+        self._try("SET client_connection_check_interval = 500", _INVALID_VALUE)
+        self._table = prepare_tables(self.connection, self.name, schema, self._run_setup, memory)
+        self.table = table_in(self._table.schema)
+        memory.has_row = memory.has_row and memory.is_interrupted
+        memory.table, memory.is_interrupted = self._table, False
+        self._load()
 
-    def _terminate(self, pid: int) -> None:
-        with suppress(psycopg.errors.InsufficientPrivilege):
-            self._cursor.execute("SELECT pg_terminate_backend(%s)", [pid])
+    def _try(self, sql: str, harmless_code: str) -> None:
+        try:
+            self.connection.execute(sql)
+        except self.driver_error as error:
+            if code_of(error) != harmless_code:
+                raise
+
+    def _format(self, sql: str) -> str:
+        return sql.format(table=self.table, id=self._table.id)
+
+    @contextmanager
+    def _needing_table(self) -> Iterator[str]:
+        """Yield the name of the table as a parameter, and explain the error if there is no such table."""
+        try:
+            yield self.table.replace("%%", "%")
+        except self.driver_error as error:
+            if code_of(error) == NO_TABLE:
+                raise replaced(self.connection, self._table) from error
+            raise
 
     def _select(self) -> str | None:
-        row = self._fetch(_LOAD.format(self.table), self.name)
-        return None if row is None else row[0]
+        with self._needing_table() as table:
+            ((is_ours, text),) = self.connection.fetch(self._format(_LOAD), table, self.name)
+        if not is_ours:
+            raise replaced(self.connection, self._table)
+        if text is None and self._memory.has_row:
+            msg = "checkpoint %r of %s was deleted, so its listener starts again; the read model should be empty"
+            logger.warning(msg, self.name, self._store)
+        self._memory.has_row = text is not None
+        return None if text is None else str(text)
 
     def _update(self, move: Move) -> bool:
-        sql: Any = (_INSERT if move.old is None else _UPDATE).format(self.table)
-        old = [] if move.old is None else [move.old]
-        return self._cursor.execute(sql, [move.new, self.name, *old]).rowcount == 1
-
-    def _call(self, function: Callable[[Any], T]) -> T:
-        try:
-            result = function(self._driver)
-        except Exception:
-            self._is_aborted = self._status() is TransactionStatus.INERROR
-            raise
-        self._check_transaction(self._status())
-        return result
-
-    def _check_transaction(self, status: TransactionStatus) -> None:
-        """Note the state in which a call of the handler has left the transaction, which must not have ended."""
-        self._is_aborted, self._has_plans = status is TransactionStatus.INERROR, True
-        if status is TransactionStatus.IDLE:
-            raise CheckpointError(f"the handler of {self.name!r} ended its transaction; {OWN_TRANSACTION}")
+        with self._needing_table() as table:
+            sql, last = (_INSERT, table) if move.old is None else (_UPDATE, move.old)
+            return self.connection.execute(self._format(sql), move.new, move.name or self.name, last).changed == 1
 
     def _begin(self) -> None:
-        self._is_aborted, self._obstacle, self._has_old_plans = False, None, self._has_plans
-        # Inside this block, psycopg refuses the connection's `commit` and `rollback`.
-        block = self._driver.transaction()
-        try:
-            block.__enter__()
-        except psycopg.Error:
-            # psycopg has counted the transaction all the same, and would refuse the next one.
-            self._connection.cut("a transaction could not begin")
-            raise
-        self._block = block
+        self._obstacle = None
+        if self._plans is _Plans.NEW:
+            self._plans = _Plans.OLD
+        super()._begin()
 
     def _commit(self) -> None:
-        if self._status() is TransactionStatus.INERROR:
-            # COMMIT would roll back, and report success.
-            raise CheckpointError(
-                f"the handler of {self.name!r} returned after a statement had failed or was cancelled, so its "
-                "transaction cannot be committed: let the error through, or roll back to a savepoint"
-            )
-        self._end_block(None)
-        if self._driver.closed:
-            # On a connection that a beat has found broken, psycopg ends the block without a COMMIT or an error.
-            raise psycopg.OperationalError("the connection is lost")
+        super()._commit()
+        if self._move is not None and self._move.name is None:
+            self._memory.has_row = True
 
     def _roll_back(self) -> None:
-        # psycopg forgets its prepared statements.
-        self._has_plans = False
-        self._end_block(psycopg.Rollback())
-        if self._status() is not TransactionStatus.IDLE:
-            # psycopg only logs a rollback that fails.
-            self._cursor.execute("ROLLBACK")
-
-    def _end_block(self, error: Exception | None) -> None:
-        block, self._block = self._block, None
-        if block is not None:
-            block.__exit__(None if error is None else type(error), error, None)
-
-    def _status(self) -> TransactionStatus:
-        # Not in the middle of a beat.
-        with self._driver.lock:
-            return TransactionStatus(self._driver.pgconn.transaction_status)
+        if self.connection.forgets_plans:
+            self._plans = _Plans.NONE
+        super()._roll_back()

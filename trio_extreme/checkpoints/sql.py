@@ -6,16 +6,18 @@ that runs the handler's first statement, and a handler without statements needs 
 
 from __future__ import annotations
 
+import re
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext, suppress
+from enum import Enum, auto
 from typing import Any, Final, Generic, NamedTuple, TypeVar, TypeVarTuple
 
 import trio
 
-from trio_extreme.checkpoints.base import CheckpointMoved
+from trio_extreme.checkpoints.base import CheckpointMoved, DatabaseUnavailable
 from trio_extreme.checkpoints.transactional import TransactionalCheckpoints
-from trio_extreme.errors import CheckpointError
+from trio_extreme.errors import CheckpointError, InvalidArgument
 
 T = TypeVar("T")
 Ts = TypeVarTuple("Ts")
@@ -28,12 +30,36 @@ OWN_TRANSACTION = "sql: the listener begins and ends the transaction: return to 
 CLEANUP_TIME = 5.0
 """Seconds for a rollback, and for closing a connection. Both normally take milliseconds."""
 
+_TRANSACTION_CONTROL = re.compile(
+    r"\s*(abort|begin|commit|end|(prepare|start)\s+transaction|rollback(?!(\s+work|\s+transaction)?\s+to\b))\b",
+    re.IGNORECASE,
+)
+
+
+def check_statement(sql: object) -> None:
+    """Raise `InvalidArgument` if a handler's statement begins or ends a transaction."""
+    # psycopg also accepts its own composed statements.
+    if isinstance(sql, str) and _TRANSACTION_CONTROL.match(sql):
+        raise InvalidArgument(OWN_TRANSACTION)
+
+
+class State(Enum):
+    """How far the transaction of a session has come."""
+
+    NONE = auto()
+    #: Its block is running, but the database has no transaction.
+    ENTERED = auto()
+    #: The database has it, and the checkpoint is moved in it.
+    BEGUN = auto()
+
 
 class Move(NamedTuple):
     """The checkpoint before and after a transaction."""
 
     old: str | None
     new: str
+    #: The name of the checkpoint, unless it is the session's own.
+    name: str | None = None
 
 
 class Statement(Generic[T]):
@@ -51,23 +77,19 @@ class Statement(Generic[T]):
         return self.read(connection.execute(self.sql, self.parameters))
 
 
-class SqlTransaction:
-    """A handler's access to the database. It is open until the handler returns."""
+class Access:
+    """The value of a transaction's block."""
 
     __slots__ = ("_session",)
+
+    #: Whether the handler's statements pass through the session, which can then begin with the first of them.
+    _begins_late = True
 
     def __init__(self, session: Session) -> None:
         self._session: Session | None = session
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__}, {'over' if self._session is None else 'open'}>"
-
-    async def run(self, function: Callable[[Any, *Ts], T], *args: *Ts) -> T:
-        """Call `function(connection, *args)` in a thread, with the driver's own connection, and return its result.
-
-        The function runs inside the transaction. It must neither end it nor keep the connection.
-        """
-        return await self._open_session().run_for_handler(lambda connection: function(connection, *args))
 
     def end(self) -> None:
         """Refuse all further statements: the handler has returned."""
@@ -79,7 +101,20 @@ class SqlTransaction:
         return self._session
 
 
-Db = TypeVar("Db", bound=SqlTransaction)
+class SqlTransaction(Access):
+    """A handler's access to the database. It is open until the handler returns."""
+
+    __slots__ = ()
+
+    async def run(self, function: Callable[[Any, *Ts], T], *args: *Ts) -> T:
+        """Call `function(connection, *args)` in a thread, with the driver's own connection, and return its result.
+
+        The function runs inside the transaction. It must neither end it nor keep the connection.
+        """
+        return await self._open_session().run_for_handler(lambda connection: function(connection, *args))
+
+
+Db = TypeVar("Db", bound=Access)
 
 
 class Session(ABC):
@@ -87,7 +122,7 @@ class Session(ABC):
 
     driver_error: type[Exception]
 
-    def __init__(self, name: str, store: object) -> None:
+    def __init__(self, name: str, store: Any) -> None:
         self.name = name
         #: The checkpoint that this connection loaded or committed last.
         self.known: str | None = None
@@ -96,42 +131,44 @@ class Session(ABC):
         self._store = store
         # A handler can have several tasks that use the transaction.
         self._turn = trio.Lock()
-        self._in_block = False
-        self._begun = False
+        self._state = State.NONE
         self._move: Move | None = None
         # An error of the store that a statement of the handler raised. It counts even if the handler catches it.
         self._failure: CheckpointError | None = None
 
     async def load(self) -> str | None:
-        if self._begun and (move := self._move) is not None:
+        if (move := self._open_move()) is not None:
             # The handler's statement may keep the connection for a long time.
             await trio.lowlevel.checkpoint()
             return move.old
         return await self._run_own(self._load)
 
+    def open_transaction(self, move: Move | None) -> AbstractAsyncContextManager[Any]:
+        """Open a transaction, whose value is the handler's `db`."""
+        return self.transaction(self._store._transaction_class(self), move)  # noqa: SLF001 - the store's own session
+
     @asynccontextmanager
     async def transaction(self, db: Db, move: Move | None) -> AsyncIterator[Db]:
-        if self._in_block or self._begun:
+        if self._state is not State.NONE:
             raise trio.BusyResourceError(f"checkpoint {self.name!r} of {self._store} is in a transaction already")
-        self._in_block, self._move, self._failure = True, move, None
+        self._state, self._move, self._failure = State.ENTERED, move, None
         try:
+            if not db._begins_late:  # noqa: SLF001 - no part of the interface
+                await self._run_own(self._begin_once)
             yield db
             db.end()
-            self._failure = self._failure or self._passing_failure(None)
             if self._failure is None:
                 await self._run_own(self._finish)
         except Exception as error:
-            self._failure = self._failure or self._passing_failure(error)
             # If the rollback finds the database lost, that may be why the handler failed.
-            await self._abort(db)  # noqa: ASYNC120 - it is shielded
+            await self._abort(db, error)  # noqa: ASYNC120 - it is shielded
             if self._failure is None:
                 raise
         finally:
-            if self._begun:
-                with suppress(CheckpointError):
-                    await self._abort(db)  # noqa: ASYNC102 - it is shielded
-            db.end()
-            self._in_block = False
+            with suppress(CheckpointError):
+                await self._abort(db, None)  # noqa: ASYNC102 - it is shielded
+            if self._state is State.ENTERED:
+                self._state = State.NONE
         if self._failure is not None:
             raise self._failure
 
@@ -142,8 +179,10 @@ class Session(ABC):
         except CheckpointError as error:
             self._failure = self._failure or error
             raise
-        except self.driver_error as error:
-            if self._begun and not self._is_failure_of_database(error):
+        except Exception as error:
+            # Before the transaction has begun, nothing of the handler's has run.
+            is_of_database = isinstance(error, self.driver_error) and self._is_failure_of_database(error)
+            if self._state is State.BEGUN and not is_of_database:
                 raise
             self._failure = self._failure or self._explain(error)
             raise self._failure from error
@@ -151,27 +190,32 @@ class Session(ABC):
     async def _run_in_transaction(self, function: Callable[[Any], T]) -> T:
         return await self._run(self._begin_and_call, function)
 
-    def _passing_failure(self, error: Exception | None) -> CheckpointError | None:  # noqa: ARG002 - for subclasses
-        """Return the error to raise instead, if a handler that has returned or raised has only met a passing fault."""
-        return None
-
     async def _run_own(self, method: Callable[[*Ts], T], *args: *Ts) -> T:
         """Run statements that are not the handler's: their errors become `CheckpointError`."""
         try:
             return await self._run(method, *args)
+        except (CheckpointError, InvalidArgument):
+            raise
         except self.driver_error as error:
             raise self._explain(error) from error
 
-    async def _abort(self, db: SqlTransaction) -> None:
+    async def _abort(self, db: Access, error: Exception | None) -> None:
         db.end()
-        if self._begun:
-            with trio.move_on_after(CLEANUP_TIME, shield=True):
-                await self._run_own(self._undo)
+        if self._state is State.BEGUN:
+            with trio.move_on_after(CLEANUP_TIME, shield=True) as scope:
+                await self._run_own(self._undo, error)
+            if scope.cancelled_caught:
+                raise DatabaseUnavailable(f"{self._store} did not roll back within {CLEANUP_TIME:g} seconds")
+
+    def _open_move(self) -> Move | None:
+        """Return the move of the session's own checkpoint, if it is written and not yet committed."""
+        move = self._move
+        return move if self._state is State.BEGUN and move is not None and move.name is None else None
 
     def _load(self) -> str | None:
-        if self._begun and self._move is not None:
-            # A query would find the new checkpoint, which is not committed yet.
-            return self._move.old
+        if (move := self._open_move()) is not None:
+            # A query would find the new checkpoint.
+            return move.old
         self.known = self._select()
         return self.known
 
@@ -180,29 +224,37 @@ class Session(ABC):
         return self._call(function)
 
     def _begin_once(self) -> None:
-        if self._begun:
+        if self._state is State.BEGUN:
             return
         self._begin()
         try:
             if self._move is not None and not self._update(self._move):
-                raise CheckpointMoved.of(self.name, self._store)  # noqa: TRY301 - it needs the rollback too
+                raise CheckpointMoved.of(self._move.name or self.name, self._store)  # noqa: TRY301 - it rolls back too
         except BaseException:
             with suppress(self.driver_error):
                 self._roll_back()
             raise
-        self._begun = True
+        self._state = State.BEGUN
 
     def _finish(self) -> None:
-        if self._begun or self._move is not None:
+        if self._state is State.BEGUN or self._move is not None:
             self._begin_once()
             self._commit()
-            self._begun = False
-        if self._move is not None:
+            self._state = State.ENTERED
+        if self._move is not None and self._move.name is None:
             self.known = self._move.new
 
-    def _undo(self) -> None:
-        self._begun = False
-        self._roll_back()
+    def _undo(self, error: Exception | None) -> None:
+        self._state = State.ENTERED
+        try:
+            if error is not None:
+                self._failure = self._failure or self._find_cause(error)
+        finally:
+            self._roll_back()
+
+    def _find_cause(self, error: Exception) -> CheckpointError | None:  # noqa: ARG002 - for subclasses
+        """Return the error to raise instead, if the transaction has failed for a reason that is not the event's."""
+        return None
 
     @abstractmethod
     async def try_lock(self) -> bool:
@@ -294,7 +346,7 @@ class SqlCheckpoints(TransactionalCheckpoints[Db]):
     @asynccontextmanager
     async def begin(self, name: str) -> AsyncIterator[Db]:
         """Open a transaction on a connection of its own, whoever holds the name."""
-        async with self._open(name) as session, session.transaction(self._transaction_class(session), None) as db:
+        async with self._open(name) as session, session.open_transaction(None) as db:
             yield db
 
     def transaction(self, name: str, old: str | None, new: str) -> AbstractAsyncContextManager[Db]:
@@ -302,8 +354,7 @@ class SqlCheckpoints(TransactionalCheckpoints[Db]):
 
         If the stored checkpoint is not `old`, the first statement or the end of the block raises `CheckpointMoved`.
         """
-        session = self._holder(name)
-        return session.transaction(self._transaction_class(session), Move(old, new))
+        return self._holder(name).open_transaction(Move(old, new))
 
     def _holder(self, name: str) -> Session:
         if name not in self._holders:

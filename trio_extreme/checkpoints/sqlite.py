@@ -22,6 +22,7 @@ from trio_extreme.checkpoints.sql import (
     Session,
     SqlCheckpoints,
     SqlTransaction,
+    State,
 )
 from trio_extreme.checkpoints.threads import RunSync, run_blocking
 from trio_extreme.checkpoints.transactional import RollBack
@@ -182,7 +183,11 @@ class _SqliteSession(Session):
                 try:
                     return await self._run_sync(method, *args)
                 except sqlite3.Error as error:
-                    if self._begun or _code(error) != sqlite3.SQLITE_BUSY or trio.current_time() >= deadline:
+                    if (
+                        self._state is State.BEGUN
+                        or _code(error) != sqlite3.SQLITE_BUSY
+                        or trio.current_time() >= deadline
+                    ):
                         raise
                 # Waiting here, and not in SQLite, keeps no thread busy.
                 await trio.sleep(_RETRY_DELAY)

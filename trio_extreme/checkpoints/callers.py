@@ -1,0 +1,61 @@
+"""What a store needs to know about a program that calls through `aio` or `blocking`."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from contextvars import ContextVar
+from typing import TYPE_CHECKING, Any, ClassVar, Protocol
+
+import trio
+
+if TYPE_CHECKING:
+    from asyncio import AbstractEventLoop
+
+
+class Caller(Protocol):
+    """A call through a face."""
+
+    #: The public module of the face.
+    module: ClassVar[str]
+
+    @property
+    def loop(self) -> AbstractEventLoop | None:
+        """The caller's loop, under asyncio."""
+
+    def visit(self, function: Callable[[], Awaitable[Any]], *, is_concurrent: bool = False) -> Awaitable[Any]:
+        """Await a function where the caller is. If it is concurrent, blocking code runs it in a worker thread."""
+
+
+current_caller: ContextVar[Any] = ContextVar("current_call")
+"""The `Caller` that a Trio task works for. The faces set it."""
+
+
+def find_caller() -> Caller | None:
+    """Return the call that this task works for, or None in a program on Trio."""
+    caller: Caller | None = current_caller.get(None)
+    return caller
+
+
+def find_loop() -> AbstractEventLoop | None:
+    """Return the loop of asyncio that this task works for, if there is one."""
+    caller = find_caller()
+    return None if caller is None else caller.loop
+
+
+async def until_loop_runs() -> None:
+    """Under asyncio, wait until the caller's loop has had a turn."""
+    loop = find_loop()
+    if loop is None:
+        await trio.lowlevel.checkpoint_if_cancelled()
+        return
+    ran, token = trio.Event(), trio.lowlevel.current_trio_token()
+
+    def answer() -> None:
+        with suppress(trio.RunFinishedError):
+            token.run_sync_soon(ran.set)
+
+    # A closed loop has no turn left.
+    with suppress(RuntimeError):
+        loop.call_soon_threadsafe(answer)
+    await ran.wait()

@@ -1,0 +1,257 @@
+"""What the stores for PostgreSQL need of a driver: psycopg, SQLAlchemy or Django.
+
+The plain methods of a driver block. They run in a thread or, for async SQLAlchemy, in one of its greenlets on the
+caller's loop. So the logic of a session is written once, as blocking code, and Trio waits for it.
+"""
+
+from __future__ import annotations
+
+import socket
+from abc import ABC, abstractmethod
+from collections.abc import Callable
+from contextlib import suppress
+from enum import Enum, auto
+from functools import partial
+from math import inf
+from typing import Any, NamedTuple, TypeVar, TypeVarTuple
+
+import trio
+
+from trio_extreme.checkpoints.base import DatabaseUnavailable
+from trio_extreme.checkpoints.callers import until_loop_runs
+from trio_extreme.checkpoints.jobs import Job, Start, start_in_thread
+from trio_extreme.checkpoints.postgres_errors import (
+    code_of,
+    first_line,
+    is_answer_to_login,
+    is_lasting_refusal,
+    is_operational,
+)
+from trio_extreme.errors import CheckpointError
+
+T = TypeVar("T")
+Ts = TypeVarTuple("Ts")
+
+CANCEL_TIME = 1.0
+"""Seconds for the server to cancel a statement. After that the connection is cut."""
+_CANCEL_DELAY = 0.05
+
+
+class Unreachable(DatabaseUnavailable):
+    """A login got no answer from the server."""
+
+
+class Result(NamedTuple):
+    """The outcome of one of the store's own statements."""
+
+    rows: list[tuple[Any, ...]]
+    #: The number of rows that it has changed.
+    changed: int
+
+
+class Status(Enum):
+    """The state of a transaction that the store has begun."""
+
+    OPEN = auto()
+    FAILED = auto()
+    #: The handler or its framework has rolled it back or committed it.
+    ENDED = auto()
+
+
+class Database(ABC):
+    """Makes connections. Its repr names the database, and never a password."""
+
+    is_postgres = True
+    #: Where users correct the address.
+    source_of_address = "the dsn"
+    #: Seconds for a login, unless the driver has a limit that the store can set.
+    login_time = inf
+
+    def __init__(self, timeout: float) -> None:
+        self.timeout = timeout
+        self._has_connected = False
+
+    @property
+    def title(self) -> str:
+        return f"{'PostgreSQL' if self.is_postgres else 'the database'} ({self})"
+
+    async def connect(self, login: Job[Connection] | None = None) -> Connection:
+        """Connect. Raises `DatabaseUnavailable`, or `CheckpointError` if the first connection is refused for good."""
+        login = login or await self.begin_login()
+        try:
+            with trio.move_on_after(self.login_time):
+                await login.done.wait()
+                return login.result()
+        except BaseException:
+            login.abandon(Connection.close_soon)
+            raise
+        login.abandon(Connection.close_soon)
+        raise Unreachable(f"{self.title} cannot be reached: it does not answer the login")
+
+    async def begin_login(self) -> Job[Connection]:
+        """Find the address, and start to log in. Pass the result to `connect`."""
+        # A program whose loop stands still must not take a lock.
+        await until_loop_runs()
+        log_in, start = await self._prepare_login()
+        return Job(partial(self._log_in, log_in), start)
+
+    @abstractmethod
+    async def _prepare_login(self) -> tuple[Callable[[], Connection], Start]:
+        """Return a blocking function that connects, and the way to run it."""
+
+    def _log_in(self, log_in: Callable[[], Connection]) -> Connection:
+        try:
+            connection = log_in()
+        except Exception as error:  # noqa: BLE001 - the engine or the backend may run any code of the user's
+            failure = self._explain(error)
+        else:
+            self._has_connected = True
+            return connection
+        # Outside the handler: the driver's error and its frames hold the password.
+        raise failure
+
+    def _explain(self, error: Exception) -> CheckpointError:
+        is_known = is_operational(error) or bool(code_of(error))
+        # Any other text may quote the address.
+        reason = first_line(error) if is_known else f"connecting raised {type(error).__name__}"
+        if not self._has_connected and (not is_known or is_lasting_refusal(error)):
+            return CheckpointError(f"{self.title} refuses the connection: {reason}; check {self.source_of_address}")
+        is_silent = is_known and not is_answer_to_login(error)
+        return (Unreachable if is_silent else DatabaseUnavailable)(f"{self.title} cannot be reached: {reason}")
+
+
+class Connection(ABC):
+    """A connection of the store's own. It never goes to a pool of the program, and never reconnects."""
+
+    #: The errors that the store's own statements can raise.
+    errors: type[Exception] = Exception
+    #: Whether a rollback makes the driver forget its prepared statements.
+    forgets_plans = True
+
+    def __init__(self, database: Database, driver: Any, start: Start = start_in_thread) -> None:
+        self.database = database
+        #: The connection of psycopg, asyncpg or another driver.
+        self.driver = driver
+        #: Why the connection ended between two statements, if it did.
+        self.end_reason: str | None = None
+        #: Held during each call of `run`. A beat of psycopg's own store does without it.
+        self.turn = trio.Lock()
+        #: When the last transaction began, by `time.monotonic`.
+        self.begun_at = -inf
+        self._start = start
+        # libpq closes its own descriptor in any thread, and the number may then belong to another file.
+        has_socket = database.is_postgres and hasattr(driver, "fileno")
+        self._socket = socket.socket(fileno=socket.dup(driver.fileno())) if has_socket else None
+
+    # --- in Trio's thread
+
+    async def run(self, function: Callable[[*Ts], T], *args: *Ts) -> T:
+        """Call a blocking function. Cancelling interrupts its statement, and waits until it has returned."""
+        await trio.lowlevel.checkpoint_if_cancelled()
+        return await self.wait_for(self.start(partial(function, *args)))
+
+    def start(self, function: Callable[[], T]) -> Job[T]:
+        return Job(function, self._start)
+
+    async def wait_for(self, job: Job[T]) -> T:
+        try:
+            await job.done.wait()
+        except BaseException:
+            with trio.CancelScope(shield=True):
+                await self.interrupt(job.done)
+            raise
+        return job.result()
+
+    async def interrupt(self, done: trio.Event) -> None:
+        """End the running statement, and wait for the end of its job."""
+        with trio.move_on_after(CANCEL_TIME):
+            # A request to cancel has no effect before its statement has arrived, so it is repeated.
+            while True:
+                with trio.move_on_after(_CANCEL_DELAY):
+                    await done.wait()
+                    return
+                await self._cancel()
+        self.cut("a statement could not be cancelled in time")
+        await done.wait()
+
+    async def _cancel(self) -> None:  # noqa: B027 - without it, a statement ends by itself or with the connection
+        """Ask the server to cancel the running statement, if the driver can."""
+
+    def cut(self, reason: str) -> None:
+        """Make every call that waits for the server fail. The server rolls back, and releases the locks."""
+        self.end_reason = self.end_reason or reason
+        if self._socket is not None:
+            with suppress(OSError):
+                self._socket.shutdown(socket.SHUT_RDWR)
+
+    def close_soon(self) -> None:
+        """Close a connection that nobody uses. Any thread may call this."""
+        with suppress(RuntimeError):
+            self._start(self._close_all)
+
+    async def close(self) -> None:
+        """Close the connection, even if this is cancelled."""
+        with trio.CancelScope(shield=True):
+            if self.turn.locked():
+                # Another listener of the store is loading through this connection, and the server may never answer.
+                self.cut("the connection was closed")
+            async with self.turn:
+                with suppress(DatabaseUnavailable):
+                    await self._finish_closing(self.start(self._close_all))
+
+    async def _finish_closing(self, closing: Job[None]) -> None:
+        with trio.move_on_after(CANCEL_TIME):
+            await closing.done.wait()
+        self.cut("the connection was closed")
+        await closing.done.wait()
+
+    @abstractmethod
+    async def beat(self) -> bool:
+        """Send a statement that does nothing. Return False if that is impossible at the moment.
+
+        It may run beside a handler. It must not disturb that, and so sends nothing during a pipeline or a COPY.
+        """
+
+    @property
+    def is_lost(self) -> bool:
+        return self.end_reason is not None or self._is_closed()
+
+    @property
+    def pid_of_handshake(self) -> int:
+        """The process id that the server, or a pool, has sent at the login."""
+        return int(self.driver.info.backend_pid)
+
+    # --- these block
+
+    def fetch(self, sql: str, *parameters: object) -> list[tuple[Any, ...]]:
+        return self.execute(sql, *parameters).rows
+
+    @abstractmethod
+    def execute(self, sql: str, *parameters: object) -> Result:
+        """Run a statement with `%s` for each parameter and `%%` for `%`. Outside a transaction, commit it."""
+
+    @abstractmethod
+    def begin(self) -> None: ...
+
+    @abstractmethod
+    def commit(self) -> None: ...
+
+    @abstractmethod
+    def roll_back(self) -> None: ...
+
+    @abstractmethod
+    def status(self) -> Status: ...
+
+    @abstractmethod
+    def _is_closed(self) -> bool:
+        """Return whether the driver has found the connection lost. This does not block."""
+
+    @abstractmethod
+    def _close(self) -> None: ...
+
+    def _close_all(self) -> None:
+        try:
+            self._close()
+        finally:
+            if self._socket is not None:
+                self._socket.close()

@@ -1,0 +1,65 @@
+"""Blocking functions that run elsewhere, while a Trio task waits."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from concurrent.futures import Future
+from contextlib import suppress
+from contextvars import copy_context
+from functools import partial
+from typing import Any, Generic, TypeAlias, TypeVar
+
+import trio
+
+from trio_extreme.checkpoints.base import DatabaseUnavailable
+
+T = TypeVar("T")
+
+Start: TypeAlias = Callable[[Callable[[], Any]], Future[Any]]
+"""Starts a blocking function. Any thread may call it. It raises `RuntimeError` if the function has nowhere to run."""
+
+
+def start_in_thread(function: Callable[[], T]) -> Future[T]:
+    """Start a function at once. Queueing behind the program's other threads would look like a frozen process."""
+
+    def deliver(outcome: Any) -> None:
+        if hasattr(outcome, "value"):
+            future.set_result(outcome.value)
+        else:
+            future.set_exception(outcome.error)
+
+    future: Future[T] = Future()
+    trio.lowlevel.start_thread_soon(partial(copy_context().run, function), deliver, "trio_extreme store")
+    return future
+
+
+class Job(Generic[T]):
+    """A running function. Unlike `trio.to_thread.run_sync`, it can be waited for again after a cancellation."""
+
+    def __init__(self, function: Callable[[], T], start: Start = start_in_thread) -> None:
+        self.done = trio.Event()
+        self._token = trio.lowlevel.current_trio_token()
+        try:
+            self._future: Future[T] = start(function)
+        except RuntimeError as error:
+            raise DatabaseUnavailable(f"the store cannot call its database: {error}") from error
+        self._future.add_done_callback(self._wake)
+
+    def result(self) -> T:
+        """Return what the function returned, or raise what it raised."""
+        if self._future.cancelled():
+            raise DatabaseUnavailable("asyncio has cancelled a call of the database")
+        return self._future.result()
+
+    def abandon(self, dispose: Callable[[T], object]) -> None:
+        """Pass the result to a function whenever it comes, in any thread."""
+
+        def dispose_of_result(future: Future[T]) -> None:
+            if not future.cancelled() and future.exception() is None:
+                dispose(future.result())
+
+        self._future.add_done_callback(dispose_of_result)
+
+    def _wake(self, _: object) -> None:
+        with suppress(trio.RunFinishedError):
+            self._token.run_sync_soon(self.done.set)
