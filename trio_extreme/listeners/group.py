@@ -24,6 +24,7 @@ from trio_extreme.model.events import PersistentEvent
 from trio_extreme.model.groups import NakAction
 from trio_extreme.model.values import ALL, Credentials, check_integer
 from trio_extreme.net.nursery import open_plain_nursery
+from trio_extreme.net.runs import check_run
 from trio_extreme.operations.base import NO_ANSWER, UNAVAILABLE
 from trio_extreme.reading.persistent import PersistentSubscription
 
@@ -133,6 +134,7 @@ class GroupListener:
         Cancelling interrupts the handlers, and their events come again. It can run any number of times, but only once
         at a time.
         """
+        check_run(self._conn._engine.requests.owner)  # noqa: SLF001 - no part of the interface
         if self._state is not ListenerState.STOPPED:
             raise trio.BusyResourceError(f"listener {self._name!r} runs already; run it once at a time")
         self._state, self._brake, self._failure = ListenerState.OFFLINE, Brake(), None
