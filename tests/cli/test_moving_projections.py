@@ -39,9 +39,10 @@ def test_a_move_says_what_it_cannot_do(cli, server, other):
     server.call(lambda conn: conn.update_metadata("order-1", truncate_before=1))
     assert cli("copy --cut-over", *urls).err.startswith("projection 'p' reads stream 'order-1'")
     early = cli("copy --check", *urls)
-    assert (early.code, early.out) == (0, "")
-    assert early.err.startswith("projection 'p' is not compared")
-    assert early.err.endswith("both servers have the same, as far as they were compared\n")
+    assert [line["difference"].partition(";")[0] for line in early.json_lines(1)] == [
+        "projection 'p' is not on the target",
+        "it is missing on the target, where projection 'p' has not emitted it",
+    ]
     deploy(other)
     late = cli("copy --check", *urls)
     assert [line["stream"] for line in late.json_lines(1)] == ["$projections-p", "invoices"]

@@ -15,6 +15,7 @@ LOST = {
     "$projections-p": "projection 'p' has another state on the target",
     "invoices": "event 0 is not emitted on the target",
 }
+OTHER_QUERY = {"$projections-p": "projection 'p' has another query on the target; a cut-over lists what to do"}
 
 
 @pytest.fixture
@@ -117,13 +118,15 @@ async def test_lost_input_is_a_difference(servers):
 async def test_types_data_and_link_targets_are_compared(servers, ours, theirs):
     await start(servers, query(ours))
     await move(servers, query(theirs))
-    assert await check(servers) == {"out": "event 3 differs from event 3, which the target has in its place"}
+    assert await check(servers) == OTHER_QUERY | {
+        "out": "event 3 differs from event 3, which the target has in its place"
+    }
 
 
 async def test_the_format_of_json_is_not_compared(servers):
     await start(servers, query("emit('out', 'A', {a: 1, b: 2})"))
     await move(servers, query("emit('out', 'A', {b: 2, a: 1})"))
-    assert await check(servers) == {}
+    assert await check(servers) == OTHER_QUERY
 
 
 VARYING = ["Date.now()", "new Date().toISOString()", "Math.random()", "(Date.now() % 1e9).toString(36)"]
@@ -159,19 +162,16 @@ async def test_a_time_is_no_difference_if_both_servers_lacked_the_same_input(ser
     assert servers.said("times differ at each run")
 
 
-async def test_a_projection_that_does_not_run_on_both_servers_is_only_named(servers):
+async def test_the_events_of_a_stopped_projection_are_compared_and_its_state_is_named(servers):
     await start(servers)
     await lose_first_order(servers)
-    await servers.cut_over()
-    assert await check(servers) == {}
-    assert servers.notices[0] == "projection 'p' is not compared: the target does not have it"
-    assert servers.said("the events of stream 'invoices' are not fully compared")
-    await deploy(servers.new_node)
-    for node, side in ((servers.new_node, "target"), (servers.old_node, "source")):
+    await move(servers)
+    stopped = {"$projections-p": "projection 'p' is stopped on the target only; a cut-over lists what to do"}
+    for node, side, found in ((servers.new_node, "target", stopped), (servers.old_node, "source", {})):
         async with admin_of(node) as admin:
             await admin.disable_projection("p")
-        assert await check(servers) == {}
-        assert servers.notices[0] == f"projection 'p' is not compared: it does not run on the {side}"
+        assert await check(servers) == {"invoices": LOST["invoices"]} | found
+        assert servers.notices == [f"the state of projection 'p' is not compared: it does not run on the {side}"]
 
 
 async def test_a_missing_projection_does_not_keep_another_from_being_compared(servers):
@@ -179,8 +179,10 @@ async def test_a_missing_projection_does_not_keep_another_from_being_compared(se
     await deploy(servers.old_node, query("emit('mails', 'Mail', {})"), "q")
     await lose_first_order(servers)
     await move(servers)
-    assert await check(servers) == LOST
-    assert servers.said("stream 'mails' are not")
+    assert await check(servers) == LOST | {
+        "$projections-q": "projection 'q' is not on the target; a cut-over lists what to do",
+        "mails": "it is missing on the target, where projection 'q' has not emitted it",
+    }
 
 
 async def test_partitions_are_named_and_their_output_is_compared(servers):

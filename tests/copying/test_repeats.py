@@ -3,7 +3,7 @@
 import pytest
 
 from tests.copying.helpers import EAGER, consume
-from tests.copying.projecting import move, query, start
+from tests.copying.projecting import admin_of, check, move, query, start
 from trio_extreme import ALL, START, Filter, MemoryCheckpoints, NewEvent
 from trio_extreme.copying import move_checkpoints, translate_checkpoint
 
@@ -65,10 +65,16 @@ async def test_links_into_the_streams_of_projections_are_named_at_each_cut_over(
 
 async def test_a_group_that_has_parked_emitted_events_is_named(servers):
     await start(servers)
-    await servers.old.create_persistent("invoices", "mails", EAGER.replace(start_from=START))
-    await consume(servers.old, "invoices", "mails", park=lambda event: event.number == 1)
+    await servers.old.create_persistent("$et-Invoice", "mails", EAGER.replace(start_from=START, resolve_link_tos=True))
+    await consume(servers.old, "$et-Invoice", "mails", park=lambda event: event.number == 1)
+    await servers.old.update_metadata("order-1", truncate_before=1)
     await move(servers)
-    assert servers.said("group 'mails' of 'invoices' has parked links into stream 'invoices'")
+    assert servers.said("group 'mails' of '$et-Invoice' has parked links into stream 'invoices'")
+    assert "has parked links that lead to other events" in (await check(servers))["$et-Invoice"]
+    async with admin_of(servers.old_node) as admin:
+        await admin.replay_parked("$et-Invoice", "mails")
+    await servers.cut_over()
+    assert "$et-Invoice" not in await check(servers)
 
 
 @pytest.mark.parametrize("version", ["26.1"])

@@ -178,6 +178,18 @@ async def test_a_late_cut_over_keeps_what_has_been_set_on_the_target(servers):
     assert (await servers.new.get_metadata("invoices")).acl == Acl(read="boss")
 
 
+async def test_a_late_cut_over_hides_nothing_that_a_chained_projection_has_emitted_since(servers):
+    text = "fromStream('invoices').when({Invoice: (s, e) => { emit('mails', 'Invoice', e.body); }})"
+    await start(servers)
+    await deploy(servers.old_node, text, "q")
+    await servers.old.update_metadata("mails", truncate_before=3)
+    await deploy(servers.new_node, text, "q")
+    await move(servers)
+    await place(servers.new, servers.new_node, "order-1", 5, 6)
+    await servers.cut_over()
+    assert await amounts(servers.new, "mails") == [4, 5, 6]
+
+
 async def test_the_way_back_copies_new_rights_and_hides_nothing_that_was_only_lost(servers):
     await start(servers)
     await servers.old.update_metadata("invoices", acl=HR)

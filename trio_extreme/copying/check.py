@@ -1,30 +1,39 @@
-"""`find_differences`: compare two servers: their streams, the order of their logs, their groups and projections."""
+"""`find_differences`: compare two servers: their streams, the order of their logs, groups, projections and users."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass
+from typing import Any
 
 from trio_extreme.client.connection import Connection
 from trio_extreme.copying.admission import SAME_SERVER
 from trio_extreme.copying.calls import logger, run_concurrently
 from trio_extreme.copying.comparing import StreamComparison
-from trio_extreme.copying.emitted import EmittedStreams
+from trio_extreme.copying.definitions import compare_definitions, read_definitions
+from trio_extreme.copying.emitted import EmittedStreams, stream_of_parked
 from trio_extreme.copying.groups import Group, find_start, read_groups
 from trio_extreme.copying.links import parse_link
+from trio_extreme.copying.lists import LATE, read_list
+from trio_extreme.copying.mismatch import Mismatch
 from trio_extreme.copying.order import find_overtaken
+from trio_extreme.copying.orphans import Orphans, restarts_consumers
 from trio_extreme.copying.outputs import OutputComparison
 from trio_extreme.copying.pair import Pair, find_pair, is_same_server
-from trio_extreme.copying.parked import has_parked, needs_parked, translate_parked
+from trio_extreme.copying.parked import has_parked, leads_elsewhere, needs_parked, translate_parked
 from trio_extreme.copying.placeholders import PLACEHOLDER_TYPE
-from trio_extreme.copying.placing import is_before, translate_start
+from trio_extreme.copying.placing import BEGINS_AGAIN, is_before, translate_start
+from trio_extreme.copying.projections import DEFINITIONS
 from trio_extreme.copying.restrictions import find_restricted
 from trio_extreme.copying.selection import Change, Selection
-from trio_extreme.errors import CheckpointError
+from trio_extreme.copying.users import ACCOUNTS, compare_users
+from trio_extreme.errors import AccessDenied, CheckpointError
 from trio_extreme.model.events import LINK_TYPE
 from trio_extreme.model.filters import Filter
 from trio_extreme.model.metadata import stream_of
 from trio_extreme.model.values import ALL, Position
+
+_LISTED = "a cut-over lists what to do"
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,6 +59,7 @@ async def find_differences(
     """Compare all streams that a copy includes, and return the first difference of each, at most this many.
 
     It compares events with their numbers, metadata, groups, and the order of the log unless the copy has given that up.
+    It also compares users, except their passwords, and the queries of projections and whether they are enabled.
     `filter` and `change` are those of the copy. Both servers must be at rest, because what is written meanwhile may
     count as a difference.
 
@@ -61,20 +71,49 @@ async def find_differences(
     if await is_same_server(pair.source, pair.target):
         return [Difference(ALL, SAME_SERVER)]
     selection = Selection(filter, change)
-    outputs = OutputComparison(pair, selection, on_notice or logger.warning)
+    notice = on_notice or logger.warning
+    of_setup = await _compare_setup(pair, notice, is_part=filter is not None and filter.by == "stream")
+    outputs = OutputComparison(pair, selection, notice)
     await outputs.compare_projections()
-    found = await _compare_streams(pair, selection, outputs, most)
+    found = await _compare_streams(pair, selection, outputs, most) | of_setup
     await outputs.name_uncompared()
     if len(found) < most:
-        found = await _compare_groups(pair, selection) | found
+        found = await _compare_groups(pair, selection, notice) | found
     if len(found) < most and pair.is_ordered:
-        found = await find_overtaken(pair.source, pair.target, selection.includes_events, most) | found
+        late = await read_list(pair.target, LATE) | await read_list(pair.source, LATE)
+
+        def is_in_order(stream: str) -> bool:
+            return selection.includes_events(stream) and not (late and (stream_of_parked(stream) or stream) in late)
+
+        found = await find_overtaken(pair.source, pair.target, is_in_order, most) | found
     return [Difference(stream, found[stream]) for stream in sorted(found)[:most]]
+
+
+async def _compare_setup(pair: Pair, notice: Callable[[str], object], *, is_part: bool) -> dict[str, str]:
+    """Compare users and the definitions of projections. The copy of a part of the streams need not have them all."""
+    mismatches: dict[str, Mismatch[Any]] = {}
+    try:
+        mismatches |= {ACCOUNTS + one.name: one for one in await compare_users(pair)}
+    except AccessDenied as error:
+        notice(f"users are not compared: {error}")
+    try:
+        ours, theirs = await read_definitions(pair.source), await read_definitions(pair.target)
+        mismatches |= {DEFINITIONS + one.name: one for one in compare_definitions(pair, ours, theirs)}
+    except AccessDenied as error:
+        notice(f"the definitions of projections are not compared: {error}")
+    found = {}
+    for stream, one in mismatches.items():
+        if not one.is_difference or (one.theirs is None and is_part) or (one.ours is None and pair.has_other_sources):
+            notice(one.text)
+        else:
+            found[stream] = f"{one.text}; {_LISTED}"
+    return found
 
 
 async def _compare_streams(pair: Pair, selection: Selection, outputs: OutputComparison, most: int) -> dict[str, str]:
     comparison = StreamComparison(pair, selection)
     has_emitted = any(entry.emitted for entry in pair.entries)
+    is_copied = Orphans(pair).is_copied
     # Hashes, because the names of a million streams would take twice the memory.
     seen: set[int] = set()
     left_out: set[int] = set()
@@ -88,7 +127,7 @@ async def _compare_streams(pair: Pair, selection: Selection, outputs: OutputComp
             await outputs.compare(stream)
 
     for side in (pair.source, pair.target):
-        emitted = EmittedStreams(side, None if has_emitted else compare_left_out)
+        emitted = EmittedStreams(side) if has_emitted else EmittedStreams(side, compare_left_out, is_copied)
         async for page in side.log():
             if side is pair.target or not has_emitted:
                 await emitted.learn(page, selection.includes)
@@ -105,32 +144,46 @@ async def _compare_streams(pair: Pair, selection: Selection, outputs: OutputComp
     return outputs.found | comparison.found
 
 
-async def _compare_groups(pair: Pair, selection: Selection) -> dict[str, str]:
-    copies = await read_groups(pair.target)
+async def _compare_groups(pair: Pair, selection: Selection, notice: Callable[[str], object]) -> dict[str, str]:
+    originals, copies = await read_groups(pair.source), await read_groups(pair.target)
     found: dict[str, str] = {}
-    for key, group in (await read_groups(pair.source)).items():
-        if group.stream.startswith("$") or selection.includes(group.stream):
+    for key in originals | copies:
+        group = originals.get(key) or copies[key]
+        if not (group.stream.startswith("$") or selection.includes(group.stream)):
+            continue
+        if key not in originals:
+            text = "" if pair.has_other_sources else f"is only on the target; {_LISTED}"
+        else:
             try:
-                text = await _compare_group(pair, group, copies.get(key))
+                text = await _compare_group(pair, group, copies.get(key), notice)
             except CheckpointError as error:
                 text = f"cannot be compared: {error}"
-            if text:
-                found.setdefault(group.stream, f"group {group.name!r} {text}")
+        if text:
+            found.setdefault(group.stream, f"group {group.name!r} {text}")
     return found
 
 
-async def _compare_group(pair: Pair, group: Group, copy: Group | None) -> str:
+async def _compare_group(pair: Pair, group: Group, copy: Group | None, notice: Callable[[str], object]) -> str:
     if copy is None:
         return "is not on the target"
     if group.settings is None:
         return ""
     if not copy.has_settings_of(group):
         return "has other settings on the target"
+    if await restarts_consumers(pair, group.stream):
+        notice(BEGINS_AGAIN.format(group))
+        return "" if copy.checkpoint is not None or copy.stored_start == 0 else "would skip events on the target"
+    return await _compare_progress(pair, group, copy)
+
+
+async def _compare_progress(pair: Pair, group: Group, copy: Group) -> str:
     wanted, start = await translate_start(pair, group), await find_start(pair.target, copy)
     if await _has_events(pair, group, start, wanted):
         return "would repeat events on the target"
     if await _has_events(pair, group, wanted, start):
         return "would skip events on the target"
+    if await leads_elsewhere(pair, group.own_stream("parked")):
+        return "has parked links that lead to other events on the target; replay them on the source, and cut over again"
     return "" if await _has_same_parked(pair, group.own_stream("parked")) else "has other parked events on the target"
 
 

@@ -8,7 +8,8 @@ from dataclasses import dataclass, field
 
 from trio_extreme.copying.assigning import other_event
 from trio_extreme.copying.calls import last_number, run_concurrently
-from trio_extreme.copying.emitted import EmittedStreams
+from trio_extreme.copying.emitted import EmittedStreams, stream_of_parked
+from trio_extreme.copying.groups import read_groups
 from trio_extreme.copying.metadata import SIGNED, is_signed, without_truncation
 from trio_extreme.copying.pair import Pair
 from trio_extreme.copying.placeholders import PLACEHOLDER_TYPE
@@ -117,10 +118,18 @@ class Conflicts:
         if event := _last_real_event(changes):
             await self._refuse_other_event(event)
         current = await self._foreign_metadata(changes)
-        if current is not None and not (self.merge and self.entry) and await self._hides_events(stream, current):
+        if current is None or (self.merge and self.entry) or await self._has_lost_its_group(stream):
+            return
+        if await self._hides_events(stream, current):
             remedy = f", or use {MERGE} if you have deleted them on purpose" if self.entry else ""
             problem = f"stream {stream!r} was deleted or truncated on the target, and its numbers cannot be used again"
             raise CopyStopped(f"{problem}; copy to an empty server{remedy}", stream)
+
+    async def _has_lost_its_group(self, stream: str) -> bool:
+        """Return whether these are parked events that went with their group. Placing it again uncovers them."""
+        if not stream_of_parked(stream):
+            return False
+        return all(group.own_stream("parked") != stream for group in (await read_groups(self.pair.target)).values())
 
     async def _refuse_other_event(self, event: Event) -> None:
         source, stream = self.pair.source, event.stream

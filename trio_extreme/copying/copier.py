@@ -16,10 +16,10 @@ import trio
 from trio_extreme.client.connection import Connection
 from trio_extreme.copying.admission import Admission
 from trio_extreme.copying.calls import logger, retry, run_concurrently
-from trio_extreme.copying.emitted import EmittedStreams
+from trio_extreme.copying.emissions import Emissions
 from trio_extreme.copying.groups import read_groups
 from trio_extreme.copying.left_out import LeftOutStreams
-from trio_extreme.copying.lists import EMITTED, EXPIRING, NamedStreams
+from trio_extreme.copying.lists import EXPIRING
 from trio_extreme.copying.placing import Placing, UncopiedGroup
 from trio_extreme.copying.record import Mark
 from trio_extreme.copying.selection import Change, Selection
@@ -35,9 +35,6 @@ _PART_PAGES = 8
 
 _CHECKPOINT_INTERVAL = 1.0
 """Seconds between two checkpoints."""
-
-_LEFT_OUT = "stream {} is left out, because a projection has emitted it; create the projection, or use --emitted"
-_INCLUDED = "stream {} is copied although a projection has emitted it; that projection cannot run on the target"
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,11 +58,7 @@ class Copier:
         self._pair, self._entry, self._selection = writer.pair, writer.entry, writer.selection
         self._source, self._target = self._pair.source, self._pair.target
         self._notice = writer.notice
-        sentence = _INCLUDED if self._entry.emitted else _LEFT_OUT
-        self._named_emitted = NamedStreams(self._target, EMITTED, sentence, self._notice)
-        self._emitted = EmittedStreams(self._source, self._named_emitted.add)
-        if not self._entry.emitted:
-            self._selection.emitted = self._emitted
+        self._emissions = Emissions(writer)
         self._left_out = LeftOutStreams(self._pair, self._selection, self._notice)
         self._put, self._pages = trio.open_memory_channel[Sequence[LogEvent]](_PART_PAGES)
         # The last event that is copied, until it is stored as the checkpoint.
@@ -73,7 +66,7 @@ class Copier:
         self._oldest_unwritten: LogEvent | None = None
         self._position = position
         self._has_named_placeholders = False
-        self._saving = trio.Lock()
+        self._writing, self._saving = trio.Lock(), trio.Lock()
         self._progressed = trio.lowlevel.ParkingLot()
 
     @property
@@ -101,6 +94,8 @@ class Copier:
         # In this order, so that the target has all events that the groups have handled.
         groups = await read_groups(self._source)
         await self.caught_up()
+        async with self._writing:
+            await self._emissions.copy_late(self._position)
         return await Placing(self._pair, self._selection, self._notice).place(list(groups.values()))
 
     async def cut_over(self) -> list[UncopiedGroup]:
@@ -121,7 +116,8 @@ class Copier:
         """Say what other runs of this copy have found, unless this run has said it."""
         await self._left_out.name_earlier()
         await self._writer.renumbered.tell_all()
-        await self._named_emitted.tell_all()
+        await self._writer.linking.tell_all()
+        await self._emissions.name_earlier()
         if self._entry.has_placeholders and not self._has_named_placeholders:
             self._has_named_placeholders = True
             self._notice(
@@ -131,9 +127,7 @@ class Copier:
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Copy until this is cancelled."""
-        async for names in self._target.pages(EMITTED):
-            for name in names:
-                self._emitted.add(name.data.decode())
+        await self._emissions.start()
         await self._name_earlier()
         task_status.started()
         async with open_plain_nursery() as nursery:
@@ -145,10 +139,11 @@ class Copier:
                 with suppress(trio.WouldBlock):
                     while len(events) < LOG_PAGE * _PART_PAGES:
                         events += self._pages.receive_nowait()
-                await self._emitted.learn(events, self._selection.includes)
-                await self._left_out.learn(events)
-                await self._writer.write(events, keep_order=self._keep_order)
-                self._unsaved, self._position = events[-1], events[-1].position
+                async with self._writing:
+                    await self._emissions.streams.learn(events, self._selection.includes)
+                    await self._left_out.learn(events)
+                    await self._writer.write(events, keep_order=self._keep_order)
+                    self._unsaved, self._position = events[-1], events[-1].position
                 if not self._pages.statistics().current_buffer_used:
                     self._oldest_unwritten = None
                 self._progressed.unpark_all()

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Container, Sequence
+from typing import Self
 
 from trio_extreme.copying.calls import retry
-from trio_extreme.copying.servers import Server
+from trio_extreme.copying.servers import Server, Source
 from trio_extreme.model.events import Event, NewEvent
 
 RENUMBERED = "$copy-renumbered"
@@ -13,6 +14,9 @@ RENUMBERED = "$copy-renumbered"
 
 EMITTED = "$copy-emitted"
 """Streams that projections have written on the source."""
+
+LATE = "$copy-late"
+"""Those of them that were left out at first, and copied when their projection had been deleted."""
 
 EXPIRING = "$copy-expiring"
 """Streams with `$maxAge`."""
@@ -40,6 +44,29 @@ def names_in(page: Sequence[Event]) -> list[str]:
     return list(dict.fromkeys(event.data.decode(errors="replace") for event in page))
 
 
+async def read_list(side: Source, name: str) -> set[str]:
+    """Return all streams of a list."""
+    return {stream async for page in side.pages(name) for stream in names_in(page)}
+
+
+class LeftOutNames:
+    """An async iterator over the emitted streams that are not late, a page at a time. A page may be empty."""
+
+    def __init__(self, target: Server) -> None:
+        self._target = target
+        self._pages = target.pages(EMITTED)
+        self._late: set[str] | None = None
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> list[str]:
+        page = await anext(self._pages)
+        if self._late is None:
+            self._late = await read_list(self._target, LATE)
+        return [stream for stream in names_in(page) if stream not in self._late]
+
+
 def name_some(streams: Sequence[str]) -> str:
     """Name the first few of these streams, for a sentence."""
     names = ", ".join(map(repr, streams[:FEW]))
@@ -62,11 +89,12 @@ class NamedStreams:
             await add_to_list(self._target, self._name, stream)
             self._tell(stream)
 
-    async def tell_all(self) -> None:
+    async def tell_all(self, without: Container[str] = ()) -> None:
         """Name the streams of earlier runs too."""
         async for page in self._target.pages(self._name):
-            for event in page:
-                self._tell(event.data.decode(errors="replace"))
+            for stream in names_in(page):
+                if stream not in without:
+                    self._tell(stream)
             if self._has_more:
                 break
 

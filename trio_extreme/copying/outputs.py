@@ -14,13 +14,19 @@ import trio
 
 from trio_extreme.admin.details import ProjectionDetails
 from trio_extreme.copying.comparing import Backwards
-from trio_extreme.copying.emitted import emitter_of, is_emitted
+from trio_extreme.copying.emitted import is_emitted
 from trio_extreme.copying.hiding import find_hidden
 from trio_extreme.copying.inputs import find_lost_input
 from trio_extreme.copying.links import follow_link
 from trio_extreme.copying.lists import EMITTED, FEW, name_some, names_in
 from trio_extreme.copying.pair import Pair
-from trio_extreme.copying.projections import DEFINITIONS, Projection, read_projections, wait_for_projections
+from trio_extreme.copying.projections import (
+    DEFINITIONS,
+    Projection,
+    find_emitter,
+    read_projections,
+    wait_for_projections,
+)
 from trio_extreme.copying.restrictions import rules_of
 from trio_extreme.copying.selection import Selection, parse_metadata
 from trio_extreme.copying.servers import Server
@@ -45,13 +51,13 @@ class OutputComparison:
         self.found: dict[str, str] = {}
         self._pair = pair
         self._source, self._target = pair.source, pair.target
-        self._has_same_input = not str(selection) and len(pair.record.entries) == len(pair.entries)
+        self._has_same_input = not str(selection) and not pair.has_other_sources
         self._notice = notice
         self._ours: Sequence[Projection] = ()
         self._theirs: Sequence[Projection] = ()
-        # The names of the projections that run on both servers, and have caught up.
-        self._comparable: set[str] = set()
-        # The names of those that give other results at each run.
+        # True if the projections that both servers have are known to have caught up, or to be stopped.
+        self._is_at_rest = False
+        # The names of the projections that give other results at each run.
         self._varying: set[str] = set()
         self._lost_input: set[str] | None = None
         self._searching = trio.Lock()
@@ -63,22 +69,26 @@ class OutputComparison:
 
     async def compare_projections(self) -> None:
         """Wait for the projections of both servers, and compare their states."""
+        remaining: list[Projection] = []
         try:
             self._ours, self._theirs = await read_projections(self._source), await read_projections(self._target)
-            names = {one.name for one in self._theirs}
-            for projection in self._ours:
-                if projection.name not in names:
-                    self._notice(f"{projection} is not compared: the target does not have it")
-                elif not self._has_same_input:
+            # The comparison of the definitions names all others.
+            names = {one.name for one in self._theirs if not one.is_engine_2}
+            remaining = [one for one in self._ours if one.name in names and not one.is_engine_2]
+            if not self._has_same_input:
+                for projection in remaining:
                     self._notice(f"{projection} is not compared: it has other input on the target")
-            shared = [one for one in self._ours if one.name in names and self._has_same_input]
-            if shared:
+                return
+            if remaining:
                 ours, theirs = await wait_for_projections(self._source), await wait_for_projections(self._target)
                 await self._find_varying()
-                for projection in shared:
-                    await self._compare_projection(projection, ours.get(projection.name), theirs.get(projection.name))
+            self._is_at_rest = True
+            while remaining:
+                name = remaining[0].name
+                await self._compare_projection(remaining[0], ours.get(name), theirs.get(name))
+                del remaining[0]
         except TrioExtremeError as error:
-            rest = ", ".join(repr(one.name) for one in self._ours if one.name not in self._comparable)
+            rest = ", ".join(repr(one.name) for one in remaining)
             self._notice(f"projections are not compared{f' ({rest})' if rest else ''}: {error}")
 
     async def _find_varying(self) -> None:
@@ -96,17 +106,15 @@ class OutputComparison:
         name = projection.name
         has_emitted = any(entry.emitted for entry in self._pair.entries)
         if ours is None or not ours.is_running:
-            self._notice(f"{projection} is not compared: it does not run on the source")
+            self._notice(f"the state of {projection} is not compared: it does not run on the source")
         elif theirs is not None and theirs.is_faulted and not has_emitted:
             self.found[DEFINITIONS + name] = f"{projection} is faulted on the target: {' '.join(theirs.reason.split())}"
         elif theirs is None or not theirs.is_running:
-            self._notice(f"{projection} is not compared: it does not run on the target")
+            self._notice(f"the state of {projection} is not compared: it does not run on the target")
+        elif projection.is_partitioned:
+            self._notice(f"the states of {projection} are not compared: it has partitions")
         else:
-            if projection.is_partitioned:
-                self._notice(f"the states of {projection} are not compared: it has partitions")
-            else:
-                await self._compare_state(projection)
-            self._comparable.add(name)
+            await self._compare_state(projection)
 
     async def _compare_state(self, projection: Projection) -> None:
         states = []
@@ -127,7 +135,9 @@ class OutputComparison:
         """Return why two values may differ whatever the input was, or nothing."""
         if any(one.uses_chance for one in projections):
             return "the query uses random numbers"
-        if any(one.name in self._varying for one in projections) and differ_only_in_times(ours, theirs):
+        # If the projection is gone, nothing says that it did not ask for the time.
+        may_vary = not projections or any(one.name in self._varying for one in projections)
+        if may_vary and differ_only_in_times(ours, theirs):
             return "times differ at each run"
         return ""
 
@@ -153,13 +163,15 @@ class OutputComparison:
             self.found[stream] = f"it is hard-deleted on the {'source' if ours else 'target'} only"
         if ours or theirs:
             return
+        if text := await self._describe_missing(stream):
+            self.found[stream] = text
+            return
         emitters = await self._find_emitters(stream)
-        is_comparable = bool(emitters) and all(one.name in self._comparable for one in emitters or ())
-        await self.compare_restrictions(stream, is_expected=is_comparable or emitters is None)
+        await self.compare_restrictions(stream, is_expected=True)
         if emitters is None or stream in self.found:
             return
-        if not is_comparable:
-            self._leave_out(stream, "the projection that emits them is not compared, or is gone")
+        if not self._is_at_rest:
+            self._leave_out(stream, "the projection that emits them is not compared")
         elif text := await self._compare_events(stream, emitters):
             if excuse := await self._excuse(emitters):
                 self._leave_out(stream, excuse)
@@ -206,13 +218,25 @@ class OutputComparison:
         if len(streams) <= FEW and stream not in streams:
             streams.append(stream)
 
+    async def _describe_missing(self, stream: str) -> str:
+        """Return a sentence if the source shows events of an emitted stream, and the target has never had it."""
+        last = await self._source.read(stream, None, 1, backwards=True)
+        if not last or await self._target.last_number(stream) is not None:
+            return ""
+        projection = find_emitter(self._ours, last[0])
+        if projection is None:
+            return "it is missing on the target, where no projection writes it; copy to an empty server with --emitted"
+        if not projection.is_enabled:
+            return f"it is missing on the target, because {projection} is stopped; the cut-over names your choices"
+        return f"it is missing on the target, where {projection} has not emitted it"
+
     async def _find_emitters(self, stream: str) -> list[Projection] | None:
-        """Return the projections that may have written a stream, or None if neither side shows an event of it."""
-        for side, projections in ((self._source, self._ours), (self._target, self._theirs)):
-            for event in await side.read(stream, None, 1, backwards=True):
-                known = [one for one in projections if one.id is not None and one.id == emitter_of(event)]
-                return known or [one for one in projections if one.id is None and one.emits]
-        return None
+        """Return the projection that has written a stream, if any, or None if neither side shows an event of it."""
+        last = [await side.read(stream, None, 1, backwards=True) for side in (self._source, self._target)]
+        if not any(last):
+            return None
+        sides = zip(last, (self._ours, self._theirs), strict=True)
+        return [one for events, known in sides for event in events if (one := find_emitter(known, event))][:1]
 
     async def _compare_events(self, stream: str, emitters: Sequence[Projection]) -> str:
         """Compare from the end, because a reset shifts the numbers."""

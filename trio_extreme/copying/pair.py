@@ -38,6 +38,11 @@ class Pair:
         """True unless a copy in either direction has given up the order of the log."""
         return all(entry.ordered for entry in (*self.entries, self.opposite) if entry is not None)
 
+    @property
+    def has_other_sources(self) -> bool:
+        """True if the target was also filled from another server."""
+        return len(self.record.entries) > len(self.entries)
+
 
 async def find_pair(source: Connection | Source, target: Connection) -> Pair:
     """Read the records of both sides. It writes nothing."""

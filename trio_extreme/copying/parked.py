@@ -1,8 +1,8 @@
-"""Copies the parked events of a group on a projected stream.
+"""Copies the parked events of a group on a projected stream, and keeps those that were copied with the log right.
 
-They may be links into that stream, whose numbers are known only after the target's projection has run. So they are not
-copied with the log. At each cut-over the target gets the source's list anew, unless it has parked or replayed events
-itself since the last one. The metadata of the list says where the copied links end.
+The former may be links into that stream, whose numbers are known only after the target's projection has run. So they
+are not copied with the log. At each cut-over the target gets the source's list anew, unless it has parked or replayed
+events itself since the last one. The metadata of the list says where the copied links end.
 """
 
 from __future__ import annotations
@@ -11,12 +11,16 @@ from collections.abc import Sequence
 from contextlib import suppress
 
 from trio_extreme.copying.calls import last_number, retry
-from trio_extreme.copying.links import encode_link, parse_link
+from trio_extreme.copying.emitted import is_emitted, read_tag
+from trio_extreme.copying.groups import Group
+from trio_extreme.copying.links import encode_link, follow_link, parse_link
+from trio_extreme.copying.metadata import MetadataWriter, without_truncation
 from trio_extreme.copying.pair import Pair
 from trio_extreme.copying.positions import Positions
 from trio_extreme.copying.selection import is_soft_delete, parse_metadata
-from trio_extreme.copying.servers import Source
-from trio_extreme.errors import WrongExpectedVersion
+from trio_extreme.copying.servers import Server, Source
+from trio_extreme.copying.values import parse
+from trio_extreme.errors import TrioExtremeError, WrongExpectedVersion
 from trio_extreme.model.events import Event, NewEvent
 from trio_extreme.model.metadata import StreamMetadata, metastream
 from trio_extreme.model.values import NO_STREAM
@@ -39,6 +43,59 @@ async def copy_parked(pair: Pair, stream: str) -> None:
             await retry(conn.set_metadata, stream, metadata, expected=NO_STREAM if current is None else current.number)
             for start in range(0, len(links), _BATCH):
                 await retry(conn.append, stream, links[start : start + _BATCH], expected=last + start)
+
+
+async def uncover_parked(pair: Pair, stream: str) -> None:
+    """Show the parked events again that were copied with the log, and deleted with their group on the target."""
+    last, first = await pair.source.last_number(stream), await pair.source.first_event(stream)
+    if last is None:
+        return
+    wanted = await pair.numbers.find_next(stream, last + 1 if first is None else first.number)
+    rules = without_truncation(await pair.source.last_event(metastream(stream)))
+    # When a deleted stream comes back, the server writes metadata of its own after ours.
+    while (parse_metadata(current := await pair.target.last_event(metastream(stream))).truncate_before or 0) > wanted:
+        await MetadataWriter(pair, pair.entries[0]).replace(stream, {"$tb": wanted} | rules, current)
+
+
+async def hide_parked(pair: Pair, stream: str) -> None:
+    """Hide the source's parked links on the target, where an earlier release has copied them."""
+    while copies := await _read_parked(pair.target, stream):
+        originals = {link.id for link in await _read_parked(pair.source, stream)}
+        end = max((link.number + 1 for link in copies if link.id in originals), default=0)
+        if not end:
+            return
+        current = await pair.target.last_event(metastream(stream))
+        await MetadataWriter(pair, pair.entries[0]).replace(stream, {"$tb": end} | without_truncation(current), current)
+
+
+async def is_miscounted(target: Server, group: Group) -> bool:
+    """Return whether a group may show a wrong number of parked events. Servers count them when they load it."""
+    stream = group.own_stream("parked")
+    if await target.is_hard_deleted(stream) or await last_number(target.conn, stream) == NO_STREAM:
+        return False
+    first, last = await target.first_event(stream), await target.last_number(stream)
+    count = 0 if first is None or last is None else last + 1 - first.number
+    with suppress(TrioExtremeError):
+        async with target.open_admin() as admin:
+            return (await admin.group(group.stream, group.name)).parked not in (None, count)
+    return count > 0
+
+
+async def leads_elsewhere(pair: Pair, stream: str) -> bool:
+    """Return whether a parked link leads to an emitted event on the source, and to another one on the target."""
+    copies = {link.id: link for link in await _read_parked(pair.target, stream)}
+    for link in await _read_parked(pair.source, stream):
+        ours = await follow_link(pair.source, link) if link.id in copies else None
+        if ours is not None and is_emitted(ours) and not ours.stream.startswith("$"):
+            theirs = await follow_link(pair.target, copies[link.id])
+            if theirs is None or theirs.type != ours.type:
+                return True
+            # Data may hold the time, and a cause that was emitted too has a new id.
+            if parse(ours.data) != parse(theirs.data) and read_tag(ours).get("$causedBy") != read_tag(theirs).get(
+                "$causedBy"
+            ):
+                return True
+    return False
 
 
 async def needs_parked(pair: Pair, stream: str) -> bool:

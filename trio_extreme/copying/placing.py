@@ -3,24 +3,30 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from typing import TypeAlias
 
 from trio_extreme.copying.backup import Backup
-from trio_extreme.copying.calls import retry, run_concurrently
+from trio_extreme.copying.calls import run_concurrently
 from trio_extreme.copying.groups import Group, find_start, read_groups
+from trio_extreme.copying.loading import GroupLoader
+from trio_extreme.copying.orphans import restarts_consumers
 from trio_extreme.copying.pair import Pair
-from trio_extreme.copying.parked import copy_parked
+from trio_extreme.copying.parked import copy_parked, hide_parked, is_miscounted, uncover_parked
 from trio_extreme.copying.positions import Positions
 from trio_extreme.copying.selection import Selection
-from trio_extreme.errors import CheckpointError, Unsupported, WrongExpectedVersion
+from trio_extreme.errors import CheckpointError, Unsupported
 from trio_extreme.model.groups import PersistentSettings
-from trio_extreme.model.values import ALL, ANY, Position
+from trio_extreme.model.values import ALL, Position
 
 UncopiedGroup: TypeAlias = tuple[str, str, PersistentSettings | None]
 """The stream and name of a group, and its settings unless they are some that this library would refuse."""
+
+BEGINS_AGAIN = (
+    "{} begins again, without its parked events: the target's projection emits that stream anew, so the group gets "
+    "the events that it has handled or parked too"
+)
 
 _BEFORE_MOVE = "stop the writers first, let its consumers finish on the source, and then cut over"
 _AFTER_RESTORE = (
@@ -61,20 +67,38 @@ class Placing:
         placed = set()
 
         async def place_one(group: Group) -> None:
+            key = group.stream, group.name
             try:
-                if await self._can_place(group):
-                    await self._place(group, existing.get((group.stream, group.name)))
-                    placed.add((group.stream, group.name))
+                if await self._try_to_place(group, existing.get(key)):
+                    placed.add(key)
             except (CheckpointError, Unsupported) as error:
                 self.notice(f"{group} and its parked events are not placed: {error}")
 
         await run_concurrently(place_one, groups)
         return [(one.stream, one.name, one.settings) for one in groups if (one.stream, one.name) not in placed]
 
-    async def _can_place(self, group: Group) -> bool:
-        positions = Positions(self.pair)
+    async def _try_to_place(self, group: Group, existing: Group | None) -> bool:
         if group.settings is None:
             return False
+        if await restarts_consumers(self.pair, group.stream):
+            self.notice(BEGINS_AGAIN.format(group))
+            await hide_parked(self.pair, group.own_stream("parked"))
+            # Whether it may get its events twice is the operator's decision, who creates it.
+            if existing is None and (
+                await find_start(self.pair.source, group) != 0 or not await self._can_place(group)
+            ):
+                return False
+            await self._place(group, existing, 0, has_parked=False)
+            return True
+        if not await self._can_place(group):
+            return False
+        # If the group has not moved on the source, the search in its log would find the same again.
+        start = existing.stored_start if existing is not None and group.stored_start is None else None
+        await self._place(group, existing, await translate_start(self.pair, group) if start is None else start)
+        return True
+
+    async def _can_place(self, group: Group) -> bool:
+        positions = Positions(self.pair)
         if group.stream == ALL:
             return True
         if not await positions.is_projected(group.stream):
@@ -83,25 +107,31 @@ class Placing:
             await positions.wait_for_stream(group.stream)
         return await self.pair.target.last_number(group.stream) is not None
 
-    async def _place(self, group: Group, existing: Group | None) -> None:
+    async def _place(
+        self, group: Group, existing: Group | None, start: int | Position, *, has_parked: bool = True
+    ) -> None:
         assert group.settings is not None
-        conn = self.pair.target.conn
-        # If the group has not moved on the source, the search in its log would find the same again.
-        start = existing.stored_start if existing is not None and group.stored_start is None else None
-        if start is None:
-            start = await translate_start(self.pair, group)
-        checkpoint = existing.checkpoint if existing else None
+        parked, checkpoint = group.own_stream("parked"), existing.checkpoint if existing else None
         is_ahead = is_before(start, checkpoint)
-        settings = group.settings.replace(start_from=start)
-        ensure = partial(conn.ensure_persistent, group.stream, group.name, settings, filter=group.filter, update=True)
-        if existing is None or not existing.has_settings_of(group) or not (is_ahead or existing.stored_start == start):
-            await retry(ensure)
-        if is_before(checkpoint, start):
-            # A checkpoint beats `start_from`. Deleting the whole group would delete its parked events too.
-            with suppress(WrongExpectedVersion):
-                await retry(conn.delete_stream, group.own_stream("checkpoint"), expected=ANY)
-            # The settings may be the same, but only an update makes the server forget the checkpoint.
-            await retry(conn.update_persistent, group.stream, group.name, settings)
+        is_in_log = self.selection.includes(parked)
+        restore = partial(uncover_parked if is_in_log else copy_parked, self.pair, parked) if has_parked else None
+        loader = GroupLoader(self.pair.target, group._replace(settings=group.settings.replace(start_from=start)))
+        if existing is None:
+            # Links into a projected stream may have to wait for it, and the group does not.
+            await loader.create(restore if is_in_log else None)
+        elif is_before(checkpoint, start):
+            await loader.forget_checkpoint()
+            await loader.reload(restore)
+        elif not existing.has_settings_of(group) or not (is_ahead or existing.stored_start == start):
+            await loader.reload(restore, may_delete=not is_ahead)
+        self._warn_of_filter(group, existing)
+        if has_parked and not is_ahead:
+            if not is_in_log:
+                await copy_parked(self.pair, parked)
+            if await is_miscounted(self.pair.target, group):
+                await loader.reload(restore)
+
+    def _warn_of_filter(self, group: Group, existing: Group | None) -> None:
         if group.filter is not None and group.checkpoint is not None:
             remedy = _AFTER_RESTORE if isinstance(self.pair.source, Backup) else _BEFORE_MOVE
             self.notice(
@@ -110,5 +140,3 @@ class Placing:
             )
         if existing is not None and existing.filter != group.filter:
             self.notice(f"{group} has another filter on the target; delete it there, and cut over again")
-        if not (is_ahead or self.selection.includes(group.own_stream("parked"))):
-            await copy_parked(self.pair, group.own_stream("parked"))

@@ -15,8 +15,8 @@ from typing import TypeVar
 import trio
 
 from trio_extreme.copying.calls import WORKERS, logger, run_concurrently
-from trio_extreme.copying.emitted import is_emitted
 from trio_extreme.copying.links import encode_link, parse_link
+from trio_extreme.copying.orphans import is_emitted_again
 from trio_extreme.copying.pair import Pair
 from trio_extreme.copying.placeholders import PLACEHOLDER_TYPE
 from trio_extreme.copying.selection import Selection, is_soft_delete, is_tombstone
@@ -62,9 +62,7 @@ class Positions:
         """Return whether the target writes a stream itself."""
         if stream.startswith("$"):
             return not _COPIED.includes(stream)
-        if any(entry.emitted for entry in self.pair.entries):
-            return False
-        return any(map(is_emitted, await self.pair.source.read(stream, None, 1, backwards=True)))
+        return await is_emitted_again(self.pair, stream)
 
     async def in_stream(self, stream: str, checkpoint: int, *, may_repeat: bool = False) -> int:
         """Translate the number of the last handled event. Raises `CheckpointError`.

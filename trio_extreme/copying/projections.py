@@ -7,8 +7,10 @@ whether a projection has caught up.
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
+from datetime import datetime
 from typing import Any
 
 import trio
@@ -16,7 +18,8 @@ import trio
 from trio_extreme.admin.details import ProjectionDetails
 from trio_extreme.copying.emitted import emitter_of
 from trio_extreme.copying.servers import Server, Source
-from trio_extreme.errors import OperationTimedOut, ProjectionsNotRunning
+from trio_extreme.errors import AccessDenied, OperationTimedOut, ProjectionsNotRunning
+from trio_extreme.model.events import Event
 from trio_extreme.net.waits import waiting_for
 
 DEFINITIONS = "$projections-"
@@ -27,6 +30,10 @@ REGISTRY = f"{DEFINITIONS}$all"
 
 PATIENCE = 30.0
 """Seconds that the projections of a server get to catch up."""
+
+_CREATED, _DELETED = "$ProjectionCreated", "$ProjectionDeleted"
+_FIRST_ID = 2**31 - 2
+"""The id that servers give a projection in place of 0."""
 
 _POLL = 0.25
 _DONE = 99.9
@@ -42,8 +49,13 @@ class Projection:
 
     name: str
     query: str
-    #: The id that its events carry in `$v`. None until it has stored a checkpoint.
+    #: The id that its events carry in `$v`. On an embedded node, it is None until it has stored a checkpoint.
     id: str | None
+    created: datetime
+    is_enabled: bool
+    #: True once it has stored a checkpoint, as it does when it is stopped.
+    has_run: bool
+    is_engine_2: bool
     emits: bool
     is_partitioned: bool
     #: The streams that it reads, and the beginnings of their names. An empty beginning stands for all streams.
@@ -68,24 +80,56 @@ class Projection:
         return _CHANCE.search(self.query) is not None
 
 
+async def read_registry(side: Source) -> dict[str, Event]:
+    """Return the names of the projections that exist, each with the event of its creation. Raises `AccessDenied`."""
+    creations: dict[str, Event] = {}
+    async for page in side.pages(REGISTRY):
+        for event in page:
+            name = event.data.decode(errors="replace")
+            if event.type == _CREATED:
+                creations.setdefault(name, event)
+            elif event.type == _DELETED:
+                creations.pop(name, None)
+    return creations
+
+
 async def read_projections(side: Source) -> list[Projection]:
     """Return the continuous projections of users. Raises `AccessDenied`."""
-    names = {event.data.decode(errors="replace") async for page in side.pages(REGISTRY) for event in page}
+    creations = await read_registry(side)
+    # Servers register their standard projections too, and take the number of a creation for the id.
+    are_ids = any(name.startswith("$") for name in creations)
     projections = []
-    for name in sorted(name for name in names if name and not name.startswith("$")):
-        for event in await side.read(DEFINITIONS + name, None, 1, backwards=True):
-            checkpoints = await side.read(f"{DEFINITIONS}{name}-checkpoint", None, 1, backwards=True)
-            try:
-                stored = event.json()
-                if stored["mode"] == "Continuous" and not stored.get("deleted"):
-                    projections.append(_parse(name, stored, next(map(emitter_of, checkpoints), None)))
-            except (ValueError, LookupError, TypeError, AttributeError):
-                # Admins can write anything to these streams, and no server would run it.
-                continue
+    for name in sorted(name for name in creations if name and not name.startswith("$")):
+        stored, creation = await side.last_object(DEFINITIONS + name), creations[name]
+        checkpoints = await side.read(f"{DEFINITIONS}{name}-checkpoint", None, 1, backwards=True)
+        own_id = str(creation.number or _FIRST_ID) if are_ids else next(map(emitter_of, checkpoints), None)
+        # Admins can write anything to these streams, and no server would run it.
+        with suppress(LookupError, TypeError, AttributeError):
+            if stored["mode"] == "Continuous" and not stored.get("deleted"):
+                projections.append(_parse(name, stored, own_id, creation.created, has_run=bool(checkpoints)))
     return projections
 
 
-def _parse(name: str, stored: dict[str, Any], id: str | None) -> Projection:
+async def has_lost_projections(side: Source) -> bool:
+    """Return whether a side has had a projection that is deleted, or was not continuous. Raises `AccessDenied`."""
+    events = [event async for page in side.pages(REGISTRY) for event in page]
+    created = sum(event.type == _CREATED and not event.data.startswith(b"$") for event in events)
+    return created > len(await read_projections(side))
+
+
+def find_emitter(projections: Sequence[Projection], event: Event) -> Projection | None:
+    """Return the projection that has emitted an event, if it is one of these."""
+    emitter = emitter_of(event)
+    # An older event with the same id is from another server, and was copied.
+    return next((one for one in projections if emitter and one.id == emitter and one.created <= event.created), None)
+
+
+def is_engine_2(stored: Mapping[str, Any]) -> bool:
+    """Return whether a stored definition is that of a projection with `engineversion=2`, or a later one."""
+    return stored.get("engineVersion") not in (None, 0, 1)
+
+
+def _parse(name: str, stored: dict[str, Any], id: str | None, created: datetime, *, has_run: bool) -> Projection:
     sources: dict[str, Any] = stored.get("sourceDefinition") or {"allStreams": True}
     streams = [*(sources.get("streams") or ()), *(f"$ce-{category}" for category in sources.get("categories") or ())]
     # Other streams of links, such as `$et-Placed`, can lead anywhere.
@@ -94,6 +138,10 @@ def _parse(name: str, stored: dict[str, Any], id: str | None) -> Projection:
         name,
         str(stored["query"]),
         id,
+        created,
+        is_enabled=bool(stored.get("enabled")),
+        has_run=has_run,
+        is_engine_2=is_engine_2(stored),
         emits=bool(stored.get("emitEnabled") or (sources.get("options") or {}).get("resultStreamName")),
         is_partitioned=bool(sources.get("byStream") or sources.get("byCustomPartitions")),
         streams=frozenset(streams),
@@ -106,6 +154,10 @@ async def wait_for_projections(server: Server) -> dict[str, ProjectionDetails]:
 
     Raises `OperationTimedOut` after `PATIENCE`, and the errors of `Admin`.
     """
+    unmoving = set()
+    with suppress(AccessDenied):
+        # Engine 2 never reports any progress.
+        unmoving = {one.name for one in await read_projections(server) if one.is_engine_2}
     earlier = None
     with trio.move_on_after(PATIENCE), waiting_for("the projections to catch up"):
         async with server.open_admin() as admin:
@@ -115,9 +167,10 @@ async def wait_for_projections(server: Server) -> dict[str, ProjectionDetails]:
                 except ProjectionsNotRunning:
                     return {}
                 counts = {one.name: one.processed for one in found}
-                if counts == earlier and not _are_busy(found):
+                are_busy = _are_busy([one for one in found if one.name not in unmoving])
+                if counts == earlier and not are_busy:
                     return {one.name: one for one in found}
-                earlier = None if _are_busy(found) else counts
+                earlier = None if are_busy else counts
                 await trio.sleep(_POLL)
     raise OperationTimedOut(f"the projections have not caught up within {PATIENCE:g} seconds")
 

@@ -7,7 +7,8 @@ from collections.abc import Callable, Container, Iterable, Sequence
 
 from trio_extreme.copying.groups import Group, read_groups
 from trio_extreme.copying.links import parse_link
-from trio_extreme.copying.lists import EMITTED, FEW, LINKING, NamedStreams, name_some, names_in
+from trio_extreme.copying.lists import EMITTED, FEW, LINKING, LeftOutNames, NamedStreams, name_some
+from trio_extreme.copying.orphans import restarts_consumers
 from trio_extreme.copying.pair import Pair
 from trio_extreme.copying.selection import Changes
 from trio_extreme.copying.servers import Server
@@ -56,6 +57,8 @@ async def warn_groups(pair: Pair, notice: Callable[[str], object]) -> None:
     for group in (await read_groups(pair.source)).values():
         if group.stream.startswith("$") and (streams := await _find_emitted(pair, group.stream, _chooser(group))):
             notice(f"{group} {_AGAIN.format(name_some(streams))}")
+        if await restarts_consumers(pair, group.stream):
+            continue
         if streams := await _find_emitted(pair, group.own_stream("parked"), lambda _: True):
             notice(
                 f"{group} has parked links into {name_some(streams)}, {_ELSEWHERE}; "
@@ -83,8 +86,8 @@ async def _find_emitted(pair: Pair, stream: str, matches: Callable[[str], bool])
         if not linked:
             return []
     found: set[str] = set()
-    async for page in pair.target.pages(EMITTED):
-        found.update(name for name in names_in(page) if matches(name) and (linked is None or hash(name) in linked))
+    async for names in LeftOutNames(pair.target):
+        found.update(name for name in names if matches(name) and (linked is None or hash(name) in linked))
         if len(found) > FEW:
             break
     return sorted(found)

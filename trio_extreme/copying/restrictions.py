@@ -8,13 +8,15 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from contextlib import suppress
+from dataclasses import dataclass
 from functools import partial
 
 from trio_extreme.copying.calls import run_concurrently
 from trio_extreme.copying.emitted import EmittedStreams, is_emitted
 from trio_extreme.copying.hiding import find_hidden, is_from_source
-from trio_extreme.copying.lists import EMITTED, RESTRICTED, add_to_list, name_some, names_in
+from trio_extreme.copying.lists import RESTRICTED, LeftOutNames, add_to_list, name_some, read_list
 from trio_extreme.copying.metadata import MetadataWriter, is_signed, without_truncation
+from trio_extreme.copying.orphans import Orphans
 from trio_extreme.copying.pair import Pair
 from trio_extreme.copying.projections import DEFINITIONS, REGISTRY, wait_for_projections
 from trio_extreme.copying.record import Entry
@@ -72,6 +74,41 @@ def _is_internal(stream: str) -> bool:
     return is_written_by_servers(stream) and not _is_output(stream)
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Restricted:
+    """The metadata of a left-out stream on both sides, and who has written it."""
+
+    stream: str
+    original: Event | None
+    current: Event | None
+    #: True if the source got its metadata from the target, in the opposite copy.
+    is_from_target: bool
+    #: True if this copy has written the target's.
+    is_from_copy: bool
+
+    @property
+    def hides_like_source(self) -> bool:
+        """True if the target has to hide the events that the source hides."""
+        return not (self.is_from_target or _is_internal(self.stream))
+
+    def decide(self, hidden: int, *, is_target_in_use: bool) -> dict[str, object] | None:
+        """Return the metadata that the target needs, or None if it has that. `hidden` is the `$tb`, or 0 to keep it."""
+        stream, original, current = self.stream, self.original, self.current
+        # Rights that somebody has set on the target give way only to the source's own, and only before the move.
+        is_set_on_target = not (_is_usual(stream, current) or self.is_from_copy)
+        stays = is_set_on_target and (is_target_in_use or self.is_from_target or _is_usual(stream, original))
+        rules = rules_of(stream, current if stays else original)
+        if not hidden and rules == rules_of(stream, current):
+            return None
+        if _is_internal(stream):
+            rules = {key: value for key, value in without_truncation(current).items() if key != "$acl"} | rules
+        if not hidden:
+            hidden = parse_metadata(current).truncate_before or 0
+        elif is_soft_delete(original):
+            hidden = MAX_NUMBER
+        return {"$tb": hidden} | rules if hidden else rules
+
+
 class Restrictions:
     """The left-out streams of one copy."""
 
@@ -114,7 +151,7 @@ class Restrictions:
 
     async def _find_changed(self) -> set[str]:
         """Return the listed streams, without the emitted ones whose metadata is only that of their projection."""
-        streams = {name async for page in self._target.pages(RESTRICTED) for name in names_in(page)}
+        streams = await read_list(self._target, RESTRICTED)
 
         async def examine(stream: str) -> None:
             with suppress(StreamDeleted):
@@ -124,11 +161,11 @@ class Restrictions:
 
         if self._entry.emitted:
             return streams
-        async for page in self._target.pages(EMITTED):
-            await run_concurrently(examine, names_in(page))
+        async for names in LeftOutNames(self._target):
+            await run_concurrently(examine, names)
         if not isinstance(self._source, Server) and await self._target.last_event(REGISTRY) is not None:
             # If all events of a stream were hidden, a backup has none that shows it to be emitted.
-            emitted = EmittedStreams(self._target, examine)
+            emitted = EmittedStreams(self._target, examine, Orphans(self._pair).is_copied)
             async for page in self._target.log():
                 await emitted.learn(page, _COPIED.includes)
         return streams
@@ -162,19 +199,17 @@ class Restrictions:
         while True:
             current = await self._target.last_event(metastream(stream))
             original = await self._source.last_event(metastream(stream))
-            is_from_target = is_signed(original, self._pair.opposite)
-            rules = rules_of(stream, original)
-            # Rights that somebody has set on the target give way only to the source's own, and only before the move.
-            is_set_on_target = not (_is_usual(stream, current) or is_signed(current, self._entry))
-            if is_set_on_target and (is_in_use or is_from_target or _is_usual(stream, original)):
-                rules = rules_of(stream, current)
+            restricted = Restricted(
+                stream=stream,
+                original=original,
+                current=current,
+                is_from_target=is_signed(original, self._pair.opposite),
+                is_from_copy=is_signed(current, self._entry),
+            )
             hidden = 0
-            if not (is_from_target or _is_internal(stream)):
+            if restricted.hides_like_source:
                 hidden = await find_hidden(self._pair, stream, original, is_final=has_caught_up and not is_in_use)
-            if not hidden and rules == rules_of(stream, current):
+            wanted = restricted.decide(hidden, is_target_in_use=is_in_use)
+            if wanted is None:
                 return
-            if _is_internal(stream):
-                rules = {key: value for key, value in without_truncation(current).items() if key != "$acl"} | rules
-            before = MAX_NUMBER if hidden and is_soft_delete(original) else hidden
-            before = before or parse_metadata(current).truncate_before or 0
-            await self._metadata.replace(stream, {"$tb": before} | rules if before else rules, current)
+            await self._metadata.replace(stream, wanted, current)

@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import TypeAlias
 
-from trio_extreme.copying.emitted import is_emitted
+from trio_extreme.copying.emitted import GROUPS, PARKED, is_emitted
 from trio_extreme.copying.placeholders import PLACEHOLDER_TYPE
 from trio_extreme.errors import CopyStopped, refuse
 from trio_extreme.model.events import TOMBSTONE_TYPE, Event, LogEvent, NewEvent, RecordedEvent
@@ -17,9 +17,6 @@ from trio_extreme.model.metadata import SETTINGS, StreamMetadata, metastream, st
 from trio_extreme.model.values import ALL, MAX_NARROW_NUMBER, MAX_NUMBER
 
 Change: TypeAlias = Callable[[Event], Event | NewEvent | None]
-
-_GROUPS, _PARKED = "$persistentsubscription-", "-parked"
-"""The beginning and the end of the name of a stream with a group's parked events."""
 
 
 class CopiedEvent(NewEvent):
@@ -66,7 +63,7 @@ class Selection:
     """Chooses events of the source and converts them.
 
     `filter` and `change` leave events out; `change` can also replace their content. With `origin`, the metadata says
-    where an event was before. Of the streams in `emitted`, metadata and emitted events are left out.
+    where an event was before. Of the streams in `emitted`, metadata, emitted and parked events are left out.
     """
 
     def __init__(self, filter: Filter | None = None, change: Change | None = None, *, origin: bool = False) -> None:
@@ -90,7 +87,7 @@ class Selection:
         """Return whether a stream is one of those that are copied from the log."""
         if stream.startswith("$"):
             # Parked events of projected streams are translated at the cut-over.
-            is_parked = stream.startswith(_GROUPS) and stream.endswith(_PARKED) and not stream.startswith(f"{_GROUPS}$")
+            is_parked = stream.startswith(GROUPS) and stream.endswith(PARKED) and not stream.startswith(f"{GROUPS}$")
             return stream in (SETTINGS, ALL) or is_parked
         return self.passes_filter(stream)
 
@@ -131,9 +128,9 @@ class Selection:
 
     def convert(self, event: Event, stream: str, rank: int = 0) -> CopiedEvent | None:
         """Return an event of this stream as it is on the target, or None if it is left out."""
-        if stream in self.emitted and is_emitted(event):
+        if stream in self.emitted and (is_emitted(event) or stream.startswith(GROUPS)):
             return None
-        if not (self.leaves_out or self._origin) or stream.startswith(_GROUPS):
+        if not (self.leaves_out or self._origin) or stream.startswith(GROUPS):
             # Parked events are links that the server wrote. Filters and changes are meant for the events of programs.
             return CopiedEvent(event, event, stream, rank)
         if event.type == PLACEHOLDER_TYPE:

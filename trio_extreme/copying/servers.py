@@ -5,7 +5,7 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import AbstractAsyncContextManager, suppress
-from typing import Generic, Self, TypeVar
+from typing import Any, Generic, Self, TypeVar
 
 import trio
 
@@ -25,6 +25,15 @@ LOG_PAGE, PAGE_BYTES = 4000, 4 * 1024 * 1024
 """The size of a page of the log."""
 
 _STREAM_PAGE = 500
+
+
+def parse_object(event: Event) -> dict[str, Any]:
+    """Return the JSON object in an event, or an empty one. Admins can write anything to the streams of a server."""
+    try:
+        found = event.json()
+    except (ValueError, RecursionError):
+        return {}
+    return found if isinstance(found, dict) else {}
 
 
 class Pages(Generic[E]):
@@ -101,6 +110,11 @@ class Source(ABC):
         found = await self.read(stream, None, 1)
         return found[0] if found else None
 
+    async def last_object(self, stream: str) -> dict[str, Any]:
+        """Return the JSON object in the last event of a stream; an empty one if there is none."""
+        found = await self.read(stream, None, 1, backwards=True)
+        return parse_object(found[0]) if found else {}
+
     async def is_hard_deleted(self, stream: str) -> bool:
         try:
             await self.last_event(metastream(stream_of(stream)))
@@ -141,9 +155,14 @@ class Server(Source):
         self.conn = conn
         self._master = require_master
 
+    @property
+    def login(self) -> str | None:
+        """The user of the connection."""
+        return self.conn._engine.settings.username  # noqa: SLF001 - programs give a copy nothing but connections
+
     def open_admin(self) -> AbstractAsyncContextManager[Admin]:
         """Open an `Admin` that reaches the server as the connection does."""
-        engine = self.conn._engine  # noqa: SLF001 - programs give a copy nothing but connections
+        engine = self.conn._engine  # noqa: SLF001 - likewise
         return open_admin(engine.settings, connect=engine._connect)  # noqa: SLF001 - likewise
 
     async def guards_link_targets(self) -> bool:

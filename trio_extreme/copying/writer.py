@@ -54,7 +54,7 @@ class Writer:
         self.renumbered = NamedStreams(pair.target, RENUMBERED, _RENUMBERED, notice)
         self.metadata = MetadataWriter(pair, entry)
         self._restrictions = Restrictions(pair, entry, self.metadata, notice)
-        self._linking = LinkingStreams(pair.target, notice)
+        self.linking = LinkingStreams(pair.target, notice)
         self.pair = pair
         self.entry = entry
         self.selection = selection
@@ -77,7 +77,7 @@ class Writer:
         """Write all changes that are not there yet. Raises `CopyStopped`."""
         streams = self.selection.group(part)
         await self._restrictions.note(part)
-        await self._linking.note(streams, self.selection.emitted)
+        await self.linking.note(streams, self.selection.emitted)
         self._counted = {event for one in streams for event in one.events if event.type != PLACEHOLDER_TYPE}
         self._assigner.begin_part()
         verifies_order = keep_order and self.entry.ordered
@@ -101,7 +101,6 @@ class Writer:
     async def finish_left_out(self) -> None:
         """Copy the rights and limits of the streams that are left out, and warn those who depend on emitted ones."""
         await self._restrictions.copy()
-        await self._linking.tell_all()
         await warn_groups(self.pair, self.notice)
 
     async def _attempt(self, streams: Sequence[Changes], *, keep_order: bool) -> None:

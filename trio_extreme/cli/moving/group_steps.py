@@ -2,15 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import asdict, dataclass, field
 
-from trio_extreme.cli.moving.steps import command_for
+from trio_extreme.cli.moving.steps import command_for, only_on_target
 from trio_extreme.cli.shared.options import flag_of
 from trio_extreme.cli.shared.output import quote
 from trio_extreme.cli.shared.target import Target
 from trio_extreme.copying.emitted import is_emitted
 from trio_extreme.copying.groups import Group, read_groups
+from trio_extreme.copying.pair import Pair
 from trio_extreme.copying.placing import UncopiedGroup
 from trio_extreme.copying.servers import Source
 from trio_extreme.copying.system_streams import is_written_by_servers
@@ -29,12 +30,11 @@ class GroupSteps:
     waiting: list[Group] = field(default_factory=list)
 
 
-async def find_group_steps(
-    source: Source, target: Source, server: Target, uncopied: Iterable[UncopiedGroup]
-) -> GroupSteps:
-    """Return the steps for these groups. `server` is the address of `target`."""
-    steps = GroupSteps()
-    groups, existing = await read_groups(source), await read_groups(target)
+async def find_group_steps(pair: Pair, server: Target, uncopied: Iterable[UncopiedGroup]) -> GroupSteps:
+    """Return the steps for these groups, and for those that the target has to lose. `server` is its address."""
+    source = pair.source
+    groups, existing = await read_groups(source), await read_groups(pair.target)
+    steps = _find_deletions(pair, server, groups, existing)
     for stream, name, _ in uncopied:
         if (group := groups.get((stream, name))) is None:
             # It was deleted on the source meanwhile.
@@ -55,6 +55,22 @@ async def find_group_steps(
             if stream == ALL or await source.last_number(stream) is not None:
                 steps.lines.append(f"# {group} begins again: it gets the events that it has handled or parked too")
             steps.lines.append(command_for(server, "group create", [stream, name], list(_options(group))))
+    return steps
+
+
+def _find_deletions(
+    pair: Pair, server: Target, groups: Mapping[tuple[str, str], Group], existing: Mapping[tuple[str, str], Group]
+) -> GroupSteps:
+    """Return the steps for the target's groups that the source lacks, or has with another filter."""
+    steps = GroupSteps()
+    for key, copy in existing.items():
+        delete, group = command_for(server, "group delete", key, ["--yes"]), groups.get(key)
+        if group is None:
+            steps.lines.append(only_on_target(pair, delete))
+        elif group.settings and copy.settings and group.filter != copy.filter and pair.source.has_positions:
+            # No update changes a filter.
+            steps.lines.append(delete)
+            steps.waiting.append(group)
     return steps
 
 

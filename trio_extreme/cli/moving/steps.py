@@ -10,6 +10,7 @@ import click
 
 from trio_extreme.cli.shared.output import is_given, quote
 from trio_extreme.cli.shared.target import PASSWORD, Target
+from trio_extreme.copying.pair import Pair
 
 
 def command_for(server: Target, name: str, arguments: Sequence[str] = (), options: Sequence[str] = ()) -> str:
@@ -18,6 +19,11 @@ def command_for(server: Target, name: str, arguments: Sequence[str] = (), option
     looks_like_option = any(one.startswith("-") and one != "-" for one in arguments)
     words = [*options, "--", *words] if looks_like_option else [*words, *options]
     return " ".join([*_environment(server), "trio-extreme", name, *words])
+
+
+def only_on_target(pair: Pair, command: str) -> str:
+    """Return a command that deletes what the source lacks; as a comment if the target is meant to have more."""
+    return f"# unless it is the target's own: {command}" if pair.has_other_sources or is_given("merge") else command
 
 
 def repeat_command(source: Target | None, target: Target) -> str:

@@ -1,0 +1,125 @@
+"""Writes the commands that give the target the projections of the source."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+
+from trio_extreme.cli.moving.steps import command_for, only_on_target
+from trio_extreme.cli.shared.output import notice, print_command
+from trio_extreme.cli.shared.target import Target
+from trio_extreme.copying.definitions import STANDARD, Definition, compare_definitions, read_definitions
+from trio_extreme.copying.mismatch import Mismatch
+from trio_extreme.copying.pair import Pair
+from trio_extreme.copying.projections import DEFINITIONS, is_engine_2, read_projections
+from trio_extreme.copying.selection import is_soft_delete
+from trio_extreme.copying.servers import Source, parse_object
+from trio_extreme.model.metadata import metastream
+
+
+async def find_projection_steps(pair: Pair, server: Target, needed_streams: Sequence[str]) -> list[str]:
+    """Return commands and comments. Groups wait for `needed_streams` on the target. Raises `AccessDenied`."""
+    originals, copies = await read_definitions(pair.source), await read_definitions(pair.target)
+    wanted = dict(originals.by_name)
+    if any(one.is_enabled for one in wanted.values() if one.name in STANDARD):
+        notice("positions in $all and numbers in $ce-… and $et-… change: `trio-extreme translate` moves checkpoints")
+    # A group has events that wait even if the projection of its stream was stopped on the source.
+    for name, (prefix, _) in STANDARD.items():
+        if any(stream.startswith(prefix) for stream in needed_streams):
+            wanted[name] = replace(wanted.get(name, Definition(name, {}, is_enabled=True)), is_enabled=True)
+    mismatches = compare_definitions(pair, replace(originals, by_name=wanted), copies)
+    if copies.are_off and any(one.is_difference for one in mismatches):
+        return ["# the target runs no projections: start it with --run-projections=All, and run this again"]
+    lines = []
+    # A new projection may write to the streams of one that is deleted.
+    for mismatch in sorted(mismatches, key=lambda one: one.ours is not None):
+        lines += await _mend(pair, server, mismatch)
+    return lines
+
+
+async def _mend(pair: Pair, server: Target, mismatch: Mismatch[Definition]) -> list[str]:
+    name, ours, theirs = mismatch.name, mismatch.ours, mismatch.theirs
+    if not mismatch.is_difference:
+        return [] if ours is None or theirs is not None else [_explain_absence(ours, mismatch)]
+    if ours is None:
+        assert theirs is not None
+        tracked = await pair.source.last_event(metastream(f"{DEFINITIONS}{name}-emittedstreams"))
+        options = ["--emitted-streams"] if theirs.tracks and is_soft_delete(tracked) else []
+        return [only_on_target(pair, command_for(server, "projection delete", [name], [*options, "--yes"]))]
+    lines = list(_create(server, ours)) if theirs is None else await _change(pair.source, server, ours, theirs)
+    if ours.is_faulted:
+        lines = [line if line.startswith("#") else f"{line} || true" for line in lines]
+        lines.insert(0, f"# projection {name!r} is faulted on the source, and may fail here too")
+    return lines
+
+
+def _explain_absence(ours: Definition, mismatch: Mismatch[Definition]) -> str:
+    if not ours.is_usual:
+        kind = "a stored, continuous one in JavaScript"
+        return f"# projection {ours.name!r} is not {kind}: create it by hand if you need it"
+    if not is_engine_2(ours.stored):
+        return f"# {mismatch.text}"
+    query = "a query that does not emit the copied events again" if ours.emits else "its query"
+    return (
+        f"# projection {ours.name!r} has engine 2, which no command creates: "
+        f"POST {query} to /projections/continuous?name=…&type=js{'&emit=true' * ours.emits}&engineversion=2"
+    )
+
+
+def _create(server: Target, definition: Definition) -> Iterator[str]:
+    """Yield the command that creates a projection, after a comment on each option that no command can set."""
+    name, user = definition.name, definition.stored.get("runAs")
+    if tuned := definition.tuning:
+        yield f"# projection {name!r} has {', '.join(tuned)} on the source: set that in the target's web interface"
+    owner = user.get("name") if isinstance(user, dict) else None
+    if owner and owner not in (server.settings.username, "$system"):
+        yield f"# projection {name!r} runs as {owner!r} on the source: to keep that, put this user into the URL"
+    flags = {
+        "--emit": definition.emits,
+        "--track-emitted-streams": definition.tracks,
+        "--disabled": not definition.is_enabled,
+    }
+    create = command_for(server, "projection create", [name, "-"], [flag for flag, is_on in flags.items() if is_on])
+    yield f"{print_command(definition.query)} | {create}"
+
+
+async def _change(source: Source, server: Target, ours: Definition, theirs: Definition) -> list[str]:
+    name, has_query = ours.name, theirs.has_query(ours.query)
+    lines = []
+    if theirs.is_enabled and not ours.is_enabled:
+        lines.append(command_for(server, "projection disable", [name]))
+    if name in STANDARD and not has_query:
+        lines.append(
+            f"# projection {name} is configured otherwise: {ours.query!r} on the source, {theirs.query!r} on the "
+            "target; set that in the target's web interface, and reset it"
+        )
+    elif not has_query or ours.emits != theirs.emits:
+        update = command_for(server, "projection update", [name, "-"], ["--emit" if ours.emits else "--no-emit"])
+        lines.append(f"{print_command(ours.query)} | {update}")
+        if not has_query and await _needs_reset(source, ours, theirs):
+            lines.append(command_for(server, "projection reset", [name], ["--yes"]))
+    if ours.is_enabled and not theirs.is_enabled:
+        lines.append(command_for(server, "projection enable", [name]))
+    return lines
+
+
+async def _needs_reset(source: Source, ours: Definition, theirs: Definition) -> bool:
+    """Return whether an update alone would leave the target's projection with other results than the source's.
+
+    It does not if the source's had the target's query, and has been neither reset nor given an event since.
+    """
+    projection = next((one for one in await read_projections(source) if one.name == ours.name), None)
+    has_input = False
+    async for page in source.log(backwards=True):
+        for event in page:
+            if event.stream != DEFINITIONS + ours.name:
+                has_input |= not event.stream.startswith("$") and (projection is None or projection.reads(event.stream))
+                continue
+            earlier = parse_object(event)
+            if earlier.get("deleted") or earlier.get("epoch") != ours.stored.get("epoch"):
+                return True
+            if theirs.has_query(str(earlier.get("query"))):
+                return False
+            if has_input:
+                return True
+    return True

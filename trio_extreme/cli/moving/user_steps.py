@@ -1,0 +1,31 @@
+"""Writes the commands that give the target the users of the source."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from trio_extreme.admin.details import UserDetails
+from trio_extreme.cli.moving.steps import command_for
+from trio_extreme.cli.shared.output import quote
+from trio_extreme.cli.shared.target import Target
+from trio_extreme.copying.mismatch import Mismatch
+from trio_extreme.copying.users import STANDARD_USERS
+
+
+def user_commands(mismatch: Mismatch[UserDetails], server: Target) -> Iterator[str]:
+    """Yield the commands that make one user the same as on the source."""
+    login, ours, theirs = mismatch.name, mismatch.ours, mismatch.theirs
+    if ours is None:
+        yield command_for(server, "user delete", [login], ["--yes"])
+        return
+    name, groups = f"--name {quote(ours.full_name)}", [f"--group {quote(one)}" for one in ours.groups]
+    if theirs is None:
+        yield command_for(server, "user create", [login], [name, *groups] if ours.full_name else groups)
+    else:
+        changes = [name] if ours.full_name != theirs.full_name and login not in STANDARD_USERS else []
+        if set(ours.groups) != set(theirs.groups):
+            changes += groups or ["--no-groups"]
+        if changes:
+            yield command_for(server, "user update", [login], changes)
+    if ours.disabled != (theirs is not None and theirs.disabled):
+        yield command_for(server, "user disable" if ours.disabled else "user enable", [login])

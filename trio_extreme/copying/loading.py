@@ -1,0 +1,79 @@
+"""Makes the target load a group: a server reads its checkpoint and counts its parked events only then.
+
+An update does that. But over gRPC, no update can keep the strategy `PINNED_BY_CORRELATION`. Such a group is deleted and
+created again. Its parked events go with it, and are restored before it is created, so that the next cut-over finishes
+what a kill has interrupted.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from typing import TypeAlias
+
+import trio
+
+from trio_extreme.copying.calls import retry
+from trio_extreme.copying.groups import Group
+from trio_extreme.copying.servers import Server
+from trio_extreme.errors import CheckpointError, GroupNotFound, InvalidArgument, WrongExpectedVersion
+from trio_extreme.model.groups import ConsumerStrategy
+from trio_extreme.model.values import ANY
+from trio_extreme.net.waits import waiting_for
+
+RestoreParked: TypeAlias = Callable[[], Awaitable[None]] | None
+
+_PATIENCE, _POLL = 5.0, 0.05
+"""Seconds that a server gets to delete the streams of a group."""
+
+
+class GroupLoader:
+    """One group, with the settings and the start that it is to have on the target."""
+
+    def __init__(self, target: Server, group: Group) -> None:
+        assert group.settings is not None
+        self._target, self._conn = target, target.conn
+        self._group, self._settings = group, group.settings
+
+    async def create(self, restore: RestoreParked) -> None:
+        if restore is not None:
+            await restore()
+        group = self._group
+        await retry(self._conn.ensure_persistent, group.stream, group.name, self._settings, filter=group.filter)
+
+    async def forget_checkpoint(self) -> None:
+        """Delete the checkpoint, which would beat `start_from`. It takes effect with `reload`."""
+        with suppress(WrongExpectedVersion):
+            await retry(self._conn.delete_stream, self._group.own_stream("checkpoint"), expected=ANY)
+
+    async def reload(self, restore: RestoreParked, *, may_delete: bool = True) -> None:
+        """Update the group, or create it again. Raises `CheckpointError` if that is needed without `may_delete`."""
+        if await self._update():
+            return
+        if not may_delete:
+            problem = "it is further on the target, where it has other settings and cannot be updated"
+            raise CheckpointError(f"{problem}; delete it there, and cut over again")
+        await self._delete()
+        await self.create(restore)
+
+    async def _update(self) -> bool:
+        try:
+            await retry(self._conn.update_persistent, self._group.stream, self._group.name, self._settings)
+        except GroupNotFound:
+            # Another copy is creating it again.
+            return False
+        except InvalidArgument:
+            if self._settings.named_consumer_strategy is not ConsumerStrategy.PINNED_BY_CORRELATION:
+                raise
+            return False
+        return True
+
+    async def _delete(self) -> None:
+        group = self._group
+        with suppress(GroupNotFound):
+            await retry(self._conn.delete_persistent, group.stream, group.name)
+        # A server may answer before it has deleted them, and would then delete what is restored.
+        with trio.move_on_after(_PATIENCE), waiting_for(f"the target to delete the streams of {group}"):
+            for stream in map(group.own_stream, ("checkpoint", "parked")):
+                while await self._target.last_number(stream) is not None:  # noqa: ASYNC110 - nothing announces it
+                    await trio.sleep(_POLL)
