@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from datetime import UTC, datetime
 from typing import NamedTuple
 from uuid import UUID
@@ -18,6 +20,12 @@ PREFIXES = _CATEGORY, _BY_CATEGORY, _BY_TYPE, _BY_CORRELATION = "$category-", "$
 """The prefixes of the streams that the projections other than `$streams` write."""
 REFERENCE_TYPE = "$@"
 """The type of an event whose data is the name of a stream."""
+
+_ISO_TIME = re.compile(r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d(\.\d+)?Z?")
+
+
+class CannotLink(Exception):
+    """The projection faults at this event."""
 
 
 class Source(NamedTuple):
@@ -74,21 +82,27 @@ def find_source(store: Store, record: Record) -> Source | None:
 
 
 def read_correlation_id(metadata: bytes) -> str | None:
-    return _read_text(metadata, "$correlationId")
+    """Return the correlation id as the text that projections make of it."""
+    value = _read_member(metadata, "$correlationId")
+    if isinstance(value, str) and _ISO_TIME.fullmatch(value):
+        # Their parser takes it for a time, which .NET then writes in its own way.
+        with suppress(ValueError):
+            return datetime.fromisoformat(value).strftime("%m/%d/%Y %H:%M:%S")
+    return str(value) if isinstance(value, str | int | float) else None
 
 
 def read_origin(metadata: bytes) -> str | None:
     """Return the stream in which `$by_category` found an event, from the metadata of its link."""
-    return _read_text(metadata, "$o")
+    origin = _read_member(metadata, "$o")
+    return origin if isinstance(origin, str) else None
 
 
-def _read_text(metadata: bytes, key: str) -> str | None:
+def _read_member(metadata: bytes, key: str) -> object:
     try:
         document = json.loads(metadata)
     except (ValueError, RecursionError):
         return None
-    value = document.get(key) if isinstance(document, dict) else None
-    return value if isinstance(value, str) else None
+    return document.get(key) if isinstance(document, dict) else None
 
 
 def _streams(source: Source, _store: Store) -> Link | None:
@@ -134,8 +148,11 @@ def _by_event_type(source: Source, store: Store) -> Link | None:
 
 def _by_correlation_id(source: Source, store: Store) -> Link | None:
     record = source.record
-    correlation = None if record.type == LINK_TYPE else read_correlation_id(record.event.metadata)
-    if not correlation:
+    metadata = b"" if record.type == LINK_TYPE else record.event.metadata
+    correlation = read_correlation_id(metadata)
+    if correlation is None:
+        if _read_member(metadata, "$correlationId") is not None:
+            raise CannotLink(f"the $correlationId of {record.number}@{record.stream} is an object or a list")
         return None
     written = datetime.fromtimestamp(record.written / 1_000_000, UTC).strftime("%Y-%m-%dT%H:%M:%S.%fZ")
     target = f"{_number(record, store)}@{record.stream}"

@@ -14,7 +14,14 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import chain
 from typing import Any
 
-from trio_extreme.embedded.projections.links import MAKE_LINK, PREFIXES, REFERENCE_TYPE, STREAMS, find_source
+from trio_extreme.embedded.projections.links import (
+    MAKE_LINK,
+    PREFIXES,
+    REFERENCE_TYPE,
+    STREAMS,
+    CannotLink,
+    find_source,
+)
 from trio_extreme.embedded.projections.state import (
     FIRST_EPOCH,
     STREAM,
@@ -90,7 +97,8 @@ class StandardProjections:
                 records = storage.forward(state.position, STEP)
                 missed = [record for record in records if (record.commit, record.position) < self._next]
                 links = list(self._make_links(missed, [state]))
-                state.position = position_after(missed[-1]) if missed else None
+                if not state.fault:
+                    state.position = position_after(missed[-1]) if missed else None
                 if links or state.position is None:
                     self._write([*links, state.to_event(self._next)])
                 self.wake()
@@ -158,8 +166,16 @@ class StandardProjections:
                 continue
             causes = source.causes
             for state in states:
+                if state.fault:
+                    continue
                 state.processed += 1
-                link = MAKE_LINK[state.name](source, self._store)
+                try:
+                    link = MAKE_LINK[state.name](source, self._store)
+                except CannotLink as error:
+                    state.is_enabled, state.fault = False, str(error)
+                    state.position = state.checkpoint = LogPosition(record.commit, record.position)
+                    yield state.to_event(self._next)
+                    continue
                 if link is None:
                     continue
                 if link.stream not in begun:
@@ -197,7 +213,7 @@ class StandardProjections:
     def enable(self, state: ProjectionState) -> None:
         """Let a projection continue at its position."""
         if not state.is_enabled:
-            state.is_enabled = True
+            state.is_enabled, state.fault = True, ""
             state.written += 1
             state.version = state.written
             self._store_state(state)
@@ -237,8 +253,8 @@ class StandardProjections:
             "writesInProgress": 0,
             "readsInProgress": 0,
             "partitionsCached": 1 if state.is_enabled or is_new else 2,
-            "status": "Running" if state.is_enabled else "Stopped",
-            "stateReason": "",
+            "status": "Running" if state.is_enabled else "Faulted" if state.fault else "Stopped",
+            "stateReason": state.fault,
             "name": state.name,
             "mode": "Continuous",
             "position": _NO_POSITION if is_new else _encode_position(position),

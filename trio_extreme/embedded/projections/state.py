@@ -41,6 +41,8 @@ class ProjectionState:
     checkpoint: LogPosition | None = None
     #: Events processed since the node started.
     processed: int = 0
+    #: Why it has stopped by itself, if it has.
+    fault: str = ""
 
     @property
     def signature(self) -> str:
