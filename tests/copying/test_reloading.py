@@ -5,7 +5,7 @@ import trio
 
 from tests.copying.helpers import EAGER, consume, events, read, types
 from tests.copying.projecting import admin_of
-from trio_extreme import START, Connection, ConsumerStrategy, NewEvent, open_connection
+from trio_extreme import ALL, START, Connection, ConsumerStrategy, Filter, NewEvent, PersistentSettings, open_connection
 from trio_extreme.embedded import open_node
 
 PINNED = EAGER.replace(
@@ -66,6 +66,25 @@ async def test_each_cut_over_moves_the_group_and_its_count_of_parked_events(pair
         assert await types(pair.new, f"$persistentsubscription-{stream}::g-parked") == parked
         assert (await count_parked(pair.new_node, stream), await pair.differences()) == (len(parked), [])
     assert [event.type for event in await consume(pair.new, stream, "g")] == ["f"]
+
+
+@pytest.mark.slow
+async def test_a_group_with_a_filter_is_created_again_to_count_its_parked_events(servers):
+    old = servers.new
+    async with (
+        open_node(version="26.1", port=None) as node,
+        open_connection(node.connection_string, connect=node.connect) as new,
+    ):
+        servers.old, servers.new = old, new
+        await old.create_persistent(
+            ALL, "g", PersistentSettings(start_from=START, checkpoint_min_count=999), filter=Filter.by_stream("s")
+        )
+        await old.append("s", events(*"ab"))
+        await servers.cut_over()
+        await old.append("$persistentsubscription-$all::g-parked", NewEvent("$>", b"0@s"))
+        await servers.cut_over()
+        assert await count_parked(node, ALL) == 1
+        assert [event.type for event in await consume(new, ALL, "g")] == ["a", "b"]
 
 
 @pytest.mark.slow

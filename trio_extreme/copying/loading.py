@@ -37,7 +37,9 @@ class GroupLoader:
 
     async def create(self, restore: RestoreParked) -> None:
         if restore is not None:
-            await restore()
+            # Links into a projected stream may have to wait for it, and the group does not.
+            with suppress(CheckpointError):
+                await restore()
         group = self._group
         await retry(self._conn.ensure_persistent, group.stream, group.name, self._settings, filter=group.filter)
 
@@ -55,6 +57,13 @@ class GroupLoader:
             raise CheckpointError(f"{problem}; delete it there, and cut over again")
         await self._delete()
         await self.create(restore)
+
+    async def recount(self, restore: RestoreParked) -> None:
+        """Make the server count the parked events of a group that has not handled anything on the target."""
+        # A group with a filter stores checkpoints past the events that wait, and an update would lose those.
+        if self._group.filter is not None or not await self._update():
+            await self._delete()
+            await self.create(restore)
 
     async def _update(self) -> bool:
         try:

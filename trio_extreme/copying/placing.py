@@ -117,8 +117,7 @@ class Placing:
         restore = partial(uncover_parked if is_in_log else copy_parked, self.pair, parked) if has_parked else None
         loader = GroupLoader(self.pair.target, group._replace(settings=group.settings.replace(start_from=start)))
         if existing is None:
-            # Links into a projected stream may have to wait for it, and the group does not.
-            await loader.create(restore if is_in_log else None)
+            await loader.create(restore)
         elif is_before(checkpoint, start):
             await loader.forget_checkpoint()
             await loader.reload(restore)
@@ -129,7 +128,7 @@ class Placing:
             if not is_in_log:
                 await copy_parked(self.pair, parked)
             if await is_miscounted(self.pair.target, group):
-                await loader.reload(restore)
+                await loader.recount(restore)
 
     def _warn_of_filter(self, group: Group, existing: Group | None) -> None:
         if group.filter is not None and group.checkpoint is not None:
