@@ -140,7 +140,13 @@ async def test_groups_are_shown_with_their_backlog(conn, page, autojump_clock):
     await conn.append("people", [NewEvent("Born") for _ in range(1000)])
     await conn.create_persistent("people", "readers", PersistentSettings(start_from=0))
     groups = (await view(page, "groups"))["groups"]
-    assert {group["group"]: group["behind"] for group in groups} == {"mailers": 1000, "readers": 1003}
+    # Servers do not say where a group without a checkpoint has begun at the end.
+    behind = {"mailers": (500, "at least"), "readers": (1003, "at most")}
+    assert {group["group"]: (group["behind"], group["bound"]) for group in groups} == behind
+    await conn.append("people", NewEvent("Born"))
+    assert [group["behind"] for group in (await view(page, "groups"))["groups"] if group["group"] == "readers"] == [
+        1004
+    ]
 
 
 async def test_a_group_on_all_is_shown_with_its_parked_events(autojump_clock):

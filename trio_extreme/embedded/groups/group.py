@@ -228,7 +228,11 @@ class Group:
 
     def take(self, record: Record) -> None:
         """Accept an event that was written to the stream."""
-        if not self.is_live or record.number < self.settings.start_from:
+        if record.number < self.settings.start_from:
+            return
+        # Servers note it even if the group is far behind.
+        self.last_known = max(self.last_known, record.number)
+        if not self.is_live:
             return
         if self.backlog.new >= self.settings.buffer_size:
             self.is_live, self._next = False, record.number
@@ -244,7 +248,7 @@ class Group:
             is_dead = is_suspect and record.event.data.count(b"@") > 1
             resolved = Resolved(record, is_followed=True) if is_dead else resolve(self._store, record)
         self.backlog.add(Message(resolved))
-        self.last_known = record.number
+        self.last_known = max(self.last_known, record.number)
         self.taken += live
 
     def _read(self) -> None:
