@@ -1,13 +1,16 @@
 """`trio-extreme copy`."""
 
 from functools import partial
-from types import SimpleNamespace
 from unittest.mock import AsyncMock
 
 import pytest
 
 from tests.cli.shell import InThread, run
-from trio_extreme import Admin, NewEvent, ProjectionsNotRunning, ServerError
+from trio_extreme import Admin, NewEvent, ProjectionDetails, ServerError, UserDetails
+
+
+def details(name, status="Stopped"):
+    return ProjectionDetails(name, status, "", "Continuous", "", 100, 1, 0)
 
 
 @pytest.fixture
@@ -50,12 +53,12 @@ def test_uncopied_groups_users_and_projections_are_listed_with_commands(copy, ad
     user = "user create jane --name 'Jane Doe' --group staff"
     admin(group)
     admin(user, "--password-stdin", stdin="sesame")
-    monkeypatch.setattr(Admin, "projections", AsyncMock(return_value=[SimpleNamespace(name="my totals")]))
+    monkeypatch.setattr(Admin, "projections", AsyncMock(side_effect=[[details("my totals")], [details("$streams")]]))
     server.append("$projections-my totals", NewEvent.json("$ProjectionUpdated", {"query": "q", "enabled": True}))
     result = copy("--exit-at-end")
     assert result.code == 0
     assert all(f"  trio-extreme {command} --url '{servers[1]}'\n" in result.err for command in (group, user))
-    assert f"  printf %s q | trio-extreme projection create 'my totals' - --url '{servers[1]}'\n" in result.err
+    assert f"  printf q | trio-extreme projection create 'my totals' - --url '{servers[1]}'\n" in result.err
 
 
 def test_a_function_can_change_events(copy, server, servers, tmp_path, monkeypatch):
@@ -108,11 +111,13 @@ def test_what_is_off_or_disabled_is_listed(admin, server, servers, monkeypatch, 
     admin("projection disable $streams")
     server.append("$projections-$by_category", NewEvent.json("$ProjectionUpdated", {"query": "last\r\n_"}))
     server.append("$projections-totals", NewEvent.json("$ProjectionUpdated", {"query": "fromAll()"}))
-    names = ["$by_category", "$streams", "totals"]
-    listed = [SimpleNamespace(name=name, is_running=name == "$by_category") for name in names]
-    monkeypatch.setattr(Admin, "projections", AsyncMock(side_effect=[listed, ProjectionsNotRunning()]))
+    ours = [details("$by_category", "Running"), details("$streams"), details("totals")]
+    theirs = [details("$by_category"), details("$streams")]
+    monkeypatch.setattr(Admin, "projections", AsyncMock(side_effect=[ours, theirs]))
     if not lists_users:
-        monkeypatch.setattr(Admin, "users", AsyncMock(side_effect=ServerError("404")))
+        monkeypatch.setattr(
+            Admin, "users", AsyncMock(side_effect=[ServerError("404"), [UserDetails("admin", "", [], disabled=False)]])
+        )
     said = admin("copy --cut-over", *servers).err
     for command in ("user create former --group '$admins'", "user disable former", "projection enable '$by_category'"):
         assert f"  trio-extreme {command} --url '{servers[1]}'\n" in said

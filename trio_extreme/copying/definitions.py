@@ -97,20 +97,31 @@ async def read_definitions(side: Source) -> Definitions:
     names = {*await read_registry(side), *STANDARD, *(listed or ())}
     if isinstance(side, Backup):
         names.update(stream.removeprefix(DEFINITIONS) for stream in side.streams(DEFINITIONS))
-    found = {}
-    for name in sorted(names):
-        stored, details = await side.last_object(DEFINITIONS + name), (listed or {}).get(name)
-        is_enabled, is_faulted = bool(stored.get("enabled")), details is not None and details.is_faulted
-        if name not in STANDARD:
-            exists = not name.startswith("$") and not stored.get("deleted") and (details or "handlerType" in stored)
-        elif stored or listed is not None:
-            exists = details or listed is None
-            is_enabled = is_enabled if stored else details is not None and details.is_running
-        else:
-            exists = is_enabled = isinstance(side, Backup) and bool(side.streams(STANDARD[name][0]))
-        if exists:
-            found[name] = Definition(name, stored, is_enabled, is_faulted)
-    return Definitions(found, are_off=listed == {})
+    found = [
+        await _read_definition(side, name, listed)
+        for name in sorted(names)
+        if name in STANDARD or not name.startswith("$")
+    ]
+    return Definitions({one.name: one for one in found if one is not None}, are_off=listed == {})
+
+
+async def _read_definition(
+    side: Source, name: str, listed: Mapping[str, ProjectionDetails] | None
+) -> Definition | None:
+    stored, details = await side.last_object(DEFINITIONS + name), (listed or {}).get(name)
+    is_enabled = bool(stored.get("enabled"))
+    if details is not None:
+        return Definition(name, stored, is_enabled or details.is_running, details.is_faulted)
+    if name not in STANDARD:
+        is_stored = "handlerType" in stored and not stored.get("deleted")
+        return Definition(name, stored, is_enabled) if is_stored else None
+    if listed is not None:
+        return None
+    if stored:
+        return Definition(name, stored, is_enabled)
+    # An embedded node stores nothing about a standard projection that nobody has changed.
+    has_written = isinstance(side, Backup) and side.streams(STANDARD[name][0])
+    return Definition(name, stored, is_enabled=True) if has_written else None
 
 
 async def _ask_server(side: Source) -> dict[str, ProjectionDetails] | None:

@@ -114,7 +114,7 @@ def test_links_inherit_the_correlation_id_of_json_events(server):
     metadata = b'{"$correlationId":"abc", "a": 1}'
     others = [new_event(metadata=other) for other in (b'{"$correlationId":5}', b"[]", b"no JSON", b"")]
     server.write("people-1", [new_event(metadata=metadata), new_event(metadata=metadata, is_json=False), *others])
-    assert [tag.get("$correlationId") for tag in server.tags("$ce-people")] == ["abc", *5 * [None]]
+    assert [tag.get("$correlationId") for tag in server.tags("$ce-people")] == ["abc", None, "5", None, None, None]
     assert list(server.tags("$ce-people")[0]) == ["$v", "$c", "$p", "$o", "$causedBy", "$correlationId"]
 
 

@@ -1,0 +1,107 @@
+"""Moves between two nodes with the command line, and a comparison of them that does not use the check."""
+
+import os
+import shutil
+import subprocess
+from contextlib import suppress
+from pathlib import Path
+
+import trio
+
+from tests.cli.shell import TIMEOUT, run
+from tests.cli.test_listed_steps import steps_of, url_of, use
+from tests.copying.helpers import read
+from trio_extreme import ProjectionFaulted
+
+_RECORDER = """#!/bin/sh
+printf '%s\\0' "$@" > "$0.arguments"
+cat > "$0.input"
+"""
+
+
+def settle(server):
+    """Wait for the projections of a server, faulted or not."""
+    with suppress(ProjectionFaulted):
+        trio.from_thread.run(server._node.wait_for_projections, trio_token=server._token)
+
+
+class Move:
+    """A copy or a restore from `old`. The passwords must be in the environment."""
+
+    def __init__(self, way, old, new, folder, *, grpc=True):
+        self.way, self.old, self.new, self._folder = way, old, new, Path(folder)
+        self.urls = url_of(old, grpc=grpc, login="admin"), url_of(new, login="admin")
+        self._backup = self._folder / "my backup.jsonl"
+
+    def cut_over(self, *options):
+        settle(self.old)
+        if self.way == "copy":
+            return run("copy --cut-over", *self.urls, *options)
+        self._backup.write_text(run("export $all --url", self.urls[0]).out)
+        return run("import --restore", self._backup, "--url", self.urls[1], *options)
+
+    def mend(self, *options):
+        """Cut over, run the listed commands, and return them."""
+        steps = steps_of(self.cut_over(*options))
+        for step in steps:
+            settle(self.new)
+            self.follow(step)
+        settle(self.new)
+        return steps
+
+    def follow(self, step):
+        """Let `sh` run a listed line. It calls a script that records the command, which then runs in this process."""
+        recorder = self._folder / "trio-extreme"
+        recorder.write_text(_RECORDER)
+        recorder.chmod(0o700)
+        arguments = recorder.with_suffix(".arguments")
+        arguments.unlink(missing_ok=True)
+        environment = os.environ | {"PATH": f"{self._folder}:{os.environ['PATH']}"}
+        command = [shutil.which("sh"), "-ec", step]
+        done = subprocess.run(command, input=b"", capture_output=True, env=environment, timeout=TIMEOUT, check=False)
+        assert (done.returncode, done.stdout, done.stderr) == (0, b"", b""), step
+        assert arguments.exists() != step.startswith("#"), step
+        if arguments.exists():
+            words = arguments.read_bytes().decode().split("\0")[:-1]
+            result = run("", *words, stdin=recorder.with_suffix(".input").read_bytes())
+            assert result.code == 0 or step.endswith(" || true"), (step, result.err)
+
+    def check(self, *options):
+        """Return the differences by stream."""
+        settle(self.old)
+        settle(self.new)
+        result = run("copy --check", *self.urls, *options)
+        found = {line["stream"]: line["difference"] for line in result.json_lines(result.code)}
+        assert result.code == bool(found), result.err
+        return found
+
+    def translate(self, *words):
+        source = self.urls[0] if self.way == "copy" else self._backup
+        return run("translate", source, self.urls[1], *words)
+
+
+def describe(server):
+    """Return what users can see of a server, apart from what always differs: times, positions and emitted ids."""
+    settle(server)
+
+    async def look(conn, admin):
+        found = {}
+        for user in await admin.users():
+            name = "" if user.login in ("admin", "ops") else user.full_name
+            found["user", user.login] = name, set(user.groups), user.disabled
+        for one in await admin.projections():
+            found["projection", one.name] = one.is_running
+            if not one.name.startswith("$"):
+                stored = (await read(conn, f"$projections-{one.name}"))[-1].json()
+                found["query", one.name] = stored["query"].splitlines()
+                found["state", one.name] = one.is_running and (await admin.projection_state(one.name) or {})
+        for group in await admin.groups():
+            parked = await read(conn, f"$persistentsubscription-{group.stream}::{group.group}-parked")
+            found["group", group.stream, group.group] = [event.data for event in parked]
+        for stream in {event.stream async for event in conn.read_all() if not event.stream.startswith("$")}:
+            if events := [(event.type, event.data) for event in await read(conn, stream)]:
+                acl = (await conn.get_metadata(stream)).acl
+                found["stream", stream] = events, acl and acl.read
+        return found
+
+    return use(server, look)
