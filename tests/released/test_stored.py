@@ -235,7 +235,8 @@ async def test_the_end_of_the_log_over_grpc_keeps_its_meaning(folder):
 
 @since_4c35b40
 async def test_a_copy_is_continued(commit, source, target):
-    assert await find_differences(source, target) == []
+    # No copy creates users.
+    assert [difference.stream for difference in await find_differences(source, target)] == ["$user-jane"]
     # Format 1 has no placeholders for scavenged events.
     await assert_content(target, first_kept=0 if commit == "4c35b40" else 1)
     await assert_deletes(target)
