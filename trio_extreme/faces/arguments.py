@@ -53,7 +53,9 @@ def _preparations(kind: type, method: str) -> list[tuple[int | None, str, Callab
 
 
 def _handler(handler: Any, context: Context) -> Any:
-    return _function(handler, context, is_concurrent=context.options.get("concurrency", 1) != 1)
+    options = context.options
+    is_concurrent = options.get("concurrency", 1) != 1 or options.get("partitions") is not None
+    return _function(handler, context, is_concurrent=is_concurrent)
 
 
 def _function(function: Any, context: Context, *, may_be_plain: bool = False, is_concurrent: bool = False) -> Any:

@@ -126,7 +126,7 @@ async def _leave(call: Call, manager: Any, error: BaseException | None) -> Any:
     except BaseException as raised:  # noqa: ASYNC103 - Trio's thread raises it
         if raised is not error:
             raise
-        return False
+        return False  # noqa: ASYNC104 - as above
 
 
 class RelayedStore(Checkpoints):
